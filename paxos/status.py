@@ -224,3 +224,20 @@ class BackupInfo:
     """The number of instances in the backup, by group name. The name of the first group is empty."""
     missing: dict[str, str]
     """The groups that a partial backup lacks, by name, each with the reason."""
+
+
+@dataclass(frozen=True, slots=True)
+class FailedValue:
+    """The value at which a node has stopped, for ``paxos admin skip``."""
+
+    value: tuple[int, int, str]
+    what: str
+    """The method and the kind of its error."""
+    chosen: int
+    """The number of instances that the node knows as chosen."""
+    skipped: bool
+    """Whether the value is skipped, and the node waits for its restart."""
+    succeeded: bool
+    """Whether a node or a recorded checksum shows that the value was applied."""
+    unsure: list[int]
+    """The members that may have applied it: they are silent, have not reached it, or have restarted since it was chosen."""

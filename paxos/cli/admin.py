@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 import math
+import sys
+import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from pathlib import Path
@@ -28,10 +30,13 @@ from paxos.cli.config_option import config_options, data_directory
 from paxos.cli.member import protect_keys
 from paxos.cli.params import Commands, json_option
 from paxos.cli.target import Operator, RequestFailed, Target, at_option
-from paxos.errors import group_title, kind_title, listed
+from paxos.errors import group_title, how_to_name, kind_title, listed
+from paxos.status import FailedValue
 
 #: The time limit of upgrade, skip, resume and reset-time, in seconds.
 TIMEOUT: Final = 30.0
+#: Seconds within which ``paxos run`` begins to open its node again after a skip.
+REOPENS = 3.0
 #: Number of groups that are checkpointed concurrently, so that one slow group does not delay the others.
 AT_ONCE: Final = 4
 #: Seconds between two checks whether the state machine of a group hangs during its checkpoint.
@@ -299,6 +304,7 @@ def accept(directory: Path | None) -> None:
     epilog="""\b
 Examples:
   paxos admin skip 1003 5 1a2b3c4d -c node.toml
+  paxos admin skip 1003 5 1a2b3c4d --retry
   paxos admin skip 17 0 9f8e7d6c --group shop --at unix:/run/app/paxos.sock
 """,
 )
@@ -307,30 +313,81 @@ Examples:
 @click.argument("checksum", metavar="CHECKSUM")
 @click.option("--group", metavar="NAME", help="The group of the value. '' is the main state machine.  [default: the main "
               "state machine if the value is there, otherwise the only group that has failed]")  # fmt: skip
+@click.option(
+    "--retry", is_flag=True, help="Do not skip the value, but let the nodes run it again, without a time limit."
+)
+@click.option("--yes", is_flag=True, help="Skip the following failures even if a member is silent or has restarted.")
 @at_option
-def skip(instance: int, index: int, checksum: str, group: str | None, at: Target) -> None:
+def skip(instance: int, index: int, checksum: str, group: str | None, retry: bool, yes: bool, at: Target) -> None:
     """Skip a value that no node can apply.
 
-    The alarm apply-failed names INSTANCE, INDEX, CHECKSUM and the group. Ask a node that has raised this alarm. After a
-    restart, the failed nodes build their state again, without the value. See docs/how-to/repair.md.
+    The alarm apply-failed names INSTANCE, INDEX, CHECKSUM and the group. Ask a node that has raised this alarm. The command
+    also skips the following failures of the same method and error, among the calls that are in the log already. See
+    docs/how-to/repair.md.
     """
 
-    async def work(client: Operator) -> str:
-        name = group or ""
+    async def skip_in(client: Operator, name: str) -> tuple[str, FailedValue | None]:
+        has_failed = (await _group(client, name).status()).state_machine_error is not None
+        failure = await client.ask("NEXTFAILURE", TIMEOUT, group=name, before=0) if has_failed else None
+        await _group(client, name).admin.skip(instance, index, checksum, retry=retry, timeout=TIMEOUT)
+        return name, failure
+
+    async def work(client: Operator) -> tuple[str, FailedValue | None]:
         try:
-            await _group(client, name).admin.skip(instance, index, checksum, timeout=TIMEOUT)
+            return await skip_in(client, group or "")
         except ConfigError:  # the group has neither failed at this value nor skipped it
             if group is not None or not (name := await _failed_group(client)):
                 raise
-            await client.group(name).admin.skip(instance, index, checksum, timeout=TIMEOUT)
-        return name
+            return await skip_in(client, name)
 
-    name = at.run(work, late=". The value may still be skipped: repeat the command")
-    click.echo(
-        f"{group_title(name)}: the value at index {index} of instance {instance} is skipped\n"
-        "Now restart each node that has raised the alarm restart-needed. `paxos run` does this by itself. "
-        "These nodes then build their state again, without the value"
-    )
+    name, first = at.run(work, late=f". The value may still be {'retried' if retry else 'skipped'}: repeat the command")
+    click.echo(f"{_value_title(name, (instance, index, checksum))} {'runs again' if retry else 'is skipped'}")
+    if first is not None and not retry and first.value[:2] == (instance, index):
+        _skip_following(at, name, first, yes)
+    click.echo("If a node has raised the alarm restart-needed, restart it. `paxos run` does this by itself")
+
+
+def _value_title(name: str, value: tuple[int, int, str]) -> str:
+    return f"{group_title(name)}: the value at index {value[1]} of instance {value[0]}"
+
+
+def _skip_following(at: Target, name: str, first: FailedValue, yes: bool) -> None:
+    while (failure := _next_failure(at, name, first.chosen)) is not None:
+        title = f"{_value_title(name, failure.value)} ({failure.what})"
+        how = f"To skip it: paxos admin skip {' '.join(map(str, failure.value))}{how_to_name(name)[0]}"
+        if failure.succeeded:
+            raise RequestFailed(
+                f"{title} is not skipped, because it has succeeded before. Remove the cause of its failure"
+            )
+        if failure.what != first.what or failure.value[0] >= first.chosen:
+            raise RequestFailed(f"{title} has failed, too, but it is a newer call or has another cause. {how}")
+        if failure.unsure and not yes:
+            doubt = f"{title} has failed, too. Nodes {failure.unsure} are silent or have restarted, and may have acknowledged it"
+            if not sys.stdin.isatty():
+                raise RequestFailed(f"{doubt}. {how}. With --yes, that command also skips the following ones")
+            click.confirm(f"{doubt}. Skip it?", abort=True, err=True)
+        at.run(lambda client: _group(client, name).admin.skip(*failure.value, timeout=TIMEOUT), late=f". {how}")
+        click.echo(f"{title} is skipped")
+
+
+def _next_failure(at: Target, name: str, before: int) -> FailedValue | None:
+    """Returns the next value at which the node stops. Waits for the node if it opens again by itself."""
+    begun = time.monotonic()
+    while True:
+        try:
+            failure: FailedValue | None = at.run(
+                lambda client: client.ask("NEXTFAILURE", TIMEOUT, group=name, before=before)
+            )
+        except RequestFailed as error:
+            if time.monotonic() > begun + TIMEOUT:
+                click.echo(f"the following calls were not examined: {error}", err=True)
+                return None
+        else:
+            if failure is None or not failure.skipped:
+                return failure
+            if time.monotonic() > begun + REOPENS:
+                return None
+        time.sleep(HANG_CHECK)
 
 
 async def _failed_group(client: Operator) -> str:

@@ -233,6 +233,9 @@ class GroupRuntime:
             only_values = self._handle_events() and queued and not applier.suspended
             if applier.suspended and not applier.applying:
                 self.recovery.advance(self._read_records)
+                if not (applier.suspended or applier.applying):  # the next instance may pause the group again
+                    self.guard(self.publisher.go_on)
+                    self.guard(self.checkpoints.start_postponed)
             if applier.applying:  # on another thread
                 self._await_method(notify)
             else:
@@ -276,8 +279,8 @@ class GroupRuntime:
             self._handle_during_hang(new)
             return False
         for event in new:
-            if type(event) is Chosen and (runs := event.runs) and (len(runs) > 1 or runs[0][0] == SKIPS):
-                self.guard(self.skip_vote.learn, event.instance, runs)
+            if type(event) is Chosen:
+                self.guard(self.skip_vote.learn, event.instance, event.runs)
         self._events += new
         return bool(new)
 
@@ -362,6 +365,7 @@ class GroupRuntime:
     def _handle_event(self, event: EngineEvent) -> None:
         if type(event) is ReadAnswer:
             self.applier.check_claim(event.index)  # a new read index proves that no later instance was chosen
+            self.skip_vote.note_read_index(event.index)
             self.reads.readable(event.index, event.token)
         elif type(event) is PeerMessage:
             self.guard(self.peers.receive, event.node, event.data)
@@ -373,6 +377,7 @@ class GroupRuntime:
                 self.applier.marked.share_lease()
         elif type(event) is MembershipChanged:
             self.members.mark_changed()
+            self.skip_vote.follow_members()
         elif type(event) is LogMessage:
             if event.alarm is None:
                 self.alarms.log(event.level, "%s", event.text)
@@ -414,6 +419,8 @@ class GroupRuntime:
         if not settled:
             return
         self.applier.leader_found()
+        if self.skip_vote.needs_read_index():
+            self.reads.prompt()
         self.checks.send_objection()
         # A node that has taken over as leader knows all instances that were chosen before it took over. So if this node
         # is the leader, its watermark can disprove a state machine's last applied instance. Another leader's watermark

@@ -31,6 +31,7 @@ from paxos.group.members.known_leader import Leader
 from paxos.group.system.group_table import GroupRow
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import Completion
+from paxos.machine.failed_calls import CallUndone
 from paxos.machine.outcomes import compared
 from paxos.machine.replicated import begin_snapshot, storing
 from paxos.machine.statemachine import (
@@ -118,7 +119,11 @@ class Watched(StateMachine):
         if instance != self.applied + 1:
             raise Violation(f"node {self.node} applied instance {instance} after instance {self.applied}")
         self.applied = instance
-        results: Sequence[object] = self.checked(partial(self.inner.apply_batch, instance), values)
+        try:
+            results: Sequence[object] = self.checked(partial(self.inner.apply_batch, instance), values)
+        except CallUndone:
+            self.applied -= 1  # the group gives the instance again
+            raise
         self._changed()
         if not self.replica.copy:
             self.replica.cluster.compare(self, instance, values, results)

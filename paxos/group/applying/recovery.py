@@ -332,11 +332,11 @@ class GroupRecovery:
             first += len(values)
 
     def _wanted(self) -> int:
-        """Returns the next instance to read. A stopped group applies nothing, but must keep reading to see skip records."""
+        """Returns the next instance to read. A halted group applies nothing, but must keep reading to see skip records."""
         after = self._applier.applied + 1
-        return max(after, self._next, self._checkpoints.newest) if self._applier.stopped else after
+        return max(after, self._next, self._checkpoints.newest) if self._applier.halted else after
 
     def _end(self) -> None:
         applier, first_instance = self._applier, self._engine.first_instance()
         self._state.change(StateChange.LOSE_STATE if applier.applied + 1 < first_instance else StateChange.RECOVER)
-        applier.continue_from(max(self._wanted(), first_instance if applier.stopped else 0))
+        applier.continue_from(max(self._wanted(), first_instance if applier.halted else 0))

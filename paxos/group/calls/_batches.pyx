@@ -134,7 +134,7 @@ cdef class _Attempt:
         cdef Series series = self.ticket.series
         if len(series.id) != sizeof(head.caller):
             raise ValueError(f"the id of a caller must have {sizeof(head.caller)} bytes, but it is {series.id!r}")
-        head.kind, head.skipped, head.machine, head.count = CALLS_KIND, 0, <uint32_t>self.batch.machine, count
+        head.kind, head.padding, head.machine, head.count = CALLS_KIND, 0, <uint32_t>self.batch.machine, count
         memcpy(head.caller, <const char *>series.id, sizeof(head.caller))
         head.number, head.watermark, head.expiry = self.ticket.number, series.watermark, <uint64_t>self.expiry
         cdef bytes record = PyBytes_FromStringAndSize(NULL, sizeof(CallHead) + len(value))

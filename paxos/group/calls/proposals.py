@@ -32,7 +32,7 @@ from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._receiver import Callers, raw_size
 from paxos.native.engine.engine_events import UNKNOWN
 
-#: The code for the proposals in an instance with a skipped value. The engine itself never reports this code.
+#: The code for a proposal with a skipped value. The engine itself never reports this code.
 SKIPPED: Final = -1
 #: The errors of proposals that have ended without results, by the code in their event.
 SETTLED: Final[dict[int, tuple[type[PaxosError], str]]] = {
@@ -45,7 +45,7 @@ SETTLED: Final[dict[int, tuple[type[PaxosError], str]]] = {
     ),
     SKIPPED: (
         OutcomeUnknown,
-        "an operator has skipped this value, or one that was chosen together with it. Read the state before you try again",
+        "an operator has skipped this value, or one that was proposed together with it. Read the state before you try again",
     ),
 }
 #: If the engine has not ended a proposal this many ns after its deadline, the group ends it.

@@ -188,6 +188,10 @@ class CheckpointManager:
             return None
         return taken, max(taken + 1, 0 if newest is None else newest.raw_size)
 
+    def oldest(self) -> int:
+        """Returns the instance of the oldest checkpoint on the disk, or 0."""
+        return min([each.instance for each in CheckpointStore(self._engine.files()).list()], default=0)
+
     def obstacle(self) -> str | None:
         """Returns why this group cannot make a checkpoint. None: it can, though it may have to wait for other groups."""
         if self._state.suspended:

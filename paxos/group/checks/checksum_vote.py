@@ -163,7 +163,11 @@ class Checks:
             due = round_.asked is not None or self._may_sample(IDLE_SPACING)
         else:
             due = hurried or (round_.moved == now and now - round_.begun >= BUSY)
-        if due and not applier.suspended and applier.failed_calls.sure(results.first) >= results.first:
+        if (
+            due
+            and not (applier.suspended or applier.paused)
+            and applier.failed_calls.sure(results.first) >= results.first
+        ):
             self._ask(round_, idle)
         return True
 
@@ -240,7 +244,7 @@ class Checks:
     def _compute(self, question: AskResults, then: Callable[[], object]) -> None:
         """Computes the checksums of the open range, if the request refers to the current state. Then calls ``then``."""
         applier = self._applier
-        if question.end != applier.applied + 1 or applier.stopped or question.revision != self._results.revision:
+        if question.end != applier.applied + 1 or applier.halted or question.revision != self._results.revision:
             then()
             return
         work = partial(applier.machines.checksums, question.end, question.samples)
@@ -329,7 +333,7 @@ class Checks:
     def follow_objections(self) -> None:
         """Stops this node if a majority objects, and this node contradicts what an objector computed before restarting."""
         applier, objections = self._applier, self._objections
-        if objections is None or applier.stopped:
+        if objections is None or applier.halted:
             return
         for node, objection in objections.items():
             if isinstance(objection, Objection) and objection.end <= applier.applied + 1 and not applier.applying:

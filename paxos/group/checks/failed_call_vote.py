@@ -142,7 +142,7 @@ class Verdicts:
                 return event
             self._keep(event)
         while self._has_work() and not applier.applying and not applier.state.closed:
-            if applier.stopped or applier.suspended:
+            if applier.halted or applier.suspended:
                 self._answer_questions()
             elif self._is_released():
                 self._release()
@@ -302,7 +302,7 @@ class Verdicts:
         failures = [each.key for each in calls.open.values() if each.instance >= question.first]
         known = failures[MOST_FAILURES][0] if len(failures) > MOST_FAILURES else end
         own = None if self._round is None else self._round.checksums.get((question.end, checksum_of(question.samples)))
-        sure, stopped = min(calls.sure(end), known), self._applier.stopped
+        sure, stopped = min(calls.sure(end), known), self._applier.stopped and not self._applier.paused
         initial = calls.open[question.first].initial if question.first in calls.open else ()
         unconverted = [at for at, _ in failures[:MOST_FAILURES] if calls.open[at].unconverted]
         return Failures(
@@ -312,7 +312,10 @@ class Verdicts:
     # -- the node that asks
 
     def _tick(self, first: int) -> None:
-        if (round_ := self._round) is None or not first == round_.first == self._calls.doubt or self._applier.stopped:
+        if (round_ := self._round) is None or not first == round_.first == self._calls.doubt:
+            return
+        if self._applier.halted:
+            self._round = None  # the vote begins again if the group goes on
             return
         round_.ticks += 1
         round_.asks = True
@@ -356,7 +359,7 @@ class Verdicts:
 
     def _on_answer(self, node: int, answer: Failures) -> None:
         round_, own = self._round, self._applier.state.node_id
-        if round_ is None or not answer.first == round_.first == self._calls.doubt or self._applier.stopped:
+        if round_ is None or not answer.first == round_.first == self._calls.doubt or self._applier.halted:
             return
         round_.heard[node] = answer
         if round_.question is None or own not in round_.heard:

@@ -181,13 +181,13 @@ class Publisher:
         return self._log.end - number if feed.origin and self._log.begin <= number <= self._log.end else 0
 
     def go_on(self) -> None:
-        """Does the work that has waited for a verdict (rule 64)."""
+        """Does the work that has waited for a verdict, or for the end of a pause (rules 64 and 78)."""
         self._publish()
         if self._in_doubt:
             self._run_slice()
 
     def _run_slice(self) -> None:
-        self._in_doubt = self._applier.failed_calls.doubt is not None
+        self._in_doubt = self._applier.paused or self._applier.failed_calls.doubt is not None
         if self._in_doubt:
             return
         if not self._late:
@@ -299,7 +299,7 @@ class Publisher:
         """Gives the new events to the feeds of their topics. The work for an event does not depend on feeds of other topics."""
         if not self.feeds or not self._state.serves:  # after a failure, the event log may hold a half-applied instance
             return
-        if self._applier.failed_calls.doubt is not None:
+        if self._applier.paused or self._applier.failed_calls.doubt is not None:
             return
         news = self._log.take_news()
         if news is None or next(iter(self.feeds)).origin != self.origin():

@@ -43,6 +43,22 @@ class FailureHandler:
         if ends_process(error):
             raise error
 
+    def undecided(self, value: ValueId, why: Exception) -> None:
+        """Stops a group that waits at a call, about which the nodes cannot decide by themselves (rule 78)."""
+        self.failed_at, error = value.instance, why.__cause__ or why
+        which, way_out = advice(value, self._state.name)
+        self._state.set_table_at(self._machines.table_at)
+        self._alarms.sound(
+            "apply-failed",
+            "the state machine has stopped at instance %d%s: %s. This node applies no values, but still votes. It goes on by "
+            "itself if another node has applied the call, or if the nodes decide that it fails; see docs/how-to/repair.md%s. "
+            "Add --retry (retry=True) to run the call again instead, without a time limit",
+            value.instance, which, why, way_out, instance=value.instance, index=value.index, checksum=value.checksum,
+            error=error,
+        )  # fmt: skip
+        text = f"the state machine of this node has stopped at instance {value.instance}: {error_repr(error)}"
+        self._state.fail(error, text, value.instance + 1)
+
     def overruled(self, applied: int, error: OtherOutcome | None = None) -> None:
         """Stops a node that disagrees with a verdict (rule 64). No ``error`` means that no majority shares its failed call."""
         calls = self._machines.system.failed_calls

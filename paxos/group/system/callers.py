@@ -14,18 +14,18 @@ Whether a batch is applied never depends on a stored result.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 import msgspec
 
 from paxos.group.system._callers import NODES, WINDOW, CallerBatch, CallerStore, client_name
-from paxos.group.system.answers import MALFORMED, Answer, AnswerCode, Given, GivenMany, Step, answer_of
+from paxos.group.system.answers import MALFORMED, Answer, AnswerCode, Given, GivenMany, Step, answer_of, forgotten
 from paxos.group.system.records import Calls
 from paxos.machine.statemachine import RESERVED, StateMachine
 
-__all__ = ["LEFT_OUT", "NODES", "WINDOW", "CallerTable", "client_name"]
+__all__ = ["NODES", "WINDOW", "CallerTable", "client_name"]
 
 #: A group keeps this many bytes of results. Above that, it drops the results of the largest callers of the largest user.
 BUDGET: Final = 64 << 20
@@ -37,13 +37,6 @@ _TABLE: Final = struct.Struct("<I")  # callers
 _CALLER: Final = struct.Struct("<16sQQQI")  # name, until, due, watermark, batches
 _BATCH: Final = struct.Struct("<QI")  # number, size of the results
 
-
-class _LeftOut(bytes):
-    """The type of ``LEFT_OUT``."""
-
-
-#: The placeholder in a batch for a value that the cluster has skipped.
-LEFT_OUT: Final = _LeftOut()
 
 #: See ``CallerBatch.stored``.
 _Stored = bytes | list[bytes] | int | None
@@ -89,27 +82,18 @@ class CallerTable(CallerStore):
         if type(batch) is not CallerBatch:
             earlier: Answer | Given | GivenMany = batch
             return earlier
-        offsets: Sequence[int] = range(count)
-        if record.skipped:
-            offsets = [offset for offset, value in enumerate(values or ()) if value is not LEFT_OUT]
-            values = [value for value in values or () if value is not LEFT_OUT]
-        keep = partial(self._keep, batch, count, offsets, applies(record.machine))
+        keep = partial(self._keep, batch, applies(record.machine))
         given: Given | GivenMany
         if values is None:
             given = step.give(record.machine, record.value, partial(_of_one, keep))
         else:
-            given = step.give_many(record.machine, values, offsets, keep)
+            given = step.give_many(record.machine, values, range(count), keep)
         batch.given = given
         return given
 
-    def _keep(
-        self, batch: CallerBatch, count: int, offsets: Sequence[int], known: bool, results: list[object]
-    ) -> Answer:
-        """Stores the results of the values at ``offsets``, and returns the answer. The other values were skipped."""
-        answer = Answer(AnswerCode.DONE, results)
-        if not known or len(offsets) < count:
-            found = dict(zip(offsets, results if known else [AnswerCode.NOT_KEPT] * len(results), strict=True))
-            answer = answer_of([found.get(offset, AnswerCode.FENCED) for offset in range(count)])
+    def _keep(self, batch: CallerBatch, known: bool, results: list[object]) -> Answer:
+        """Stores the results of the values, and returns the answer."""
+        answer = answer_of(results if known else forgotten(results))
         self.keep(batch, answer.result)
         return answer
 

@@ -121,6 +121,11 @@ class FailedCalls:
         """Calls ``call`` whenever the node starts to wait for a verdict, on the thread of the state machine."""
         self._watcher = call
 
+    def report(self, what: str, instance: int, error: Exception) -> None:
+        """Lets the node report a failed call that needs no verdict (rule 78)."""
+        self.unreported[what] = instance, error
+        self._watcher()
+
     def _begin_doubt(self, instance: int) -> Failure:
         if instance not in self.raised:
             self.raised[instance] = LocalFailures()

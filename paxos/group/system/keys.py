@@ -16,8 +16,18 @@ from typing import Final
 import msgspec
 
 from paxos.group.system._keystore import KeyStore
-from paxos.group.system.answers import EXPIRED, FULL, MALFORMED, Answer, AnswerCode, GivenMany, Step, answer_of, packed
-from paxos.group.system.callers import LEFT_OUT
+from paxos.group.system.answers import (
+    EXPIRED,
+    FULL,
+    MALFORMED,
+    Answer,
+    AnswerCode,
+    GivenMany,
+    Step,
+    answer_of,
+    forgotten,
+    packed,
+)
 from paxos.group.system.records import AbandonKey, KeyedCalls
 from paxos.machine.statemachine import RESERVED
 
@@ -93,7 +103,7 @@ class KeyTable:
         """
         digests = record.rest
         if values is None and not record.count:
-            digests, values = digests[:_EACH], [LEFT_OUT if record.skipped else digests[_EACH:]]
+            digests, values = digests[:_EACH], [digests[_EACH:]]
         count = record.count or 1
         if values is None or len(digests) != _EACH * count or record.machine >= RESERVED:
             return MALFORMED
@@ -105,7 +115,7 @@ class KeyTable:
         elif record.version not in (0, version):
             refusal = AnswerCode.OTHER_VERSION
         # In a usual batch, the value of each new key is applied, as long as the table has room for the key.
-        usual = refusal is None and not record.skipped and (not record.version or all(values))
+        usual = refusal is None and (not record.version or all(values))
         others: dict[int, object] = {}  # the outcomes of the values that are not applied now, by their indexes
         at = 0
         while (at := self._store.add_new(digests, at, until, self.limit, record.user) if usual else at) < count:
@@ -117,13 +127,10 @@ class KeyTable:
                 others[at] = AnswerCode.OTHER_VALUE if reused else self._outcome(key, *entry[2:])
             elif refusal is not None:
                 others[at] = refusal
-            elif record.version and not values[at] and values[at] is not LEFT_OUT:
+            elif record.version and not values[at]:
                 others[at] = AnswerCode.OTHER_VERSION
             elif entry is None and not self._store.room(self.limit, record.user):
                 others[at] = AnswerCode.FULL
-            elif values[at] is LEFT_OUT:
-                self._store.add(key, fingerprint, until, _SKIPPED, record.user)
-                others[at] = AnswerCode.FENCED
             else:
                 self._store.add(key, fingerprint, until, _NO_RESULT, record.user)
             at += 1
@@ -173,14 +180,16 @@ class KeyTable:
         results: list[object],
     ) -> Answer:
         """Stores the results of the values at ``offsets``, and returns the answer. Runs after all records of the instance."""
-        if known:
-            applied = b"".join([digests[_EACH * at : _EACH * (at + 1)] for at in offsets]) if others else digests
-            for at in self._store.keep_bytes(applied, _BYTES, results):
-                if (data := packed(results[at])) is not None:
-                    self._store.keep(_key_at(applied, at), _MSGPACK, data)
-            if not others and not asked:
-                return Answer(AnswerCode.DONE, results)
-        outcomes = dict(zip(offsets, results if known else [AnswerCode.NOT_KEPT] * len(results), strict=True))
+        results = results if known else forgotten(results)
+        applied = b"".join([digests[_EACH * at : _EACH * (at + 1)] for at in offsets]) if others else digests
+        for at in (unusual := self._store.keep_bytes(applied, _BYTES, results)):
+            if results[at] is AnswerCode.FENCED:
+                self._store.keep(_key_at(applied, at), _SKIPPED, b"")
+            elif known and (data := packed(results[at])) is not None:
+                self._store.keep(_key_at(applied, at), _MSGPACK, data)
+        if not others and not asked:
+            return answer_of(results) if unusual else Answer(AnswerCode.DONE, results)
+        outcomes = dict(zip(offsets, results, strict=True))
         if asked:  # a duplicate call in the same instance gets the result even if the result cannot be stored
             self._asked = {}
             asked |= {key: result for at, result in outcomes.items() if (key := _key_at(digests, at)) in asked}

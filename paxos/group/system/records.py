@@ -1,7 +1,7 @@
 """All records that the library writes into the values of a group, and the one function that decodes them.
 
-The records are values for the reserved id ``SYSTEM``; :mod:`paxos.group.system.system_machine` applies them. Only :class:`Skip`
-and :class:`Tombstone` have their own id, because a node whose state machine has failed must read them without applying anything.
+The records are values for the reserved id ``SYSTEM``; :mod:`paxos.group.system.system_machine` applies them. Only
+:class:`AboutValue` and :class:`Tombstone` have their own id, because a failed node must read them without applying anything.
 
 Each record begins with four bytes: 1, its kind, and two zeros. The rest has one of two encodings:
 
@@ -26,7 +26,7 @@ from paxos.machine.inspection import Span
 
 #: The id of the system state machine. native/protocol/_batch_timestamps.pxd repeats this number.
 SYSTEM: Final = 0xFFFF_FFFC
-#: The id for :class:`Skip` and :class:`Tombstone` records.
+#: The id for :class:`AboutValue` and :class:`Tombstone` records.
 SKIPS: Final = 0xFFFF_FFFE
 #: The id for a batch with several values: a :class:`Calls` or :class:`KeyedCalls` record, and then the values as they are.
 #: native/engine/_receiver.pyx repeats this number.
@@ -146,7 +146,7 @@ class KeyedCalls(_Fixed):
     #: The bytes in ``rest`` for each call.
     EACH: ClassVar[int] = 32
 
-    skipped: int
+    padding: int
     machine: int
     count: int
     version: int
@@ -168,8 +168,7 @@ class Calls(_Fixed):
     PREFIX = _prefix(19)
     LAYOUT = struct.Struct("<4sIII16sQQQ")
 
-    skipped: int
-    """1 if the cluster may have skipped values of the batch, else 0."""
+    padding: int
     machine: int
     count: int
     """The number of values that follow the record, under the id ``CALLS``. 0: the record contains the only value."""
@@ -376,12 +375,30 @@ class Verdict(_Tagged, frozen=True, omit_defaults=True):
     checksums: Checksums | None = None
 
 
-class Skip(_Tagged, frozen=True):
-    """Decides that all nodes skip a value (rule 33). The fields are those of :class:`paxos.group.system.skip_list.ValueId`."""
+class AboutValue(_Tagged, frozen=True):
+    """A record about an earlier value. The fields are those of :class:`paxos.group.system.rulings.ValueId`."""
 
     instance: Annotated[int, msgspec.Meta(ge=0)]
     index: _Unsigned32
     checksum: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{8}\Z")]
+
+
+class Skip(AboutValue, frozen=True):
+    """Decides that all nodes skip a value (rule 33)."""
+
+
+class Failing(AboutValue, frozen=True):
+    """Announces a :class:`Failed` record. A node that joins after the announcement waits for the decision (rule 78)."""
+
+
+class Failed(AboutValue, frozen=True):
+    """Decides that a call fails with ``outcome``, unless an earlier record has skipped or retried it (rule 78)."""
+
+    outcome: bytes
+
+
+class TryAgain(AboutValue, frozen=True):
+    """Lets the nodes run a call again, without a time limit, unless an earlier record has skipped or failed it (rule 78)."""
 
 
 class Tombstone(_Tagged, frozen=True):
@@ -505,6 +522,7 @@ _Rare = (
     Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch | RestoreGroup | EndRestore
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
     | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Verdict | Resume | CheckAgain | Rollback | ConvertAgain
+    | Failing | Failed | TryAgain
 )  # fmt: skip
 Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | _Rare
 

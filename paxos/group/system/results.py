@@ -237,8 +237,9 @@ class Results:
 
     def note_failure(self, instance: int, total: int) -> None:
         """Call this if an instance has failed. ``total`` is ``tally.total`` without the results of this instance."""
-        self.tally.total = total
+        self.tally.total, present = total, self.tally.total
         check = self.so_far(instance)
+        self.tally.total = present  # the instance may go on (rule 78)
         self.before_failure = check if check is not None and check.checksums else None
 
     def computed(self) -> list[Checksums]:

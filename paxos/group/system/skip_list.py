@@ -6,48 +6,31 @@ applies the log again. A node that has lost this file learns the values again fr
 
 The file has a line for each value: instance, index, checksum, the instance of the record,
 and whether the state of this node contains the value. Before the record is chosen, its instance is ``UNDECIDED``.
+
+A call that fails without an operator needs less care, because no state contains it. It only gets a ruling (rule 78).
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Final, NamedTuple, cast
+from contextlib import suppress
+from typing import Final, cast
 
 from msgspec.structs import replace
 
 from paxos.errors import ConfigError, StorageError, UnknownVersion, how_to_name
-from paxos.group.system.answers import Runs
-from paxos.group.system.callers import LEFT_OUT
-from paxos.group.system.records import (
-    BATCHES,
-    CALLS,
-    SKIPS,
-    SYSTEM,
-    Calls,
-    JoinParts,
-    KeyedCalls,
-    Skip,
-    Tombstone,
-    decode,
-)
+from paxos.group.system.records import AboutValue, Failed, Failing, Skip, Tombstone, TryAgain, decode
+from paxos.group.system.rulings import Ruling, Rulings, ValueId, damaged
 from paxos.logger import logger
 from paxos.native.log import quarantine_mark
 from paxos.native.log._python_files import Files
 
+__all__ = ["UNDECIDED", "SkipList", "ValueId", "advice", "record_in", "value_id", "value_of"]
+
 UNDECIDED: Final = (1 << 64) - 1
 FILE: Final = "skipped"
 ASIDE: Final = "contains-skipped-"
-
-
-class ValueId(NamedTuple):
-    """Identifies a value in the log."""
-
-    instance: int
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nothing needs
-    """The index of the value in its instance, which may hold thousands of values."""
-    checksum: str
-    """The checksum of the value, as 8 hexadecimal digits."""
 
 
 def advice(value: ValueId | None, group: str) -> tuple[str, str]:
@@ -65,41 +48,17 @@ def advice(value: ValueId | None, group: str) -> tuple[str, str]:
     )
 
 
-def skipped_by(data: bytes) -> ValueId | None:
-    """Returns the value that a record for ``SKIPS`` names, or None for a tombstone.
-
-    Raises UnknownVersion if this build does not know the record.
-    """
+def record_in(data: bytes) -> AboutValue | None:
+    """Decodes a record for ``SKIPS``. Returns None for a tombstone. Raises UnknownVersion if this build does not know it."""
     if isinstance(record := decode(data), Tombstone):
         return None
-    if not isinstance(record, Skip):
+    if not isinstance(record, AboutValue):
         raise UnknownVersion("a record about a skipped value has an unknown format: install the release that wrote it")
+    return record
+
+
+def value_of(record: AboutValue) -> ValueId:
     return ValueId(record.instance, record.index, record.checksum)
-
-
-def _without_value(data: bytes) -> bytes:
-    """Returns the replacement for a system record whose value is skipped.
-
-    The replacement applies nothing. It also keeps further attempts with the same key or batch from being applied.
-    """
-    record = decode(data)
-    if isinstance(record, JoinParts) and record.machine == SYSTEM:
-        record = decode(bytes(record.beginning))  # the key or caller of a large value is at its beginning
-    if isinstance(record, Calls):
-        return replace(record, skipped=1, value=b"").encode()
-    if isinstance(record, KeyedCalls):
-        return replace(record, skipped=1, rest=record.rest[: record.EACH]).encode()
-    return b""
-
-
-def _without_calls(run: list[bytes], indexes: set[int]) -> list[bytes]:
-    """Returns a run for the id ``CALLS`` with ``LEFT_OUT`` at these indexes. The other values of a batch are applied."""
-    left = [LEFT_OUT if index in indexes else value for index, value in enumerate(run)]
-    at = 0
-    while at < len(run) and isinstance(record := decode(run[at]), BATCHES):
-        left[at] = replace(record, skipped=1).encode()
-        at += 1 + record.count
-    return left
 
 
 def value_id(instance: object, index: object, checksum: object) -> ValueId:
@@ -121,21 +80,30 @@ class SkipList:
         self.instances: dict[int, dict[ValueId, int]] = {}
         #: The skipped values whose effects are in the state of this node.
         self._applied: frozenset[ValueId] = frozenset()
+        self.rulings = Rulings(files)
+        self._last = -1  # the highest instance of a decision in `instances`
+        self._checked = 0  # recorded checksums show that the nodes have applied the instances below this one
         if files is None or FILE not in files.names():
             return
         with files.open(FILE) as file:
             lines = file.read(0, file.size).decode("utf-8", "replace").splitlines()
         for line in lines:
             if (found := re.fullmatch(r"(\d+) (\d+) ([0-9a-f]{8}) (\d+) ([01])", line)) is None:
-                raise StorageError(
-                    f"{files.path}/{FILE} is damaged ({line[:80]!r}). Without it, this node may apply values that it has "
-                    "agreed to skip (rule 33). Repair the disk, or let a node with a new id take the place of this one: "
-                    "`paxos member replace`. Keep this directory until the new node votes"
-                )
+                raise damaged(files, FILE, repr(line[:80]))
             value = ValueId(int(found[1]), int(found[2]), found[3])
             self.instances.setdefault(value.instance, {})[value] = int(found[4])
+            self._last = max(self._last, int(found[4]))
             if found[5] == "1":
                 self._applied |= {value}
+            self._withdraw(value)
+
+    def reaches(self, instance: int) -> bool:
+        """Whether an entry or a ruling concerns this instance, or a later one."""
+        return instance <= self._last or instance <= self.rulings.last
+
+    def is_left_out(self, value: ValueId) -> bool:
+        """Whether a chosen record has skipped or failed this value."""
+        return self.decided(value) not in (None, UNDECIDED) or self.rulings[value].failed_at > 0
 
     def decided(self, value: ValueId) -> int | None:
         """Returns the instance of the record that has decided to skip this value.
@@ -166,6 +134,7 @@ class SkipList:
             ]
             quarantine_mark.replace(self._files, FILE, "".join(lines).encode())
         self.instances, self._applied = skips, applied
+        self._last = max([at for each in skips.values() for at in each.values()], default=-1)
 
     def decide(self, value: ValueId, instance: int, applied: bool) -> None:
         """Notes that the record in ``instance`` has decided to skip a value. ``applied``: see :meth:`add`.
@@ -177,6 +146,7 @@ class SkipList:
         except OSError as error:
             logger.error("a skipped value could not be stored, so the next start has to learn it again: %s", error)
             self.instances.setdefault(value.instance, {})[value] = instance
+            self._last = max(self._last, instance)
 
     def contains_skipped(self, instance: int) -> bool:
         """Whether a checkpoint of this instance may contain the effects of a skipped value (rule 34).
@@ -225,23 +195,83 @@ class SkipList:
         if self._files is not None and self.instances:
             quarantine_mark.hide_checkpoints(self._files, ASIDE, self.contains_skipped)
 
-    def leave_out(self, instance: int, runs: Runs) -> Runs:
-        """Returns the values of an instance without the skipped ones. The other values keep their indexes."""
-        indexes = {value.index for value in self.instances.get(instance, {})}
-        left: list[tuple[int, list[bytes]]] = []
-        at = 0
-        for id_, values in runs:
-            if id_ == CALLS:
-                left.append((id_, _without_calls(values, {index - at for index in indexes})))
-                at += len(values)
-                continue
-            left.append((id_, []))
-            for index, value in enumerate(values, at):
-                if index not in indexes:
-                    left[-1][1].append(value)
-                elif id_ == SYSTEM:
-                    left[-1][1].append(_without_value(value))
-                else:
-                    left += [(SKIPS, [b""]), (id_, [])]
-            at += len(values)
-        return left
+    # -- rulings (rule 78)
+
+    def held(self, instance: int) -> tuple[ValueId, str] | None:
+        """Returns a value that keeps this node from applying an instance, and the reason."""
+        if (value := self.undecided(instance)) is not None:
+            return value, "this node has agreed to skip the value, but the cluster has not decided yet"
+        for value in sorted(self.rulings.of(instance)):
+            if self.rulings[value].held and not self.is_left_out(value):
+                return value, self.rulings[value].held
+        return None
+
+    def hold(self, value: ValueId, why: str) -> None:
+        """Makes this node stop before a value, also after a restart, until the cluster says how to go on."""
+        if not self.is_left_out(value):
+            self._rule(value, replace(self.rulings[value], held=why))
+
+    def note_success(self, value: ValueId) -> None:
+        """Lets a call run again, because it has succeeded elsewhere."""
+        self._rule(value, Ruling(succeeded=True, retried_at=self.rulings[value].retried_at))
+
+    def note_checked(self, end: int) -> None:
+        """Notes that the log has a checksum or a verdict for the instances below ``end``."""
+        self._checked = max(self._checked, end)
+
+    def is_checked(self, instance: int) -> bool:
+        return instance < self._checked
+
+    def succeeded(self, instance: int) -> bool:
+        """Whether another node is known to have finished the calls of an instance that this node runs. Safe on any thread."""
+        ruled = self.rulings.of(instance)
+        return self.is_checked(instance) or (bool(ruled) and self.rulings[max(ruled)].succeeded)
+
+    def follow(self, record: AboutValue, instance: int) -> None:
+        """Notes the record in ``instance``. Only the first decision counts, so no earlier record on its value may be missing."""
+        ruling = self.rulings[value := value_of(record)]
+        if ruling.failed_at or (self.decided(value) or UNDECIDED) <= instance:
+            return
+        if isinstance(record, Skip):
+            self.decide(value, instance, False)
+        elif isinstance(record, TryAgain) and instance > ruling.retried_at:
+            self._rule(value, Ruling(succeeded=ruling.succeeded, retried_at=instance))
+        elif isinstance(record, Failing) and not (ruling.retried_at or ruling.announced_at):
+            held = ruling.held or "the call has failed on all earlier members"
+            self.rulings.note(value, replace(ruling, held=held, announced_at=instance))  # a restart reads it again
+        elif isinstance(record, Failed) and not ruling.retried_at:
+            self._rule(value, Ruling(failed_at=instance, outcome=record.outcome))
+            self._withdraw(value)
+
+    def _withdraw(self, value: ValueId) -> None:
+        """Forgets the agreement to skip a call that has failed first. The file may keep it."""
+        if self.rulings[value].failed_at and self.instances.get(value.instance, {}).pop(value, None):
+            self._last = max([at for each in self.instances.values() for at in each.values()], default=-1)
+
+    def _rule(self, value: ValueId, ruling: Ruling) -> None:
+        try:
+            self.rulings.store(value, ruling)
+        except OSError as error:
+            logger.error("the ruling on a call could not be stored, so the next start has to learn it again: %s", error)
+            self.rulings.note(value, ruling)
+
+    def prune(self, first: int) -> None:
+        """Forgets rulings below the instance ``first``, where the earliest replay begins."""
+        with suppress(OSError):  # the next start finds the files again
+            if self._files is not None and FILE in self._files.names():
+                self._write(self.instances, self._applied)  # otherwise a withdrawn agreement would outlive its ruling
+            self.rulings.prune(first)
+
+    def decision(self, value: ValueId) -> tuple[AboutValue, int] | None:
+        """Returns the record that says what becomes of a value, with its instance."""
+        ruling = self.rulings[value]
+        if ruling.failed_at:
+            return Failed(*value, ruling.outcome), ruling.failed_at
+        if (at := self.decided(value)) is not None and at != UNDECIDED:
+            return Skip(*value), at
+        return (TryAgain(*value), ruling.retried_at) if ruling.retried_at else None
+
+    def decisions(self) -> list[tuple[AboutValue, int]]:
+        """Returns :meth:`decision` for all values that have one."""
+        values = {value for each in self.instances.values() for value in each} | dict(self.rulings.items()).keys()
+        return [*filter(None, map(self.decision, sorted(values)))]

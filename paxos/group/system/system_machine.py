@@ -83,6 +83,8 @@ class SystemMachine(StateMachine):
         self.skipped: dict[ValueId, int] = {}
         #: Whether an exception has interrupted the records of an instance. Only a restore repairs the state then.
         self.torn = False
+        #: Whether :meth:`apply_cluster_records` has changed more than the times. Only a restore makes the state whole again.
+        self.ahead = False
 
     def use_table(self, table: GroupTable) -> None:
         """Applies the records about groups to another table from now on."""
@@ -152,6 +154,7 @@ class SystemMachine(StateMachine):
 
     def _cluster_answer(self, instance: int, record: r.Record | None) -> object:
         if isinstance(record, r.TableRecord | r.Knows | r.Raise | r.Rollback | r.Bind):
+            self.ahead = True
             return self._dispatch(instance, record, Step())
         return DONE
 
@@ -241,4 +244,4 @@ class SystemMachine(StateMachine):
         self.results.restore(take)
         self.failed_calls.restore(take)
         self.events.restore(take)
-        self.torn = False
+        self.torn = self.ahead = False

@@ -190,7 +190,11 @@ class AskSkip(Message, frozen=True):
 class SkipReply(AnswerMessage, frozen=True):
     question: AskSkip
     reply: U32  # a ``skip_vote.Reply``
-    decided: U64 = 0  # the instance of the record that has decided to skip the value; 0: the sender knows none
+    decided: U64 = 0  # the instance of the record that says what becomes of the value; 0: the sender knows none
+    record: Data = b""  # that record
+    counts: bool = False  # the sender has stored that the call has failed at its first attempt (rule 78)
+    succeeded: bool = False  # the sender has run the call to its end
+    restarted: bool = False  # an earlier process of the sender may have run the call
 
 
 # -- members: members/

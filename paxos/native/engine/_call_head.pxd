@@ -11,7 +11,7 @@ cdef enum:
 
 cdef struct CallHead:
     uint32_t kind
-    uint32_t skipped
+    uint32_t padding
     uint32_t machine
     uint32_t count
     uint8_t caller[16]

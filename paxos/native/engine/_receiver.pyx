@@ -34,6 +34,7 @@ from paxos.native.protocol._types cimport VALUE_BATCH, ChunkHead, Stamp, value_u
 
 from paxos.errors import PaxosError
 from paxos.machine import statemachine
+from paxos.machine.failed_calls import CallUndone
 
 cdef uint32_t RESERVED = statemachine.RESERVED
 cdef uint32_t JSON_KIND = 0x1101    # the first bytes of a JSON-encoded record; see group/system/records.py
@@ -74,7 +75,7 @@ cdef bint _is_batch(const ChunkHead *head, const uint8_t *body, CallHead *record
         return False
     memcpy(&length, body, 4)
     memcpy(record, body + 4, sizeof(CallHead))
-    if length < sizeof(CallHead) or record.kind != CALLS_KIND or record.skipped:
+    if length < sizeof(CallHead) or record.kind != CALLS_KIND:
         return False
     return <uint64_t>record.count + 1 == head.count and (record.count == 0) == (head.machine == SYSTEM)
 
@@ -309,6 +310,9 @@ cdef class Receiver:
                 answers = self.calls.leave(results)
         except BaseException as error:
             self.applying = False
+            if type(error) is CallUndone:
+                _pause(self, d, e, end, entries, values, starts, total, error)
+                return 0
             self.tally.total = total        # roll back: the checksum of the earlier instances is still useful
             position = position if position is None or starts is None else _entry_index(starts, position)
             self.raised(e.instance, entries, position, error, _own_chunks(d, e.value.data, end))
@@ -387,11 +391,27 @@ cdef list _takers(const Event *e):
 cdef int _withhold(Receiver receiver, const Queues *d, const Event *e, const uint8_t *end, list entries, list results,
                    list starts, list answers) except -1:
     """Runs instead of the last part of `Receiver.take` after a call has failed, and withholds the answers (rule 64)."""
+    receiver.fast_path = False
+    receiver.failed_calls.locate(e.instance, entries, lambda _, index: index if starts is None else _entry_index(starts, index))
+    receiver.withhold(e.instance, _takers(e), [results, answers], _own_calls(receiver, d, e, end, starts))
+    return 0
+
+
+cdef int _pause(Receiver receiver, const Queues *d, const Event *e, const uint8_t *end, list entries, list values, list starts,
+                uint32_t total, error) except -1:
+    """Leaves the rest of an instance to the general path, after a call was undone (rule 78)."""
+    index_of = int if starts is None else (lambda index: _entry_index(starts, index))
+    settled = _own_calls(receiver, d, e, end, starts)
+    receiver.undone(e.instance, <uint32_t>e.a, entries, values, index_of, total, error, _takers(e), settled)
+    return 0
+
+
+cdef list _own_calls(Receiver receiver, const Queues *d, const Event *e, const uint8_t *end, list starts):
+    """Like `_own_chunks`, but run 0 stands for the results of all values, and run 1 for the answers to all batches."""
     cdef const uint8_t *p = e.value.data
     cdef list settled = []
     cdef ChunkHead head
     cdef Py_ssize_t start = 0, chunk = 0, answered = 0
-    receiver.fast_path = False
     while p < end:
         memcpy(&head, p, sizeof(ChunkHead))
         p += sizeof(ChunkHead) + head.size
@@ -402,9 +422,7 @@ cdef int _withhold(Receiver receiver, const Queues *d, const Event *e, const uin
         start += head.count
         answered += head.machine != receiver.machine
         chunk += 1
-    receiver.failed_calls.locate(e.instance, entries, lambda _, index: index if starts is None else _entry_index(starts, index))
-    receiver.withhold(e.instance, _takers(e), [results, answers], settled)
-    return 0
+    return settled
 
 
 cdef list _own_chunks(const Queues *d, const uint8_t *p, const uint8_t *end):

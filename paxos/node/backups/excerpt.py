@@ -28,6 +28,7 @@ from paxos.group.system.agreed import wall_of
 from paxos.group.system.answers import Runs
 from paxos.group.system.deploy.schemas import Schemas, with_accepted_code
 from paxos.group.system.group_table import GroupRow
+from paxos.group.system.rulings import Ruling
 from paxos.group.system.skip_list import SkipList, ValueId
 from paxos.node.cluster.groups import Groups
 
@@ -41,6 +42,7 @@ class Head(msgspec.Struct, frozen=True):
     row: GroupRow | None
     schemas: Schemas
     skips: list[tuple[ValueId, int]]
+    rulings: list[tuple[ValueId, Ruling]]
     manifests: list[bytes]
     first: int
     end: int
@@ -124,7 +126,9 @@ def _records(
     rows = [] if name else [each for each in list(groups.table.rows.values()) if not each.restoring]
     kinds, held = {each.name: each.kind for each in rows}, {each.name for each in rows if each.id in groups.running}
     manifests = [each.encode() for each in starts]
-    yield _encode(Head(row, schemas, skipped, manifests, oldest, status.chosen, kinds, held, earliest))
+    yield _encode(
+        Head(row, schemas, skipped, skips.rulings.items(), manifests, oldest, status.chosen, kinds, held, earliest)
+    )
     for start in starts:
         for index, piece in start.pieces():
             pace()

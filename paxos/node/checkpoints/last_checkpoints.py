@@ -92,7 +92,7 @@ class Closing:
 
     def _waits(self, group: GroupRuntime) -> bool:
         applier, engine = group.applier, group.engine
-        if not (applier.machines.typed_in_memory or group.agreed.has_timers) or applier.stopped or applier.suspended:
+        if not (applier.machines.typed_in_memory or group.agreed.has_timers) or applier.halted or applier.suspended:
             return False
         if (group.proposals.waiting or applier.unproven()) and has_majority(group):
             return True

@@ -11,7 +11,7 @@ from paxos.errors import RecoveryRefused, UnknownVersion, kind_title, listed
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.deploy.schemas import Schemas, code_of
 from paxos.group.system.group_table import GroupRow, GroupTable
-from paxos.group.system.records import RARE, SKIPS, Skip
+from paxos.group.system.records import RARE, SKIPS
 from paxos.machine.deploy.schema import CODE
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.log._python_files import Files
@@ -158,8 +158,9 @@ def _numbers(source: ArchiveSource) -> dict[str, int]:
 
 def _recovered(source: ArchiveSource) -> SalvagedGroup:
     # A value stays skipped even if the decision came after the restore point.
-    skipped = [pair for each in source.skips.instances.values() for pair in each.items()]
-    late = [batch_value(SKIPS, [Skip(*value).encode()]) for value, at in skipped if value.instance < source.end <= at]
+    late = [
+        batch_value(SKIPS, [each.encode()]) for each, at in source.skips.decisions() if each.instance < source.end <= at
+    ]
     checkpoint = next((Checkpoint("the archive", source.store.files, each) for each in source.checkpoints), None)
     numbers = _numbers(source)
     return SalvagedGroup(

@@ -46,11 +46,12 @@ from paxos.group.system.records import (
     NewEpoch,
     NodeLeaving,
     RestoreGroup,
+    Skip,
     TableRecord,
     Verdict,
     decode,
 )
-from paxos.group.system.skip_list import SkipList, ValueId, skipped_by
+from paxos.group.system.skip_list import SkipList, record_in, value_of
 from paxos.kernel import sync_all
 from paxos.native.log._data_dir import sync_directory
 from paxos.native.log._python_files import Files
@@ -510,24 +511,29 @@ class ClusterMaker:
         chain, skips = self._write_values(group, values, chain, (first, end), list(logs.values()))
         for files in targets:
             known = SkipList(files)
-            for skipped, decided in skips.items():
-                known.add(skipped, decided)
+            for each in skips.instances.values():
+                for skipped, decided in each.items():
+                    known.add(skipped, decided)
+            for ruled, ruling in skips.rulings.items():
+                known.rulings.store(ruled, ruling)
         self.written[group] = _Written(first, end + len(more), chain, sorted(logs))
 
     def _write_values(
         self, group: int, values: Iterator[tuple[int, Value]], chain: int, span: tuple[int, int], logs: list[LogStore]
-    ) -> tuple[int, dict[ValueId, int]]:
+    ) -> tuple[int, SkipList]:
         """Writes the values to the logs. Returns the chain checksum after them, and the values to skip."""
         first, end = span
         size = 0
-        skips: dict[ValueId, int] = {}
+        skips = SkipList()
         for instance, value in values:
             if _SKIPS in value.data:
-                for skipped in filter(
-                    None, [skipped_by(data) for _, machine, data in value.values() if machine == SKIPS]
+                for record in filter(
+                    None, [record_in(data) for _, machine, data in value.values() if machine == SKIPS]
                 ):
-                    # If the checkpoint may contain a skipped value, all new nodes keep it.
-                    skips.setdefault(skipped, instance if skipped.instance >= first else skipped.instance)
+                    if record.instance >= first:
+                        skips.follow(record, instance)
+                    elif isinstance(record, Skip):  # the checkpoint may contain the value, so all new nodes keep it
+                        skips.add(value_of(record), record.instance)
             learned = learn_bytes(instance, chain, value)
             for log in logs:
                 log.append(LEARN, group, instance, learned)

@@ -17,7 +17,7 @@ import msgspec
 from paxos.errors import ConfigError
 from paxos.group.members.member_table import ChangeKind, Members
 from paxos.remote.rpc.rights import ANY_USER, CREATE, STATUS
-from paxos.status import GroupInfo, Leader, NodeStatus
+from paxos.status import FailedValue, GroupInfo, Leader, NodeStatus
 
 #: Seconds for which a node holds a long poll for a change. The node then answers anyway, to show that it still works.
 HOLD: Final = 5.0
@@ -129,12 +129,17 @@ VERBS: Final[dict[str, Verb]] = {
     "RESUME": Verb("resume", b"PAXOS.RESUME", _GROUP, VerbEffect.CLUSTER),
     "RESETTIME": Verb("reset_time", b"PAXOS.RESETTIME", _GROUP, VerbEffect.CLUSTER),
     "CHECKPOINT": Verb("checkpoint", b"PAXOS.CHECKPOINT", _GROUP, VerbEffect.NODE, {}, int, math.inf),
-    "SKIP": Verb("skip", b"PAXOS.SKIP", _KNOWN, VerbEffect.NODE, {"instance": int, "index": int, "checksum": str}),
+    "SKIP": Verb(
+        "skip", b"PAXOS.SKIP", _KNOWN, VerbEffect.NODE, {"instance": int, "index": int, "checksum": str, "retry": bool}
+    ),
     "TRANSFER": Verb("transfer", b"PAXOS.TRANSFER", _GROUP, VerbEffect.NODE, {"node_id": int}, Leader),
     "TRANSFERALL": Verb("transfer_all", b"PAXOS.TRANSFER", _NODE, VerbEffect.NODE, {"node_id": int}),
     "SETLEASE": Verb("set_lease", b"PAXOS.LEASE", _GROUP, VerbEffect.NODE, {"seconds": float}),
     # for the command line
     "OVERVIEW": Verb("overview", STATUS, _NODE, VerbEffect.NONE, {"every_group": bool}, dict[str, Any]),
+    "NEXTFAILURE": Verb(
+        "next_failure", b"PAXOS.SKIP", _NODE, VerbEffect.NODE, {"group": str, "before": int}, FailedValue | None
+    ),
     "WAITING": Verb("waiting", ANY_USER, _NODE, result=list[str]),
     "CATCHUP": Verb("catch_up", ANY_USER, _NODE),
     "TRYUPGRADE": Verb(

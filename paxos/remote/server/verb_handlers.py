@@ -84,6 +84,11 @@ def _try_rollback(calls: LocalNode, done: Completion, drop: list[str], timeout: 
     tasks.start(calls.runtime.cluster.rollbacks.try_reverses(drop, tasks.now() + nanoseconds(timeout)), done)
 
 
+def _next_failure(calls: LocalNode, done: Completion, group: str, before: int, timeout: float) -> None:
+    found = calls.runtime.groups.get(group) if group else calls.group
+    found.tasks.start(found.skip_vote.next_failure(before, found.tasks.now() + nanoseconds(timeout)), done)
+
+
 def _waiting(calls: LocalNode, done: Completion, timeout: float) -> None:
     engine = calls.runtime.engine
     reached = {engine.node_id, *(peer for peer, up in engine.peers().items() if up)}
@@ -126,6 +131,7 @@ _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "catch_up": _catch_up,
     "try_upgrade": _try_upgrade,
     "try_rollback": _try_rollback,
+    "next_failure": _next_failure,
     "waiting": _waiting,
     "overview": _overview,
     **{
