@@ -103,17 +103,10 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "agreed-value-applied",
         "33: a restarted node applies a value that it has agreed to skip",
-        "group/system/machines.py:_without_skipped",
-        "        if (value := self.skips.undecided(instance)) is not None:\n",
-        "        if (value := self.skips.undecided(instance)) is not None and self.skips.add(value, 0):\n",
+        "group/system/skip_list.py:held",
+        "(value := self.undecided(instance)) is not None",
+        "(value := None) is not None",
         hunt="explore skip",
-        more=(
-            (
-                "group/system/skip_list.py:leave_out",
-                "        indexes = {value.index for value in self.instances.get(instance, {})}\n",
-                "        indexes = {value.index for value, at in self.instances.get(instance, {}).items() if at}\n",
-            ),
-        ),
     ),
     Mutant(
         "checkpoint-with-skipped-value-restored",

@@ -318,6 +318,8 @@ class GroupRecovery:
             instance, chain, runs = self._values.popleft()
             self._next = instance + 1
             read_records(instance, runs)
+            if instance > applier.applied + 1 and not applier.halted:
+                break  # a pause has just ended, and the earlier instances come first
             if not applier.stopped:
                 applier.withheld.note_takers(instance, [ANY_NODE])
                 applier.failed_calls.look_ahead(self._copied(instance))

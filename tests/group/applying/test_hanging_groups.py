@@ -251,7 +251,7 @@ class FussyLonely(FussyHanging):
 
 
 @pytest.mark.parametrize("values", [[POISON], [1, POISON, 2], [POISON, 1, 2]], ids=str)
-def test_callers_at_a_slow_node_get_no_result_from_an_instance_with_a_skipped_value(values: list[int]) -> None:
+def test_callers_at_a_slow_node_get_the_results_of_all_values_but_the_skipped_one(values: list[int]) -> None:
     """Rule 34. The node never fails at the value, so its callers still wait when it applies the instance."""
 
     async def story(sim: Failing) -> None:
@@ -266,9 +266,9 @@ def test_callers_at_a_slow_node_get_no_result_from_an_instance_with_a_skipped_va
         await sim.restart(1, 2)
         await sim.total(1, "shop")
         HANGING.clear()
-        for call in calls:
-            with pytest.raises(paxos.OutcomeUnknown, match="skipped"):
-                await asyncio.wait_for(call, 10)
+        with pytest.raises(paxos.OutcomeUnknown, match="skipped"):
+            await asyncio.wait_for(calls.pop(alarm.index), 10)
+        assert await asyncio.gather(*calls) == [108, 110][: len(calls)]
         assert await sim.total(3, "shop") == 107 + sum(values) - POISON
 
     play(story, FussyHanging)

@@ -21,6 +21,7 @@ from nodes import DEADLINE, Journal, cluster
 from paxos.group.calls.large_values import LargeValueBudget, LargeValues
 from paxos.group.group import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
+from paxos.group.system.machines import Machines
 from paxos.group.system.parts import LIFETIME, PartTable
 from paxos.group.system.records import SYSTEM, JoinParts, KeyedCalls, ValuePart
 from paxos.group.system.skip_list import SkipList, ValueId
@@ -267,21 +268,13 @@ def test_waiting_parts_are_in_checkpoints() -> None:
     assert copy.unwrap(1, [(SYSTEM, [JoinParts(1, 5, 1, 0, memoryview(b"a ")).encode()])]).runs == [(0, [b"a part"])]
 
 
-def fence_instead(record: bytes) -> bytes:
-    skips = SkipList()
-    skips.add(ValueId(1, 0, "00000000"), 2)
-    return skips.leave_out(1, [(SYSTEM, [record])])[0][1][0]
-
-
 def test_a_skipped_large_value_fences_its_key() -> None:
-    record = KeyedCalls(0, 1, 0, 2, 3, 4, 0, b"k" * 32 + LONG).encode()
-    assert (
-        fence_instead(JoinParts(1, 5, 1, SYSTEM, memoryview(record)[:80]).encode())
-        == KeyedCalls(1, 1, 0, 2, 3, 4, 0, b"k" * 32).encode()
-    )
-    assert one(SystemMachine({}, {}), fence_instead(JoinParts(1, 5, 1, 0, memoryview(LONG)).encode())) == Answer(
-        AnswerCode.MALFORMED
-    )
+    machines = Machines({0: paxos.StateMachine()}, {}, SkipList())
+    machines.skips.add(ValueId(1, 0, "00000000"), 3)
+    record = memoryview(KeyedCalls(0, 0, 0, 0, 3, 4, 0, b"k" * 32 + LONG).encode())
+    machines.apply(0, [(SYSTEM, [ValuePart(1, 5, 0, record[80:]).encode()])])
+    for instance, last in (1, JoinParts(1, 5, 1, SYSTEM, record[:80]).encode()), (2, bytes(record)):
+        assert machines.apply(instance, [(SYSTEM, [last])]) == [[Answer(AnswerCode.NOT_KEPT, [AnswerCode.FENCED])]]
 
 
 def test_nodes_take_large_values_with_and_without_keys(tmp_path: Path) -> None:

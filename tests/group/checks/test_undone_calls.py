@@ -297,8 +297,7 @@ def test_many_failures_stop_neither_checkpoints_nor_events(count: int, monkeypat
         event = asyncio.ensure_future(anext(sim[1].events("", timeout=600)))
         failing = asyncio.gather(fail(count // 2), fail(count // 2))
         await fail(1)
-        await sim[1].admin.checkpoint()
-        assert not failing.done()
+        assert await sim[1].admin.checkpoint() < 30  # instances
         await failing
         await sim[1].execute(Shop.add("b"))
         assert (await event).value == "b"

@@ -41,7 +41,7 @@ class Group:
         self.node = SimpleNamespace(formed=lambda: True, signature=lambda: "cluster")
         self.by_id = {id_: SimpleNamespace(commands_of=owner) for id_, owner in {1: Board, 2: Board, 3: None}.items()}
         self.reads: list[tuple[Any, ...]] = []
-        self.marked = None
+        self.marked, self.paused = None, False
         self.failed_calls = SimpleNamespace(doubt=None)
         choice = SimpleNamespace(of_subscriber=lambda machine, _: machine)
         self.publisher = Publisher(self, self, self, self.leadership, choice, self.time)

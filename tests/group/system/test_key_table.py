@@ -13,7 +13,6 @@ import pytest
 from paxos.group.system import keys
 from paxos.group.system._keystore import KeyStore
 from paxos.group.system.answers import AnswerCode, Step
-from paxos.group.system.callers import LEFT_OUT
 from paxos.group.system.keys import KeyTable
 from paxos.group.system.records import AbandonKey, KeyedCalls
 from paxos.machine._fingerprints import key_checksum
@@ -161,15 +160,14 @@ def taken(table: KeyTable, time: int, batch: Batch, step: Step) -> object:
     rest = b"".join(key + key_checksum(request) for key, request, _ in batch.calls)
     values = [value for _, _, value in batch.calls]
     alone = len(values) == 1
-    skipped = any(value is LEFT_OUT for value in values)
     count, rest = (0, rest + values[0]) if alone else (len(values), rest)
-    record = KeyedCalls(skipped, 0, count, batch.version, batch.lifetime_start, batch.expiry, batch.user, rest)
+    record = KeyedCalls(0, 0, count, batch.version, batch.lifetime_start, batch.expiry, batch.user, rest)
     return table.take(record, time, 1, step, lambda _: batch.known, None if alone else values)
 
 
 def result_of(value: bytes) -> object:
     """A tuple cannot be kept."""
-    return {b"list": [1], b"tuple": (1,)}.get(value, value)
+    return {b"list": [1], b"tuple": (1,), b"skip": AnswerCode.FENCED}.get(value, value)
 
 
 def applied(table: KeyTable, time: int, records: list[Batch | AbandonKey]) -> tuple[list[object], list[bytes]]:
@@ -184,7 +182,7 @@ def applied(table: KeyTable, time: int, records: list[Batch | AbandonKey]) -> tu
     for answer in answers:
         assert (answer.code is AnswerCode.DONE) == (AnswerCode not in map(type, answer.result or [answer.code]))
     outcomes = [each for answer in answers for each in answer.result or [answer.code]]
-    return outcomes, [value for _, values in step.runs for value in values]
+    return outcomes, [value for _, values in step.runs for value in values if value != b"skip"]
 
 
 class Model:
@@ -211,11 +209,11 @@ class Model:
             return AnswerCode.OTHER_VALUE if first and request not in (None, first) else outcome
         if time > batch.expiry:
             return AnswerCode.EXPIRED
-        if batch.version == 2 or (batch.version and value is not LEFT_OUT and not value):
+        if batch.version == 2 or (batch.version and not value):
             return AnswerCode.OTHER_VERSION
         if len(self.keys) >= 12:
             return AnswerCode.FULL
-        outcome = AnswerCode.FENCED if value is LEFT_OUT else result_of(value) if request else AnswerCode.ABANDONED
+        outcome = result_of(value) if request else AnswerCode.ABANDONED
         if type(outcome) is not AnswerCode:
             self.values.append(value)
             outcome = outcome if batch.known else AnswerCode.NOT_KEPT
@@ -230,7 +228,7 @@ def test_the_table_follows_its_model(monkeypatch: pytest.MonkeyPatch, budget: in
     dice, table, model, time = random.Random(1), KeyTable(), Model(), 0
     table.lifetime, table.limit = 30, 12
     names = [key_checksum(b"%d" % number) for number in range(20)]
-    values = [*[b"a", b"long" * 9, b"list", b"tuple"] * 3, b"", LEFT_OUT]
+    values = [*[b"a", b"long" * 9, b"list", b"tuple"] * 3, b"", b"skip"]
     seen = set()
     for _ in range(2000):
         time += dice.choice([0, 1, 2, 3, 20])
@@ -284,7 +282,7 @@ def test_an_instance_forgets_few_keys_and_an_old_key_counts_as_new(monkeypatch: 
 def test_each_user_leaves_keys_to_the_others(way: str) -> None:
     def fill(time: int, user: int, names: int) -> int:
         wanted = [key_checksum(b"%d %d" % (names, number)) for number in range(700)]
-        calls = [(key, b"x", LEFT_OUT if way == "skipped" and key[0] % 2 else b"x") for key in wanted]
+        calls = [(key, b"x", b"skip" if way == "skipped" and key[0] % 2 else b"x") for key in wanted]
         records: list[Batch | AbandonKey] = [Batch(calls, time, user=user)]
         if way == "abandoned":
             records = [AbandonKey(1, time, user, key) for key in wanted]

@@ -39,6 +39,9 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
         '{"type":"Bind","instance":3,"code":"c","number":1,"schema":{"0":{"p":"t"}}}')),
     (r.Raise([(1, "ab")], 3), tagged('{"type":"Raise","members":[[1,"ab"]],"format":3,"kind":null,"overrules":{},"drop":[]}')),
     (r.Lifetime(5), tagged('{"type":"Lifetime","ns":5}')),
+    (r.Failing(1, 2, "0000abcd"), tagged('{"type":"Failing","instance":1,"index":2,"checksum":"0000abcd"}')),
+    (r.Failed(1, 2, "0000abcd", b"a"), tagged('{"type":"Failed","instance":1,"index":2,"checksum":"0000abcd","outcome":"YQ=="}')),
+    (r.TryAgain(1, 2, "0000abcd"), tagged('{"type":"TryAgain","instance":1,"index":2,"checksum":"0000abcd"}')),
     (r.Skip(1, 2, "0000abcd"), tagged('{"type":"Skip","instance":1,"index":2,"checksum":"0000abcd"}')),
     (r.CreateGroup("a", "k", [(1, "ab")], True, 4), tagged(
         '{"type":"CreateGroup","name":"a","kind":"k","members":[[1,"ab"]],"everywhere":true,"seen":4,"wanted":0,'

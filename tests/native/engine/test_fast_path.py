@@ -129,9 +129,9 @@ def test_the_value_that_a_state_machine_could_not_apply_is_named(make_engines: M
 Chunk = tuple[int, list[bytes]]
 
 
-def batch(number: int, watermark: int, *values: bytes, machine: int = 0, skipped: int = 0) -> Chunk:
+def batch(number: int, watermark: int, *values: bytes, machine: int = 0) -> Chunk:
     count = len(values) if len(values) > 1 else 0
-    record = Calls(skipped, machine, count, bytes(16), number, watermark, HOUR, b"" if count else values[0]).encode()
+    record = Calls(0, machine, count, bytes(16), number, watermark, HOUR, b"" if count else values[0]).encode()
     return (CALLS, [record, *values]) if count else (SYSTEM, [record])
 
 
@@ -182,7 +182,7 @@ def test_unusual_batches_take_the_general_path(make_engines: MakeEngines) -> Non
         (SYSTEM, [record]),
         (CALLS, batch(0, 0, b"a")[1]),
     ]
-    for chunk in (*short, batch(0, 0, b"a", skipped=1), batch(1, 0, b"a", machine=1)):
+    for chunk in (*short, batch(1, 0, b"a", machine=1)):
         in_one_instance(s, 1, chunk)
         s.groups[1].handle(s.take()[1], Mock())
 
