@@ -327,8 +327,8 @@ def skip(instance: int, index: int, checksum: str, group: str | None, retry: boo
     """
 
     async def skip_in(client: Operator, name: str) -> tuple[str, FailedValue | None]:
-        has_failed = (await _group(client, name).status()).state_machine_error is not None
-        failure = await client.ask("NEXTFAILURE", TIMEOUT, group=name, before=0) if has_failed else None
+        status = await _group(client, name).status()
+        failure = None if status.hangs else await client.ask("NEXTFAILURE", TIMEOUT, group=name, before=0)
         await _group(client, name).admin.skip(instance, index, checksum, retry=retry, timeout=TIMEOUT)
         return name, failure
 
@@ -344,7 +344,9 @@ def skip(instance: int, index: int, checksum: str, group: str | None, retry: boo
     click.echo(f"{_value_title(name, (instance, index, checksum))} {'runs again' if retry else 'is skipped'}")
     if first is not None and not retry and first.value[:2] == (instance, index):
         _skip_following(at, name, first, yes)
-    click.echo("If a node has raised the alarm restart-needed, restart it. `paxos run` does this by itself")
+    click.echo(
+        "Now restart each node that has raised the alarm restart-needed, if any. `paxos run` does this by itself"
+    )
 
 
 def _value_title(name: str, value: tuple[int, int, str]) -> str:

@@ -109,7 +109,8 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Site:
+def site(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Site:
+    monkeypatch.setattr("paxos.cli.admin.REOPENS", 0)  # these nodes never open again by themselves
     return Site(tmp_path, capsys)
 
 
@@ -294,6 +295,50 @@ async def test_a_repeated_skip_for_the_first_group_leaves_other_groups_alone(sit
         )
         assert (await site.paxos("admin", "skip", *numbers(own))).startswith("the main state machine: ")
         assert "shop" not in site.skipped()
+
+
+class Seats(paxos.Replicated):
+    rows: paxos.Table[int, bytes]
+
+    @paxos.command
+    def add(self, count: int) -> int:
+        self.rows[count] = bytes(count)
+        return len(self.rows)
+
+    @paxos.command
+    def other(self, count: int) -> None:
+        self.rows[count] = bytes(count)
+
+
+@pytest.mark.proof
+@pytest.mark.usefixtures("all_nodes_fail")
+@pytest.mark.parametrize("silent", [False, True])
+@story
+async def test_skip_covers_the_following_failures_of_its_kind(
+    site: Site, silent: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxos.group.checks.skip_vote.PATIENCE", 0.5)
+    monkeypatch.setattr("paxos.group.checks.skip_vote.true_from", lambda _: 1 << 60)  # as after a change of the members
+    async with site.running(3, seats=Seats):
+        group = await site.group("a", "seats")
+        if silent:
+            await site.cluster.stop(3)
+        await group.execute(Seats.add(1), timeout=DEADLINE)
+        with pytest.raises(paxos.PaxosError):
+            await group.execute_many([*[Seats.add(1 << 62)] * 4, Seats.add(2), Seats.other(1 << 62)], timeout=DEADLINE)
+        alarm = await until(lambda: next((one for one in site.alarms if one.kind == "apply-failed"), None), "the alarm")
+        assert "runs again" in await site.paxos("admin", "skip", *numbers(alarm), "--retry")
+        await until(lambda: [one.kind for one in site.alarms].count("apply-failed") == 2, "the second alarm")
+        said = await site.paxos("admin", "skip", *numbers(alarm), status=1)
+        if silent:
+            assert "Nodes [3] are silent" in said
+            said = await site.paxos(*re.findall(r"paxos (admin skip [^.\n]*)", said)[0].split(), "--yes", status=1)
+        assert (
+            "(Seats.other has raised MemoryError) has failed, too, but it is a newer call or has another cause" in said
+        )
+        await site.paxos(*re.findall(r"paxos (admin skip [^.\n]*)", said)[0].split())
+        assert await group.execute(Seats.add(3), timeout=DEADLINE) == 3
+        assert not site.skipped()
 
 
 @story

@@ -6,7 +6,6 @@ import logging
 import math
 import threading
 from collections.abc import Callable, MutableMapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 from types import MethodType
 from typing import ClassVar, Final, TypeVar
@@ -17,14 +16,13 @@ from paxos.group.calls.proposals import SKIPPED, Proposals
 from paxos.group.calls.reads import GRACE
 from paxos.group.calls.withheld import ANY_NODE, Withheld
 from paxos.group.checkpoints.manifest import Manifest
-from paxos.group.life_cycle.failures import FailureHandler
-from paxos.group.life_cycle.state import Cause, GroupState, StateChange
+from paxos.group.life_cycle.failures import FailureHandler, Pause
+from paxos.group.life_cycle.state import GroupState, StateChange
 from paxos.group.system.answers import AnswerCode, FastStep, Runs
 from paxos.group.system.failed_calls import OtherOutcome
 from paxos.group.system.machines import Begun, Machines, ValueHeld
 from paxos.group.system.marks import MarkedMachines, apply_watched, watched
 from paxos.group.system.records import Check
-from paxos.group.system.rulings import ValueId
 from paxos.machine.failed_calls import CallUndone
 from paxos.machine.replicated import expect_replay
 from paxos.machine.statemachine import StateMachine, unwrapped
@@ -43,18 +41,6 @@ LEFT_BEHIND: Final = (
 )
 
 
-@dataclass(slots=True, eq=False)
-class Pause:
-    """A group waits at a value, with a state that can go on with or without it (rule 78)."""
-
-    value: ValueId
-    error: CallUndone | ValueHeld
-    chain: int
-    runs: Runs
-    times: bytes
-    cause: Cause
-
-
 class Applier(Receiver):
     """Runs the state machines of one group on the applying thread. Use it on that thread only.
 
@@ -69,9 +55,8 @@ class Applier(Receiver):
 
     # A node may have thousands of groups. Slots pack the attributes into few cache lines.
     __slots__ = (
-        "_alarms", "_claimed", "_engine", "_on_pause", "_proof", "_proposals", "_resumed", "_rewinding", "_unanswered",
-        "failed_calls", "failures", "machines", "marked", "pause", "paused", "restores", "state", "suspended", "thread",
-        "withheld",
+        "_alarms", "_claimed", "_engine", "_proof", "_proposals", "_rewinding", "_unanswered",
+        "failed_calls", "failures", "machines", "marked", "restores", "state", "suspended", "thread", "withheld",
     )  # fmt: skip
 
     def __init__(
@@ -108,10 +93,6 @@ class Applier(Receiver):
         self._unanswered: dict[int, Settled] = {}  # this node's proposals in deferred instances; see `pass_over`
         #: Whether the group ignores the instances that the engine delivers; see :mod:`paxos.group.applying.recovery`.
         self.suspended = False
-        #: Whether the group only reads the records of new instances, and shows nothing. A joining node has no ``pause``.
-        self.paused = self._resumed = False
-        self.pause: Pause | None = None
-        self._on_pause: Callable[[Pause], object] = bool
         #: The worker thread that is currently running a state machine method, or None.
         self.thread: threading.Thread | None = None
         #: The same object as ``machines`` if a state machine has marks, else None.
@@ -189,7 +170,7 @@ class Applier(Receiver):
 
     def readable(self) -> int:
         """Returns the number of instances that are visible to a read. -1: the read must wait."""
-        waits = self.paused or self.failed_calls.doubt is not None or self.machines.agreed.typed.waits
+        waits = self.failures.paused or self.failed_calls.doubt is not None or self.machines.agreed.typed.waits
         return -1 if waits or (self.marked is not None and self._lacks_goal()) else self.applied + 1
 
     def _lacks_goal(self) -> bool:
@@ -230,7 +211,7 @@ class Applier(Receiver):
                 self.after_stamp = pass_time if self.marked is None else partial(watched, pass_time)
             else:
                 self.after_stamp = agreed.keys.forget if agreed.keys else None  # only the general path adds keys
-            self.fast_path = not (self.paused or self.machines.skips.reaches(self.applied + 1))
+            self.fast_path = not (self.failures.paused or self.machines.skips.reaches(self.applied + 1))
 
     def close_fast_path(self) -> None:
         """Makes the next instances arrive as events."""
@@ -273,7 +254,7 @@ class Applier(Receiver):
         if instance <= self.applied:
             self._end_without_results(settled)
             return
-        if self.paused or (self._rewinding and instance > self.applied + 1):
+        if self.failures.paused or (self._rewinding and instance > self.applied + 1):
             self.pass_over(instance, settled)  # the engine delivers this instance again
             return
         self.applying = True
@@ -297,8 +278,7 @@ class Applier(Receiver):
     def _applied(self, instance: int, chain: int, results: Sequence[Sequence[object]], settled: Settled) -> None:
         self.applied = instance
         self._rewinding = False
-        if self._resumed:
-            self._resumed = False
+        if instance == self.failures.resumed_at:
             self.suspend()  # the recovery brings back the instances that the pause has dropped
         self.checksum, self.chained = chain, True
         if self.marked is not None:
@@ -340,37 +320,24 @@ class Applier(Receiver):
 
     # -- a pause (rule 78); see :mod:`paxos.group.checks.skip_vote`
 
-    def watch_pauses(self, call: Callable[[Pause], object]) -> None:
-        self._on_pause = call
+    @property
+    def pause(self) -> Pause | None:
+        return self.failures.pause
+
+    @property
+    def paused(self) -> bool:
+        return self.failures.paused
 
     def read_ahead(self, reads: bool) -> None:
         """Begins or ends a pause between two instances."""
         if self.pause is None and reads != self.paused:
-            self.paused, self.fast_path = reads, False
+            self.failures.set_paused(reads)
             if not reads:
                 self.suspend()
 
-    def give_up(self, pause: Pause) -> None:
-        """Lets a paused group count as failed (rule 17). It can still go on."""
-        if self.stopped:
-            return
-        machines, begun = self.machines, self.machines.begun
-        machines.results.note_failure(pause.value.instance, begun.total if begun else machines.results.tally.total)
-        machines.complete_table(pause.value.instance, () if begun else pause.runs)
-        self.failures.undecided(pause.value, pause.error)
-        pause.cause = self.state.cause
-
-    def can_go_on(self, pause: Pause) -> bool:
-        """False if the group has also stopped for another reason, or has applied later records to the table of groups."""
-        system = self.machines.system
-        return self.state.cause is pause.cause and not (self.state.tombstoned or system.ahead or system.torn)
-
     def go_on(self, pause: Pause) -> None:
         """Ends a pause, and applies the rest of its instance."""
-        self.pause, self.paused, self._resumed = None, False, True
-        self.machines.agreed.return_to(pause.times)
-        self.machines.forget_failure()
-        self.state.change(StateChange.RESUME)
+        self.failures.resume(pause)
         self.apply(pause.value.instance, pause.chain, pause.runs, ())
         self._engine.poke()
 
@@ -398,17 +365,18 @@ class Applier(Receiver):
         self, instance: int, error: BaseException, settled: Settled, chain: int = 0, runs: Runs = ()
     ) -> None:
         if isinstance(error, CallUndone | ValueHeld) and (value := self.machines.failed) is not None:
-            self.pause = Pause(value, error, chain, runs, self.machines.agreed.times.save(), self.state.cause)
-            self.paused, self.fast_path = True, False
+            self.fast_path = False
             self.pass_over(instance, settled)
-            self._on_pause(self.pause)
+            self.failures.begin_pause(
+                Pause(value, error, chain, runs, self.machines.agreed.times.save(), self.state.cause)
+            )
         elif self.damaged(error):
             self.pass_over(instance, settled)
         elif isinstance(error, OtherOutcome):
             self.failures.overruled(self.applied, error)
         else:
             self.failures.apply_failed(instance, error)
-        if self._resumed and self.stopped and self.state.table_at is not None:
+        if instance == self.failures.resumed_at and self.stopped and self.state.table_at is not None:
             self.suspend()  # the table of groups needs the instances that the pause has dropped
 
     def check_claim(self, instance: int) -> None:
@@ -452,7 +420,11 @@ class Applier(Receiver):
         After a crash, the log may not say that its last record was chosen. A leader can confirm that. But stale reads and
         checkpoints must work without other nodes, so they wait at most ``GRACE`` for a leader.
         """
-        if self.paused or self.failed_calls.doubt is not None or (self.marked is not None and self._lacks_goal()):
+        if (
+            self.failures.paused
+            or self.failed_calls.doubt is not None
+            or (self.marked is not None and self._lacks_goal())
+        ):
             return True
         if self.machines.agreed.typed.waits:  # the group waits for its code to come into force
             return True
@@ -526,7 +498,7 @@ class Applier(Receiver):
         self.withheld.discard()
         self.machines.keep_begun(None)
         if self.pause is not None:
-            self.pause, self.paused = None, False
+            self.failures.set_paused(False)
             self.machines.forget_failure()
             self.suspend()
         self.machines.results.jump_to(self.applied + 1)

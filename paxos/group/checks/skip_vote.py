@@ -42,10 +42,11 @@ from paxos.errors import (
     UnknownVersion,
     group_title,
 )
-from paxos.group.applying.applier import Applier, Pause
+from paxos.group.applying.applier import Applier
 from paxos.group.calls.proposals import Proposals
 from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checks.voters import electorate
+from paxos.group.life_cycle.failures import Pause
 from paxos.group.members.member_table import MembershipTable, true_from
 from paxos.group.system.answers import Runs
 from paxos.group.system.failed_calls import as_verdict, comparisons_in
@@ -119,7 +120,7 @@ class Skipping:
         self._read = 0  # this node has read all records from its next instance up to this one
         self._joins = False  # whether this node may not have read the log up to its own admission
         self._pruned = 0  # the newest checkpoint when the rulings were last pruned
-        applier.watch_pauses(self._on_pause)
+        applier.failures.watch_pauses(self._on_pause)
         # The calls that have proposed their record. Another node's record may be chosen first, so `learn` completes them.
         self._proposed: dict[Future[None], AboutValue] = {}
         peers.on(AskSkip, self._on_question)
@@ -199,7 +200,7 @@ class Skipping:
             if (value := applier.machines.failed) is None:
                 if applier.stopped or applier.applied + 1 >= before:
                     return None
-            elif not (applier.pause and self._is_skipped(value) and applier.can_go_on(applier.pause)):
+            elif not (applier.pause and self._is_skipped(value) and applier.failures.can_go_on(applier.pause)):
                 what = str(applier.pause.error) if applier.pause else _cause_of(applier.state.error)
                 answers = await self._ask_members(value, AGAIN)
                 behind = any(each.reply == Reply.ELSEWHERE for each in answers.values())
@@ -215,6 +216,11 @@ class Skipping:
         raise NotAvailable("this node is still applying the later values: watch its alarms")
 
     async def _skip(self, value: ValueId, deadline: int) -> None:
+        if self._applier.pause and self._skips.is_checked(value.instance) and self._skips.decided(value) is None:
+            raise Refused(
+                "the log shows that this call has run to its end before, so a skip could lose an acknowledged write. Give the "
+                "nodes what they lack, such as memory. Then repeat this command with --retry (retry=True)"
+            )
         await self._win_majority(value, deadline, agree=False)
         try:
             await self._win_majority(value, deadline, agree=True)
@@ -280,7 +286,7 @@ class Skipping:
         if isinstance(pause.error, CallUndone) and is_new:
             self._store(value, Ruling(held=pause.error.what, outcome=pause.error.outcome))
         else:
-            self._applier.give_up(pause)
+            self._applier.failures.give_up(pause)
         self._tasks.start(self._wait_for_decision(pause, ruling))
 
     def _store(self, value: ValueId, failure: Ruling) -> None:
@@ -318,7 +324,7 @@ class Skipping:
             # A failed node fetches the checkpoint of a member that is too far ahead to vouch for the call.
             is_late = self._engine.now() >= until or any(each.reply == Reply.APPLIED for each in answers.values())
             if is_late and not (is_over() or applier.stopped or self._proposed):
-                applier.give_up(pause)
+                applier.failures.give_up(pause)
                 applier.suspend()  # the table of groups needs the instances that the pause has dropped
             await self._changed.until(is_over, self._engine.now() + nanoseconds(seconds))
             seconds = min(2 * seconds, ASK_FOR_DECISION if applier.stopped else AGAIN)
@@ -341,7 +347,7 @@ class Skipping:
 
     def _go_on(self, pause: Pause) -> None:
         applier, value = self._applier, pause.value
-        if not applier.can_go_on(pause):
+        if not applier.failures.can_go_on(pause):
             self._ask_for_restart(value)
             return
         if not self._is_skipped(value):

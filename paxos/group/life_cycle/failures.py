@@ -3,25 +3,52 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
+from dataclasses import dataclass
 
 from paxos.alarm import Alarms, ends_process
 from paxos.errors import ConfigError, Diverged, SchemaDiffers, UnknownVersion, WrongDirectory, error_repr
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.life_cycle.state import GroupState
+from paxos.group.life_cycle.state import Cause, GroupState, StateChange
+from paxos.group.system.answers import Runs
 from paxos.group.system.failed_calls import OtherConversion, OtherInitial, OtherOutcome
 from paxos.group.system.folders import SET_ASIDE, is_full_disk, lacks_descriptors
-from paxos.group.system.machines import Machines
+from paxos.group.system.machines import Machines, ValueHeld
 from paxos.group.system.marks import MarkedMachines
 from paxos.group.system.results import OtherResults, ways_on
 from paxos.group.system.skip_list import ValueId, advice
 from paxos.group.system.wrong_state import note_wrong
+from paxos.machine.failed_calls import CallUndone
 from paxos.native.engine._node_engine import GroupEngine
 
 
-class FailureHandler:
-    """Stops one group after an error. Use it on the applying thread only."""
+@dataclass(slots=True, eq=False)
+class Pause:
+    """A group waits at a value, with a state that can go on with or without it (rule 78)."""
 
-    __slots__ = ("_alarms", "_engine", "_machines", "_marked", "_state", "failed_at")
+    value: ValueId
+    error: CallUndone | ValueHeld
+    chain: int
+    runs: Runs
+    times: bytes
+    cause: Cause
+
+
+class FailureHandler:
+    """Stops or pauses one group after an error. Use it on the applying thread only."""
+
+    __slots__ = (
+        "_alarms",
+        "_engine",
+        "_machines",
+        "_marked",
+        "_on_pause",
+        "_state",
+        "failed_at",
+        "pause",
+        "paused",
+        "resumed_at",
+    )
 
     def __init__(self, engine: GroupEngine, state: GroupState, machines: Machines, alarms: Alarms) -> None:
         self._engine = engine
@@ -31,6 +58,12 @@ class FailureHandler:
         self._alarms = alarms
         #: The instance at which the user's code has last stopped the group, or None.
         self.failed_at: int | None = None
+        #: Whether the group only reads the records of new instances, and shows nothing. A joining node has no ``pause``.
+        self.paused = False
+        self.pause: Pause | None = None
+        #: The instance of the last pause that has ended.
+        self.resumed_at = -1
+        self._on_pause: Callable[[Pause], object] = bool
 
     def apply_failed(self, instance: int, error: BaseException) -> None:
         """Handles an error that was raised while ``instance`` was applied."""
@@ -42,22 +75,6 @@ class FailureHandler:
         self.fail(instance, error, None if self._is_too_old(error) else instance + 1, self._machines.failed)
         if ends_process(error):
             raise error
-
-    def undecided(self, value: ValueId, why: Exception) -> None:
-        """Stops a group that waits at a call, about which the nodes cannot decide by themselves (rule 78)."""
-        self.failed_at, error = value.instance, why.__cause__ or why
-        which, way_out = advice(value, self._state.name)
-        self._state.set_table_at(self._machines.table_at)
-        self._alarms.sound(
-            "apply-failed",
-            "the state machine has stopped at instance %d%s: %s. This node applies no values, but still votes. It goes on by "
-            "itself if another node has applied the call, or if the nodes decide that it fails; see docs/how-to/repair.md%s. "
-            "Add --retry (retry=True) to run the call again instead, without a time limit",
-            value.instance, which, why, way_out, instance=value.instance, index=value.index, checksum=value.checksum,
-            error=error,
-        )  # fmt: skip
-        text = f"the state machine of this node has stopped at instance {value.instance}: {error_repr(error)}"
-        self._state.fail(error, text, value.instance + 1)
 
     def overruled(self, applied: int, error: OtherOutcome | None = None) -> None:
         """Stops a node that disagrees with a verdict (rule 64). No ``error`` means that no majority shares its failed call."""
@@ -183,6 +200,52 @@ class FailureHandler:
         )  # fmt: skip
         text = f"the state machine of this node raised at instance {instance}: {error_repr(error)}"
         self._state.fail(error, text, resumes_from)
+
+    # -- a pause (rule 78)
+
+    def watch_pauses(self, call: Callable[[Pause], object]) -> None:
+        self._on_pause = call
+
+    def set_paused(self, paused: bool) -> None:
+        self.pause, self.paused = None, paused
+
+    def begin_pause(self, pause: Pause) -> None:
+        self.pause, self.paused = pause, True
+        self._on_pause(pause)
+
+    def give_up(self, pause: Pause) -> None:
+        """Lets a paused group count as failed (rule 17). It can still go on."""
+        if self._state.stopped:
+            return
+        machines, begun, value, why = self._machines, self._machines.begun, pause.value, pause.error
+        machines.results.note_failure(value.instance, begun.total if begun else machines.results.tally.total)
+        machines.complete_table(value.instance, () if begun else pause.runs)
+        self.failed_at, error = value.instance, why.__cause__ or why
+        which, way_out = advice(value, self._state.name)
+        self._state.set_table_at(self._machines.table_at)
+        self._alarms.sound(
+            "apply-failed",
+            "the state machine has stopped at instance %d%s: %s. This node applies no values, but still votes. It goes on by "
+            "itself if another node has applied the call, or if the nodes decide that it fails; see docs/how-to/repair.md%s. "
+            "Add --retry (retry=True) to run the call again instead, without a time limit",
+            value.instance, which, why, way_out, instance=value.instance, index=value.index, checksum=value.checksum,
+            error=error,
+        )  # fmt: skip
+        text = f"the state machine of this node has stopped at instance {value.instance}: {error_repr(error)}"
+        self._state.fail(error, text, value.instance + 1)
+        pause.cause = self._state.cause
+
+    def can_go_on(self, pause: Pause) -> bool:
+        """False if the group has also stopped for another reason, or has applied later records to the table of groups."""
+        system = self._machines.system
+        return self._state.cause is pause.cause and not (self._state.tombstoned or system.ahead or system.torn)
+
+    def resume(self, pause: Pause) -> None:
+        """Ends a pause. The caller must apply its instance at once."""
+        self.pause, self.paused, self.resumed_at = None, False, pause.value.instance
+        self._machines.agreed.return_to(pause.times)
+        self._machines.forget_failure()
+        self._state.change(StateChange.RESUME)
 
     # -- a state that differs from the cluster's
 

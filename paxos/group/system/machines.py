@@ -168,6 +168,7 @@ class Machines(Storage):
     def _apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         step, agreed, total = None, self.agreed, self.results.tally.total
         done: dict[int, Sequence[object]] = {}
+        values: Runs
         try:
             if (begun := self.begun) is not None:
                 runs, step, total, done, values = begun.runs, begun.step, begun.total, begun.results, begun.step.runs

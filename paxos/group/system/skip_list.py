@@ -245,7 +245,7 @@ class SkipList:
 
     def _withdraw(self, value: ValueId) -> None:
         """Forgets the agreement to skip a call that has failed first. The file may keep it."""
-        if self.rulings[value].failed_at and self.instances.get(value.instance, {}).pop(value, None):
+        if self.rulings[value].failed_at and self.instances.get(value.instance, {}).pop(value, 0):
             self._last = max([at for each in self.instances.values() for at in each.values()], default=-1)
 
     def _rule(self, value: ValueId, ruling: Ruling) -> None:

@@ -246,6 +246,26 @@ def test_a_failure_in_the_replay_of_all_nodes_loses_nothing() -> None:
     sim.play(story)
 
 
+def test_no_operator_skips_a_call_with_a_recorded_checksum() -> None:
+    sim = Shops()
+
+    async def story() -> None:
+        sim.failing.clear()
+        await sim[1].execute(Shop.add("bad"))
+        await sim.sleep(10)
+        sim.failing = {1, 2, 3}
+        await sim.restart(1, 2, 3)
+        await sim.sleep(10)
+        value = sim.group(1).applier.machines.failed
+        with pytest.raises(paxos.Refused, match="acknowledged"):
+            await sim[1].admin.skip(*value)
+        sim.failing.clear()
+        await sim[1].admin.skip(*value, retry=True)
+        await sim.agree(1, 2, 3, a=1, bad=1)
+
+    sim.play(story)
+
+
 @KINDS
 def test_a_new_member_leaves_the_call_out(options: dict[str, Any]) -> None:
     sim = Shops(nodes=4, first=3, **options)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -97,6 +98,50 @@ async def test_a_skipped_value_stays_skipped(sim: Archiving, tmp_path: Path) -> 
     await sim.caught_up()
     made = restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True, before=alarm.instance + 1)
     assert states(made, Picky)[""] == notes_in(sim.archive, "", alarm.instance + 1, Picky) == [b"good"]
+
+
+class Roomy(paxos.Replicated):
+    rows: paxos.Table[int, None]
+    host: paxos.Transient[Callable[[int], object]] = int
+
+    @paxos.command
+    def add(self, item: int) -> None:
+        self.rows[item] = None
+        self.host(item)
+
+    @property
+    def items(self) -> list[int]:
+        return list(self.rows)
+
+
+def cramped() -> Roomy:
+    machine = Roomy()
+    machine.host = bytearray
+    return machine
+
+
+@scene(factory=cramped)
+async def test_a_failed_call_stays_out_where_it_would_succeed(sim: Archiving, tmp_path: Path) -> None:
+    """Rule 78. The decision is in a later pack than the moment of the restore."""
+    await (leader := sim.leader()).execute(Roomy.add(1))
+    await sim.caught_up()
+    late = next(each for each in (1, 2, 3) if sim.node(each) is not leader)
+    sim.partition([late], [*{1, 2, 3} - {late}])
+    failing = leader.execute(Roomy.add(1 << 62), timeout=30)
+    await sim.sleep(3)
+    later = leader.execute(Roomy.add(2), timeout=30)
+    await sim.sleep(6)
+    sim.heal()
+    with pytest.raises(paxos.CommandFailed, match="MemoryError"):
+        await failing
+    await later
+    await sim.caught_up()
+    (instance,) = {each.instance for each in sim.alarms if each.kind == "command-failed"}
+    for before, items in (instance + 1, [1]), (None, [1, 2]):
+        made = restore(
+            sim.archive, to=tmp_path / str(before), nodes=[1], copy=True, before=before, code=lambda _: Roomy
+        )
+        assert states(made, Roomy)[""] == notes_in(sim.archive, "", before, Roomy) == items
 
 
 @scene(factory=Picky)
