@@ -169,6 +169,7 @@ FOR_CLI = {
     "paxos.remote.rpc",
     "paxos.remote.server",
     "paxos.remote.metrics.health",
+    "paxos.status.FailedValue",  # the answer to NEXTFAILURE
 }
 #: An import of Python or Cython, which may have several lines.
 IMPORT = re.compile(
