@@ -82,9 +82,9 @@ class Emitting:
 class Decoder:
     """Decodes calls. Any thread may use it. A subclass defines ``new_plan(head)`` and ``refusal(plan, misfit)``."""
 
-    def __init__(self, codec: Codec) -> None: ...
-    def decode(self, call: bytes) -> tuple[CallPlan, list[Any]]:
-        """Returns the plan and the arguments. Raises Malformed if the call does not fit. That depends only on the schema."""
+    def __init__(self, codec: Codec, limited: Codec) -> None: ...
+    def decode(self, call: bytes, logged: bool = False) -> tuple[CallPlan, list[Any]]:
+        """Returns the plan and the arguments. Raises Malformed if the call does not fit. Only new calls have limits."""
 
     def apply(
         self,

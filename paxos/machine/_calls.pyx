@@ -31,6 +31,7 @@ ANSWERING = answering
 cdef enum:
     CACHED = 1024               # plans
     LONGEST_HEAD = 0x10000      # bytes
+    LONGEST_CACHED = 0x800      # bytes of a head
 
 
 # A query lives as long as its read. Objects from the free list do not trigger the garbage collector, which would
@@ -85,7 +86,7 @@ def usual_maker(method, type makes not None, encode, form, Py_ssize_t count, gen
             data = encode(head, values, defaults)
         except Unstorable:
             data = None
-        if data is None or first_misfit(shapes, values) is not None:
+        if data is None or first_misfit(shapes, values, len(<bytes>data)) is not None:
             return general(*values)
         cdef EncodedCall call = <EncodedCall?>makes.__new__(makes)
         call.method, call.data = method, data
@@ -131,12 +132,12 @@ cdef class Emitting:
 cdef class Decoder:
     """See the stub _calls.pyi."""
 
-    cdef object decode_arguments
+    cdef object decode_arguments, decode_call
     cdef dict plans
     cdef CallPlan last
 
-    def __init__(self, codec):
-        self.decode_arguments = codec.decode_arguments
+    def __init__(self, codec, limited):
+        self.decode_arguments, self.decode_call = codec.decode_arguments, limited.decode_call
         self.plans = {}
 
     cdef CallPlan plan_for(self, bytes call):
@@ -150,20 +151,26 @@ cdef class Decoder:
         if plan is None:
             if len(self.plans) >= CACHED:
                 self.plans.clear()
-            plan = self.plans[head] = <CallPlan?>self.new_plan(head)
+            plan = <CallPlan?>self.new_plan(head)
+            if len(head) <= LONGEST_CACHED:
+                self.plans[head] = plan
         self.last = plan
         return plan
 
-    cdef list arguments(self, CallPlan plan, bytes call):
-        cdef list values = self.decode_arguments(call, len(plan.head), plan.wanted)
-        misfit = first_misfit(plan.shapes, values)
+    cdef list arguments(self, CallPlan plan, bytes call, bint is_new):
+        cdef list values
+        if is_new:
+            values = self.decode_call(call, len(plan.head), plan.wanted, plan.names, plan.shapes)
+        else:
+            values = self.decode_arguments(call, len(plan.head), plan.wanted)
+        misfit = first_misfit(plan.shapes, values, len(call) if is_new else -1)
         if misfit is not None:
             raise self.refusal(plan, misfit)
         return values
 
-    def decode(self, bytes call not None):
+    def decode(self, bytes call not None, bint logged=False):
         cdef CallPlan plan = self.plan_for(call)
-        return plan, self.arguments(plan, call)
+        return plan, self.arguments(plan, call, not logged)
 
     def apply(self, encode, refused, raised, unsendable, Emitting emitting not None, TableTransaction transaction, root, machine,
               calls):
@@ -189,7 +196,7 @@ cdef class Decoder:
                         begun = command_timer.record(timed.label, count, begun)
                     timed, count = plan, 0
                 count += 1
-                values = self.arguments(plan, <bytes>call)
+                values = self.arguments(plan, <bytes>call, False)
             except Malformed as error:
                 outcomes.append(refused(root, error))
                 continue
@@ -287,7 +294,7 @@ cdef class Answerer:
         cdef list values, sizes
         try:
             plan = self.calls.plan_for(call)
-            values = self.calls.arguments(plan, call)
+            values = self.calls.arguments(plan, call, method is None)       # the encoder has checked a local query
         except Malformed as error:
             outcome = self.refused(root, error)
             return outcome if method is None else method.result(outcome)

@@ -24,6 +24,7 @@ __all__ = [
     "Query",
     "classes_of",
     "command",
+    "command_in",
     "method_for",
     "query",
     "takes_calls_of",
@@ -51,15 +52,10 @@ class Command(EncodedCall, Generic[R_co]):
     def decode(kind: type[StateMachine], data: bytes) -> Command[Any]:
         """Returns the command of the class ``kind`` that has these bytes, for example in :meth:`StateMachine.validate`.
 
-        Raises InvalidValue if the bytes are not a command of this class or of one of its frozen copies.
+        Raises InvalidValue if the bytes are not a command of this class or of one of its frozen copies, or if they exceed the
+        limits of arguments.
         """
-        errors = []
-        for each in with_copies(kind, bytes(data).partition(b"(")[0].decode(errors="replace")):
-            try:
-                return Command(rules_of(each).commands.decode(data)[0].method, data)
-            except (Malformed, MissingResource) as error:
-                errors.append(error)
-        raise InvalidValue(f"{data[:40]!r} is not a command of {kind.__name__}: {errors[0]}")
+        return command_in(kind, data, logged=False)
 
     @property
     def name(self) -> str:
@@ -70,6 +66,17 @@ class Command(EncodedCall, Generic[R_co]):
     def arguments(self) -> dict[str, Any]:
         """Copies of the arguments that the caller has given, by name."""
         return self.method.arguments(self.data)
+
+
+def command_in(kind: type[StateMachine], data: bytes, *, logged: bool) -> Command[Any]:
+    """Like :meth:`Command.decode`. The limits of arguments do not apply to a ``logged`` call."""
+    errors = []
+    for each in with_copies(kind, bytes(data).partition(b"(")[0].decode(errors="replace")):
+        try:
+            return Command(rules_of(each).commands.decode(data, logged)[0].method, data)
+        except (Malformed, MissingResource) as error:
+            errors.append(error)
+    raise InvalidValue(f"{data[:40]!r} is not a command of {kind.__name__}: {errors[0]}")
 
 
 class _Descriptor(Declaration, MethodOrMaker, Generic[S, P, R]):
@@ -187,7 +194,8 @@ def command(function: Any = None, /, *, raises: Any = ()) -> Any:
     """Makes a method of a :class:`Replicated` a command, which changes the state.
 
     The parameters and the result need annotations. A command may only use the state and its arguments; see
-    :class:`StateMachine`. It gets exact copies of the arguments, but a built-in set arrives as an :class:`OrderedSet`.
+    :class:`StateMachine`. It gets exact copies of the arguments, but a built-in set arrives as an :class:`OrderedSet`,
+    and a part that occurs twice arrives as two objects.
 
     :param raises: your domain exceptions. If the command raises one of them, the caller gets it, and the nodes continue.
         In a class with a :class:`Table`, the changes are undone. Otherwise they stay. For any other exception, the caller gets

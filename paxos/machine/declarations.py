@@ -12,6 +12,7 @@ import typing_extensions
 from paxos.machine.codec._shapes import Shape
 from paxos.machine.codec.annotations import Annotations, AnnotationSite
 from paxos.machine.codec.caching import cached
+from paxos.machine.codec.call_codec import CallCodec
 from paxos.machine.codec.class_codec import ClassCodec, TolerantCodec
 from paxos.machine.codec.classes import describe, is_foreign, is_immutable, type_name
 from paxos.machine.codec.errors import Unstorable
@@ -81,7 +82,7 @@ class ClassRules:
         #: The codecs that a caller tries for an outcome or an event.
         self.readers = self.results, TolerantCodec(self.results, known.classes.keys() - self.sendable)
 
-        def calls(noun: str, found: dict[str, Declaration], codec: ClassCodec) -> CallDecoder:
+        def calls(noun: str, found: dict[str, Declaration], codec: CallCodec) -> CallDecoder:
             methods = {
                 name: Method(owner, name, each, signatures[name], codec, self.readers) for name, each in found.items()
             }
@@ -89,8 +90,8 @@ class ClassRules:
                 _check_defaults(method)
             return CallDecoder(noun, methods, codec)
 
-        self.commands = calls("command", commands, arguments)
-        self.queries = calls("query", queries, self.results)
+        self.commands = calls("command", commands, CallCodec(arguments))
+        self.queries = calls("query", queries, CallCodec(self.results))
 
     def _state(self, annotations: Annotations) -> tuple[dict[str, Any], dict[str, Shape]]:
         name = self.owner.__name__
@@ -156,7 +157,7 @@ def _check_defaults(method: Method) -> None:
     for each in method.signature.parameters.values():
         if not each.required and not is_immutable(each.default):
             try:
-                method.codec.encode_arguments(b"", (each.default,), None)
+                method.codec.logged.encode_arguments(b"", (each.default,), None)
             except Unstorable as error:
                 raise TypeError(f"{method.what}: the default of {each.name} {error}") from None
 

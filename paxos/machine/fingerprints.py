@@ -13,6 +13,7 @@ import msgspec
 
 from paxos.machine._fingerprints import digests
 from paxos.machine.codec.caching import cached
+from paxos.machine.codec.call_codec import LONGEST_NAME
 from paxos.machine.codec.class_codec import ClassCodec, read_layout
 from paxos.machine.codec.classes import FIELDS_SET, describe, type_name
 from paxos.machine.codec.errors import Malformed, Unknown
@@ -52,6 +53,8 @@ class _Forms:
             name, fields, names, _ = read_layout(text)
         except (msgspec.DecodeError, UnicodeError) as error:
             raise Malformed(f"a layout is not valid: {error}") from error
+        if any(len(each) > LONGEST_NAME for each in (name, *fields, *(names or ()))):  # refused calls come here, too
+            raise Malformed("a name is too long")
         # Ignore pydantic's set of given fields: a retry may pass a field that the first call left at its default.
         labels = tuple(None if each == FIELDS_SET else _label(each) for each in (fields if names is None else names))
         equal = type_name(OrderedSet) if name == type_name(FrozenOrderedSet) else name

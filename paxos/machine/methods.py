@@ -20,6 +20,7 @@ from paxos.machine import outcomes
 from paxos.machine._calls import CallPlan, Decoder, Query, usual_maker, usual_reader
 from paxos.machine.codec._shapes import Misfit, Shape, first_misfit
 from paxos.machine.codec.annotations import Annotations, AnnotationSite
+from paxos.machine.codec.call_codec import CallCodec
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.classes import is_immutable
 from paxos.machine.codec.errors import Malformed, Undeclared, Unknown, Unstorable
@@ -138,7 +139,7 @@ class Method:
         name: str,
         declaration: Declaration,
         signature: Signature,
-        codec: ClassCodec,
+        codec: CallCodec,
         readers: Sequence[ClassCodec],
     ) -> None:
         self.owner, self.name, self.what = owner, name, signature.what
@@ -167,7 +168,7 @@ class Method:
 
         It raises TypeError if the call does not fit the signature, and InvalidValue for a bad argument.
         """
-        parameters, encode, owner = self.signature.parameters, self.codec.encode_arguments, self.owner
+        parameters, encode, owner = self.signature.parameters, self.codec.encode_call, self.owner
         count = -1 if any(each.by_name for each in parameters.values()) else len(parameters)
         orders: dict[tuple[object, ...], tuple[_Form, list[int]]] = {}
         is_variadic = self.signature.more_values or self.signature.more_named
@@ -188,7 +189,7 @@ class Method:
                 data = encode(form.head, values, form.defaults)
             except Unstorable as error:
                 raise self._invalid(self._where(form, values, error)) from None
-            if (misfit := first_misfit(form.shapes, values)) is not None:
+            if (misfit := first_misfit(form.shapes, values, len(data))) is not None:
                 raise self._invalid(_misfit_text(form.names, misfit))
             return makes(self, data)
 
@@ -210,7 +211,7 @@ class Method:
     def _where(self, form: _Form, values: tuple[object, ...], error: Unstorable) -> str:
         for name, shape, value in zip(form.names, form.shapes, values, strict=True):
             try:
-                self.codec.encode_arguments(b"", (value,), None)
+                self.codec.encode_call(b"", (value,), None)
             except Unstorable as own:
                 return f"the argument {name}{path_to(own.value, value)} {self._why(own, shape)}"
         return f"the call {error}"
@@ -238,7 +239,7 @@ class Method:
 
     def arguments(self, data: bytes) -> dict[str, Any]:
         """Returns copies of the arguments in a valid call, by name."""
-        plan, values = CallDecoder("method", {self.name: self}, self.codec).decode(data)
+        plan, values = CallDecoder("method", {self.name: self}, self.codec).decode(data, logged=True)
         return dict(zip(plan.names, values, strict=True))
 
     def shown(self, data: bytes) -> str:
@@ -284,11 +285,11 @@ def label_of(owner: type | None, query: object) -> str | None:
 class CallDecoder(Decoder):
     """Decodes the calls of the commands of a class, or of its queries. ``noun`` says which."""
 
-    def __init__(self, noun: str, methods: Mapping[str, Method], codec: ClassCodec) -> None:
-        super().__init__(codec)
+    def __init__(self, noun: str, methods: Mapping[str, Method], codec: CallCodec) -> None:
+        super().__init__(codec.logged, codec)
         self.methods = methods
         self._noun = noun
-        self.codec = codec
+        self.codec = codec.logged
 
     @staticmethod
     def refusal(plan: CallPlan, misfit: Misfit) -> Malformed:

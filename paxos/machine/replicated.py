@@ -216,7 +216,8 @@ class Replicated(StateMachine):
         """Raises an error if neither this class nor a frozen copy accepts ``value`` as a command."""
         if (error := _misfit(rules_of(type(self)), value)) is None:
             return
-        if (in_force := serving(self).commands_of) is not None and _misfit(rules_of(in_force), value) is None:
+        in_force = serving(self).commands_of
+        if in_force is not None and in_force is not type(self) and _misfit(rules_of(in_force), value) is None:
             return
         # Accept calls for older code too: a caller may retry a key from before the upgrade, and must get the stored outcome.
         with contextlib.suppress(InvalidValue, ConfigError):
@@ -776,5 +777,7 @@ def _unknown_command(root: Replicated, error: Malformed) -> bytes:
 
 def _unknown_query(root: Replicated, error: Malformed) -> bytes:
     if serving(root) is root:
+        if not isinstance(error, Unknown):
+            raise InvalidValue(f"{type(root).__name__} refuses the query: {error}. Nothing was read") from None
         raise TypeError(f"{type(root).__name__} has no such query: {error}") from None
     return outcomes.refused(_not_in_force(root, error, "Nothing was read"))

@@ -26,7 +26,7 @@ from paxos.group.system.records import (
 from paxos.group.system.skip_list import ValueId
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.errors import Malformed, MissingResource
-from paxos.machine.commands import Command
+from paxos.machine.commands import command_in
 from paxos.machine.methods import parsed_head
 from paxos.machine.statemachine import RESERVED, StateMachine, StateMachineFactory
 from paxos.offline.log_records import value_checksum
@@ -187,7 +187,7 @@ class _Decoder:
             return None, None
         if machine is not None:
             try:
-                command = Command.decode(type(machine), value)
+                command = command_in(type(machine), value, logged=True)
                 return command.name, command.arguments
             except InvalidValue:
                 notes.append("does not fit this code")  # for example, a later version has removed the command

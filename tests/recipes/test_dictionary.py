@@ -345,7 +345,7 @@ def test_bad_input_is_named_and_stops_no_node(sim_cluster: Any) -> None:
         deep: Any = 0
         for _ in range(99):
             deep = [deep]
-        odd = {"\U0010ffff" * 1000: deep, "\ud800.": Decimal(1), "": 1 << 20_000}
+        odd = {"\U0010ffff" * 1000: deep, "\ud800.": Decimal(1), "": 1 << 14_000}
         watch = shared.watch()
         assert await watch.get(0) is None
         for key, value in odd.items():

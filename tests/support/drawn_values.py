@@ -216,6 +216,8 @@ class Drawn:
 class Values:
     """Draws values that share parts. ``sets`` allows built-in sets."""
 
+    factories: Sequence[Any] = None, list, Counter, partial(defaultdict, int)
+
     def __init__(self, drawn: Drawn, dice: Random, leaves: Sequence[object] = (), *, sets: bool = False) -> None:
         self.drawn, self.dice, self.leaves, self.sets = drawn, dice, [*LEAVES, *leaves], sets
         self.made: list[Any] = []
@@ -266,7 +268,7 @@ class Values:
             items, items, pairs, moved, lambda: tuple(items()), lambda: tuple(items()), lambda: Counter(keys()),
             lambda: deque(items(), dice.choice([None, 0, 3])), lambda: paxos.OrderedSet(keys()),
             lambda: paxos.FrozenOrderedSet(keys()), lambda: types.SimpleNamespace(a=inner()),
-            lambda: defaultdict(dice.choice([None, list, Counter, partial(defaultdict, int)]), pairs()),
+            lambda: defaultdict(dice.choice(self.factories), pairs()),
             lambda: dice.choice([bytearray(b"ab"), bytearray(), array.array("d", [1.5]), pydantic.SecretStr("key")]),
         ]  # fmt: skip
         if self.sets:
@@ -324,3 +326,23 @@ class Values:
             self.drawn.module.change(self.dice.choice(self.made), self.dice.choice([values, *self.made]))
         self.made.clear()  # the writer looks at the number of references
         return values
+
+
+class Arguments(Values):
+    """Draws values that a call can carry exactly: trees without classes and huge numbers."""
+
+    factories = None, list, Counter
+
+    def __init__(self, drawn: Drawn, dice: Random, leaves: Sequence[object] = ()) -> None:
+        super().__init__(drawn, dice, leaves, sets=True)
+        self.leaves = [each for each in self.leaves if not callable(each) and not _is_huge(each)]
+
+    def value(self, levels: int = 3) -> Any:
+        self.made.clear()
+        return super().value(levels)
+
+
+def _is_huge(value: object) -> bool:
+    if isinstance(value, Decimal):
+        return abs(value.adjusted()) >= 4300
+    return isinstance(value, int | Fraction) and max(abs(value.numerator), value.denominator) >= 10**4300

@@ -15,7 +15,7 @@ cdef enum:
 
 cdef enum:
     DEEPEST = 400       # deeper than any valid call
-    LONGEST = 64        # bytes; a longer container is replaced by its hash, so references cannot blow up the form
+    LONGEST = 64        # bytes; a longer container is replaced by its hash, so outer levels do not copy it again
 
 
 def canonical(bytes call not None, Py_ssize_t start, bytes name not None, tuple labels not None, layout_of):
@@ -40,7 +40,7 @@ cdef class CanonicalWalk:
     cdef const uint8_t *at
     cdef const uint8_t *end
     cdef object layout_of
-    cdef list shared, layouts
+    cdef list layouts
 
     cdef inline int skip(self, uint64_t size) except -1:
         if size > <uint64_t>(self.end - self.at):
@@ -95,7 +95,6 @@ cdef class CanonicalWalk:
     cdef bytes value(self, int depth):
         cdef const uint8_t *start = self.at
         cdef int tag = self.byte()
-        cdef uint64_t number
         if tag == STR or tag == BYTES or tag == BIG_INT or tag == CLASS:
             self.skip(self.number())
         elif tag == INT:
@@ -108,25 +107,11 @@ cdef class CanonicalWalk:
         elif tag == MEMBER:
             self.skip(self.number())
             self.skip(self.number())
-        elif tag == AGAIN:
-            number = self.number()
-            if self.shared is None or number >= <uint64_t>len(self.shared) or self.shared[number] is None:
-                raise Malformed("a reference names no value")
-            return self.shared[number]
         elif tag > TRUE:
             if depth > DEEPEST:
                 raise Malformed("a value is nested too deeply")
-            return self.numbered(depth + 1) if tag == SHARED else _short(self.container(tag, depth + 1))
+            return _short(self.container(tag, depth + 1))
         return self.since(start)
-
-    cdef bytes numbered(self, int depth):
-        if self.shared is None:
-            self.shared = []
-        cdef Py_ssize_t index = len(self.shared)
-        self.shared.append(None)
-        cdef bytes form = self.value(depth)
-        self.shared[index] = form = _short(form)
-        return form
 
     cdef bytes container(self, int tag, int depth):
         cdef const uint8_t *start = self.at - 1

@@ -44,6 +44,14 @@ class Shape:
 
     def limited(self, inner: Shape, allows: Callable[[Any], bool]) -> Shape: ...
     def misfit(self, value: object) -> Misfit | None: ...
+    def guide(self, kind: type) -> tuple[Shape | None, Shape | None, dict[str | int, Shape]] | None:
+        """Returns None if no value of this class fits. Otherwise returns the shapes of its parts, as far as they are certain.
 
-def first_misfit(shapes: tuple[Shape, ...], values: Iterable[object]) -> Misfit | None:
-    """Checks each value against its shape. The path of a misfit begins with the index of the value."""
+        These are the shape of the keys (or else the items), that of the items, and the shapes by name or position.
+        """
+
+def first_misfit(shapes: tuple[Shape, ...], values: Iterable[object], size: int) -> Misfit | None:
+    """Checks each value against its shape. The path of a misfit begins with the index of the value.
+
+    ``size`` is the bytes of a new call, which limit the time of the check. It is -1 for a call in the log.
+    """

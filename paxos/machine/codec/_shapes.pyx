@@ -4,6 +4,9 @@ cimport cython
 from cpython.object cimport Py_TYPE, PyObject
 from paxos.machine.codec._objects cimport ContentAccess, access_of
 
+from paxos.machine.codec.classes import is_foreign
+from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
+
 cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)
 
@@ -16,6 +19,8 @@ cdef struct Walk:
 
 #: The step budget of a check. Unions of recursive types backtrack at each level, so checking a wrong value could take forever.
 cdef Py_ssize_t STEPS = 1 << 27
+#: A new call pays for its steps in bytes.
+cdef Py_ssize_t FREE_STEPS = 2048, STEPS_PER_BYTE = 64
 #: A row that needs more steps may have cycles. So its check begins again, and remembers the parts.
 cdef Py_ssize_t QUICK_STEPS = 1 << 12
 #: Ranges need their own limit, because a few bytes can encode a range of any length.
@@ -51,9 +56,10 @@ cdef class Shape:
     cdef readonly str text
     cdef object classes, parts, more, first_class
     cdef tuple further
+    cdef dict guides
 
     def __init__(self, str text not None):
-        self.text = text
+        self.text, self.guides = text, {}
 
     cdef Shape become(self, Sort sort, classes, parts, more):
         self.sort, self.classes, self.parts, self.more = sort, classes, parts, more
@@ -88,6 +94,32 @@ cdef class Shape:
     def misfit(self, value):
         cdef Walk walk = Walk(STEPS, NULL)
         return self.check(value, 0, &walk)
+
+    def guide(self, kind):
+        if kind not in self.guides:
+            found = self.guides_for(kind, set())
+            self.guides[kind] = (None, None, {}) if len(found) > 1 else found[0] if found else None
+        return self.guides[kind]
+
+    cdef list guides_for(self, object kind, set seen):
+        """Returns a guide for each choice that allows this class."""
+        if self in seen:
+            return []
+        seen.add(self)
+        if self.sort == UNION or self.sort == LIMITED:
+            choices = self.parts if self.sort == UNION else (self.parts,)
+            return [guide for each in choices for guide in (<Shape?>each).guides_for(kind, seen)]
+        if self.sort != ANY and not issubclass(kind, tuple(map(type, self.parts)) if self.sort == LITERAL else self.classes):
+            return []
+        if self.sort == INSTANCE and kind in self.more:
+            return [(None, None, (<Shape?>self.more[kind]).parts)]
+        if self.sort == POSITIONS or (self.sort == KEYS and kind is dict):
+            return [(None, None, self.parts if self.sort == KEYS else dict(enumerate(self.parts)))]
+        if self.sort == ITEMS and kind in (OrderedSet, FrozenOrderedSet):
+            return [(None, None, {"_items": Shape(self.text).items((dict,), self.parts)})]
+        if self.sort in (ITEMS, MAPPING) and is_foreign(kind):      # a user's class may yield other items than it stores
+            return [(self.parts, self.more if issubclass(kind, dict) else self.parts, {})]
+        return [(None, None, {})]
 
     cdef inline bint is_plainly(self, object value) noexcept:
         """Whether a value is a scalar of just this class. That is the usual case."""
@@ -158,6 +190,8 @@ cdef class Shape:
             return Misfit(value, self.text)
         if type(value) is range and value[LONGEST_RANGE:]:
             return Misfit(value, f"{self.text} with at most {LONGEST_RANGE} items")
+        if type(value) is range and value[walk.left:]:
+            return Misfit(value, "a list, or a shorter range")
         if isinstance(value, str):
             depth = max(depth, DEEPEST - DEEPEST_IN_STRING)
         for item in tuple.__iter__(value) if self.sort == POSITIONS else value:
@@ -227,9 +261,9 @@ cdef misfit_in_row(shape, row):
 
 
 @cython.boundscheck(True)
-cpdef first_misfit(tuple shapes, values):
+cpdef first_misfit(tuple shapes, values, Py_ssize_t size):
     cdef Py_ssize_t index = 0
-    cdef Walk walk = Walk(STEPS, NULL)
+    cdef Walk walk = Walk(STEPS if size < 0 else min(STEPS, FREE_STEPS + STEPS_PER_BYTE * size), NULL)
     cdef Misfit found
     cdef Shape shape
     for value in values:

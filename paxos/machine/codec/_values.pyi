@@ -3,6 +3,7 @@ from typing import Any, Final, final
 
 from typing_extensions import disjoint_base
 
+from paxos.machine.codec._shapes import Shape
 from paxos.machine.codec.containers import Container
 
 SUMMED: Final[bytes]
@@ -48,6 +49,9 @@ class Layout:
 def set_attribute(target: object, name: str, setter: object, value: object) -> None:
     """Sets an attribute without calling code of the class. For ``setter``, see :class:`Layout`."""
 
+def crowd_together(hashes: list[int]) -> bool:
+    """Whether a dict would search long for free slots. Chosen numbers can cause that even if all their hashes differ."""
+
 @disjoint_base
 class Codec:
     """Writes and reads values. Any thread may use it. Writing raises Unstorable; reading raises Malformed or MissingResource.
@@ -62,6 +66,14 @@ class Codec:
 
     def decode_arguments(self, data: bytes, start: int, wanted: tuple[str | None, ...]) -> list[Any]:
         """Returns a value for each None in ``wanted``. A str describes an unknown parameter, which must be at its default."""
+
+    def encode_call(self, head: bytes, values: tuple[object, ...], defaults: tuple[bytes | None, ...] | None) -> bytes:
+        """Like :meth:`encode_arguments`, with the limits of a new call. Only for a ``CallCodec``."""
+
+    def decode_call(
+        self, data: bytes, start: int, wanted: tuple[str | None, ...], names: tuple[str, ...], shapes: tuple[Shape, ...]
+    ) -> list[Any]:
+        """The reverse of :meth:`encode_call`. It builds no container or object whose class the shapes rule out."""
 
     def encode_result(self, value: object, compared: bool) -> bytes:
         """``compared``: nodes compare this result. It may then begin with :data:`SUMMED`, a checksum, and ``v``."""

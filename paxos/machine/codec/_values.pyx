@@ -19,7 +19,9 @@ from libc.string cimport memcmp, memcpy, memmove
 from paxos.machine.codec._objects cimport ContentAccess, access_of, int_bytes
 
 import json
-from collections import deque
+from collections import defaultdict, deque
+from decimal import Decimal
+from fractions import Fraction
 
 import msgspec
 
@@ -45,7 +47,11 @@ cdef enum:
 cdef enum:
     DEEPEST = 100
     TAG = 3                     # bytes before a field of a row that differs from its default
-    MOST_REPEATED = 0x40000     # the most values that a call may gain when its shared parts are expanded at each occurrence
+    MOST_COPIES = 0x100000      # of repeated lists, dicts and objects in the arguments of a call
+    DIGITS = 4300               # of a number in a new call. Python has the same limit for int(text), which takes quadratic time
+    LONGEST_LEAF = 0x4000       # bytes, in a new call. Making a Fraction or a URL takes quadratic time
+    FEW_KEYS = 64               # so many texts or numbers are cheap to insert, whatever their hashes are
+    PROBES = 100                # the slots of a dict that a key in a new call may try, on average
     LARGEST_KEY = 0x400000      # values
     PIECE = 0x100000            # bytes of a state that are written at once
     CACHED = 1024               # layouts in a codec
@@ -56,7 +62,9 @@ cdef enum:
     LARGEST = 0x40000000        # bytes of arguments or of a result
 
 cdef enum Mode:
-    ARGUMENTS, RESULT, STATE, ROW
+    CALL            # the arguments of a new call, which have limits; see call_codec.py
+    ARGUMENTS       # those of a call in the log, and defaults
+    RESULT, STATE, ROW
 
 SUMMED = b"\xc1"
 FIELD_TAG = bytes([FIELD])
@@ -69,11 +77,13 @@ cdef tuple ONE_BYTE = tuple([bytes([byte]) for byte in range(len(OF_ONE_BYTE))])
 #: The canonical NaN. It is needed because the bits of a computed NaN depend on the processor.
 cdef bytes ONE_NAN = bytes.fromhex("000000000000f87f")
 cdef object BY_ADDRESS = object.__hash__
-cdef object DICTS = containers.CONTAINERS[dict]
+cdef object DICTS = containers.CONTAINERS[dict], DEFAULT_DICTS = containers.CONTAINERS[defaultdict]
+cdef object TOO_LARGE = pow(<object>10, <object>DIGITS)
 cdef tuple LEAVES = leaves.LEAVES
 cdef int URL = leaves.URLS[0], MULTI_HOST_URL = leaves.URLS[1]
 cdef str FIELDS_SET = classes.FIELDS_SET
 cdef object TOO_DEEP = f"is nested more than {DEEPEST} levels deep, or contains itself"
+cdef object HAS_CLASS = "has a class as a value, which a call cannot carry. Pass a name, or a member of an enum"
 
 
 @cython.final
@@ -147,34 +157,17 @@ cdef class Codec:
         return <Layout>layout
 
     def encode_arguments(self, bytes head not None, tuple values not None, tuple defaults):
-        cdef Writer writer = new_writer(self, ARGUMENTS)
-        if defaults is not None and len(defaults) != len(values):
-            raise ValueError("each value needs an entry in `defaults`")
-        writer.arguments(head, values, defaults)
-        if writer.repeated is not None:
-            writer.again()
-            writer.arguments(head, values, defaults)
-            if not _are_small(values, writer.size):
-                raise Unstorable(None, f"{TOO_DEEP}, or repeats its parts too often")
-        return writer.taken()
+        return new_writer(self, ARGUMENTS).arguments(head, values, defaults)
+
+    def encode_call(self, bytes head not None, tuple values not None, tuple defaults):
+        return new_writer(self, CALL).arguments(head, values, defaults)
 
     def decode_arguments(self, bytes data not None, Py_ssize_t start, tuple wanted not None):
-        cdef Reader reader = new_reader(self, ARGUMENTS, data, start)
-        cdef list values = []
-        try:
-            for each in wanted:
-                if each is None:
-                    values.append(reader.value(0))
-                else:
-                    reader.skip_default(each)
-            reader.finish()
-            # The reader has counted only what is in the bytes. Fields that the caller omitted now have their defaults.
-            if reader.shared is not None and not _are_small(values, len(data)):
-                raise Malformed("an argument repeats its parts too often")
-        except Exception as error:
-            _raise_malformed(error, ARGUMENTS)
-        reader.complete()
-        return values
+        return new_reader(self, ARGUMENTS, data, start).arguments(wanted, None, None)
+
+    def decode_call(self, bytes data not None, Py_ssize_t start, tuple wanted not None, tuple names not None,
+                    tuple shapes not None):
+        return new_reader(self, CALL, data, start).arguments(wanted, names, shapes)
 
     def encode_result(self, value, bint compared):
         cdef int byte = _only_byte(value)
@@ -240,41 +233,65 @@ cdef class Codec:
             raise Malformed("the bytes are not a state")
 
 
-# -- limits of arguments
+# -- limits of new calls
 
 
-cdef bint _are_small(object values, Py_ssize_t size) except -1:
-    """Whether the values in a call of `size` bytes are within the limits, counting a shared part at each occurrence.
-
-    Comparing or printing a larger value could exceed the recursion limit on some nodes, or take for ever.
-    """
-    cdef Py_ssize_t left = MOST_REPEATED + size
-    for value in values:
-        if not _fits(value, 0, &left):
-            return False
-    return True
+cdef inline bint _is_call(Mode mode) noexcept:
+    return mode == CALL or mode == ARGUMENTS
 
 
-cdef bint _fits(object value, int depth, Py_ssize_t *left) except -1:
-    cdef ContentAccess access
-    cdef list parts = []
-    left[0] -= 1
-    if left[0] < 0:
-        return False
-    if is_scalar(value) or isinstance(value, type):
-        return True
-    access = access_of(value)
-    if access.leaf >= 0 or access.is_enum:
-        return True
-    if depth >= DEEPEST:
-        return False
-    if access.container is not None:
-        parts.extend(access.container.items(value))
-    access.gather(value, parts)
-    for part in parts:
-        if not _fits(part, depth + 1, left):
-            return False
-    return True
+cdef inline bint _is_factory(Layout layout, Py_ssize_t index) except -1:
+    return layout.container is DEFAULT_DICTS and index >= 0 and layout.names[index] == "default_factory"
+
+
+cdef object _small(object value):
+    """Returns an int, a leaf or a member of an enum. Raises Unstorable if it has a number that makes arithmetic slow."""
+    kind = type(value)
+    if kind is Decimal:
+        if abs(value.adjusted()) >= DIGITS or (len(str(value)) > DIGITS and len(value.as_tuple().digits) > DIGITS):
+            raise Unstorable(value, f"has a Decimal with more than {DIGITS} digits, or an exponent beyond {DIGITS - 1}. Round it")
+    elif kind is Fraction or kind is range:
+        for each in (value.start, value.stop, value.step) if kind is range else value.as_integer_ratio():
+            _small(each)
+    elif isinstance(value, int) and int.__abs__(value) >= TOO_LARGE:
+        raise Unstorable(value, f"has a number of more than {DIGITS} digits. Pass it as bytes")
+    return value
+
+
+cdef inline int _check_leaf(bytes data) except -1:
+    if len(data) > LONGEST_LEAF:
+        raise Unstorable(None, f"has a number, a path, a URL or the like of more than {LONGEST_LEAF} bytes. Pass it as a str")
+    return 0
+
+
+cdef int _check_hashes(Codec codec, object keys) except -1:
+    """Raises Unstorable if a dict would take quadratic time for these keys. A client cannot choose the hash of a str."""
+    cdef bint few = len(keys) <= FEW_KEYS
+    for key in keys:
+        if type(key) is not str and not (few and is_scalar(key)):
+            codec.check_keys(keys)
+            break
+    return 0
+
+
+@cython.overflowcheck(False)
+def crowd_together(list hashes not None):
+    cdef size_t size = 2 * FEW_KEYS, slot, rest
+    cdef Py_ssize_t left
+    cdef bytearray taken
+    while size < 6 * <size_t>len(hashes):       # each size that the table of the dict may have while it grows
+        taken, left = bytearray(size), PROBES * len(hashes)
+        for each in hashes[:2 * size // 3]:
+            slot = rest = <size_t><Py_ssize_t>each
+            while taken[slot & (size - 1)]:     # the search of CPython's dictobject.c
+                rest >>= 5
+                slot = 5 * slot + rest + 1
+                left -= 1
+            if left < 0:
+                return True
+            taken[slot & (size - 1)] = True
+        size *= 2
+    return False
 
 
 # -- writing
@@ -288,8 +305,8 @@ cdef class Writer:
     """Writes one state, one row, one result, or the arguments of one call.
 
     In a state, each object that has several references is numbered, so that a restored state is no larger than the original.
-    All other values must have the same bytes wherever they are made. For those, a first pass finds the mutable objects
-    that are repeated, and only a second pass numbers them.
+    Rows and results must have the same bytes wherever they are made. For those, a first pass finds the mutable objects
+    that are repeated, and only a second pass numbers them. Arguments are trees: a repeated part is written again.
     """
 
     cdef Codec codec
@@ -304,6 +321,7 @@ cdef class Writer:
     cdef bint second_pass, has_nan
     cdef bint at_once           # true while writing the items of an immutable container
     cdef Py_ssize_t mutables    # the number of visits to values that could be shared
+    cdef Py_ssize_t copies      # in arguments: the number of visits to values that were written before
     cdef tuple around           # in a row: the frozen objects that enclose the current value, as a linked list
     cdef dict layouts
     cdef object waiting
@@ -372,15 +390,17 @@ cdef class Writer:
         self.put_number(<uint64_t>len(data))
         return self.put_all(data)
 
-    cdef int arguments(self, bytes head, tuple values, tuple defaults) except -1:
+    cdef inline bytes arguments(self, bytes head, tuple values, tuple defaults):
         cdef Py_ssize_t index, start
+        if defaults is not None and len(defaults) != len(values):
+            raise ValueError("each value needs an entry in `defaults`")
         self.put_all(head)
         for index in range(len(values)):
             start = self.size
             self.value(PyTuple_GET_ITEM(values, index), 0, 0)
             if defaults is not None:
                 self.mark_default(start, defaults[index])
-        return 0
+        return self.taken()
 
     cdef int mark_default(self, Py_ssize_t start, bytes default) except -1:
         """Tags the value written at `start` if it equals the default. A reader that lacks this name may then skip the value."""
@@ -410,6 +430,11 @@ cdef class Writer:
         if self.kept is None:
             self.kept = []
         number = self.numbers.get(address)
+        if number is not None and _is_call(self.mode):
+            self.copies += 1
+            if self.copies > MOST_COPIES:       # a few lists that hold each other twice would fill the caller's memory
+                raise Unstorable(None, "repeats its parts too often. Pass each part once, and refer to it by a key")
+            return False
         if number is not None:
             if self.mode != STATE and not self.second_pass:
                 if self.repeated is None:
@@ -445,7 +470,7 @@ cdef class Writer:
                 return 0
             if overflow:
                 self.put_byte(BIG_INT)
-                return self.put_sized(int_bytes(value))
+                return self.put_sized(int_bytes(_small(value) if self.mode == CALL else value))
             self.put_byte(INT)
             return self.put_number(_zigzag(number))
         if value is None or kind is bool:
@@ -474,21 +499,31 @@ cdef class Writer:
             self.put_number(<uint64_t>len(value))
             return self.content(value, len(value), None, depth)
         if isinstance(value, type):
-            self.put_byte(CLASS)
-            return self.put_sized(self.codec.name_of(value, value))
+            if self.mode == CALL:
+                raise Unstorable(value, HAS_CLASS)
+            return self.put_class(value)
         if self.replace is not None:
             value = self.replace(value)
         return self.other(value, shared and not numbered, depth)
 
+    cdef int put_class(self, object kind) except -1:
+        self.put_byte(CLASS)
+        return self.put_sized(self.codec.name_of(kind, kind))
+
     cdef int other(self, object value, bint may_repeat, int depth) except -1:
         cdef ContentAccess access = access_of(value)
+        if self.mode == CALL and (access.leaf >= 0 or access.is_enum):
+            _small(value)
         if access.leaf >= 0:
             self.has_nan |= type(value) is complex and value != value
             self.put_byte(LEAF)
             self.put_byte(access.leaf)
+            data = LEAVES[access.leaf].encode(value)
             if access.leaf == URL or access.leaf == MULTI_HOST_URL:
-                return self.put_sized(self.codec.url_prefix(value) + LEAVES[access.leaf].encode(value))
-            return self.put_sized(LEAVES[access.leaf].encode(value))
+                data = self.codec.url_prefix(value) + data
+            if self.mode == CALL:
+                _check_leaf(data)
+            return self.put_sized(data)
         if access.is_enum:
             self.put_byte(MEMBER)
             self.put_sized(self.codec.name_of(type(value), value))
@@ -501,7 +536,7 @@ cdef class Writer:
         if access.is_set and (self.mode == STATE or self.mode == ROW):
             raise Unstorable(value, "is a built-in set, whose order differs between the nodes. Use paxos.OrderedSet, or "
                                     "paxos.FrozenOrderedSet")
-        if self.mode == ARGUMENTS and (type(value) is set or type(value) is frozenset):
+        if _is_call(self.mode) and (type(value) is set or type(value) is frozenset):
             value = OrderedSet(value) if type(value) is set else FrozenOrderedSet(value)
             access = access_of(value)
         return self.instance(value, access, depth)
@@ -527,6 +562,8 @@ cdef class Writer:
             if container.keys == 2:
                 for index in range(0, len(parts), 2):
                     _check_key(value, parts[index])
+                if self.mode == CALL:
+                    _check_hashes(self.codec, parts[::2])
             elif container.keys == 1:
                 for part in parts:
                     _check_depth(value, part)
@@ -597,7 +634,7 @@ cdef class Writer:
         cdef PyObject *key
         cdef PyObject *item
         if depth >= DEEPEST:
-            if self.mode == ARGUMENTS:
+            if _is_call(self.mode):
                 raise Unstorable(None, TOO_DEEP)
             if self.waiting is None:
                 self.waiting = deque()
@@ -611,6 +648,9 @@ cdef class Writer:
                 item = PyList_GET_ITEM(content, index)
                 if index >= first and index - first == layout.fields_set and type(<object>item) is set:
                     self.instance(<object>item, access_of(<object>item), depth + 1)
+                    continue
+                if self.mode == CALL and _is_factory(layout, index - first) and <object>item is not None:
+                    self.put_class(self.codec.factory(<object>item))
                     continue
                 self.value(item, 2, depth + 1)
                 if self.mode != STATE and layout.defaults is not None and index >= first:
@@ -632,6 +672,8 @@ cdef class Writer:
             if type(content) is dict:
                 for each in <dict>content:
                     _check_key(content, each)
+                if self.mode == CALL:
+                    _check_hashes(self.codec, content)
         return 0
 
 
@@ -681,10 +723,12 @@ cdef int _check_depth(object container, object key) except -1:
 # -- reading
 
 
-cdef int _raise_malformed(object error, Mode mode) except -1:
+cdef int _raise_malformed(object error, Mode mode, str what="an argument") except -1:
     """Turns any error from invalid bytes into Malformed. Errors from local limits propagate: other nodes may not hit them."""
-    if isinstance(error, (Malformed, MissingResource, MemoryError)) or (mode == ARGUMENTS and isinstance(error, RecursionError)):
+    if isinstance(error, (Malformed, MissingResource, MemoryError)) or (_is_call(mode) and isinstance(error, RecursionError)):
         raise error
+    if mode == CALL and isinstance(error, Unstorable):
+        raise Malformed(f"{what} {error}") from None
     raise Malformed(f"{type(error).__name__}: {error}") from error
 
 
@@ -705,9 +749,7 @@ cdef class Reader:
     cdef Py_ssize_t promised    # the values whose memory is allocated, but that were not read yet
     cdef Py_ssize_t copyable    # the bytes received, minus those that objects have copied
     cdef list shared, layouts
-    cdef dict extents           # for arguments: the height and the number of values of each numbered part, once it is fully read
-    cdef Py_ssize_t expanded    # the values read so far, counting a shared part at each occurrence
-    cdef int deepest            # the deepest level that was reached in the present numbered part
+    cdef object expected        # in a new call: the shape of the next value, or None if any value may follow
     cdef bint at_once           # true while reading the items of an immutable container
     cdef object waiting
     cdef list hashed            # containers whose keys must be complete before they are hashed, with their items
@@ -779,8 +821,58 @@ cdef class Reader:
         if self.byte() != DEFAULT:
             raise Unknown(f"there is no {what}")
         cdef Py_ssize_t size = self.length()
-        self.at += size
+        cdef const uint8_t *end = self.at + size
+        if self.mode == CALL:
+            self.check_default(size)
+        self.at = end
         return 0
+
+    cdef int check_default(self, Py_ssize_t size) except -1:
+        """Makes sure that a skipped value is plain. Code of another version may read it from the log, without limits."""
+        cdef const uint8_t *end = self.at + size
+        cdef Py_ssize_t left = 1
+        while left and self.at < end and size < 0x80 and self.at[0] != OBJECT:
+            tag = self.byte()
+            left -= 1
+            if tag == TUPLE or tag == LIST or tag == DICT:
+                left += self.length() * (2 if tag == DICT else 1)
+            elif tag == MEMBER:     # this code may lack the enum
+                self.sized()
+                self.sized()
+            elif tag >= NONE:
+                self.tagged(tag, -1, 0)
+        if left or self.at != end:
+            raise Malformed("a default is not a plain value")
+        return 0
+
+    @cython.boundscheck(True)
+    cdef inline list arguments(self, tuple wanted, tuple names, tuple shapes):
+        cdef list values = []
+        each = None
+        try:
+            for each in wanted:
+                if each is not None:
+                    self.skip_default(each)
+                    continue
+                if shapes is not None:
+                    self.expected = shapes[len(values)]
+                values.append(self.value(0))
+            self.finish()
+        except Exception as error:
+            named = each is None and len(values) < len(names or ())
+            _raise_malformed(error, self.mode, f"the argument {names[len(values)]}" if named else "an argument")
+        self.complete()
+        return values
+
+    cdef inline tuple admit(self, object kind):
+        """Refuses a container or an object of a wrong class before it is built. Returns a guide: see `Shape.guide`."""
+        if self.expected is None:
+            return None
+        shape, self.expected = self.expected, None
+        guide = shape.guide(kind)
+        if guide is None:
+            raise Unstorable(None, f"has a {kind.__name__} in the place of {shape.text}")
+        return guide
 
     cdef object whole(self):
         try:
@@ -796,7 +888,7 @@ cdef class Reader:
     cdef int finish(self) except -1:
         while self.waiting:
             target, count, layout = self.waiting.popleft()
-            self.content(target, count, layout, 0)
+            self.content(target, count, layout, 0, None)
         if self.at != self.end or (self.source is not None and self.next_piece()):
             raise Malformed("more bytes follow the value")
         return 0
@@ -819,13 +911,27 @@ cdef class Reader:
         """Hashes the keys again until lookups find them all, because a key's hash may depend on another container in `hashed`."""
         wrong = self.hashed
         for _ in range(DEEPEST):
-            _fill_all(wrong)
+            self.fill_all(wrong)
             before, wrong = wrong, [entry for entry in self.hashed if not _finds_keys(entry[0], entry[1], entry[2])]
             if not wrong:
                 return 0
             if [*map(id, wrong)] == [*map(id, before)]:
                 break
         raise Malformed("a mapping or a set has two equal keys, or keys whose hash changes")
+
+    cdef int fill_all(self, list entries) except -1:
+        for target, container, items in entries:
+            _check_keys(items, container.keys)
+            self.fill(target, container, items)
+        return 0
+
+    cdef int fill(self, object target, object container, list items) except -1:
+        if self.mode == CALL and container.keys == 2:
+            _check_hashes(self.codec, items[::2])
+        elif self.mode == CALL and container.keys and not all([isinstance(each, str) for each in items]):
+            raise Malformed("the name of a field is not a str")
+        container.fill(target, items)
+        return 0
 
     cdef int fill_or_wait(self, object target, object container, list items) except -1:
         cdef Py_ssize_t index, step = container.keys
@@ -836,8 +942,7 @@ cdef class Reader:
                         self.hashed = []
                     self.hashed.append((target, container, items))
                     return 0
-        container.fill(target, items)
-        return 0
+        return self.fill(target, container, items)
 
     cdef inline object made(self, Py_ssize_t index, object value):
         if index >= 0:
@@ -846,9 +951,6 @@ cdef class Reader:
 
     cdef object value(self, int depth):
         cdef int tag = self.byte()
-        cdef Py_ssize_t index, before = self.expanded
-        cdef int outer
-        self.expanded += 1
         if tag == DEFAULT and self.mode != STATE:
             self.byte()
             tag = self.byte()
@@ -856,31 +958,17 @@ cdef class Reader:
             return tag
         if tag != SHARED:
             return self.tagged(tag, -1, depth)
+        if self.mode == CALL:
+            raise Unstorable(None, "has a reference to one of its parts. Write the part again")
         if self.shared is None:
-            self.shared, self.extents = [], {}
-        index = len(self.shared)
+            self.shared = []
         self.shared.append(UNREAD)
-        if self.mode != ARGUMENTS:
-            return self.tagged(self.byte(), index, depth)
-        outer, self.deepest = self.deepest, depth
-        value = self.tagged(self.byte(), index, depth)
-        self.extents[index] = self.deepest - depth, self.expanded - before
-        self.deepest = max(outer, self.deepest)
-        return value
+        return self.tagged(self.byte(), len(self.shared) - 1, depth)
 
-    cdef object again(self, int depth):
+    cdef object again(self):
         cdef uint64_t number = self.number()
         if self.shared is None or number >= <uint64_t>len(self.shared) or self.shared[number] is UNREAD:
             raise Malformed("a reference names no value")
-        if self.mode == ARGUMENTS:
-            # Check the limits now: hashing a key expands it, and even freeing a long chain of deques could overflow the stack.
-            height, count = self.extents.get(number, (DEEPEST + 1, 1))
-            self.deepest = max(self.deepest, depth + <int>height)
-            self.expanded += count - 1
-            if self.deepest > DEEPEST:
-                raise Malformed(f"an argument {TOO_DEEP}")
-            if self.expanded > MOST_REPEATED + len(self.buffer):
-                raise Malformed("an argument repeats its parts too often")
         return self.shared[number]
 
     cdef object tagged(self, int tag, Py_ssize_t index, int depth):
@@ -904,12 +992,13 @@ cdef class Reader:
             self.at += 8
             return self.made(index, real)
         if tag == AGAIN:
-            return self.again(depth)
+            return self.again()
         if tag == TUPLE or tag == LIST or tag == DICT:
             self.in_fields_set = False
+            guide = self.admit(dict if tag == DICT else list if tag == LIST else tuple)
             size = self.count()
             target = self.made(index, {} if tag == DICT else [UNREAD] * size if tag == LIST else _unread_tuple(size))
-            self.content(target, size, None, depth)
+            self.content(target, size, None, depth, guide)
             return target
         if tag == OBJECT:
             return self.instance(index, depth)
@@ -917,15 +1006,24 @@ cdef class Reader:
             tag = self.byte()
             if tag >= len(LEAVES):
                 raise Malformed(f"there is no leaf {tag}")
-            return self.made(index, LEAVES[tag].decode(self.sized()))
-        if tag == MEMBER:
-            name = self.sized()
-            return self.made(index, self.codec.member_named(name, self.sized()))
-        if tag == BIG_INT:
-            return self.made(index, int.from_bytes(self.sized(), "little", signed=True))
-        if tag == CLASS:
-            return self.made(index, self.codec.class_named(self.sized()))
-        raise Malformed(f"no value begins with the byte {tag:#x}")
+            data = self.sized()
+            if self.mode == CALL:
+                _check_leaf(data)
+            value = LEAVES[tag].decode(data)
+        elif tag == MEMBER:
+            name, data = self.sized(), self.sized()
+            if self.mode == CALL:
+                _check_leaf(data)
+            value = self.codec.member_named(name, data)
+        elif tag == BIG_INT:
+            value = int.from_bytes(self.sized(), "little", signed=True)
+        elif tag != CLASS:
+            raise Malformed(f"no value begins with the byte {tag:#x}")
+        elif self.mode == CALL:
+            raise Unstorable(None, HAS_CLASS)
+        else:
+            value = self.codec.class_named(self.sized())
+        return self.made(index, _small(value) if self.mode == CALL else value)
 
     cdef Layout layout(self):
         if self.mode == ROW:
@@ -942,7 +1040,7 @@ cdef class Reader:
     cdef object instance(self, Py_ssize_t index, int depth):
         cdef Layout layout = self.layout()
         cdef Py_ssize_t count = 0, first = 0 if self.hashed is None else len(self.hashed)
-        container = layout.container
+        container, guide = layout.container, self.admit(layout.kind)
         if container is not None and container.keys == 1 and self.mode != RESULT:
             if not self.in_fields_set or layout.kind is not set:
                 raise Malformed("a built-in set is in a state or an argument")
@@ -970,21 +1068,23 @@ cdef class Reader:
                     raise Malformed(f"a value {TOO_DEEP}")
                 was, self.at_once = self.at_once, True
                 # The depth restarts at 0, so that no item waits in the queue. Only sets in results may have deep items.
-                items = self.items(container, count, depth if was else -1)
+                items = self.items(container, count, depth if was else -1, None)
                 self.at_once = was
                 if container.keys:
-                    _fill_all((self.hashed or [])[first:])
+                    self.fill_all((self.hashed or [])[first:])
                     _check_keys(items, 1)
                 target, count = container.make(layout.kind, items), 0
         self.made(index, target)
-        self.content(target, count, layout, depth)
+        self.content(target, count, layout, depth, guide)
         return target
 
-    cdef list items(self, object container, Py_ssize_t count, int depth):
+    cdef list items(self, object container, Py_ssize_t count, int depth, tuple guide):
         cdef list items = []
         cdef bint copies = container.copies
         for _ in range(count):
             self.promised -= 1
+            if guide is not None:
+                self.expected = guide[len(items) % 2]
             items.append(self.copied() if copies else self.value(depth + 1))
         return items
 
@@ -1002,28 +1102,31 @@ cdef class Reader:
             raise Malformed("a text, a number or a buffer repeats its content")
         return item
 
-    cdef int content(self, object target, Py_ssize_t count, Layout layout, int depth) except -1:
+    cdef int content(self, object target, Py_ssize_t count, Layout layout, int depth, tuple guide) except -1:
         cdef Py_ssize_t index, position
         cdef PyObject *old
         if depth >= DEEPEST:
-            if self.mode == ARGUMENTS:
+            if _is_call(self.mode):
                 raise Malformed(f"an argument {TOO_DEEP}")
             if self.waiting is None:
                 self.waiting = deque()
             self.waiting.append((target, count, layout))
             return 0
-        self.deepest = max(self.deepest, depth + 1)
         if type(target) is dict:
-            self.dict_items(<dict>target, count, depth)
+            self.dict_items(<dict>target, count, depth, guide)
         elif type(target) is list:
             for index in range(count):
                 self.promised -= 1
+                if guide is not None:
+                    self.expected = guide[1]
                 item = self.value(depth + 1)
                 Py_INCREF(item)
                 PyList_SetItem(target, index, item)
         elif isinstance(target, tuple):
             for index in range(count):
                 self.promised -= 1
+                if guide is not None:
+                    self.expected = (<dict>guide[2]).get(index, guide[1])
                 item = self.value(depth + 1)
                 position = index
                 if layout is not None and layout.positions is not None:
@@ -1035,18 +1138,22 @@ cdef class Reader:
                 PyTuple_SET_ITEM(target, position, item)
                 Py_XDECREF(old)
         elif layout.container is not None and layout.container.fill is not None:
-            self.fill_or_wait(target, layout.container, self.items(layout.container, count, depth))
+            self.fill_or_wait(target, layout.container, self.items(layout.container, count, depth, guide))
         if layout is not None:
-            self.attributes(target, layout, depth)
+            self.attributes(target, layout, depth, guide)
         return 0
 
-    cdef int dict_items(self, dict target, Py_ssize_t count, int depth) except -1:
+    cdef int dict_items(self, dict target, Py_ssize_t count, int depth, tuple guide) except -1:
         cdef list items = None
         for _ in range(count):
             self.promised -= 1
+            if guide is not None:
+                self.expected = guide[0]
             key = self.value(depth + 1)
+            if guide is not None:
+                self.expected = (<dict>guide[2]).get(key, guide[1]) if type(key) is str else guide[1]
             item = self.value(depth + 1)
-            if items is None and is_scalar(key):
+            if items is None and is_scalar(key) and (self.mode != CALL or count <= FEW_KEYS or type(key) is str):
                 target[key] = item
                 continue
             if items is None:
@@ -1055,9 +1162,16 @@ cdef class Reader:
             items.append(item)
         return 0 if items is None else self.fill_or_wait(target, DICTS, items)
 
-    cdef inline object attribute(self, Layout layout, Py_ssize_t index, int depth, set written):
+    cdef inline object attribute(self, Layout layout, Py_ssize_t index, int depth, set written, tuple guide):
         if self.mode == ROW:
             return self.attribute_in_row(layout, index, depth, written)
+        if guide is not None:
+            self.expected = (<dict>guide[2]).get(layout.names[index])
+        if self.mode == CALL and _is_factory(layout, index):
+            if self.at == self.end or self.at[0] != CLASS:
+                return self.codec.factory(self.value(depth + 1))
+            self.at += 1
+            return self.codec.factory(self.codec.class_named(self.sized()))
         self.in_fields_set = index == layout.fields_set
         value = self.value(depth + 1)
         self.in_fields_set = False
@@ -1076,7 +1190,7 @@ cdef class Reader:
             _note_field(written, layout.names[index])
         return self.value(depth + 1)
 
-    cdef int attributes(self, object target, Layout layout, int depth) except -1:
+    cdef int attributes(self, object target, Layout layout, int depth, tuple guide) except -1:
         cdef Py_ssize_t index
         cdef dict values
         cdef set written = set() if self.mode == ROW and layout.fields_set >= 0 else None
@@ -1085,14 +1199,14 @@ cdef class Reader:
             PyObject_GenericSetDict(target, dict(PyObject_GenericGetDict(target, NULL).items()), NULL)
         if layout.adapt is None:
             for index in range(len(layout.names)):
-                _set(target, layout.names[index], layout.setters[index], self.attribute(layout, index, depth, written))
+                _set(target, layout.names[index], layout.setters[index], self.attribute(layout, index, depth, written, guide))
         else:
             values = {}
             for index in range(len(layout.names)):
                 if type(layout.setters[index]) is str:
                     self.skip_default(layout.setters[index])
                 else:
-                    values[layout.names[index]] = self.attribute(layout, index, depth, written)
+                    values[layout.names[index]] = self.attribute(layout, index, depth, written, guide)
             layout.adapt(target, values)
         if self.mode == ROW and self.byte() != END:
             raise Malformed("an object has more fields than its class")
@@ -1127,13 +1241,6 @@ cdef tuple _unread_tuple(Py_ssize_t size):
         Py_INCREF(UNREAD)
         PyTuple_SET_ITEM(made, index, UNREAD)
     return made
-
-
-cdef int _fill_all(list entries) except -1:
-    for target, container, items in entries:
-        _check_keys(items, container.keys)
-        container.fill(target, items)
-    return 0
 
 
 cdef int _check_keys(list items, Py_ssize_t step) except -1:

@@ -35,7 +35,7 @@ _ALWAYS: Final = (
     set, frozenset, bytearray, array.array, functools.partial, random.Random, types.SimpleNamespace,
 )  # fmt: skip
 #: Class objects that can be stored as values, such as ``list`` in ``defaultdict(list)``. Their objects have no layout.
-_FACTORIES: Final = (bool, int, float, str, bytes, list, tuple, dict, Decimal, Fraction)
+FACTORIES: Final = (bool, int, float, str, bytes, list, tuple, dict, Decimal, Fraction)
 _ROOT: Final = ""  # stands for the state machine's class, so that the class can be renamed at any time
 _ATTRS_HASH: Final = "_attrs_cached_hash"
 
@@ -80,7 +80,7 @@ def _is_plain(value: object) -> bool:
         return all(map(_is_plain, value))
     if type(value) in (list, dict):
         return not value
-    return type(value) in (type(None), *_FACTORIES) or isinstance(value, enum.Enum) or leaf_of(type(value)) is not None
+    return type(value) in (type(None), *FACTORIES) or isinstance(value, enum.Enum) or leaf_of(type(value)) is not None
 
 
 class ClassCodec(Codec):
@@ -94,7 +94,7 @@ class ClassCodec(Codec):
     def __init__(
         self, classes: Iterable[type], fields: Mapping[type, Mapping[str, Shape]], root: type | None = None
     ) -> None:
-        self._names = names_for(dict.fromkeys([*_ALWAYS, *_FACTORIES, *classes]))
+        self._names = names_for(dict.fromkeys([*_ALWAYS, *FACTORIES, *classes]))
         self._root = root
         if root is not None:
             self._names[root] = _ROOT
@@ -112,7 +112,7 @@ class ClassCodec(Codec):
     @staticmethod
     def has_layout(kind: type) -> bool:
         """Whether the objects of a class are written with the names of their attributes."""
-        return kind not in _FACTORIES and not issubclass(kind, enum.Enum) and leaf_of(kind) is None
+        return kind not in FACTORIES and not issubclass(kind, enum.Enum) and leaf_of(kind) is None
 
     def types_of(self, kind: type) -> dict[str, int]:
         """Returns a checksum of the type of each field."""
@@ -216,7 +216,7 @@ class ClassCodec(Codec):
         rebuilds = bool(description.transient) and self._rebuilds(kind)
         adapt = None
         if unknown or missing or changed or issubclass(kind, OrderedSet | FrozenOrderedSet):
-            adapt = functools.partial(self._adapt, description, [*unknown], missing, changed)
+            adapt = functools.partial(self._adapt, description, unknown, missing, changed)
         return Layout(kind, description.container, text, names, tuple(setters), None, resets, rebuilds, adapt)
 
     def _rebuilds(self, kind: type) -> bool:
@@ -224,7 +224,7 @@ class ClassCodec(Codec):
         return kind is not self._root
 
     def _adapt(
-        self, description: Description, unknown: list[str], missing: list[str], changed: list[str], target: object,
+        self, description: Description, unknown: Collection[str], missing: list[str], changed: list[str], target: object,
         values: dict[str, Any],
     ) -> None:  # fmt: skip
         """Sets the attributes of an object that another version has written, or of an ordered set."""
@@ -245,7 +245,7 @@ class ClassCodec(Codec):
 
     def _fits(self, kind: type, name: str, value: object) -> bool:
         try:
-            self.encode_arguments(b"", (value,), None)  # only values within the limits for arguments are safe to check
+            self.encode_arguments(b"", (value,), None)  # only a tree of a limited depth is safe to check
         except Unstorable as error:
             raise Malformed(f"the field {kind.__name__}.{name} {error}") from None
         return self._fields[kind][name].misfit(value) is None

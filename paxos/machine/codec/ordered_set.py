@@ -205,4 +205,5 @@ class FrozenOrderedSet(_Ordered[T], Hashable):
     __slots__ = ()
 
     def __hash__(self) -> int:
-        return hash(frozenset(self._items))
+        # Both ways give the same hash. The faster one takes quadratic time for numbers that were chosen to collide.
+        return hash(frozenset(self._items)) if len(self) < 1000 else self._hash()

@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
 
 import paxos
-from drawn_values import LEAVES, STYLES, Drawn, Values, restored, rounds, snapshot_of
+from drawn_values import LEAVES, STYLES, Arguments, Drawn, Values, restored, rounds, snapshot_of
 from other_pythons import OTHERS, output_of
 from paxos.machine import outcomes
 from paxos.machine.codec._checksum import Checksum
@@ -63,7 +63,7 @@ def test_a_restored_copy_and_a_live_one_take_the_same_commands(examples: int) ->
         live._paxos_check()
         live.items += Values(drawn, dice, leaves).tangled()
         for _ in range(2):
-            calls = [kind.put(Values(drawn, dice, leaves, sets=True).value()), kind.take(dice.randrange(9))]
+            calls = [kind.put(Arguments(drawn, dice, leaves).value()), kind.take(dice.randrange(9))]
             calls += [each(dice.randrange(999), dice.randrange(999)) for each in (kind.link, kind.link, kind.look)]
             dice.shuffle(calls)
             ran.clear()
@@ -92,11 +92,12 @@ def test_arguments_and_results_arrive_exactly(examples: int) -> None:
         box = kind()
         box._paxos_check()
         for _ in range(6):
-            values = Values(drawn, dice, leaves, sets=True)
+            values = Arguments(drawn, dice, leaves)
             sent = [values.value(4), values.object(dice.choice(list(drawn.classes)), values.value)]
             values.made.clear()
             ran.clear()
             call = kind.put(sent[0], type=sent[1])
+            box._paxos_refuse(call.data)
             (outcome,) = box.apply_batch(0, [call.data])
             expect_none(difference(sent, box.items[-2:], orders_sets=True))
             expect_none(difference(tuple(box.items[-2:]), call.method.result(outcome)))
@@ -137,7 +138,10 @@ def nested(levels: int, inner: object, wrap: Any = lambda each: [each]) -> Any:
 def test_a_repeated_tuple_repeats_its_mutable_items() -> None:
     holder, pair = Holder(), ([],)
     holder.apply_batch(0, [Holder.put([pair, pair]).data])
-    assert holder.value[0][0] is holder.value[1][0]
+    assert holder.value[0][0] is not holder.value[1][0]
+    holder.value = [pair, pair]
+    first, second = holder.read(Holder.get())
+    assert first[0] is second[0]
     pair[0].append(pair)
     holder.value = pair
     expect_none(difference(pair, holder.read(Holder.get())))
@@ -157,7 +161,7 @@ def test_callers_and_nodes_agree_on_the_deepest_argument(shared: bool) -> None:
     part = nested(60, 1)
     holder, value = Holder(), [part if shared else None, nested(39, part)]
     holder.apply_batch(0, [Holder.put(value).data])
-    expect_none(difference(value, holder.value))
+    assert value == holder.value
     with pytest.raises(paxos.InvalidValue, match="100 levels"):
         Holder.put([value])
 
@@ -218,7 +222,7 @@ def summaries() -> list[object]:
     drawn, found = Drawn(Random(1), STYLES), []
     box = drawn.module.Box()
     for seed in range(60):
-        value = Values(drawn, Random(seed), sets=True).value(4), {f"tag {each}" for each in range(seed)}
+        value = Arguments(drawn, Random(seed)).value(4), {f"tag {each}" for each in range(seed)}
         call = drawn.module.Box.put(value)
         outcome = outcomes.compared(box.apply_batch(0, [call.data])[0])
         found.append((checksum(value), checksum(value, 50), checksum(call.data), checksum(outcome)))

@@ -117,9 +117,11 @@ VALUES: list[tuple[object, bytes]] = [
 
 @pytest.mark.parametrize(("value", "data"), VALUES, ids=range(len(VALUES)))
 def test_values(value: object, data: bytes) -> None:
-    call = Shop.put(value)
-    assert call.data == b"put(value)" + data
-    assert difference(value, call.method.result(data)) is None
+    method = Shop.put(0).method
+    assert method.codec.logged.encode_result(value, False) == data
+    assert difference(value, method.result(data)) is None
+    if type(value) not in (dict, partial) and value != [SHARED, SHARED]:  # a new call has no classes and no references
+        assert Shop.put(value).data == b"put(value)" + data
 
 
 def outcome(data: bytes) -> bytes:
@@ -152,7 +154,8 @@ def test_calls_and_outcomes() -> None:
 
 def test_the_checksum_of_a_result() -> None:
     """Logs have these checksums, and a replay compares them."""
-    assert outcome(Shop.put([value for value, _ in VALUES]).data)[:6] == bytes.fromhex("c1dad2380276")
+    data = Shop.put(0).method.codec.logged.encode_result([value for value, _ in VALUES], False)
+    assert outcome(b"put(value)" + data)[:6] == bytes.fromhex("c1dad2380276")
 
 
 def test_a_snapshot_with_deep_content() -> None:

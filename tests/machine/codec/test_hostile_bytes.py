@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import io
 import struct
@@ -17,13 +18,15 @@ import msgspec
 import pytest
 
 import paxos
-from drawn_values import STYLES, Drawn, Values, restored, rounds, snapshot_of
+from drawn_values import STYLES, Arguments, Drawn, restored, rounds, snapshot_of
 from paxos.machine.codec.errors import MissingResource
 from paxos.machine.declarations import rules_of
+from paxos.machine.outcomes import refused
 
 INT, STR, BYTES, TUPLE, LIST, DICT, OBJECT, LEAF, CLASS, SHARED, AGAIN = (
     bytes([tag]) for tag in (0x83, 0x86, 0x87, 0x88, 0x89, 0x8A, 0x8B, 0x8C, 0x8E, 0x8F, 0x90)
 )
+REFUSED = refused("")
 MOST = 16 << 20  # bytes of memory; the longest input has 1 MiB
 
 
@@ -184,6 +187,8 @@ def test_an_attack_is_refused(name: str, place: str) -> None:
 
     def refuses() -> None:
         if place == "argument":
+            with pytest.raises((paxos.InvalidValue, paxos.VersionRefused)):
+                Target()._paxos_refuse(b"put(value)" + data)
             with pytest.raises(paxos.VersionRefused):
                 method.result(call(Target(), b"put(value)" + data))
         elif place == "result":
@@ -233,8 +238,8 @@ def test_references_do_not_make_a_deep_argument() -> None:
     chain = b"".join(SHARED + OBJECT + b"\0\2\x80" + AGAIN + number(at) for at in range(1, count))
     first = SHARED + layout(0, "collections.deque") + b"\1\x80"
     data = SHARED + DICT + b"\2\0" + LIST + number(count) + first + chain + b"\0" + AGAIN + number(count)
-    with pytest.raises(paxos.VersionRefused, match="100 levels"):
-        Target.put(None).method.result(call(Target(), b"put(value)" + data))
+    with pytest.raises(paxos.InvalidValue, match="has a reference"):
+        Target()._paxos_refuse(b"put(value)" + data)
 
 
 # -- mutations
@@ -263,7 +268,7 @@ def attack(seed: int, inputs: int) -> None:
     kind = drawn.module.Box
     box, calls, results, states = kind(), [], [], []
     for _ in range(20):
-        values = Values(drawn, dice, sets=True)
+        values = Arguments(drawn, dice)
         values.leaves = [each for each in values.leaves if type(each) is not int or each.bit_length() < 99]
         calls.append(kind.put(values.value(), values.object(dice.choice(list(drawn.classes)), values.value)).data)
         box.items[:] = []
@@ -280,12 +285,11 @@ def attack(seed: int, inputs: int) -> None:
         fresh = kind()
         try:
             fresh._paxos_refuse(data)
-        except (paxos.InvalidValue, paxos.VersionRefused) as error:
-            if "time zone" in str(error):  # it is not proposed; another machine may know the zone
-                return
-            assert call(fresh, data)[5:6] == b"r"
+        except (paxos.InvalidValue, paxos.VersionRefused):
+            with contextlib.suppress(MissingResource):  # another machine may know the time zone
+                call(fresh, data)  # the log has fewer limits, so the call may run
         else:
-            call(fresh, data)
+            assert not call(fresh, data).startswith(REFUSED)
 
     outcomes = (paxos.Applied, paxos.VersionRefused, Refusal, OSError, ExceptionGroup)
     for _ in range(inputs):

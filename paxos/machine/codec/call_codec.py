@@ -1,0 +1,89 @@
+"""The limits of new calls. They keep the time and the memory that an argument costs in proportion to its bytes.
+
+The caller's encoder applies them, and so does a node that receives bytes. They never apply to the log or to a state. So they may
+change with a release, and may depend on the process, as hashes do. ``_values.pyx`` has the limits of numbers.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Collection, Iterable
+from functools import partial
+from itertools import groupby
+from typing import Any, Final
+
+from paxos.machine.codec._shapes import first_misfit
+from paxos.machine.codec._values import Layout, crowd_together
+from paxos.machine.codec.class_codec import FACTORIES, ClassCodec, read_layout
+from paxos.machine.codec.errors import Unstorable
+from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
+from paxos.machine.codec.texts import parts_of
+
+#: Characters. A call has the name of an attribute once, but a row and a fingerprint repeat it for each object.
+LONGEST_NAME: Final = 128
+_MOST_RIVALS: Final = 64  # keys with one hash
+#: The sampler and each lookup call the factory of a defaultdict. These only make an empty value.
+_PLAIN_FACTORIES: Final = (
+    None, *FACTORIES, bytearray, set, frozenset, OrderedSet, FrozenOrderedSet, Counter, OrderedDict, defaultdict, deque,
+)  # fmt: skip
+
+
+class CallCodec(ClassCodec):
+    """Writes and reads new calls with the classes of ``logged``, which reads the log. The checks raise Unstorable."""
+
+    def __init__(self, logged: ClassCodec) -> None:
+        super().__init__(logged._names, logged._fields)
+        self.logged = logged
+
+    def layout_to_write(self, value: object, names: tuple[Any, ...]) -> Layout:
+        layout = super().layout_to_write(value, names)
+        _check_layout(value, type(value), names)
+        return layout
+
+    def layout_to_read(self, text: bytes) -> Layout:
+        name, fields, names, _ = read_layout(text)
+        _check_layout(None, self.class_named(name.encode()), fields if names is None else names)
+        return super().layout_to_read(text)
+
+    def _fits(self, kind: type, name: str, value: object) -> bool:
+        size = len(self.encode_arguments(b"", (value,), None))
+        return first_misfit((self._fields[kind][name],), (value,), size) is None
+
+    @staticmethod
+    def factory(factory: object) -> object:
+        """Returns the factory of a defaultdict, if a call may carry it."""
+        if not any(factory is each for each in _PLAIN_FACTORIES):
+            raise Unstorable(factory, "has a factory other than a built-in class, such as list or int. Pass a dict")
+        return factory
+
+    @staticmethod
+    def check_keys(keys: Collection[object]) -> None:
+        """Checks the keys of a mapping before they are inserted."""
+        hashes = [*map(hash, keys)]
+        all_differ = len({*map(str, hashes)}) == len(hashes)  # the numbers themselves might collide in this set
+        if crowd_together(hashes) or (not all_differ and _rivals(keys) > _MOST_RIVALS):
+            raise Unstorable(keys, "has too many keys whose hashes collide. Pass a list, or use str as keys")
+
+
+def _check_layout(value: object, kind: type, names: Iterable[str]) -> None:
+    if issubclass(kind, partial):
+        raise Unstorable(value, "has a partial, which a call cannot carry. Pass plain data")
+    if any(len(name) > LONGEST_NAME for name in names):
+        raise Unstorable(value, f"has an attribute whose name has more than {LONGEST_NAME} characters. Use a dict")
+
+
+def _rivals(keys: Iterable[object]) -> int:
+    """Returns the largest number of keys with one hash. Comparing two keys searches the sets in them, so those multiply it."""
+    most = 1
+    for _, group in groupby(sorted(keys, key=hash), hash):
+        if len(rivals := [*group]) > 1:
+            most = max(most, len(rivals) * max(map(_rivals_within, rivals)))
+            if most <= _MOST_RIVALS and len({*rivals}) < len(rivals):  # that would mislead crowd_together
+                raise Unstorable(None, "has two equal keys")
+    return most
+
+
+def _rivals_within(value: object) -> int:
+    keys = dict.keys(value) if isinstance(value, dict) else value if isinstance(value, set | frozenset) else ()
+    own = max(Counter(str(hash(key)) for key in keys).values(), default=1)
+    return own * max([_rivals_within(part) for _, part in parts_of(value)], default=1)
