@@ -10,6 +10,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Collection, Iterable
 from functools import partial
 from itertools import groupby
+from operator import eq
 from typing import Any, Final
 
 from paxos.machine.codec._shapes import first_misfit
@@ -60,8 +61,8 @@ class CallCodec(ClassCodec):
     def check_keys(keys: Collection[object]) -> None:
         """Checks the keys of a mapping before they are inserted."""
         hashes = [*map(hash, keys)]
-        all_differ = len({*map(str, hashes)}) == len(hashes)  # the numbers themselves might collide in this set
-        if crowd_together(hashes) or (not all_differ and _rivals(keys) > _MOST_RIVALS):
+        ordered = sorted(hashes)  # in a set, they might collide
+        if crowd_together(hashes) or (any(map(eq, ordered, ordered[1:])) and _rivals(keys) > _MOST_RIVALS):
             raise Unstorable(keys, "has too many keys whose hashes collide. Pass a list, or use str as keys")
 
 

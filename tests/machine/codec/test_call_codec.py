@@ -323,17 +323,17 @@ def test_no_way_leads_forged_bytes_into_the_log(kind: type[Box], count: int) -> 
 NOON = datetime(2020, 1, 1, 12, tzinfo=UTC)
 SAMPLES = [
     None, True, 1 << 40, 1.5, "é", b"a", (), [], {}, Key(), Model(), Pair(1, ""), Bits.ONE, Text("a"), Whole(1), Real(1), Blob(1),
-    OrderedDict(a=1), defaultdict(list), {1}, frozenset([1]), deque([1]), bytearray(1), array.array("i"), partial(list), Random(1),
+    OrderedDict(a=1), defaultdict(list), {1}, frozenset([1]), deque([1]), bytearray(1), array.array("i"), partial(list),
     SimpleNamespace(a=1), Decimal("1e4000"), uuid.UUID(int=1), NOON, date.min, NOON.timetz(), timedelta(1), UTC, ZoneInfo("UTC"),
     1j, Fraction(1, 3), range(10**18), pathlib.PurePosixPath("a"), pathlib.PureWindowsPath("a"), pathlib.Path("a"), msgspec.UNSET,
     *[make(at) for make in (ipaddress.ip_address, ipaddress.ip_network, ipaddress.ip_interface) for at in ("1.1.1.1", "::1")],
     pydantic.TypeAdapter(datetime).validate_python("2020-01-01T00:00+01:00").tzinfo, pydantic_core.Url("http://a"),
-    pydantic_core.MultiHostUrl("redis://a,b"), list,
+    pydantic_core.MultiHostUrl("redis://a,b"), list, Random(1),
 ]  # fmt: skip
 #: Values that grow with a count.
 LONG: dict[str, Callable[[int], object]] = {
     **{
-        f"many {type(each).__name__}": lambda n, each=each: [each] * (n // 4 // min(len(unchecked(each)), 256))
+        f"many {type(each).__name__}": lambda n, each=each: [each] * max(n // 4 // len(unchecked(each)), n >> 11)
         for each in SAMPLES
     },
     **{kind.__name__: lambda n, kind=kind: kind(range(n)) for kind in (tuple, list, deque, set, Counter)},
