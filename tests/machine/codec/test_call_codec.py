@@ -283,6 +283,16 @@ def test_a_wrong_type_is_refused_before_its_content_is_read(wrong: Any) -> None:
             Box()._paxos_refuse(data)
 
 
+def test_the_keys_and_the_items_of_a_mapping_have_their_own_types() -> None:
+    class Index(paxos.Replicated):
+        @paxos.command
+        def put(self, lines: Mapping[Key, list[Line]], keys: Iterable[Key]) -> None: ...
+
+    for kind in dict, OrderedDict, partial(defaultdict, list):
+        lines = kind({Key(1): [Line("a")], Key(2): []})
+        Index()._paxos_refuse(Index.put(lines, lines).data)
+
+
 def test_a_recipe_takes_no_factory() -> None:
     with pytest.raises(paxos.InvalidValue, match="factory"):
         Dict.set("k", LIMITS["factory"][1])
