@@ -190,7 +190,7 @@ class ResultNotKept(Applied):
 class CommandFailed(Applied):
     """A command has raised an exception that it does not declare. A copy of the exception is in ``__cause__``.
 
-    In a class with a :class:`Table`, the command has changed nothing. In any other class, changes made before the exception
+    In a transactional class, the command has changed nothing. In any other class, changes made before the exception
     remain. The nodes continue. Their alarm ``command-failed`` has the traceback.
     """
 

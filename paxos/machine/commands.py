@@ -17,7 +17,7 @@ from paxos.machine.codec.errors import Malformed, MissingResource
 from paxos.machine.declarations import rules_of
 from paxos.machine.methods import Declaration, Method
 from paxos.machine.statemachine import NoMachine, StateMachine, command_check, unwrapped
-from paxos.machine.tables._transaction import TRANSACTIONS
+from paxos.machine.tables.binding import bind
 
 __all__ = [
     "Command",
@@ -91,7 +91,8 @@ class _Descriptor(Declaration, MethodOrMaker, Generic[S, P, R]):
                 f"the query {ANSWERING[id(machine)].what} calls the command {self.function.__name__}. A query runs on one node "
                 "only, so it must not change the state. Make it a command"
             )
-        return (self.in_transaction if id(machine) in TRANSACTIONS else self.function).__get__(machine)
+        # A state machine within another state comes from a checkpoint without __new__, and must behave the same.
+        return (self.in_transaction if bind(machine) else self.function).__get__(machine)
 
 
 class CommandMethod(_Descriptor[S, P, R]):

@@ -31,7 +31,7 @@ _NO_DEFAULT: Final = inspect.Parameter.empty
 
 
 def in_transaction(function: Callable[..., object], *, is_query: bool) -> Callable[..., object]:
-    """Wraps a method so that it runs in a transaction if its object has a table."""
+    """Wraps a method so that it runs in a transaction if its class is transactional."""
 
     @functools.wraps(function)
     def method(machine: object, /, *args: Any, **kwargs: Any) -> object:

@@ -25,7 +25,7 @@ from paxos.machine.deploy.imported import FROZEN, is_standard, original
 from paxos.machine.tables.table import Table
 
 _VALUE, _RAISED, _REFUSED, _UNSENDABLE, _EVENT_REFUSED, _FAILED = b"v", b"e", b"r", b"u", b"n", b"f"
-_UNDONE: Final = b"t"  # replaces _FAILED in a class with a table
+_UNDONE: Final = b"t"  # replaces _FAILED in a transactional class
 _HEAD: Final = 6  # bytes
 _GROUPS: Final = 8  # levels of exception groups
 _LARGEST_ERROR: Final = 1 << 20  # bytes; the exception of a query may have the whole state in it

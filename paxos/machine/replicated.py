@@ -52,7 +52,7 @@ from paxos.machine.statemachine import (
 )
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables._transaction import TRANSACTIONS, TableTransaction
-from paxos.machine.tables.binding import give_tables
+from paxos.machine.tables.binding import bind
 from paxos.machine.tables.declared import check_tables
 from paxos.machine.tables.stored import pinned, read_tables, restore_tables, stores_in, tables_in, write_tables
 
@@ -86,8 +86,8 @@ class Replicated(StateMachine):
     All nodes call the same commands in the same order. So a command takes the time, random numbers and ids from
     ``self.paxos``; see :class:`Context`.
 
-    In a class with a :class:`Table`, each command is atomic. A class without a table may set any containers in ``__init__``, but
-    a command of such a class keeps its partial changes if it raises.
+    A class is *transactional* if it has a :class:`Table`, or if all its attributes are annotated as immutable. A command that
+    raises has then changed nothing. A class with a dict or a list keeps the partial changes; see docs/how-to/state-machine.md.
 
     **Hooks.** To replace a method of this class, such as ``validate`` or ``after_restore``, mark yours with
     ``typing_extensions.override`` or ``typing.override``. Otherwise the definition of the class raises TypeError.
@@ -125,7 +125,7 @@ class Replicated(StateMachine):
                     raise TypeError(f"{cls.__name__}() takes no arguments")
                 _arguments[id(machine)] = args, kwargs
                 weakref.finalize(machine, _arguments.pop, id(machine)).atexit = False
-            give_tables(machine)
+            bind(machine)
             return machine
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
@@ -147,9 +147,9 @@ class Replicated(StateMachine):
         a conversion.
 
         The subscribers get a copy of ``event``, after the instance has been applied. Without a node, the event goes to
-        ``self.paxos.emitted``. In a class with a table, a command that raises emits nothing, and a bad event raises TypeError.
+        ``self.paxos.emitted``. In a transactional class, a command that raises emits nothing, and a bad event raises TypeError.
 
-        Without a table, events survive an exception, as changes do. A bad event then does not raise, because that would leave
+        In other classes, events survive an exception, as changes do. A bad event then does not raise, because that would leave
         the command half done. Instead, the caller gets :exc:`EventRefused`, and the topic's subscribers get :exc:`EventsLost`.
 
         :param topic: text of up to 8 KiB, such as ``f"seats/{seat}"``. Subscribers select topics by prefix.
@@ -208,7 +208,7 @@ class Replicated(StateMachine):
         else:
             running = _running_of(machine := serving(self))
             results = _quiet_in_replay(self, running.apply, self, machine, values)
-        if running.transaction is not None:
+        if running.has_tables:
             running.report_writes(instance)
         return results
 
@@ -293,11 +293,12 @@ class _Running:
     """The library's bookkeeping for one state machine. It is stored outside the object, whose attributes are the state."""
 
     __slots__ = (
-        "answerer", "apply", "class_values", "emitting", "record", "replayed", "report", "server", "state", "transaction", "used",
+        "answerer", "apply", "class_values", "emitting", "has_tables", "record", "replayed", "report", "server", "state",
+        "transaction", "used",
     )  # fmt: skip
 
     def __init__(self, state: StateSpec, transaction: TableTransaction | None) -> None:
-        self.state, self.transaction = state, transaction
+        self.state, self.transaction, self.has_tables = state, transaction, bool(transaction and transaction.tables)
         codec = state.rules.results
         raised = partial(outcomes.raised, codec=codec, undone=transaction is not None)
         unsendable = partial(outcomes.of_command if transaction is None else outcomes.of_transaction, codec=codec)
@@ -337,7 +338,7 @@ _arguments: Final[dict[int, tuple[tuple[Any, ...], dict[str, Any]]]] = {}
 def _start(machine: Replicated, new: Replicated, *, newest: bool) -> _Running:
     """Checks a ``new`` object, and prepares ``machine``, which has the same class. Raises TypeError."""
     kind = type(machine)
-    if id(new) in TRANSACTIONS:
+    if bind(machine) and bind(new):
         TRANSACTIONS[id(new)].accept_attributes(new)
     state = state_of(new, newest=newest)
     if not state.rules.commands.methods:

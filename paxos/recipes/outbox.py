@@ -91,7 +91,7 @@ class Outbox(JobMachine[T]):
         A delay of 0 or less means no delay. If the class of ``item`` is not declared, nothing is recorded, and the
         caller of the command gets :exc:`paxos.EventRefused`. In a query, this method raises TypeError.
 
-        In a class with a table, a command that raises records no effect, and an undeclared class raises TypeError.
+        In a transactional class, a command that raises records no effect, and an undeclared class raises TypeError.
         """
         self._add_effect(item, delay)
 

@@ -8,10 +8,11 @@ from typing import Any, Final, TypeAlias
 
 from paxos.machine.codec._checksum import ChecksumWalk
 from paxos.machine.codec._objects import attributes
-from paxos.machine.codec.classes import FIELDS_SET, describe
+from paxos.machine.codec.classes import FIELDS_SET
 from paxos.machine.commands import Command
 from paxos.machine.outcomes import is_exception
 from paxos.machine.replicated import Replicated, serving
+from paxos.machine.tables.binding import is_transactional
 
 #: A test's budget of ChecksumWalk steps: the initial amount, and the increase per call. So a large state is seldom checked.
 _FIRST_STEPS, _STEPS_OF_A_CALL = 300_000, 200
@@ -35,7 +36,7 @@ class HalfDone:
         checked."""
         machine = serving(root)
         self._steps += _STEPS_OF_A_CALL * len(values)
-        if not values or type(machine).snapshot is not Replicated.snapshot or describe(type(machine)).tables:
+        if not values or type(machine).snapshot is not Replicated.snapshot or is_transactional(type(machine)):
             return call(values)
         position = key, root.paxos.instance, root.paxos.steady, None in values
         wanted = self._raised.get(position, []) if key else range(len(values))

@@ -84,6 +84,7 @@ class Closed(LookupError):
 
 class Bank(paxos.Replicated):
     total: int = 0
+    other: object = None  # so the class is not transactional
 
     @paxos.command
     def add(self) -> int:

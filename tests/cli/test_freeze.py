@@ -132,6 +132,12 @@ def changes(project: Project, freeze: Freeze, *releases: str) -> str:
     return told
 
 
+def test_the_end_of_the_undo_is_listed(project: Project, freeze: Freeze) -> None:
+    code = TILL.format("command", "int").replace("last: Bill", "last: int")
+    told = changes(project, freeze, code, code.replace("# new: count: int = 0", "seen: list[int] | None = None"))
+    assert "- the undo is missing in this code (a command that raises changes nothing)" in told
+
+
 def test_a_new_attribute_or_command_is_listed_once(project: Project, freeze: Freeze) -> None:
     code = TILL.format("command", "int")
     told = changes(project, freeze, code, code.replace("# new: ", ""))

@@ -38,7 +38,7 @@ MESSAGES = {"verdict": (AskFailures, Failures), "skip": (AskSkip, SkipReply), "c
 
 class Note(paxos.Replicated):
     emits = str
-    outcome: str = ""
+    outcome: Any = ""  # not transactional, so the state shows how a failed call has ended
     compute: paxos.Transient[Callable[[], str]] = str
 
     def __init__(self, compute: Callable[[], str] = str) -> None:

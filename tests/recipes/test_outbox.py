@@ -48,7 +48,7 @@ class SeatsV1(Outbox[MailV1]):
     def remind(self, seconds: float) -> None:
         self.hold = self.paxos.steady + seconds
 
-    @paxos.command
+    @paxos.command(raises=TypeError)
     def anything(self, item: Any) -> None:
         self.add_effect(item)
 
@@ -277,7 +277,7 @@ async def test_bad_input_is_refused_with_its_value(world: SimCluster) -> None:
     node, receiver = world.node(1), Receiver()
     async with serving(node) as served:
         await world.sleep(1)
-        with pytest.raises(paxos.EventRefused, match="17"):
+        with pytest.raises(TypeError, match="17"):
             await node.execute(SeatsV1.anything(17))
         await node.execute(SeatsV1.book("x" * 50_000))
         await world.sleep(1)

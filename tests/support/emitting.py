@@ -32,7 +32,7 @@ class Board(paxos.Replicated):
 
     emits = Said
     count: int = 0
-    due: float | None = None
+    due: Any = None  # so the class is not transactional, and its events survive an exception
 
     @paxos.command
     def say(self, topic: str = "a", times: int = 1, size: int = 0) -> int:

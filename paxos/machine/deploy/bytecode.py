@@ -32,19 +32,23 @@ def _codes(code: types.CodeType) -> Iterator[types.CodeType]:
             yield from _codes(each)
 
 
-def _assigned_by(method: Any) -> Iterator[str]:
-    """Yields the attributes that a method assigns to its first parameter."""
+def uses_of_self(method: Any) -> Iterator[tuple[str, bool]]:
+    """Yields each attribute of a method's first parameter that the method names, and whether it assigns the attribute."""
     outer = method.__code__
     parameter = outer.co_varnames[0] if outer.co_argcount else None
     for code in _codes(outer):
         load = "LOAD_DEREF" if parameter in (*code.co_cellvars, *code.co_freevars) else "LOAD_FAST"
-        on_top = False
+        on_top = copied = reflects = False
         for step in dis.get_instructions(code):
             names = step.argval if type(step.argval) is tuple else (step.argval,)  # one step may load two variables
-            if on_top and step.opname == "STORE_ATTR":
-                yield step.argval
+            if (on_top or copied) and step.opname in ("STORE_ATTR", "LOAD_ATTR", "LOAD_METHOD"):
+                yield step.argval, copied or step.opname == "STORE_ATTR"
+            if reflects and load in step.opname and names[0] == parameter:
+                yield "__dict__", False
             if step.opname != "EXTENDED_ARG":
+                copied = on_top and step.opname == "COPY"  # as in `self.count += 1`
                 on_top = load in step.opname and names[-1] == parameter
+                reflects = step.opname == "LOAD_GLOBAL" and step.argval in ("setattr", "vars")
 
 
 def _constructors(kind: type) -> list[Any]:
@@ -62,7 +66,7 @@ def _constructors(kind: type) -> list[Any]:
 @cached
 def set_by_constructor(kind: type) -> list[str]:
     """Returns the attributes that the constructor of a class assigns."""
-    names = {name for each in _constructors(kind) for name in _assigned_by(each)}
+    names = {name for each in _constructors(kind) for name, assigns in uses_of_self(each) if assigns}
     return sorted(name for name in names if not isinstance(inspect.getattr_static(kind, name, None), property))
 
 

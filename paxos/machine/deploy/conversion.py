@@ -113,7 +113,7 @@ class _Conversion:
         self._check_drops(reader)
         if self._step or self._stand_ins or changes.changed:
             self._settle(reader, final)
-        if tables_in(machine):
+        if id(machine) in TRANSACTIONS:
             TRANSACTIONS[id(machine)].accept_attributes(machine)
         return self._compare(untouched) if method is not None and self._compares else {}
 

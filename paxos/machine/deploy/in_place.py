@@ -22,7 +22,7 @@ from paxos.machine.codec.errors import Malformed, Unstorable
 from paxos.machine.deploy.conversion import surprise
 from paxos.machine.deploy.old_state import OldReader, can_hold, fill
 from paxos.machine.deploy.old_tables import stays
-from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, Schema, schema_of
+from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, UNDO, Schema, schema_of
 from paxos.machine.deploy.schema_changes import Changes
 from paxos.machine.state import StateSpec
 from paxos.machine.tables.stored import pinned, stores_in, tables_in
@@ -43,10 +43,10 @@ def plan(
     if not _keeps_types(schema, after) or changes.changed or changes.obstacles:
         return None
     tables = pinned(old)
-    if not all(stays(name, each, machine, changes) for name, each in tables.items()) or (
-        tables_in(machine) and not tables
-    ):
-        return None  # the class gets its first table, so a commit must check the other attributes
+    if not all(stays(name, each, machine, changes) for name, each in tables.items()):
+        return None
+    if (tables_in(machine) and not tables) or (UNDO in schema_of(after) and UNDO not in schema):
+        return None  # the class gets its first table or becomes transactional, so `convert` must check the attributes
     nested = [each for each in after.stored.classes if each is not type(machine) and not issubclass(each, enum.Enum)]
     if any(describe(each).transient for each in nested):
         return None  # their after_restore methods must run in the order of a restore

@@ -102,7 +102,7 @@ class Drafts:
     @contextlib.contextmanager
     def in_use(self) -> Iterator[None]:
         """Lets code change the rows in place, as in a command. The machine gets its real tables back at the end."""
-        if not self._tables:
+        if id(self._machine) not in TRANSACTIONS:
             yield
             return
         key, holder = id(self._machine), SimpleNamespace(**self._tables)  # other attributes are checked at the end

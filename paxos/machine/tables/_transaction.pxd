@@ -11,7 +11,7 @@ cdef class TableTransaction:
     cdef uint64_t written
     cdef Codec codec
     cdef frozenset exempt
-    cdef dict attributes        # as they were at the last commit
+    cdef list names, values     # the attributes at the last commit; an exempt one has the value MISSING
     cdef int queries            # the number of running queries
 
     # Of the open transaction:
@@ -35,7 +35,8 @@ cdef class TableTransaction:
     cdef object nested(self, function, machine, tuple args, dict kwargs)
     cdef object nested_query(self, function, machine, tuple args, dict kwargs)
     cdef dict attributes_of(self, machine)
-    cdef bint has_attributes(self, machine, dict attributes) except -1
+    cdef dict saved(self)
+    cdef bint has_attributes(self, machine) except -1
     cdef bint differs(self, machine, dict attributes) except -1
     cpdef int accept_attributes(self, machine) except -1
     cdef int reset_attributes(self, machine) except -1

@@ -9,7 +9,7 @@ from paxos.machine.tables._rows import Rows
 
 _T = TypeVar("_T")
 
-#: By the id of each state machine that has a table.
+#: By the id of each transactional state machine.
 TRANSACTIONS: Final[dict[int, TableTransaction]]
 
 @final

@@ -1,16 +1,16 @@
 # cython: language_level=3, overflowcheck=False
-"""Makes each command of a class with a table all or nothing (rule 77). See the stub _transaction.pyi.
+"""Makes each command of a transactional class all or nothing (rule 77). See the stub _transaction.pyi.
 
 A transaction holds each row that its command uses, as an object and with its earlier bytes. Inserts and deletes take effect
 immediately, so that ranges and lengths are right. A mutable row is encoded at the commit. The other attributes are immutable, so
-a copy of their dict is enough to restore them. Sums wrap around on purpose.
+a list of their values is enough to restore them. Sums wrap around on purpose.
 
 From time to time, a long transaction *releases* the rows that its code can no longer reach: it stores them, and forgets their
 objects. Reference counts decide this, and they differ between Pythons. So no outcome may depend on what was released.
 """
 cimport cython
-from cpython.dict cimport PyDict_GetItemWithError
-from cpython.list cimport PyList_SetSlice
+from cpython.dict cimport PyDict_Next
+from cpython.list cimport PyList_GET_ITEM, PyList_SetSlice
 from cpython.object cimport PyObject
 from libc.stdint cimport uint64_t
 from paxos.machine.codec._objects cimport ContentAccess, access_of, int_bytes
@@ -433,7 +433,7 @@ cdef class TableTransaction:
     """See the stub _transaction.pyi."""
 
     def __init__(self, Codec codec not None, frozenset exempt not None):
-        self.codec, self.exempt, self.tables, self.attributes = codec, exempt, {}, {}
+        self.codec, self.exempt, self.tables, self.names, self.values = codec, exempt, {}, [], []
         self.used, self.watches, self.least_room = [], [], ROOM
 
     def join_node(self):
@@ -444,7 +444,7 @@ cdef class TableTransaction:
         return written
 
     def close(self):
-        self.tables, self.attributes = {}, {}
+        self.tables, self.names, self.values = {}, [], []
 
     cdef bint is_open(self) noexcept:
         """Whether this thread has the transaction open. Other threads, such as one in `validate`, are not part of it."""
@@ -461,7 +461,7 @@ cdef class TableTransaction:
             raise RuntimeError(f"two commands of one {type(machine).__name__} object run at once. Use it on one thread")
         self.accept_attributes(machine)
         self.deferred, self.room = [] if defers else None, self.least_room
-        self.checksum_before, self.thread = self.checksum(), PyThread_get_thread_ident()
+        self.checksum_before, self.thread = self.checksum() if self.tables else 0, PyThread_get_thread_ident()
         return 0
 
     cpdef int commit(self, machine) except -1:
@@ -472,10 +472,11 @@ cdef class TableTransaction:
                 "undone by itself: check before any change, or let the exception pass. A change of an argument counts, too, "
                 "and so does an argument or a row that cannot be stored"
             ) from error
-        _store_all(_held_in(self.used))
+        if self.used:
+            _store_all(_held_in(self.used))
         self.accept_attributes(machine)
         cdef list actions = self.deferred
-        cdef uint64_t change = self.checksum() - self.checksum_before
+        cdef uint64_t change = self.checksum() - self.checksum_before if self.tables else 0
         self.end()
         if actions is not None:
             if change:
@@ -501,7 +502,8 @@ cdef class TableTransaction:
             for held in store.held.values():
                 (<HeldRow>held).note_size()
             store.held.clear()
-        PyList_SetSlice(self.used, 0, len(self.used), ())       # `del` would make a slice object
+        if self.used:
+            PyList_SetSlice(self.used, 0, len(self.used), ())   # `del` would make a slice object
         return 0
 
     cdef int release(self) except -1:
@@ -547,7 +549,8 @@ cdef class TableTransaction:
     def ask(self, function, machine, tuple args, dict kwargs):
         if self.is_open() and self.deferred is not None:
             return self.nested_query(function, machine, args, kwargs)
-        if self.thread or self.has_node or self.queries:
+        # An object without tables may be a part of another state. A query on another thread must not disturb its commands.
+        if self.thread or self.has_node or self.queries or not self.tables:
             return function(machine, *args, **kwargs)
         self.begin_query(machine)
         try:
@@ -567,7 +570,7 @@ cdef class TableTransaction:
         return self.reset_attributes(machine)
 
     cdef int check_query(self, machine, name) except -1:
-        if not self.has_attributes(machine, self.attributes):
+        if not self.has_attributes(machine):
             raise TypeError(f"the query {name} assigns an attribute. A query runs on one node only, so make it a command")
         return 0
 
@@ -611,14 +614,14 @@ cdef class TableTransaction:
         cdef dict own = PyObject_GenericGetDict(machine, NULL)
         return {name: value for name, value in own.items() if name not in self.exempt}
 
-    cdef bint has_attributes(self, machine, dict attributes) except -1:
-        cdef Py_ssize_t count = 0
-        for name, value in (<dict>PyObject_GenericGetDict(machine, NULL)).items():
-            if PyDict_GetItemWithError(attributes, name) == <PyObject *>value:
-                count += 1
-            elif name not in self.exempt:
-                return False
-        return count == len(attributes)
+    cdef dict saved(self):
+        return {name: value for name, value in zip(self.names, self.values) if value is not MISSING}
+
+    cdef bint has_attributes(self, machine) except -1:
+        if _matches(self, PyObject_GenericGetDict(machine, NULL), False, 0, 0):
+            return True
+        cdef dict now = self.attributes_of(machine), saved = self.saved()
+        return len(now) == len(saved) and all([now.get(name, MISSING) is value for name, value in saved.items()])
 
     cdef bint differs(self, machine, dict attributes) except -1:
         """Whether the attributes have changed. Compares encoded values, because object identity may differ between nodes."""
@@ -632,36 +635,65 @@ cdef class TableTransaction:
             return True
 
     cpdef int accept_attributes(self, machine) except -1:
-        if self.has_attributes(machine, self.attributes):
+        cdef dict attributes = PyObject_GenericGetDict(machine, NULL)
+        if _matches(self, attributes, True, 0, 0):
             return 0
-        cdef dict attributes = self.attributes_of(machine)
         for name, table in self.tables.items():
             if attributes.get(name) is not table:
                 raise TypeError(f"{(<BaseTable>table).store.name} is a table, so it cannot be replaced. It begins empty by itself. "
                                 f"Use self.{name}.clear() and self.{name}.update(...)")
-        for name, value in attributes.items():
-            if not (is_scalar(value) or name in self.tables or self.attributes.get(name) is value):
-                _check_immutable(self.codec, type(machine).__name__, name, value)
-        self.attributes = attributes
+        cdef Py_ssize_t at
+        cdef list names = [*attributes], values = [MISSING if name in self.exempt else attributes[name] for name in names]
+        for at, value in enumerate(values):
+            old = self.values[at] if at < len(self.names) and self.names[at] is names[at] else None
+            if not (is_scalar(value) or value is old or value is MISSING or names[at] in self.tables):
+                _check_immutable(self.codec, type(machine).__name__, names[at], value, old)
+        self.names, self.values = names, values
         return 0
 
     cdef int reset_attributes(self, machine) except -1:
         cdef dict own = PyObject_GenericGetDict(machine, NULL)
-        if not self.has_attributes(machine, self.attributes):
+        if not self.has_attributes(machine):
             for name in self.attributes_of(machine):
                 del own[name]
-            own.update(self.attributes)
+            own.update(self.saved())
         return 0
 
 
-cdef int _check_immutable(Codec codec, owner, name, value) except -1:
+cdef bint _matches(TableTransaction saved, own, bint saves_scalars, Py_ssize_t position, Py_ssize_t at) except -1:
+    """Whether the dict `own` has the saved attributes in their order. It saves changed scalars only if all the rest matches."""
+    cdef PyObject *name
+    cdef PyObject *value
+    if at == len(saved.names) or not PyDict_Next(own, &position, &name, &value):
+        return len(<dict>own) == len(saved.names)
+    cdef PyObject *old = PyList_GET_ITEM(saved.values, at)
+    cdef bint is_new = value != old and <object>old is not MISSING
+    if is_new and not (saves_scalars and is_scalar(<object>value) and is_scalar(<object>old)):
+        return False
+    if name != PyList_GET_ITEM(saved.names, at) or not _matches(saved, own, saves_scalars, position, at + 1):
+        return False
+    if is_new:
+        saved.values[at] = <object>value
+    return True
+
+
+cdef tuple _new_items(tuple items, tuple old):
+    """Leaves out the items that were checked in `old`, if they have moved by at most one place. Encoding them would be slow."""
+    cdef Py_ssize_t at, last = len(old) - 1
+    return tuple([
+        item for at, item in enumerate(items)
+        if not (item is old[min(at, last)] or item is old[min(at + 1, last)] or item is old[min(at - 1, last)])
+    ])
+
+
+cdef int _check_immutable(Codec codec, owner, name, value, old) except -1:
     try:
-        mutable = codec.mutable_parts(value)
+        mutable = codec.mutable_parts(_new_items(value, old) if type(value) is type(old) is tuple and old else value)
     except Unstorable as error:
         raise TypeError(f"{owner}.{name}{path_to(error.value, value)} {error}") from None
     for part in mutable:
         raise TypeError(
-            f"{owner}.{name}{path_to(part, value)} is a {type(part).__name__}, whose changes could not be undone. Beside a "
-            f"table, use a tuple or a frozen class, or write `{name}: paxos.Table[KEY, ROW]` in the body of {owner}"
+            f"{owner}.{name}{path_to(part, value)} is a {type(part).__name__}, whose changes could not be undone. "
+            f"Use a tuple or a frozen class, or write `{name}: paxos.Table[KEY, ROW]` in the body of {owner}"
         )
     return 0

@@ -13,7 +13,7 @@ from paxos.machine.declarations import rules_of
 from paxos.machine.inspection import of_library
 from paxos.machine.methods import in_transaction
 from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, TableTransaction
-from paxos.machine.tables.declared import key_hint, key_type, of_recipes, row_hint, text_of
+from paxos.machine.tables.declared import can_undo, key_hint, key_type, of_recipes, row_hint, text_of
 from paxos.machine.tables.row_shapes import RowShapes
 from paxos.machine.tables.table import Table
 
@@ -34,10 +34,22 @@ def _row_shapes(owner: type) -> dict[str, Shape]:
     return {name: shapes.shape(row_hint(rules.hints[name])) for name in sorted(describe(owner).tables)}
 
 
-def give_tables(machine: object) -> None:
-    """Sets the empty tables of a new object, if its class has any. Raises TypeError if the class has a mistake."""
-    if not _has_tables(owner := type(machine)):
-        return
+@cached
+def is_transactional(owner: type) -> bool:
+    """Whether a command of a class is undone if it raises. Raises TypeError if the class has a mistake."""
+    if getattr(owner, "commands_of", None) is None:  # a mixin with commands, in a unit test
+        return False
+    # The first call rules out most classes without rules_of, which needs all their annotations to resolve.
+    return _has_tables(owner) or (can_undo(owner, ()) and can_undo(owner, rules_of(owner).stored.classes))
+
+
+def bind(machine: object) -> bool:
+    """Gives an object of a transactional class its transaction and its empty tables, once. Returns whether it has them."""
+    try:
+        if (is_bound := id(machine) in TRANSACTIONS) or not is_transactional(owner := type(machine)):
+            return is_bound
+    except TypeError:
+        return _has_tables(type(machine))  # False, or it raises: without a table, the node reports the mistake
     rules, description = rules_of(owner), describe(owner)
     transaction = TableTransaction(RowCodec(rules.rows), description.transient | of_recipes(owner))
     for name, shape in _row_shapes(owner).items():
@@ -46,8 +58,9 @@ def give_tables(machine: object) -> None:
         vars(machine)[name] = transaction.tables[name] = Table(store)
     TRANSACTIONS[id(machine)] = transaction
     weakref.finalize(machine, _forget, id(machine)).atexit = False
-    for name in "__init__", "wake":
+    for name in ("__init__", "wake") if description.tables else ("wake",):
         _wrap(next(base for base in owner.__mro__ if name in vars(base)), name)
+    return True
 
 
 def _forget(id_: int) -> None:

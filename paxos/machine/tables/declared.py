@@ -1,13 +1,14 @@
-"""Finds the tables of a class. Refuses the class if a transaction could not undo every change of its state (rule 77)."""
+"""Decides whether a transaction can undo every change of a state. If not, refuses a class that has tables (rule 77)."""
 
 from __future__ import annotations
 
 import collections.abc as abc
 import contextlib
 import enum
+import inspect
 import re
 import typing
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Annotated, Any, Final, Literal, get_args, get_origin
 
 from paxos.machine.codec._shapes import Shape
@@ -20,9 +21,13 @@ from paxos.machine.codec.classes import (
     is_transient,
     is_value,
     object_annotations,
+    own_classes,
 )
 from paxos.machine.codec.hints import alias_value, annotated_names, choices_of, is_alias
+from paxos.machine.codec.ordered_set import FrozenOrderedSet
+from paxos.machine.deploy.bytecode import uses_of_self
 from paxos.machine.inspection import of_library
+from paxos.machine.methods import Declaration
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables._keys import CODES, DOTS
 
@@ -83,17 +88,50 @@ def check_tables(owner: type) -> None:
     mistake = None
     # A forward reference may not resolve yet. The first use of the class checks again, and reports any that remain.
     with contextlib.suppress(TypeError):
-        mistake = next(_mistakes_in(owner), None)
+        if tables := [name for name, hint in object_annotations(owner).items() if is_table(hint)]:
+            mistake = next(_mistakes_in(owner, f"{owner.__name__} has the table {tables[0]}"), None)
     if mistake is not None:
         raise TypeError(mistake)
 
 
-def _mistakes_in(owner: type) -> Iterator[str]:
-    hints = object_annotations(owner)
-    tables = [name for name, hint in hints.items() if is_table(hint)]
-    if not tables:
-        return
-    title = f"{owner.__name__} has the table {tables[0]}"
+def can_undo(owner: type, stored: Collection[type]) -> bool:
+    """Whether a class is transactional even without a table. Its state may have objects of the ``stored`` classes.
+
+    All nodes and frozen copies must agree. So only code that the checksum of the class covers may decide.
+    """
+    if owner in _recipes(owner) or any(_mistakes_in(owner, "")):
+        return False
+    own = {name: hint for name, hint in object_annotations(owner).items() if name not in of_recipes(owner)}
+    hints = [hint for name, hint in own.items() if not is_transient(hint) and not _library_defines(owner, name)]
+    return not any(_is_mutable(hint, [], stored) for hint in hints) and not _has_other_attributes(owner, own)
+
+
+def _library_defines(owner: type, name: str) -> bool:
+    return any(name in vars(base) for base in owner.__mro__ if of_library(base))
+
+
+def _has_other_attributes(owner: type, annotated: Collection[str]) -> bool:
+    """Whether the commands, the constructor or a hook may change an attribute without an annotation, or one of a recipe."""
+    members = [each for base in own_classes(owner) if not of_library(base) for each in vars(base).items()]
+    beyond = {"__dict__", *of_recipes(owner), *(name for base in _recipes(owner) for name in _commands(base))}
+    reached = [name for name, _ in members if _library_defines(owner, name) or name == "__post_init__"]
+    reached += [name for base in own_classes(owner) if not of_library(base) for name in _commands(base)]
+    for member in (member for wanted in reached for name, member in members if name == wanted):  # `reached` grows
+        methods = (member.fget, member.fset) if isinstance(member, property) else (inspect.unwrap(member),)
+        for name, assigns in [use for each in methods if inspect.isfunction(each) for use in uses_of_self(each)]:
+            is_property = isinstance(inspect.getattr_static(owner, name, None), property)
+            if name in beyond or (assigns and name not in annotated and not is_property):
+                return True
+            if name not in reached:
+                reached.append(name)
+    return False
+
+
+def _commands(base: type) -> list[str]:
+    return [name for name, each in vars(base).items() if isinstance(each, Declaration) and not each.is_query]
+
+
+def _mistakes_in(owner: type, title: str) -> Iterator[str]:
     for base in _recipes(owner):
         if base.__name__ not in ("Outbox", "JobMachine", "Recipe"):
             yield (
@@ -105,7 +143,7 @@ def _mistakes_in(owner: type) -> Iterator[str]:
             yield f"{title}, so the library stores its state. Remove {base.__name__}.{name}(), or use no table"
         if vars(base).get("__slots__"):
             yield f"{title}, so it must be an ordinary class: no pydantic model, and no class with slots"
-    for name, hint in hints.items():
+    for name, hint in object_annotations(owner).items():
         if name not in of_recipes(owner) and not hasattr(StateMachine, name):
             yield from _mistakes_of_attribute(owner, name, hint)
 
@@ -148,14 +186,17 @@ def _is_callback(hint: Any) -> bool:
     return isinstance(kind := get_origin(hint) or hint, type) and "__call__" in dir(kind)
 
 
-def _is_mutable(hint: Any, seen: list[Any]) -> bool:
-    """Whether an annotation names a mutable class. A miss, as with ``Any``, is harmless: the commit checks each value."""
+def _is_mutable(hint: Any, seen: list[Any], stored: Collection[type] | None = None) -> bool:
+    """Whether an annotation names a mutable class. Given the ``stored`` classes, whether it allows one, as ``Any`` does."""
     # A frozenset is never valid in a state, but another check reports that.
     if hint in seen or get_origin(hint) in (Literal, type, frozenset):
         return False
     seen.append(hint)
     hint = _bare(hint)
     kind, parts = get_origin(hint) or hint, [*get_args(hint)]
+    is_open = kind in (Any, object, Final) or isinstance(kind, typing.TypeVar) or inspect.isabstract(kind)
+    if stored is not None and (is_open or (kind in (tuple, FrozenOrderedSet) and not parts)):
+        return True
     if isinstance(kind, type) and len(choices_of(hint)) == 1 and not issubclass(kind, enum.Enum):
         if issubclass(kind, abc.Mapping | abc.MutableSequence | abc.MutableSet):
             return True
@@ -164,7 +205,13 @@ def _is_mutable(hint: Any, seen: list[Any]) -> bool:
             parts += describe(kind).fields.values()
             if not is_value(kind):
                 return True
-    return any(_is_mutable(each, seen) for each in parts)
+            parts += [each for each in stored or () if kind in each.__mro__[1:]]
+        has_dict = (
+            getattr(kind, "__private_attributes__", ()) or getattr(kind, "model_config", {}).get("extra") == "allow"
+        )
+        if stored is not None and (known.abstract or has_dict):
+            return True
+    return any(_is_mutable(each, seen, stored) for each in parts)
 
 
 def _instead(name: str, hint: Any) -> str:

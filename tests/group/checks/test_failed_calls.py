@@ -169,7 +169,9 @@ def test_the_call_fails_and_the_group_goes_on(options: dict[str, Any], nodes: in
         assert await sim.views() == {(65, 2)}
         assert [alarm.kind for alarm in sim.alarms] == ["command-failed"] * nodes
         alarm = sim.alarms[0]
-        assert f"KeyError at instance {alarm.instance}. The nodes go on. In a class without a table" in alarm.text
+        assert (
+            f"KeyError at instance {alarm.instance}. The nodes go on. Unless the class is transactional" in alarm.text
+        )
         assert "in transfer" in "".join(traceback.format_exception(alarm.error))
 
     sim.play(story)

@@ -122,7 +122,7 @@ CONVERTED = {
         "",
         "vars(m) == {'a': 5, 'b': [2]}",
     ),
-    "only a command has set it": (machine("pass"), "m.last = [m]", "", "m.last[0] is m"),
+    "only a command has set it": (machine("a: Any"), "m.last = [m]", "", "m.last[0] is m"),
     "class body": (
         machine(
             "FEE = «1→2»; a: str = «'a = ['→''»; b: Decimal = Decimal(«1→2»); c: A = A.«X→Y»",
