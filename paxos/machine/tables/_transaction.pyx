@@ -10,7 +10,7 @@ objects. Reference counts decide this, and they differ between Pythons. So no ou
 """
 cimport cython
 from cpython.dict cimport PyDict_Next
-from cpython.list cimport PyList_GET_ITEM, PyList_SetSlice
+from cpython.list cimport PyList_SetSlice
 from cpython.object cimport PyObject
 from libc.stdint cimport uint64_t
 from paxos.machine.codec._objects cimport ContentAccess, access_of, int_bytes
@@ -33,12 +33,15 @@ from paxos.machine.tables._keys import check_zones, encode_bound, has_datetimes
 cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)
     Py_ssize_t references "Py_REFCNT"(PyObject *value)
+    Py_ssize_t PyDict_GET_SIZE(object value)
+    PyObject *item_at "PyList_GET_ITEM"(PyObject *items, Py_ssize_t at)
     unsigned long PyThread_get_thread_ident()
 
 cdef enum:
     ROOM = 0x80000  # the weight of the rows between two releases
     WEIGHT = 512    # of a held row, in addition to its bytes
     CONSTANT = 64   # an immutable object with more references is a constant, such as a default, and holds no row
+    SCALARS = 16    # a commit takes a slower path if more attributes have changed
     LARGE = 100_000 # bytes; a slow-call warning names the table of a row this large
 
 cdef object MISSING = object()
@@ -459,8 +462,10 @@ cdef class TableTransaction:
     cpdef int begin(self, machine, bint defers=True) except -1:
         if self.thread:
             raise RuntimeError(f"two commands of one {type(machine).__name__} object run at once. Use it on one thread")
-        self.accept_attributes(machine)
-        self.deferred, self.room = [] if defers else None, self.least_room
+        _save_attributes(self, machine)
+        if not defers or self.deferred is None:
+            self.deferred = [] if defers else None
+        self.room = self.least_room
         self.checksum_before, self.thread = self.checksum() if self.tables else 0, PyThread_get_thread_ident()
         return 0
 
@@ -474,7 +479,7 @@ cdef class TableTransaction:
             ) from error
         if self.used:
             _store_all(_held_in(self.used))
-        self.accept_attributes(machine)
+        _save_attributes(self, machine)
         cdef list actions = self.deferred
         cdef uint64_t change = self.checksum() - self.checksum_before if self.tables else 0
         self.end()
@@ -496,7 +501,9 @@ cdef class TableTransaction:
 
     cdef int end(self) except -1:
         cdef RowStore store
-        self.thread, self.deferred, self.half_done = 0, None, None
+        self.thread, self.half_done = 0, None
+        if self.deferred:       # the next transaction reuses an empty list
+            self.deferred = None
         for store in self.used:
             store.used, store.original, store.added = False, None, None
             for held in store.held.values():
@@ -561,7 +568,7 @@ cdef class TableTransaction:
         return result
 
     cdef int begin_query(self, machine) except -1:
-        self.accept_attributes(machine)
+        _save_attributes(self, machine)
         self.queries += 1
         return 0
 
@@ -618,7 +625,7 @@ cdef class TableTransaction:
         return {name: value for name, value in zip(self.names, self.values) if value is not MISSING}
 
     cdef bint has_attributes(self, machine) except -1:
-        if _matches(self, PyObject_GenericGetDict(machine, NULL), False, 0, 0):
+        if _matches(self, machine, False):
             return True
         cdef dict now = self.attributes_of(machine), saved = self.saved()
         return len(now) == len(saved) and all([now.get(name, MISSING) is value for name, value in saved.items()])
@@ -636,8 +643,6 @@ cdef class TableTransaction:
 
     cpdef int accept_attributes(self, machine) except -1:
         cdef dict attributes = PyObject_GenericGetDict(machine, NULL)
-        if _matches(self, attributes, True, 0, 0):
-            return 0
         for name, table in self.tables.items():
             if attributes.get(name) is not table:
                 raise TypeError(f"{(<BaseTable>table).store.name} is a table, so it cannot be replaced. It begins empty by itself. "
@@ -660,21 +665,32 @@ cdef class TableTransaction:
         return 0
 
 
-cdef bint _matches(TableTransaction saved, own, bint saves_scalars, Py_ssize_t position, Py_ssize_t at) except -1:
-    """Whether the dict `own` has the saved attributes in their order. It saves changed scalars only if all the rest matches."""
+cdef inline bint _matches(TableTransaction saved, machine, bint saves_scalars) except -1:
+    """Whether an object has the saved attributes in their order. Saves changed scalars only if all the rest matches."""
     cdef PyObject *name
     cdef PyObject *value
-    if at == len(saved.names) or not PyDict_Next(own, &position, &name, &value):
-        return len(<dict>own) == len(saved.names)
-    cdef PyObject *old = PyList_GET_ITEM(saved.values, at)
-    cdef bint is_new = value != old and <object>old is not MISSING
-    if is_new and not (saves_scalars and is_scalar(<object>value) and is_scalar(<object>old)):
+    cdef PyObject *changed[SCALARS]
+    cdef Py_ssize_t[SCALARS] places
+    cdef Py_ssize_t at, count = 0, position = 0
+    own = PyObject_GenericGetDict(machine, NULL)
+    if PyDict_GET_SIZE(own) != len(saved.names):
         return False
-    if name != PyList_GET_ITEM(saved.names, at) or not _matches(saved, own, saves_scalars, position, at + 1):
-        return False
-    if is_new:
-        saved.values[at] = <object>value
+    for at in range(PyDict_GET_SIZE(own)):
+        PyDict_Next(own, &position, &name, &value)
+        old = item_at(<PyObject *>saved.values, at)
+        if name != item_at(<PyObject *>saved.names, at):
+            return False
+        if value != old and old != <PyObject *>MISSING:
+            if not (saves_scalars and count < SCALARS and value.ob_type == old.ob_type and is_scalar(<object>value)):
+                return False
+            changed[count], places[count], count = value, at, count + 1
+    for at in range(count):
+        saved.values[places[at]] = <object>changed[at]
     return True
+
+
+cdef inline int _save_attributes(TableTransaction transaction, machine) except -1:
+    return 0 if _matches(transaction, machine, True) else transaction.accept_attributes(machine)
 
 
 cdef tuple _new_items(tuple items, tuple old):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import logging
 from typing import Any
 
 import pytest
@@ -94,6 +95,7 @@ def test_the_code_in_force_decides_and_the_upgrade_tells_the_change(caplog: pyte
         return await node.execute(kind.pay(-5))
 
     async def main() -> None:
+        logging.getLogger("paxos").setLevel(logging.WARNING)  # until the simulation ends
         await cluster.node(1).execute(old.pay(5))
         assert await credit_after_a_refusal(cluster.node(1), old) == 5
         for id_ in 1, 2, 3:
@@ -103,7 +105,7 @@ def test_the_code_in_force_decides_and_the_upgrade_tells_the_change(caplog: pyte
         await node.admin.upgrade()
         assert await credit_after_a_refusal(node, new) == 0
 
-    with SimCluster(old, allow_half_done=True) as cluster, caplog.at_level("WARNING", "paxos"):
+    with SimCluster(old, allow_half_done=True) as cluster:
         cluster.run(main())
     assert "Since version 1: the undo is missing in this code" in caplog.text
 
@@ -134,6 +136,17 @@ def test_an_attribute_that_takes_the_place_of_another_is_undone() -> None:
     with pytest.raises(ValueError, match=r"^$"):
         card.pay(10)
     assert vars(card) == {"credit": 4, "y": 0}
+
+
+@pytest.mark.parametrize("count", [1, 40])
+def test_an_undo_goes_back_to_the_last_commit(count: int) -> None:
+    body, helper = ("; ".join(text.format(at) for at in range(count)) for text in ("x{}: int = 0", "self.x{} += 1"))
+    card = cards(body, helper=helper)[0]()
+    for done in 1, 2, 3:
+        card.pay(1)
+        with pytest.raises(ValueError, match=r"^$"):
+            card.pay(10)
+        assert [*vars(card).values()] == [5 - done] + [done] * count
 
 
 class Card(paxos.Replicated):
