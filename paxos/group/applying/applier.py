@@ -16,13 +16,14 @@ from paxos.group.calls.proposals import SKIPPED, Proposals
 from paxos.group.calls.reads import GRACE
 from paxos.group.calls.withheld import ANY_NODE, Withheld
 from paxos.group.checkpoints.manifest import Manifest
-from paxos.group.life_cycle.failures import FailureHandler
+from paxos.group.life_cycle.failures import FailureHandler, Pause
 from paxos.group.life_cycle.state import GroupState, StateChange
-from paxos.group.system.answers import Runs
+from paxos.group.system.answers import AnswerCode, FastStep, Runs
 from paxos.group.system.failed_calls import OtherOutcome
-from paxos.group.system.machines import Machines
+from paxos.group.system.machines import Begun, Machines, ValueHeld
 from paxos.group.system.marks import MarkedMachines, apply_watched, watched
 from paxos.group.system.records import Check
+from paxos.machine.failed_calls import CallUndone
 from paxos.machine.replicated import expect_replay
 from paxos.machine.statemachine import StateMachine, unwrapped
 from paxos.native.engine._node_engine import GroupEngine
@@ -169,7 +170,7 @@ class Applier(Receiver):
 
     def readable(self) -> int:
         """Returns the number of instances that are visible to a read. -1: the read must wait."""
-        waits = self.failed_calls.doubt is not None or self.machines.agreed.typed.waits
+        waits = self.failures.paused or self.failed_calls.doubt is not None or self.machines.agreed.typed.waits
         return -1 if waits or (self.marked is not None and self._lacks_goal()) else self.applied + 1
 
     def _lacks_goal(self) -> bool:
@@ -210,7 +211,7 @@ class Applier(Receiver):
                 self.after_stamp = pass_time if self.marked is None else partial(watched, pass_time)
             else:
                 self.after_stamp = agreed.keys.forget if agreed.keys else None  # only the general path adds keys
-            self.fast_path = not self.machines.skips.instances
+            self.fast_path = not (self.failures.paused or self.machines.skips.reaches(self.applied + 1))
 
     def close_fast_path(self) -> None:
         """Makes the next instances arrive as events."""
@@ -234,6 +235,18 @@ class Applier(Receiver):
         self._engine.poke()  # wake the group to handle the failure, because the fast path produces no event
         self._not_applied(instance, error, settled)
 
+    def undone(
+        self, instance: int, chain: int, entries: list[bytes], values: list[bytes], index_of: Callable[[int], int], total: int,
+        error: CallUndone, takers: Sequence[int], settled: Settled,
+    ) -> None:  # fmt: skip
+        """Takes over an instance in which the fast path has undone a call. ``entries`` are the ``values`` with their records."""
+        runs, index = [(self.machine, entries)], index_of(len(error.outcomes))
+        step = FastStep(self.machine, values, index_of, self.machines.system.callers.leave)
+        self.machines.blame(instance, index, entries[index])
+        self.machines.keep_begun(Begun(runs, step, total, {}, error.outcomes))
+        self.withheld.note_takers(instance, takers)
+        self._not_applied(instance, error, settled, chain, runs)
+
     # -- the general path
 
     def apply(self, instance: int, chain: int, runs: Runs, settled: Settled) -> None:
@@ -241,7 +254,7 @@ class Applier(Receiver):
         if instance <= self.applied:
             self._end_without_results(settled)
             return
-        if self._rewinding and instance > self.applied + 1:
+        if self.failures.paused or (self._rewinding and instance > self.applied + 1):
             self.pass_over(instance, settled)  # the engine delivers this instance again
             return
         self.applying = True
@@ -251,7 +264,7 @@ class Applier(Receiver):
             apply = self.machines.apply if self.marked is None else partial(self.marked.apply_marked, chain)
             results = self.timed(apply, instance, runs)
         except BaseException as error:
-            self._not_applied(instance, error, settled)
+            self._not_applied(instance, error, settled, chain, runs)
             return
         finally:
             self.applying = False
@@ -265,6 +278,8 @@ class Applier(Receiver):
     def _applied(self, instance: int, chain: int, results: Sequence[Sequence[object]], settled: Settled) -> None:
         self.applied = instance
         self._rewinding = False
+        if instance == self.failures.resumed_at:
+            self.suspend()  # the recovery brings back the instances that the pause has dropped
         self.checksum, self.chained = chain, True
         if self.marked is not None:
             self._note_progress()
@@ -276,9 +291,10 @@ class Applier(Receiver):
         # started.
         self.check_claim(instance)
         if instance in self.machines.skips.instances:
-            # A skipped value has no result, and `results` does not have the indexes that `settled` names (rule 34).
-            self._end_without_results(settled, SKIPPED)
-        elif self.failed_calls.doubt is not None and self._has_calls(instance):
+            for seq, run, start, count in settled:
+                if any(each is AnswerCode.FENCED for each in results[run][start : start + count]):
+                    self._proposals.settle(seq, SKIPPED)  # a plain proposal has no answer that could say so
+        if self.failed_calls.doubt is not None and self._has_calls(instance):
             self.withheld.add(instance, results, settled)
         else:
             self._proposals.answer_all(results, settled, self)
@@ -302,6 +318,29 @@ class Applier(Receiver):
         self.withheld.add(instance, results, settled)
         self._engine.poke()
 
+    # -- a pause (rule 78); see :mod:`paxos.group.checks.skip_vote`
+
+    @property
+    def pause(self) -> Pause | None:
+        return self.failures.pause
+
+    @property
+    def paused(self) -> bool:
+        return self.failures.paused
+
+    def read_ahead(self, reads: bool) -> None:
+        """Begins or ends a pause between two instances."""
+        if self.pause is None and reads != self.paused:
+            self.failures.set_paused(reads)
+            if not reads:
+                self.suspend()
+
+    def go_on(self, pause: Pause) -> None:
+        """Ends a pause, and applies the rest of its instance."""
+        self.failures.resume(pause)
+        self.apply(pause.value.instance, pause.chain, pause.runs, ())
+        self._engine.poke()
+
     # -- failures
 
     def apply_cluster_records(self, instance: int, runs: Runs, settled: Settled) -> None:
@@ -322,13 +361,23 @@ class Applier(Receiver):
         """The last instance whose records were applied to the table of groups."""
         return self.applied if self.state.table_at is None else self.state.table_at
 
-    def _not_applied(self, instance: int, error: BaseException, settled: Settled) -> None:
-        if self.damaged(error):
+    def _not_applied(
+        self, instance: int, error: BaseException, settled: Settled, chain: int = 0, runs: Runs = ()
+    ) -> None:
+        if isinstance(error, CallUndone | ValueHeld) and (value := self.machines.failed) is not None:
+            self.fast_path = False
+            self.pass_over(instance, settled)
+            self.failures.begin_pause(
+                Pause(value, error, chain, runs, self.machines.agreed.times.save(), self.state.cause)
+            )
+        elif self.damaged(error):
             self.pass_over(instance, settled)
         elif isinstance(error, OtherOutcome):
             self.failures.overruled(self.applied, error)
         else:
             self.failures.apply_failed(instance, error)
+        if instance == self.failures.resumed_at and self.stopped and self.state.table_at is not None:
+            self.suspend()  # the table of groups needs the instances that the pause has dropped
 
     def check_claim(self, instance: int) -> None:
         """Stops applying if a state machine claims to have applied ``instance``, which was not yet chosen at startup."""
@@ -371,7 +420,11 @@ class Applier(Receiver):
         After a crash, the log may not say that its last record was chosen. A leader can confirm that. But stale reads and
         checkpoints must work without other nodes, so they wait at most ``GRACE`` for a leader.
         """
-        if self.failed_calls.doubt is not None or (self.marked is not None and self._lacks_goal()):
+        if (
+            self.failures.paused
+            or self.failed_calls.doubt is not None
+            or (self.marked is not None and self._lacks_goal())
+        ):
             return True
         if self.machines.agreed.typed.waits:  # the group waits for its code to come into force
             return True
@@ -394,6 +447,11 @@ class Applier(Receiver):
     def stopped(self) -> bool:
         """Whether the group applies no more values."""
         return self.state.stopped
+
+    @property
+    def halted(self) -> bool:
+        """Whether the group is stopped or paused. Its state may then contain a part of an instance."""
+        return self.state.stopped or self.paused
 
     @property
     def hangs(self) -> bool:
@@ -438,6 +496,11 @@ class Applier(Receiver):
         for instance in [instance for instance in self._unanswered if instance <= self.applied]:
             self._end_without_results(self._unanswered.pop(instance))
         self.withheld.discard()
+        self.machines.keep_begun(None)
+        if self.pause is not None:
+            self.failures.set_paused(False)
+            self.machines.forget_failure()
+            self.suspend()
         self.machines.results.jump_to(self.applied + 1)
         self.restores += 1
         self.state.change(StateChange.RECOVER)
