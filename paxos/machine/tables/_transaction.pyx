@@ -1,15 +1,15 @@
 # cython: language_level=3, overflowcheck=False
-"""Makes each command of a class with a table all or nothing (rule 77). See the stub _transaction.pyi.
+"""Makes each command of a transactional class all or nothing (rule 77). See the stub _transaction.pyi.
 
 A transaction holds each row that its command uses, as an object and with its earlier bytes. Inserts and deletes take effect
 immediately, so that ranges and lengths are right. A mutable row is encoded at the commit. The other attributes are immutable, so
-a copy of their dict is enough to restore them. Sums wrap around on purpose.
+a list of their values is enough to restore them. Sums wrap around on purpose.
 
 From time to time, a long transaction *releases* the rows that its code can no longer reach: it stores them, and forgets their
 objects. Reference counts decide this, and they differ between Pythons. So no outcome may depend on what was released.
 """
 cimport cython
-from cpython.dict cimport PyDict_GetItemWithError
+from cpython.dict cimport PyDict_Next
 from cpython.list cimport PyList_SetSlice
 from cpython.object cimport PyObject
 from libc.stdint cimport uint64_t
@@ -33,12 +33,15 @@ from paxos.machine.tables._keys import check_zones, encode_bound, has_datetimes
 cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)
     Py_ssize_t references "Py_REFCNT"(PyObject *value)
+    Py_ssize_t PyDict_GET_SIZE(object value)
+    PyObject *item_at "PyList_GET_ITEM"(PyObject *items, Py_ssize_t at)
     unsigned long PyThread_get_thread_ident()
 
 cdef enum:
     ROOM = 0x80000  # the weight of the rows between two releases
     WEIGHT = 512    # of a held row, in addition to its bytes
     CONSTANT = 64   # an immutable object with more references is a constant, such as a default, and holds no row
+    SCALARS = 16    # a commit takes a slower path if more attributes have changed
     LARGE = 100_000 # bytes; a slow-call warning names the table of a row this large
 
 cdef object MISSING = object()
@@ -433,7 +436,7 @@ cdef class TableTransaction:
     """See the stub _transaction.pyi."""
 
     def __init__(self, Codec codec not None, frozenset exempt not None):
-        self.codec, self.exempt, self.tables, self.attributes = codec, exempt, {}, {}
+        self.codec, self.exempt, self.tables, self.names, self.values = codec, exempt, {}, [], []
         self.used, self.watches, self.least_room = [], [], ROOM
 
     def join_node(self):
@@ -444,7 +447,7 @@ cdef class TableTransaction:
         return written
 
     def close(self):
-        self.tables, self.attributes = {}, {}
+        self.tables, self.names, self.values = {}, [], []
 
     cdef bint is_open(self) noexcept:
         """Whether this thread has the transaction open. Other threads, such as one in `validate`, are not part of it."""
@@ -459,9 +462,11 @@ cdef class TableTransaction:
     cpdef int begin(self, machine, bint defers=True) except -1:
         if self.thread:
             raise RuntimeError(f"two commands of one {type(machine).__name__} object run at once. Use it on one thread")
-        self.accept_attributes(machine)
-        self.deferred, self.room = [] if defers else None, self.least_room
-        self.checksum_before, self.thread = self.checksum(), PyThread_get_thread_ident()
+        _save_attributes(self, machine)
+        if not defers or self.deferred is None:
+            self.deferred = [] if defers else None
+        self.room = self.least_room
+        self.checksum_before, self.thread = self.checksum() if self.tables else 0, PyThread_get_thread_ident()
         return 0
 
     cpdef int commit(self, machine) except -1:
@@ -472,10 +477,11 @@ cdef class TableTransaction:
                 "undone by itself: check before any change, or let the exception pass. A change of an argument counts, too, "
                 "and so does an argument or a row that cannot be stored"
             ) from error
-        _store_all(_held_in(self.used))
-        self.accept_attributes(machine)
+        if self.used:
+            _store_all(_held_in(self.used))
+        _save_attributes(self, machine)
         cdef list actions = self.deferred
-        cdef uint64_t change = self.checksum() - self.checksum_before
+        cdef uint64_t change = self.checksum() - self.checksum_before if self.tables else 0
         self.end()
         if actions is not None:
             if change:
@@ -495,13 +501,16 @@ cdef class TableTransaction:
 
     cdef int end(self) except -1:
         cdef RowStore store
-        self.thread, self.deferred, self.half_done = 0, None, None
+        self.thread, self.half_done = 0, None
+        if self.deferred:       # the next transaction reuses an empty list
+            self.deferred = None
         for store in self.used:
             store.used, store.original, store.added = False, None, None
             for held in store.held.values():
                 (<HeldRow>held).note_size()
             store.held.clear()
-        PyList_SetSlice(self.used, 0, len(self.used), ())       # `del` would make a slice object
+        if self.used:
+            PyList_SetSlice(self.used, 0, len(self.used), ())   # `del` would make a slice object
         return 0
 
     cdef int release(self) except -1:
@@ -547,7 +556,8 @@ cdef class TableTransaction:
     def ask(self, function, machine, tuple args, dict kwargs):
         if self.is_open() and self.deferred is not None:
             return self.nested_query(function, machine, args, kwargs)
-        if self.thread or self.has_node or self.queries:
+        # An object without tables may be a part of another state. A query on another thread must not disturb its commands.
+        if self.thread or self.has_node or self.queries or not self.tables:
             return function(machine, *args, **kwargs)
         self.begin_query(machine)
         try:
@@ -558,7 +568,7 @@ cdef class TableTransaction:
         return result
 
     cdef int begin_query(self, machine) except -1:
-        self.accept_attributes(machine)
+        _save_attributes(self, machine)
         self.queries += 1
         return 0
 
@@ -567,7 +577,7 @@ cdef class TableTransaction:
         return self.reset_attributes(machine)
 
     cdef int check_query(self, machine, name) except -1:
-        if not self.has_attributes(machine, self.attributes):
+        if not self.has_attributes(machine):
             raise TypeError(f"the query {name} assigns an attribute. A query runs on one node only, so make it a command")
         return 0
 
@@ -611,14 +621,14 @@ cdef class TableTransaction:
         cdef dict own = PyObject_GenericGetDict(machine, NULL)
         return {name: value for name, value in own.items() if name not in self.exempt}
 
-    cdef bint has_attributes(self, machine, dict attributes) except -1:
-        cdef Py_ssize_t count = 0
-        for name, value in (<dict>PyObject_GenericGetDict(machine, NULL)).items():
-            if PyDict_GetItemWithError(attributes, name) == <PyObject *>value:
-                count += 1
-            elif name not in self.exempt:
-                return False
-        return count == len(attributes)
+    cdef dict saved(self):
+        return {name: value for name, value in zip(self.names, self.values) if value is not MISSING}
+
+    cdef bint has_attributes(self, machine) except -1:
+        if _matches(self, machine, False):
+            return True
+        cdef dict now = self.attributes_of(machine), saved = self.saved()
+        return len(now) == len(saved) and all([now.get(name, MISSING) is value for name, value in saved.items()])
 
     cdef bint differs(self, machine, dict attributes) except -1:
         """Whether the attributes have changed. Compares encoded values, because object identity may differ between nodes."""
@@ -632,36 +642,74 @@ cdef class TableTransaction:
             return True
 
     cpdef int accept_attributes(self, machine) except -1:
-        if self.has_attributes(machine, self.attributes):
-            return 0
-        cdef dict attributes = self.attributes_of(machine)
+        cdef dict attributes = PyObject_GenericGetDict(machine, NULL)
         for name, table in self.tables.items():
             if attributes.get(name) is not table:
                 raise TypeError(f"{(<BaseTable>table).store.name} is a table, so it cannot be replaced. It begins empty by itself. "
                                 f"Use self.{name}.clear() and self.{name}.update(...)")
-        for name, value in attributes.items():
-            if not (is_scalar(value) or name in self.tables or self.attributes.get(name) is value):
-                _check_immutable(self.codec, type(machine).__name__, name, value)
-        self.attributes = attributes
+        cdef Py_ssize_t at
+        cdef list names = [*attributes], values = [MISSING if name in self.exempt else attributes[name] for name in names]
+        for at, value in enumerate(values):
+            old = self.values[at] if at < len(self.names) and self.names[at] is names[at] else None
+            if not (is_scalar(value) or value is old or value is MISSING or names[at] in self.tables):
+                _check_immutable(self.codec, type(machine).__name__, names[at], value, old)
+        self.names, self.values = names, values
         return 0
 
     cdef int reset_attributes(self, machine) except -1:
         cdef dict own = PyObject_GenericGetDict(machine, NULL)
-        if not self.has_attributes(machine, self.attributes):
+        if not self.has_attributes(machine):
             for name in self.attributes_of(machine):
                 del own[name]
-            own.update(self.attributes)
+            own.update(self.saved())
         return 0
 
 
-cdef int _check_immutable(Codec codec, owner, name, value) except -1:
+cdef inline bint _matches(TableTransaction saved, machine, bint saves_scalars) except -1:
+    """Whether an object has the saved attributes in their order. Saves changed scalars only if all the rest matches."""
+    cdef PyObject *name
+    cdef PyObject *value
+    cdef PyObject *changed[SCALARS]
+    cdef Py_ssize_t[SCALARS] places
+    cdef Py_ssize_t at, count = 0, position = 0
+    own = PyObject_GenericGetDict(machine, NULL)
+    if PyDict_GET_SIZE(own) != len(saved.names):
+        return False
+    for at in range(PyDict_GET_SIZE(own)):
+        PyDict_Next(own, &position, &name, &value)
+        old = item_at(<PyObject *>saved.values, at)
+        if name != item_at(<PyObject *>saved.names, at):
+            return False
+        if value != old and old != <PyObject *>MISSING:
+            if not (saves_scalars and count < SCALARS and value.ob_type == old.ob_type and is_scalar(<object>value)):
+                return False
+            changed[count], places[count], count = value, at, count + 1
+    for at in range(count):
+        saved.values[places[at]] = <object>changed[at]
+    return True
+
+
+cdef inline int _save_attributes(TableTransaction transaction, machine) except -1:
+    return 0 if _matches(transaction, machine, True) else transaction.accept_attributes(machine)
+
+
+cdef tuple _new_items(tuple items, tuple old):
+    """Leaves out the items that were checked in `old`, if they have moved by at most one place. Encoding them would be slow."""
+    cdef Py_ssize_t at, last = len(old) - 1
+    return tuple([
+        item for at, item in enumerate(items)
+        if not (item is old[min(at, last)] or item is old[min(at + 1, last)] or item is old[min(at - 1, last)])
+    ])
+
+
+cdef int _check_immutable(Codec codec, owner, name, value, old) except -1:
     try:
-        mutable = codec.mutable_parts(value)
+        mutable = codec.mutable_parts(_new_items(value, old) if type(value) is type(old) is tuple and old else value)
     except Unstorable as error:
         raise TypeError(f"{owner}.{name}{path_to(error.value, value)} {error}") from None
     for part in mutable:
         raise TypeError(
-            f"{owner}.{name}{path_to(part, value)} is a {type(part).__name__}, whose changes could not be undone. Beside a "
-            f"table, use a tuple or a frozen class, or write `{name}: paxos.Table[KEY, ROW]` in the body of {owner}"
+            f"{owner}.{name}{path_to(part, value)} is a {type(part).__name__}, whose changes could not be undone. "
+            f"Use a tuple or a frozen class, or write `{name}: paxos.Table[KEY, ROW]` in the body of {owner}"
         )
     return 0
