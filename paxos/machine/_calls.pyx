@@ -8,17 +8,21 @@ from libc.stdint cimport int64_t
 from libc.string cimport memchr, memcmp
 from paxos.machine.codec._objects cimport ContentAccess, access_of
 from paxos.machine.codec._shapes cimport first_misfit
+from paxos.machine._call_limit cimport CallLimit
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
 from paxos.machine.tables._transaction cimport TableTransaction
 
 from collections import defaultdict
+from traceback import clear_frames
 from types import GenericAlias
 
 from paxos.alarm import ends_process
 from paxos.machine.codec.errors import Malformed, MissingResource, Unstorable
 from paxos.errors import DamagedState
 from paxos.machine import outcomes as _outcomes
-from paxos.machine.failed_calls import CallUndone, Decided, fails_call, goes_on, is_declared
+from paxos.machine.agreed_random import rewind
+from paxos.machine.failed_calls import CallUndone, Decided, Unlimited, fails_call, goes_on, is_declared
+from paxos.machine.inspection import of_recipe
 
 cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)
@@ -112,12 +116,14 @@ cdef class CallPlan:
 
     cdef bytes head
     cdef str label
+    cdef bint is_of_recipe, stops_on_error
     cdef tuple wanted, shapes
     cdef readonly object method, names, run
 
     def __init__(self, bytes head not None, method, tuple wanted not None, names, tuple shapes not None, run):
         self.head, self.method, self.wanted, self.names, self.shapes, self.run = head, method, wanted, names, shapes, run
         self.label = f"{method.owner.__name__}.{method.name}"
+        self.is_of_recipe, self.stops_on_error = of_recipe(method.function), getattr(method.owner, "stop_on_error", False)
 
 
 @cython.final
@@ -177,16 +183,18 @@ cdef class Decoder:
                        calls):
         cdef list outcomes = [], values
         cdef CallPlan plan, timed = None
+        cdef bint is_limited
         cdef CommandTimer command_timer = command_timer_used()
         cdef int64_t begun = 0 if command_timer is None else command_timer.now(command_timer.context), count = 0
         if command_timer is not None:
             command_timer.present_row = None    # `wake` or a conversion may have left a stale entry
         for call in calls:
+            is_limited = True
             if type(call) is not bytes:
                 if type(call) is Decided:
                     outcomes.append(call.outcome)
                     continue
-                call = bytes(memoryview(call))
+                is_limited, call = type(call) is not Unlimited, bytes(memoryview(call))
             try:
                 plan = self.plan_for(<bytes?>call)
                 if plan is not timed:
@@ -202,15 +210,19 @@ cdef class Decoder:
             emitting.refusal = None
             try:
                 if transaction is not None:
-                    outcomes.append(_all_or_nothing(transaction, plan, values, encode, unsendable))
+                    outcomes.append(_all_or_nothing(transaction, plan, values, encode, unsendable, is_limited))
                     continue
                 result = PyObject_Vectorcall(plan.run, PySequence_Fast_ITEMS(values), <size_t>len(values), NULL)
             except BaseException as error:
+                if transaction is not None and error is transaction.limit.error:
+                    if transaction.limit.leaves_trace or plan.is_of_recipe or not goes_on(root, machine):
+                        raise
+                    for numbers, draws in (transaction.limit.draws or {}).items():
+                        rewind(numbers, draws)
+                    what = f"{plan.label} has raised {type(error).__name__}"
+                    raise CallUndone(outcomes, raised(error, declared=False), what) from error
                 declared = is_declared(error, plan.method.raises)
                 if not declared and not fails_call(root, machine, plan.method.name, len(outcomes), error):
-                    if transaction is not None and goes_on(root, machine) and isinstance(error, (OSError, RecursionError, MemoryError)):
-                        what = f"{plan.label} has raised {type(error).__name__}"
-                        raise CallUndone(outcomes, raised(error, declared=False), what) from error
                     raise
                 outcomes.append(raised(error, declared=declared))
                 continue
@@ -226,21 +238,45 @@ cdef class Decoder:
         return outcomes
 
 
-cdef object _all_or_nothing(TableTransaction transaction, CallPlan plan, list values, encode, unsendable):
+cdef object _all_or_nothing(TableTransaction transaction, CallPlan plan, list values, encode, unsendable, bint is_limited):
     """Runs a command in a transaction, and returns its encoded result. A TypeError from `unsendable` undoes the command."""
     machine = values[0]
+    cdef CallLimit limit = transaction.limit
+    cdef bint commits = False
     transaction.begin(machine)
     try:
-        result = PyObject_Vectorcall(plan.run, PySequence_Fast_ITEMS(values), <size_t>len(values), NULL)
         try:
-            outcome = encode(result, True)
-        except Unstorable as error:
-            outcome = unsendable(result, error)
+            limit.start(is_limited and limit.for_commands and not (limit.replays or plan.is_of_recipe or plan.stops_on_error))
+            result = PyObject_Vectorcall(plan.run, PySequence_Fast_ITEMS(values), <size_t>len(values), NULL)
+            try:
+                outcome = encode(result, True)
+            except Unstorable as error:
+                outcome = unsendable(result, error)
+        finally:
+            limit.stop()
+        commits = True
         transaction.commit(machine)
-    except BaseException:
-        transaction.undo(machine)
+    except BaseException as error:
+        try:
+            _undo(transaction, plan, machine, error, commits)
+        except Exception as failure:
+            raise SystemError(f"{plan.label} could not be undone: {failure!r}") from failure        # rule 17
         raise
     return outcome
+
+
+cdef _undo(TableTransaction transaction, CallPlan plan, machine, error, bint commits):
+    """Undoes a command, and notes in its limit whether the error depends on the machine."""
+    cdef CallLimit limit = transaction.limit
+    if isinstance(error, (OSError, RecursionError, MemoryError)):
+        # The variables may hold all memory, or a generator whose `finally` must run within the transaction.
+        clear_frames((error.__cause__ if error is limit.error else error).__traceback__)
+        if commits or not is_declared(error, plan.method.raises):
+            limit.error, limit.leaves_trace = error, limit.leaves_trace or commits
+    if transaction.is_open():
+        transaction.undo(machine)
+        if transaction.checksum() != transaction.checksum_before:
+            raise RuntimeError("the sums of its tables differ")
 
 
 cdef list sizes_of_defaultdicts(machine):
@@ -305,19 +341,26 @@ cdef class Answerer:
         if self.transaction is not None:
             self.transaction.begin_query(machine)
         answering[number] = plan.method
+        cdef CallLimit limit = None if self.transaction is None or self.transaction.thread else self.transaction.limit
         try:
-            if len(values) == 1:
-                result = plan.run(machine, values[0])
-            else:
-                result = plan.run(machine, *values)
-            if self.transaction is not None:
-                self.transaction.check_query(machine, plan.label)
-            if method is not None and needs_no_copy(result):
-                return result
             try:
-                outcome = self.encode(result, False)
-            except Unstorable as error:
-                outcome = _outcomes.of_query(result, error, self.results)
+                if limit is not None:
+                    limit.start(not plan.is_of_recipe)
+                if len(values) == 1:
+                    result = plan.run(machine, values[0])
+                else:
+                    result = plan.run(machine, *values)
+                if self.transaction is not None:
+                    self.transaction.check_query(machine, plan.label)
+                if method is not None and needs_no_copy(result):
+                    return result
+                try:
+                    outcome = self.encode(result, False)
+                except Unstorable as error:
+                    outcome = _outcomes.of_query(result, error, self.results)
+            finally:
+                if limit is not None:
+                    limit.stop()
         except BaseException as error:
             if ends_process(error) or isinstance(error, DamagedState):
                 raise

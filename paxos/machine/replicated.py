@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 from paxos.errors import ConfigError, EventRefused, InvalidValue, VersionRefused
 from paxos.logger import logger, replay_filter
 from paxos.machine import outcomes
+from paxos.machine._call_limit import CallClock, CallLimit
 from paxos.machine._calls import ANSWERING, Answerer, Emitting
 from paxos.machine.codec._checksum import ChecksumWalk
 from paxos.machine.codec._objects import attributes
@@ -38,8 +39,9 @@ from paxos.machine.deploy.route import check_conversion, route
 from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, Schema, conversions_in, schema_of
 from paxos.machine.deploy.steps import CONVERT, REVERSE, Steps
 from paxos.machine.events import LONGEST_TOPIC, Record, Unfit, encoded, event_value, topic_bytes
+from paxos.machine.failed_calls import REPORTS
 from paxos.machine.hooks import check_attributes, check_hooks
-from paxos.machine.inspection import of_library
+from paxos.machine.inspection import of_library, of_recipe
 from paxos.machine.methods import Declaration, name_in
 from paxos.machine.state import StateSpec, next_piece, state_of, write_pieces
 from paxos.machine.statemachine import (
@@ -114,6 +116,10 @@ class Replicated(StateMachine):
     """If True, an undeclared exception stops the node instead of just failing its call with :exc:`CommandFailed`, so nobody sees
     a half-applied command. A group with a state on disk always stops on such an exception."""
 
+    time_limit: ClassVar[float | None] = 10.0
+    """The seconds after which a node interrupts a command or a query of a transactional class, or None for no limit. The command
+    is undone, and fails with :exc:`CommandFailed`. The query raises TimeoutError. The live class also limits its frozen copies."""
+
     if not TYPE_CHECKING:
         # A subclass may also be a pydantic model. Keep pydantic from mistaking its commands for unannotated fields.
         model_config = MappingProxyType({"ignored_types": (Declaration,)})
@@ -170,7 +176,8 @@ class Replicated(StateMachine):
             name, data = _beginning(topic), b""
             if running.emitting.refusal is None:
                 running.emitting.refusal = outcomes.event_refused(_why_refused(event, why))
-        if running.transaction is None or _is_of_recipe(event):
+        if running.transaction is None or of_recipe(type(event)):  # a recipe's workers must see each lasting change
+            running.limit.leaves_trace = True
             running.record(name, data)
         else:
             running.transaction.defer(partial(running.record, name, data))
@@ -194,6 +201,7 @@ class Replicated(StateMachine):
         super()._paxos_check()
         try:
             check_attributes(self)
+            _check_time_limit(self)
             if id(self) not in _running:
                 _start(self, self, newest=True)
         except TypeError as error:
@@ -246,6 +254,8 @@ class Replicated(StateMachine):
         return None
 
     def restore(self, reader: SnapshotReader) -> None:
+        if id(self) in TRANSACTIONS:
+            TRANSACTIONS[id(self)].take_written()  # of an instance that has stopped half way
         _running_of(self).state.read(self, _after_head(reader, type(self)))
         if tables_in(self):
             restore_tables(self, read_tables(partial(next_piece, reader, type(self).__name__)))
@@ -293,7 +303,8 @@ class _Running:
     """The library's bookkeeping for one state machine. It is stored outside the object, whose attributes are the state."""
 
     __slots__ = (
-        "answerer", "apply", "class_values", "emitting", "record", "replayed", "report", "server", "state", "transaction", "used",
+        "answerer", "apply", "class_values", "emitting", "limit", "record", "replayed", "report", "server", "state",
+        "transaction", "used",
     )  # fmt: skip
 
     def __init__(self, state: StateSpec, transaction: TableTransaction | None) -> None:
@@ -304,6 +315,7 @@ class _Running:
         #: Called with an instance and the checksum of its table writes. None if this object has no node.
         self.report: Callable[[int, int], object] | None = None
         self.emitting = Emitting()
+        self.limit = CallLimit() if transaction is None else transaction.limit
         #: Records the events. None: this object has no node.
         self.record: Record | None = None
         self.apply = partial(
@@ -363,6 +375,14 @@ def _running_of(machine: Replicated) -> _Running:
     return running
 
 
+def _check_time_limit(machine: Replicated) -> None:
+    name, seconds = type(machine).__name__, getattr(type(machine), "time_limit", 0)
+    if "time_limit" in {*vars(machine), *rules_of(type(machine)).hints}:
+        raise TypeError(f"{name}.time_limit limits the time of calls. Annotate it as ClassVar, or use another name")
+    if seconds is not None and not (type(seconds) in (int, float) and seconds > 0):
+        raise TypeError(f"{name}.time_limit is {seconds!r}. Give the seconds that a call may take (above 0), or None")
+
+
 def _check_on_disk(kind: type[Replicated]) -> None:
     if describe(kind).slots and not hasattr(kind, "model_fields"):
         raise TypeError(
@@ -393,17 +413,24 @@ def _needs_no_arguments(kind: type) -> bool:
     return True
 
 
+def limit_calls(root: StateMachine, clock: CallClock) -> None:
+    """Puts the ``time_limit`` of a state machine in force. Only a node does so."""
+    if isinstance(root, Replicated) and root.time_limit is not None:
+        limit = _running_of(root).limit
+        limit.clock, limit.seconds, limit.for_commands = clock, root.time_limit, id(root) in REPORTS
+
+
 def expect_replay(root: StateMachine, end: int) -> None:
-    """Suppresses logging by commands and timers while the instances below ``end`` are replayed."""
+    """Suppresses the time limit, and logging by commands and timers, while the instances below ``end`` are replayed."""
     if end and isinstance(root, Replicated):
-        _running_of(root).replayed = end
+        _running_of(root).replayed, _running_of(root).limit.replays = end, True
         replay_filter.install()
 
 
 def _quiet_in_replay(root: StateMachine, call: Callable[..., T], *arguments: object) -> T:
     running = _running_of(cast("Replicated", root))
     if running.replayed and root.paxos.instance >= running.replayed:
-        running.replayed = 0
+        running.replayed, running.limit.replays = 0, False
     return replay_filter.run(call, *arguments) if running.replayed else call(*arguments)
 
 
@@ -466,11 +493,6 @@ def _why_refused(event: object, why: Unfit) -> str:
 def _fail_transaction(machine: Replicated, event: object, why: Unfit) -> None:
     if id(machine) in TRANSACTIONS:
         raise TypeError(f"the event {brief(event)} of {type(machine).__name__} {why}") from None
-
-
-def _is_of_recipe(event: object) -> bool:
-    """A recipe's events bypass the transaction: changes to its attributes are never undone, so its workers must see each one."""
-    return type(event).__module__.startswith("paxos.recipes.")
 
 
 def _beginning(topic: object) -> bytes:
@@ -566,6 +588,8 @@ def _object_for(root: Replicated, kind: type, *, new: bool) -> Replicated:
     machine = new_object(root, kind)
     attach(machine, root.paxos)
     _running_of(machine).record = running.record
+    if id(machine) in TRANSACTIONS:
+        TRANSACTIONS[id(machine)].limit = _running_of(machine).limit = running.limit
     report_writes_to(machine, running.report)
     if stores_state(root):  # only the live object opens the files
         vars(root).update(vars(machine) | vars(root))

@@ -41,7 +41,8 @@ from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.background import Guard, Shared
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Tasks
-from paxos.machine.statemachine import StateMachineFactory, has_marks, stores_state
+from paxos.machine.replicated import limit_calls
+from paxos.machine.statemachine import StateMachineFactory, has_marks, stores_state, unwrapped
 from paxos.node.archive.archiver import Archiver
 from paxos.node.archive.backlog import Backlog
 from paxos.node.archive.checkpoint_uploads import CheckpointUploads
@@ -219,6 +220,8 @@ class _GroupBuilder:
         else:
             shared = platform.shared.get(name)
             machines = MarkedMachines(*common, engine, self._folders, alarms, platform.whole_after, shared)
+        for machine in own.values():
+            limit_calls(unwrapped(machine), platform.call_clock)
 
         # Timeouts must fire even during a slow `apply`. So proposals and reads use the background of the node.
         state = GroupState(engine, self._own[0], name, own)

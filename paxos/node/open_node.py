@@ -34,6 +34,7 @@ from paxos.group.checkpoints.same_code import loaded_code
 from paxos.group.system.shared_folders import prepare_shared, shared_folders
 from paxos.group.tasks.background import Background, Threads
 from paxos.group.tasks.children import open_standard_streams
+from paxos.machine._call_limit import CallClock
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.network._engine import Engine
@@ -131,7 +132,7 @@ def open_node(
         )  # fmt: skip
 
     platform = Platform(
-        engine=engine, background=threads, workers=workers, wall_clock=time.time_ns,
+        engine=engine, background=threads, workers=workers, wall_clock=time.time_ns, call_clock=CallClock(threads.tick),
         new_maker=new_maker, policy=CheckpointPolicy.of(options), directory=directory,
         addresses={node: address_text(*address) for node, address in book.items()},
         free_space=lambda: shutil.disk_usage(directory).free, obstacles=engine.obstacles, shared=shared,

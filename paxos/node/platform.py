@@ -14,6 +14,7 @@ from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.checkpoints.scrub import PAUSE
 from paxos.group.system.shared_folders import SharedFolder
 from paxos.group.tasks.background import Background, NodeBackground, Workers
+from paxos.machine._call_limit import CallClock
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.engine._node_engine import GroupEngine, NodeEngine
 from paxos.node.archive.archive_format import Archive
@@ -52,6 +53,7 @@ class Platform:
     """The data directory. The state machines of groups keep their files below it."""
     addresses: Mapping[int, str]
     """The addresses in ``cluster=``, by node."""
+    call_clock: CallClock = field(default_factory=CallClock)
     free_space: Callable[[], int] = lambda: 0
     """Returns the free bytes on the volume of the data directory."""
     obstacles: Callable[[], dict[int, int]] = dict

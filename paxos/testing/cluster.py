@@ -31,6 +31,7 @@ from paxos.group.members.known_leader import Leader
 from paxos.group.system.group_table import GroupRow
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import Completion
+from paxos.machine._call_limit import CallClock
 from paxos.machine.outcomes import compared
 from paxos.machine.replicated import begin_snapshot, storing
 from paxos.machine.statemachine import (
@@ -316,6 +317,7 @@ class SimReplica:
         self.leaders: dict[int, Leader] = {}  # by group: the newest leadership that this process has seen
         self.restored = 0  # how often state machines were restored from a checkpoint
         self.tick_at = 0
+        self.call_clock = CallClock()  # a test raises its `line_seconds` to make the calls of this node late
         self.skew = 0  # ns by which this machine's wall clock runs ahead
 
     @property
@@ -404,7 +406,7 @@ class SimReplica:
             wall_clock=lambda: EPOCH + cluster.now + self.skew, new_maker=new_maker, policy=cluster.policy,
             directory=self.folder.path, addresses={}, simulated=True, strict=not self.copy, manager=_Manager,
             scrub_pause=SCRUB_PAUSE, parts=cluster.parts, whole_after=WHOLE_AFTER[cluster.seed % len(WHOLE_AFTER)],
-            restore_stride=SEED_STRIDE,
+            restore_stride=SEED_STRIDE, call_clock=self.call_clock,
         )  # fmt: skip
 
     def side(self, group: int) -> GroupRuntime | None:

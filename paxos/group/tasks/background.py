@@ -109,6 +109,10 @@ class _Watch:
                 )
 
 
+class _Tick(partial[object]):
+    """A callback that runs on the timer thread itself."""
+
+
 class Threads:
     """The worker threads of one node: up to ``WORKERS`` for work, and one for timers. ``poke`` makes the applying thread call
     ``deliver`` soon."""
@@ -180,7 +184,7 @@ class Threads:
                     continue
                 while self._timers and self._timers[0][0] <= now:
                     call = heapq.heappop(self._timers)[2]
-                    if isinstance(call, _Watch):
+                    if isinstance(call, _Watch | _Tick):
                         call()
                     else:
                         self._due.append(call)
@@ -191,6 +195,10 @@ class Threads:
         watch = _Watch(partial(copy_context().run, call))
         self.later(seconds, watch)
         return watch.cancel
+
+    def tick(self, seconds: float, call: Callable[[], object]) -> None:
+        """Like ``watch``, but starts no thread. So ``call`` must not block."""
+        self.later(seconds, _Tick(call))
 
     def soon(self, call: Callable[[], object]) -> None:
         with self._changed:

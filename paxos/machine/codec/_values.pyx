@@ -683,7 +683,7 @@ cdef int _check_depth(object container, object key) except -1:
 
 cdef int _raise_malformed(object error, Mode mode) except -1:
     """Turns any error from invalid bytes into Malformed. Errors from local limits propagate: other nodes may not hit them."""
-    if isinstance(error, (Malformed, MissingResource, MemoryError)) or (mode == ARGUMENTS and isinstance(error, RecursionError)):
+    if isinstance(error, (Malformed, MissingResource, MemoryError)) or (mode in (ARGUMENTS, ROW) and type(error) is RecursionError):
         raise error
     raise Malformed(f"{type(error).__name__}: {error}") from error
 

@@ -1,5 +1,6 @@
 cimport cython
 from libc.stdint cimport uint64_t
+from paxos.machine._call_limit cimport CallLimit
 from paxos.machine.codec._values cimport Codec
 
 # The stub _transaction.pyi explains the class.
@@ -7,6 +8,7 @@ from paxos.machine.codec._values cimport Codec
 cdef class TableTransaction:
     cdef readonly dict tables
     cdef public Py_ssize_t least_room
+    cdef public CallLimit limit
     cdef bint has_node
     cdef uint64_t written
     cdef Codec codec

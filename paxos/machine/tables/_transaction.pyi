@@ -3,6 +3,7 @@ from typing import Any, Final, Self, TypeVar, final
 
 from typing_extensions import disjoint_base
 
+from paxos.machine._call_limit import CallLimit
 from paxos.machine.codec._shapes import Shape
 from paxos.machine.codec.row_codec import RowCodec
 from paxos.machine.tables._rows import Rows
@@ -54,6 +55,7 @@ class TableTransaction:
     It keeps no reference to the state machine, because that would keep the state machine alive for ever.
     """
 
+    limit: CallLimit
     least_room: int
     """About how many bytes of rows are held between two releases. Only tests change it. Below 0, each use of a row releases."""
     def __init__(self, codec: RowCodec, exempt: frozenset[str]) -> None: ...

@@ -305,12 +305,12 @@ cdef class RowStore:
         cdef HeldRow held = self.held.get(key)
         if held is None:
             held = self.hold(key, old)
+        held.row, held.stored, held.is_mutable = row, data, is_mutable
         if old is None:
             self.additions += 1
             if self.loops:
                 self.added = self.added or Rows()
                 self.added.swap(key, int_bytes(self.additions))
-        held.row, held.stored, held.is_mutable = row, data, is_mutable
         self.transaction.changes += 1
         return self.transaction.release() if self.transaction.room < 0 else 0
 
@@ -434,7 +434,7 @@ cdef class TableTransaction:
 
     def __init__(self, Codec codec not None, frozenset exempt not None):
         self.codec, self.exempt, self.tables, self.attributes = codec, exempt, {}, {}
-        self.used, self.watches, self.least_room = [], [], ROOM
+        self.used, self.watches, self.least_room, self.limit = [], [], ROOM, CallLimit()
 
     def join_node(self):
         self.has_node, self.written = True, 0

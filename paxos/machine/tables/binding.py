@@ -10,7 +10,7 @@ from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import describe, is_table, object_annotations
 from paxos.machine.codec.row_codec import RowCodec
 from paxos.machine.declarations import rules_of
-from paxos.machine.inspection import of_library
+from paxos.machine.inspection import of_library, of_recipe
 from paxos.machine.methods import in_transaction
 from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, TableTransaction
 from paxos.machine.tables.declared import key_hint, key_type, of_recipes, row_hint, text_of
@@ -57,5 +57,5 @@ def _forget(id_: int) -> None:
 @cached
 def _wrap(base: type, name: str) -> None:
     """Wraps an undecorated method in a transaction, so it can change rows in place, even in a unit test."""
-    if inspect.isfunction(method := vars(base)[name]) and not of_library(base):
+    if inspect.isfunction(method := vars(base)[name]) and (of_recipe(base) or not of_library(base)):
         setattr(base, name, in_transaction(method, is_query=False))

@@ -1,0 +1,21 @@
+cimport cython
+
+@cython.final
+cdef class CallLimit:
+    cdef public object clock
+    cdef public double seconds
+    cdef public bint for_commands, replays
+    cdef bint is_watched        # whether the clock's next tick looks at this limit
+
+    # Of the present call:
+    cdef void *thread           # its PyThreadState; NULL: no call with a limit runs
+    cdef void *other_tracer     # the trace function of a debugger, or of coverage
+    cdef double spent, turn_at, line_seconds
+    cdef int turn
+    cdef dict old_frames        # the stack when the time ran out, with the last position in each frame
+    cdef object error           # an exception that must not become an outcome without a vote
+    cdef public bint leaves_trace
+    cdef public dict draws
+
+    cdef int start(self, bint is_limited) except -1
+    cdef int stop(self) except -1

@@ -1,0 +1,26 @@
+from collections.abc import Callable
+from typing import final
+
+@final
+class CallClock:
+    """Times the calls of a node. ``later(seconds, call)`` must run ``call`` on a thread that runs no state machine.
+
+    A simulated node has no ``later``. There, each line of Python takes ``line_seconds``.
+    """
+
+    line_seconds: float
+    def __init__(self, later: Callable[[float, Callable[[], object]], object] | None = None) -> None: ...
+
+@final
+class CallLimit:
+    """The time limit of a state machine and its frozen copies, and what its present call does outside the transaction."""
+
+    clock: CallClock | None  # None: there is no limit
+    seconds: float
+    for_commands: bool
+    replays: bool
+    leaves_trace: bool
+    draws: dict[object, int] | None  # the position of each AgreedRandom before the call drew from it
+
+def running_call() -> CallLimit | None:
+    """Returns the limit of the transactional command or query that runs on this thread."""
