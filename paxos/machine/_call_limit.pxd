@@ -2,9 +2,10 @@ cimport cython
 
 @cython.final
 cdef class CallLimit:
-    cdef public object clock
-    cdef public double seconds
-    cdef public bint for_commands, replays
+    cdef object clock           # None: there is no limit
+    cdef double seconds
+    cdef bint for_commands
+    cdef public bint replays
     cdef bint is_watched        # whether the clock's next tick looks at this limit
 
     # Of the present call:

@@ -15,12 +15,10 @@ class CallClock:
 class CallLimit:
     """The time limit of a state machine and its frozen copies, and what its present call does outside the transaction."""
 
-    clock: CallClock | None  # None: there is no limit
-    seconds: float
-    for_commands: bool
     replays: bool
     leaves_trace: bool
     draws: dict[object, int] | None  # the position of each AgreedRandom before the call drew from it
+    def enforce(self, clock: CallClock, seconds: float, for_commands: bool) -> None: ...
 
 def running_call() -> CallLimit | None:
     """Returns the limit of the transactional command or query that runs on this thread."""

@@ -86,13 +86,16 @@ cdef class CallClock:
 
 @cython.final
 cdef class CallLimit:
+    def enforce(self, CallClock clock not None, double seconds, bint for_commands):
+        self.clock, self.seconds, self.for_commands = clock, seconds, for_commands
+
     cdef int start(self, bint is_limited) except -1:
         global running
         running, self.leaves_trace, self.error, self.draws = <PyObject *>self, False, None, None
         if is_limited and self.clock is not None:
             self.thread, self.spent = PyThreadState_Get(), -1       # the time counts from the first tick
             if not self.is_watched:
-                (<CallClock?>self.clock).watch(self)
+                (<CallClock>self.clock).watch(self)
         return 0
 
     cdef int stop(self) except -1:

@@ -118,7 +118,7 @@ class Replicated(StateMachine):
 
     time_limit: ClassVar[float | None] = 10.0
     """The seconds after which a node interrupts a command or a query of a transactional class, or None for no limit. The command
-    is undone, and fails with :exc:`CommandFailed`. The query raises TimeoutError. The live class also limits its frozen copies."""
+    is undone, and fails with :exc:`CommandFailed`. The query raises TimeoutError. Frozen copies use the live value."""
 
     if not TYPE_CHECKING:
         # A subclass may also be a pydantic model. Keep pydantic from mistaking its commands for unannotated fields.
@@ -416,8 +416,7 @@ def _needs_no_arguments(kind: type) -> bool:
 def limit_calls(root: StateMachine, clock: CallClock) -> None:
     """Puts the ``time_limit`` of a state machine in force. Only a node does so."""
     if isinstance(root, Replicated) and root.time_limit is not None:
-        limit = _running_of(root).limit
-        limit.clock, limit.seconds, limit.for_commands = clock, root.time_limit, id(root) in REPORTS
+        _running_of(root).limit.enforce(clock, root.time_limit, for_commands=id(root) in REPORTS)
 
 
 def expect_replay(root: StateMachine, end: int) -> None:

@@ -39,10 +39,10 @@ def tree(depth: int) -> int:
 
 def stubborn() -> None:
     while True:
-        try:  # noqa: SIM105
+        try:
             forever()
-        except:  # noqa: E722
-            pass
+        except BaseException:
+            tree(0)
 
 
 def caught() -> None:
