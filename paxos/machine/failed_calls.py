@@ -19,8 +19,8 @@ REPORTS: Final[WeakValueDictionary[int, Callable[[str, int | None, Exception], o
 class CallUndone(Exception):
     """A command has failed for a reason that another node might not have, and has left no trace. The nodes vote (rule 78).
 
-    ``outcomes`` belong to the earlier calls of its batch. The caller gets ``outcome`` if the call fails. ``what`` names the method
-    and the kind of the error, as in "Bank.pay has raised OSError".
+    ``outcomes`` belong to the earlier calls of its batch. The caller gets ``outcome`` if the call fails. ``what`` names the
+    method and the kind of the error, as in "Bank.pay has raised OSError".
     """
 
     def __init__(self, outcomes: list[bytes], outcome: bytes, what: str) -> None:

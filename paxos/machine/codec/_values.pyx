@@ -725,7 +725,8 @@ cdef int _check_depth(object container, object key) except -1:
 
 cdef int _raise_malformed(object error, Mode mode, str what="an argument") except -1:
     """Turns any error from invalid bytes into Malformed. Errors from local limits propagate: other nodes may not hit them."""
-    if isinstance(error, (Malformed, MissingResource, MemoryError)) or (_is_call(mode) and isinstance(error, RecursionError)):
+    is_local = (_is_call(mode) or mode == ROW) and type(error) is RecursionError
+    if is_local or isinstance(error, (Malformed, MissingResource, MemoryError)):
         raise error
     if mode == CALL and isinstance(error, Unstorable):
         raise Malformed(f"{what} {error}") from None
