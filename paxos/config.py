@@ -270,8 +270,9 @@ class Options:
     """Nodes with a higher priority are preferred as the leader. If a node with a higher priority stays caught up for
     some time, the leader hands over to it. This time is four times ``election_timeout`` at first, and longer after
     repeated hand-overs. 0: this node votes, but never becomes the leader."""
-    stuck_limit: float = _number(10.0, Bounds(0.1, 3600, "seconds"))
-    """A leader gives up the leadership if new chosen values wait for its Python code for longer than this time."""
+    stuck_limit: float = _number(15.0, Bounds(0.1, 3600, "seconds"))
+    """A leader gives up the leadership if new chosen values wait for its Python code for longer than this time. Keep it above
+    the ``time_limit`` of your classes, so that an interrupted call causes no elections."""
     stop_delay: float = _number(0.0, Bounds(0, 3600, "seconds"))
     """When it is stopped, the node reports "not ready" but keeps serving for this long, so that load balancers can react. It then
     waits up to 2 s for the calls in flight, and hands over. 0: the node stops at once. See docs/how-to/deploy.md."""
