@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from paxos.alarm import Alarm
 from paxos.api.group import Group
-from paxos.errors import ConfigError, PaxosError, UnknownGroup
+from paxos.errors import ConfigError, PaxosError, Refused, UnknownGroup
 from paxos.testing.simcluster import SimCluster
 
 __all__ = ["Poisoned", "SkippingOperator"]
@@ -31,6 +31,8 @@ class SkippingOperator:
         self._dice = random.Random(f"skipping operator {sim.seed}")
         self._failures: list[Alarm] = []  # the alarms apply-failed that no skip has answered yet
         self._to_restart: list[int] = []  # the nodes that have raised the alarm restart-needed
+        #: Whether no undone call can succeed any more.
+        self.only_skips = False
 
     def hear(self, alarm: Alarm) -> None:
         if alarm.cause == "apply-failed":
@@ -59,13 +61,22 @@ class SkippingOperator:
         assert alarm.instance is not None
         assert alarm.index is not None
         assert alarm.checksum is not None
+        # A skip may overrule a node that has acknowledged the call. So only a call that cannot succeed is skipped.
+        is_hopeless = ".overload has" in alarm.text or self.only_skips
+        may_retry = "--retry" in alarm.text and "agreed to skip" not in alarm.text
+        retry = may_retry and (not is_hopeless or self._dice.random() < 0.2)
+        if retry and is_hopeless:
+            self._failures.append(alarm)
         try:
             group = handle(alarm.node_id, alarm.group or "")
-            await group.admin.skip(alarm.instance, alarm.index, alarm.checksum, timeout=self._dice.choice([0.2, 3]))
+            await group.admin.skip(
+                alarm.instance, alarm.index, alarm.checksum, retry=retry, timeout=self._dice.choice([0.2, 3])
+            )
         except (ConfigError, UnknownGroup):
             hits["old alarms"] += 1  # the node has restarted or recovered, or the group is gone
-        except PaxosError:
-            self._failures.append(alarm)
+        except PaxosError as error:
+            if not (retry and (is_hopeless or type(error) is Refused)):  # Refused: the call is left out
+                self._failures.append(alarm)
             hits["skips repeated"] += 1
         else:
-            hits["skips"] += 1
+            hits["calls run again" if retry else "skips"] += 1

@@ -10,9 +10,11 @@ from typing import Any, cast
 from campaign.ledgers import POISON, AnyLedger, Entry
 from campaign.poisoned_values import Poisoned
 from campaign.sql_writers import SimDatabase
+from campaign.undone_calls import HostError
 from campaign.workload import Registers
 from paxos.errors import StateMachineFailed
-from paxos.group.system.machines import Machines
+from paxos.group.system.machines import Machines, ValueHeld
+from paxos.machine.failed_calls import CallUndone
 from paxos.machine.outcomes import compared
 from paxos.machine.statemachine import StateMachine
 from paxos.offline.backups.archive_reader import ArchiveSource
@@ -58,7 +60,7 @@ def judge_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: boo
             for instance, runs in source.instances(copy.next):
                 copy.apply(instance, runs)
         except StateMachineFailed as error:
-            if settled or not isinstance(error.__cause__, Poisoned):
+            if settled or not isinstance(error.__cause__, Poisoned | CallUndone | HostError | ValueHeld):
                 raise Violation(str(error)) from error
             return hits
         if copy.next != source.end:
@@ -70,6 +72,8 @@ def judge_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: boo
     hits["restores from a checkpoint"] += len(source.checkpoints)
     hits["restores across an upgrade"] += len(source.versions) > 1
     hits["restores across a skip"] += any(source.first <= each < source.end for each in source.skips.instances)
+    failed = [value.instance for value, ruling in source.skips.rulings.items() if ruling.failed_at]
+    hits["restores across an undone call"] += any(source.first <= each < source.end for each in failed)
     return hits
 
 

@@ -50,6 +50,7 @@ from campaign.service import Service, ServiceCluster
 from campaign.sites import has_links, links_of, round_trips
 from campaign.sql_writers import SqlCluster, SqlWriters
 from campaign.traffic import Meter, judge_burst
+from campaign.undone_calls import straining_hosts
 from campaign.workload import Probe, Registers, Workload, machine_for
 from paxos import Tuning
 from paxos.alarm import Alarm
@@ -346,7 +347,12 @@ def run(
     gc.disable()  # during a run the collector would find little, because the cluster still needs nearly all objects
     archived = plan.workload == "archives" or (has_archive(seed) if plan.archive is None else plan.archive)
     try:
-        with quiet(), failing_conversions(), archiving(seed) if archived else nullcontext() as archives:
+        with (
+            quiet(),
+            failing_conversions(),
+            straining_hosts(),
+            archiving(seed) if archived else nullcontext() as archives,
+        ):
             runs = {
                 "registers": _run_registers,
                 "archives": _run_registers,

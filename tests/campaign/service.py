@@ -38,7 +38,8 @@ from campaign.reused_names import WITNESS, ReusedNames, Witness
 from campaign.settings import TILL, TenantWithSettings, till_of
 from campaign.state_faults import StateFaults
 from campaign.stumbling_calls import DIARY, Stumble, StumblingTenant, diary_of
-from campaign.table_ledgers import WITH_TABLES, AnyTableLedger
+from campaign.table_ledgers import WITH_TABLES, AnyNewTableLedger, AnyTableLedger
+from campaign.undone_calls import STRAINS, HostError, Strain
 from paxos import Tuning
 from paxos.alarm import Alarm
 from paxos.api.client import Client
@@ -182,6 +183,8 @@ class ServiceCluster(SimCluster):
         self.disks_go_back = any(fault.kind == "rollback" for fault in schedule)
         #: Whether the ledgers have tables from release 2 on.
         self.tables = not on_disk and seed % 11 in (2, 3, 6, 9)
+        #: Whether some calls meet errors of the hosts, or the time limit.
+        self.strained = self.tables and random.Random(f"strained {seed}").random() < 0.5
         self.releases = ON_DISK if on_disk else WITH_TABLES if self.tables else IN_MEMORY
         self._companions = on_disk and random.Random(f"companions {seed}").random() < 0.3
         plain, with_thread = self._machines_of(code)
@@ -220,6 +223,7 @@ class ServiceCluster(SimCluster):
             max_value=1 << 15,
         )
         self.skipping = SkippingOperator(self)
+        self.cluster.may_raise += (HostError, TimeoutError) * self.strained
 
     def _machines_of(self, code: Release) -> list[StateMachineFactory]:
         """Returns the state machines of a release: without their own thread, and with it."""
@@ -312,6 +316,7 @@ class Service:
             self._end_faults(), self._change_tenants(), self._roll_out(), self._set_clocks(), self._reuse_names(),
             self._move_tenants(), self._set_one_clock(), self._close_a_node(), *([troubled.run()] if self._tenants else []),
             *(self._client(clients / self._rate) for _ in range(clients)),
+            *([self._strain_hosts()] if self._sim.strained else []),
             *([self._bring_back()] if self._tenants else []),
             *([self.state_faults.run()] if self._sim.on_disk else [self._stumble()]),
             *([stumbling.run(self._changing)] if self._tenants and not self._sim.on_disk else []),
@@ -327,6 +332,8 @@ class Service:
             self._calm_since = self._sim.now
             await self._judge_all()
         skipping.cancel()
+        for request, strain in STRAINS.items():
+            strain.judge(request)
         for subscriber in (self.subscribers or {}).values():
             subscriber.stop()
 
@@ -546,6 +553,34 @@ class Service:
         else:
             raise Violation(f"request {request} in group {group!r} has raised, but its caller got a result")
 
+    async def _strain_hosts(self) -> None:
+        """Makes calls that are undone on some nodes, or on all. Each may stop its group for long, so few overlap."""
+        sim, dice = self._sim, random.Random(f"strain {self._sim.seed}")
+        while sim.now < sim.seconds or (not self.deployments.done and sim.now < sim.seconds + 10):
+            await asyncio.sleep(dice.expovariate(20 / sim.seconds))
+            group, node = dice.choice(self.groups), dice.choice([*sim.code])
+            if sim.code[node].number > 1:
+                await asyncio.gather(*[self._strain(group, node, dice) for _ in range(dice.choice([1, 1, 2]))])
+
+    async def _strain(self, group: str, node: int, dice: random.Random) -> None:
+        request, payload = f"{EMITS}-strain{len(STRAINS)}", dice.randbytes(dice.choice([0, 20, 700]))
+        share = dice.choice([0.6, 1])
+        nodes = {each for each in self._sim.code if dice.random() < share}
+        strain = STRAINS[request] = Strain(self._sim.cluster, nodes, dice.random() < 0.5)
+        call = (AnyNewTableLedger.overload if dice.random() < 0.3 else AnyNewTableLedger.strain)(request, payload)
+        try:
+            entry = await self._handle(node, group).execute(call, key=dice.choice([None, request]), timeout=10)
+        except (CommandFailed, Refused) as error:
+            self.answers[group].refused.append(request)
+            if isinstance(error, CommandFailed):
+                strain.failed = True
+                self.hits[f"undone calls failed with {type(error.__cause__).__name__}"] += 1
+        except OutcomeUnknown:
+            self.hits["undone calls without an answer"] += 1
+        else:
+            self._note(group, request, payload, entry)
+            self.hits["undone calls answered"] += 1
+
     async def _new_command(self, group: str) -> None:
         """Calls the command of release 2. Before the upgrade, the command must be refused and have no effect."""
         request, payload = self._new_request()
@@ -680,6 +715,8 @@ class Service:
             await asyncio.gather(
                 sim.skipping.run(self._handle, self.hits), *(poison() for _ in range(dice.randint(1, 2)))
             )
+        elif sim.strained:
+            await sim.skipping.run(self._handle, self.hits)
 
     async def _reuse_names(self) -> None:
         """In half of the runs with tenants, drops a group and makes it again."""

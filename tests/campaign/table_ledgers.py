@@ -14,11 +14,12 @@ from zlib import crc32
 
 from campaign.ledgers import TIMER, AnyLedger, AnyNewLedger, Entry, releases
 from campaign.stumbling_calls import Stumble
+from campaign.undone_calls import meet_host
 from paxos import Table, command, conversion
 from paxos.recipes import Outbox
 from paxos.testing.cluster import Violation
 
-__all__ = ["ADDED", "WITH_TABLES", "AnyTableLedger"]
+__all__ = ["ADDED", "WITH_TABLES", "AnyNewTableLedger", "AnyTableLedger"]
 
 #: A rollback of release 3 gives these up.
 ADDED: Final = "Account.points", "points"
@@ -108,7 +109,23 @@ class DictLedger(AnyTableLedger):
         self.listed, self.accounts, self.recent, self.due = {}, {}, {}, {}
 
 
-class TableLedger(AnyTableLedger, AnyNewLedger):
+class AnyNewTableLedger(AnyTableLedger, AnyNewLedger):
+    """The commands that need transactions. An operator tells them apart by their names in an alarm."""
+
+    @command
+    def strain(self, request: str, payload: bytes) -> Entry:
+        entry = self.enter(request, payload, True)
+        meet_host(request, always=False)
+        return entry
+
+    @command
+    def overload(self, request: str, payload: bytes) -> Entry:
+        entry = self.enter(request, payload, True)
+        meet_host(request, always=True)
+        return entry
+
+
+class TableLedger(AnyNewTableLedger):
     """Release 2."""
 
     RELEASE = 2

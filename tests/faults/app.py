@@ -1,5 +1,8 @@
 """The first release of the user's classes. ``machines.make_releases`` derives the second one from this text."""
 
+import random
+import time
+
 import paxos
 
 
@@ -27,6 +30,7 @@ class Objects(paxos.Replicated):
 
 
 class Tables(paxos.Replicated):
+    time_limit = 0.1
     lists: paxos.Table[tuple[int, int], list[str]]
 
     @paxos.command(raises=Undone)
@@ -36,6 +40,14 @@ class Tables(paxos.Replicated):
         if undo:
             raise Undone  # the transaction must take the appends back
         return self.get(part)
+
+    @paxos.command
+    def append_slowly(self, part: int, keys: list[int], item: str, seconds: float) -> list[str]:
+        """Each node has its own speed."""
+        texts = self.append(part, keys, item, False)
+        for _ in range(int(seconds * random.uniform(35, 65))):  # paxos: allow
+            time.sleep(0.02)  # paxos: allow
+        return texts
 
     @paxos.query
     def get(self, part: int) -> list[str]:

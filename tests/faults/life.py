@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import random
+import re
 import signal
 import sqlite3
 import time
@@ -75,6 +76,7 @@ class Life:
     def without_vote(self) -> list[str]:
         """Also restarts a node as its operator must: if its database was damaged again and again."""
         self.restart_damaged(found := {machine: machine.statuses() for machine in self.machines})
+        self.retry_long_calls(found)
         missing = [f"node {machine.id}" for machine, statuses in found.items() if not statuses]
         for machine, statuses in found.items():
             for name, one in zip(GROUPS, statuses, strict=False):
@@ -93,6 +95,18 @@ class Life:
                 self.counts["other"]["restarts after much damage"] += 1
                 kill([machine])
                 machine.start()
+
+    def retry_long_calls(self, found: Mapping[Machine, list[paxos.NodeStatus]]) -> None:
+        """Follows the last alarm of a node that has stopped at a call. A skip could overrule an acknowledgement (rule 33)."""
+        for machine, statuses in found.items():
+            if statuses and statuses[GROUPS.index("tables")].state_machine_error:
+                for instance, index, checksum in re.findall(
+                    r"admin skip (\d+) (\d+) (\w+)", machine.output.read_text()
+                )[-1:]:
+                    value = int(instance), int(index), checksum
+                    self.counts["long calls"]["retries of the operator"] += machine.ask(
+                        lambda client, value=value: client.group("tables").admin.skip(*value, retry=True, timeout=3)
+                    )
 
     def without_write(self, machines: Iterable[Machine], only: Iterable[str] = ()) -> set[tuple[str, str]]:
         wanted = {
@@ -158,6 +172,8 @@ class Life:
         for call in calls:
             if call.steps and call.kind != "final" and not call.token.endswith("-end"):
                 self.counts[f"calls {call.outcome}"][call.caller] += 1
+            if call.kind == "long":
+                self.counts["long calls"]["failed" if call.note.startswith("CommandFailed") else call.outcome] += 1
         judge.judge(self.cluster.base.parent / "porcupine", calls, self.cluster.base, self.counts)
 
     def operate(self, what: str, order: Callable[[paxos.SyncClient], Any]) -> None:
@@ -175,7 +191,8 @@ class Life:
                     "\n".join([f"not within {DEADLINE:.0f} s: {what}. Missing: {lacking}", *self.describe()])
                 )
             if time.monotonic() > looked + 10:  # a node may find the damage of an earlier round at any time
-                self.restart_damaged({machine: machine.statuses() for machine in self.cluster.running()})
+                self.restart_damaged(found := {machine: machine.statuses() for machine in self.cluster.running()})
+                self.retry_long_calls(found)
                 looked = time.monotonic()
             if time.monotonic() > began + 3:
                 (self.cluster.base / SLOW).touch()

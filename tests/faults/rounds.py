@@ -16,6 +16,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 
 import shim
+from faults.history import LONG_CALLS
 from faults.life import Life
 from faults.machines import DEADLINE, GROUPS, ROLES, Machine, end, group_of, kill
 from paxos.sql.protocol import PAGE
@@ -109,6 +110,13 @@ def wrong_clock(life: Life, victims: Victims) -> Iterator[None]:
     yield
     for machine in victims:
         machine.set_clock(0)
+
+
+def long_calls(life: Life, victims: Victims) -> Iterator[None]:
+    (flag := life.cluster.base / LONG_CALLS).touch()
+    time.sleep(3)  # some calls are decided before the other faults come
+    yield
+    flag.unlink()
 
 
 def damage(life: Life, victims: Victims) -> Iterator[None]:
@@ -237,6 +245,7 @@ FAULTS = {
     "old_store": partial(lost_writes, whole=True),
     "damage": damage,
     "wrong_clock": wrong_clock,
+    "long_calls": long_calls,
     "full_disk": full_disk,
     **PARTITIONS,
     "pause": partial(pause, callers=False),
@@ -266,7 +275,7 @@ def play(life: Life, names: Sequence[str]) -> None:
                 time.sleep(life.choose.uniform(0, 0.5))
                 count = life.choose.choice([1, 1, 1, minority, minority, minority, minority + 1, len(order)])
                 most = {"lost_disk": minority, "split": len(order) - 1}.get(name, count)
-                count = len(order) if name in ("kill_all", "blackout") else min(count, most)
+                count = len(order) if name in ("kill_all", "blackout", "long_calls") else min(count, most)
                 victims = order[:: life.choose.choice([1, 1, 1, -1])][:count]
                 print(f"{name} at {sorted(machine.id for machine in victims)}", end="; ", flush=True)
                 faults.enter_context(contextlib.contextmanager(FAULTS[name])(life, victims))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import itertools
+import os
 import time
 from dataclasses import replace
 from typing import Any
@@ -12,7 +13,7 @@ from typing import Any
 import app  # the release on this machine
 
 import paxos
-from faults.history import ACKNOWLEDGED, BROKEN, KEYS, REFUSED, UNKNOWN, Call, Caller, Place
+from faults.history import ACKNOWLEDGED, BROKEN, KEYS, LONG_CALLS, REFUSED, UNKNOWN, Call, Caller, Place
 from paxos.recipes import Lock, LockBusy, LockLost
 
 READS = ("linearizable", "linearizable", "lease", "stale")
@@ -42,6 +43,10 @@ class Typed(Caller):
         return InThread(group) if isinstance(self.target, paxos.SyncClient) else group
 
     def outcome_of(self, error: Exception, call: Call) -> str:
+        if self.model == "tables" and isinstance(error, paxos.StateMachineFailed) and "has stopped at" in str(error):
+            return REFUSED  # a long call waits for the operator
+        if isinstance(error, paxos.CommandFailed) and isinstance(error.__cause__, TimeoutError):
+            return REFUSED
         if isinstance(error, paxos.InvalidValue | paxos.KeyReused | paxos.VersionRefused | paxos.StateMachineFailed):
             return BROKEN
         if isinstance(error, paxos.Refused | app.Undone | LockBusy | LockLost):
@@ -54,6 +59,8 @@ class Typed(Caller):
         while True:
             if self.may_call():
                 kind = self.choose.choice(next(self.kinds))
+                if self.model == "tables" and kind == "execute" and os.path.exists(f"{self.place.folder}/{LONG_CALLS}"):
+                    kind = "long"
                 await (self.lock() if self.model == "lock" else self.read(kind) if kind in READS else self.write(kind))
             await asyncio.sleep(self.pause())
 
@@ -80,7 +87,10 @@ class Typed(Caller):
                 call.step("append", key, call.item)
             self.record(call)
             command = self.machine.append(call.part, keys, call.item, kind == "undo")
-            if kind in ("keyed", "abandon"):
+            if kind == "long":  # the interruption comes up to 0.5 s after the limit
+                command = app.Tables.append_slowly(call.part, keys, call.item, self.choose.uniform(0.3, 0.9))
+                texts = await self.group.execute(command, key=self.choose.choice([None, call.token]), timeout=30)
+            elif kind in ("keyed", "abandon"):
                 texts = await self.settle(call, command)
             else:
                 send = self.group.propose if kind == "propose" else self.group.execute
