@@ -1,8 +1,8 @@
 """Explores the vote on an undone call (rule 78), with the stories and faults of ``explore_votes``.
 
 Each call has a letter as its name, and the state is the word of the calls that have succeeded. The calls "p" and "q" always succeed.
-They enclose the others in one instance. Further moments are the first attempt of each node, and the proposals of ``Failing`` and
-``Failed``. Such a proposal waits until the fault of its moment is complete.
+They enclose the others in one instance. Further moments are the first attempt of each node, and the proposal of each
+record. Such a proposal waits until the fault of its moment is complete.
 """
 
 from __future__ import annotations
@@ -17,8 +17,9 @@ from unittest.mock import patch
 
 import paxos
 from paxos.group.checks import skip_vote
-from paxos.group.system.records import Failed, Failing
-from paxos.group.tasks.messages import SkipReply
+from paxos.group.system.records import Failed
+from paxos.group.system.skip_list import record_in
+from paxos.group.tasks.messages import AskSkip, SkipReply
 from proof.explore_votes import KINDS, NODES, Scope, Votes, all_outcomes, require
 
 #: The outcome "a" is a success, "K" is a bug (rule 64), and "M" is an error of the host. "O" is such an error only at the first
@@ -78,25 +79,35 @@ class Undone(Votes):
         self.whole: set[str] = set()  # the words that must not end within an instance
         self.complaints: list[str] = []  # an exception in a command would only fail its call
         self.last_undone = ""
+        self.question: AskSkip | None = None  # the first one about the call "x"
+        self.delays: dict[str, asyncio.Task[None]] = {}  # by moment: the fault for which a proposal waits
         self.retried = self.excused = False  # `excused`: the vote may need an operator
         super().__init__(kind, vote, faults)
         self.cluster.may_raise += (TimeoutError,)
         self.patches.enter_context(patch.object(skip_vote, "PATIENCE", PATIENCE))
         self.patches.enter_context(patch.object(skip_vote.Skipping, "_decide", lambda *all_: self.decide(*all_)))
 
-    def reach(self, moment: str) -> None:
-        if not self.ended and moment not in self.moments:
+    def reach(self, moment: str) -> bool:
+        if is_new := not self.ended and moment not in self.moments:
             self.moments.append(moment)
-            self.begin(self.do(self.due.get(moment, "")))
+            self.begin(self.do(*self.due.get(moment, "").split(" and ")))
+        return is_new
 
     async def decide(self, vote: Any, record: Any, deadline: int, decide: Any = skip_vote.Skipping._decide) -> None:
-        if isinstance(record, Failing | Failed):
-            begun, count = vote._engine.now(), len(self.tasks)
-            self.reach(moment := f"{type(record).__name__} {self.last_undone} is proposed")
-            for fault in self.tasks[count:] if moment in self.due else ():
-                while not fault.done():
-                    await vote._tasks.sleep(0.1)
-            deadline += vote._engine.now() - begun
+        """A delayed proposal is on its way, so the node goes on with its other work."""
+
+        async def propose_after(fault: asyncio.Task[None]) -> None:
+            while not fault.done():
+                await vote._tasks.sleep(0.1)
+            with suppress(paxos.PaxosError):
+                await decide(vote, record, vote._peers.deadline(2))
+
+        moment = f"{type(record).__name__} {self.last_undone} is proposed"
+        if self.reach(moment) and moment in self.due:
+            self.delays[moment] = self.tasks[-1]
+            vote._tasks.start(propose_after(self.tasks[-1]))
+        if moment in self.delays and not self.delays[moment].done():
+            raise paxos.OutcomeUnknown("the proposal is delayed")
         await decide(vote, record, deadline)
 
     # -- the checks
@@ -122,7 +133,9 @@ class Undone(Votes):
         return outcome
 
     def send(self, peers: Any, receiver: int, message: Any) -> None:  # type: ignore[override]
-        if isinstance(message, SkipReply) and message.counts:
+        if isinstance(message, AskSkip):
+            self.question = self.question or message
+        elif isinstance(message, SkipReply) and message.counts:
             self.bound.add(peers._engine.node.node_id)
         super().send(peers, receiver, message)
 
@@ -155,9 +168,20 @@ class Undone(Votes):
 
     async def common_word(self) -> str:
         words = {node: await self.see(partial(self[node].read, Word.show(), timeout=20)) for node in self.members}
+        for node in self.members if self.question else ():  # a member that was away might ask now
+            reply = self[node]._calls.group.skip_vote._answer(self.question)
+            require("x" in self.finished or not reply.succeeded, f"node {node} invents a success")
+            if reply.decided and isinstance(record_in(reply.record), Failed):
+                self.refused.add("x")
         self.judge_calls()
         require(len({*words.values()} | {None}) == 2 and None not in words.values(), f"the nodes serve {words}")
         return words.popitem()[1] or ""
+
+    async def restart_as_told(self) -> None:
+        last = {each.node_id: each for each in self.alarms if each.kind != "command-failed"}
+        for node in self.stopped():
+            if last[node].cause == "value-skipped" or isinstance(last[node].error, KeyError):
+                await self.do_restart(str(node))
 
     async def repair(self) -> None:
         """Does what the alarms say, after the hosts have been repaired."""
@@ -166,15 +190,13 @@ class Undone(Votes):
             if not (stopped := self.stopped()):
                 return
             await self.do(f"skip {min(self.agreed)}" if self.agreed else f"again {stopped[0]}", "wait 1")
-            last = {each.node_id: each for each in self.alarms if each.kind != "command-failed"}
-            for node in self.stopped():
-                if last[node].cause == "value-skipped" or isinstance(last[node].error, KeyError):
-                    await self.do_restart(str(node))
+            await self.restart_as_told()
             await self.sleep(PATIENCE + 1)
         require(not self.stopped(), f"the operator cannot bring back the nodes {self.stopped()}")
 
     async def judge(self) -> None:
         await self.sleep(1)
+        await asyncio.gather(*self.delays.values())
         self.ended = True
         await self.do("hear", "start 1234", f"wait {PATIENCE + 3}")
         self.judge_calls()
@@ -194,7 +216,8 @@ class Undone(Votes):
         assert self.instances["p"] == self.instances["q"], "the calls do not share an instance"
         require(not (self.skipped and "x" in word), "the state has a skipped call")
         await self.do_restart("1234")
-        await self.until(lambda: not self.stopped())
+        await self.restart_as_told()
+        require(not self.stopped(), f"the nodes {self.stopped()} stop in a replay")
         require(await self.common_word() == word, "a replay gives another state")
 
     # -- the steps
@@ -261,6 +284,9 @@ class Undone(Votes):
 
     async def do_again(self, node: str) -> None:
         await self.order(node, retry=True)
+
+    async def do_serves(self, node: str) -> None:
+        require(await self.see(partial(self[node].read, Word.show())), f"node {node} has not gone on")
 
     async def do_pad(self) -> None:
         """Fills the log, so that a node which catches up gets the call long before the next record."""
@@ -340,15 +366,20 @@ PROOFS = (
         "undone-records", "members change, or an operator acts, just before a record",
         f"first, alone, outcomes OOOa, deafen 3, call 1, pad, hear; {RECORDS}: join",
         f"first, outcomes OOOO, deafen 3, call 1, pad, hear; {RECORDS}: wipe|again|skip|restart|fill 3",
+        "first, outcomes OOOO, call 2; Failing x is proposed: wipe|remove 3",
+        "first, alone, outcomes OOOa, deafen 3, call 1, pad, hear, wait 1, join",
+        "first, outcomes OOOO, deafen 3, call 1, again 2; TryAgain x is proposed: hear and wait 1",
+        "first, crowd, outcomes OOOO, call 1; Failed x is proposed: isolate 3 and again 2 and cut 124 and hear and wait 3",
     ),
     scope(
         "undone-late", "a node loses its success, its failure or its log",
         "first, outcomes OOaO, deafen 3, call 3, restart|wipe 3 MMMM",
         "first, outcomes aaaa, call 1, wait 5?, restart 1234 MMMM",
         "first, outcomes OOOO, fill 3, call 1, free, restart 3",
-        "first, outcomes aaOa, deafen 3, call 1, wait 5",
+        "first, outcomes aaOa, deafen 3, call 1, wait 5, serves 3",
         "first, outcomes OOOO, deafen 4, call 1, skip 1, again 3; node 2 gets AskSkip to agree from node 1: deafen 1",
         "first, crowd, outcomes OOOO, call 1, wait 1, cut 124; Failed x is proposed: isolate|kill 3",
+        "first, crowd, outcomes OOOO, call 1, wait 1, cut 1234, wipe 4",
     ),
     scope(
         "undone-two", "two bad calls in one instance, or a bug before the bad call",

@@ -236,7 +236,7 @@ class SkipList:
             self.decide(value, instance, False)
         elif isinstance(record, TryAgain) and instance > ruling.retried_at:
             self._rule(value, Ruling(succeeded=ruling.succeeded, retried_at=instance))
-        elif isinstance(record, Failing) and not (ruling.retried_at or ruling.announced_at):
+        elif isinstance(record, Failing) and not (ruling.retried_at or ruling.succeeded or ruling.announced_at):
             held = ruling.held or "the call has failed on all earlier members"
             self.rulings.note(value, replace(ruling, held=held, announced_at=instance))  # a restart reads it again
         elif isinstance(record, Failed) and not ruling.retried_at:
