@@ -113,8 +113,13 @@ def wrong_clock(life: Life, victims: Victims) -> Iterator[None]:
 
 
 def long_calls(life: Life, victims: Victims) -> Iterator[None]:
+    def ended() -> int:
+        life.history.read()
+        return sum(call.kind == "long" and call.ended > 0 for call in life.history.calls.values())
+
     (flag := life.cluster.base / LONG_CALLS).touch()
-    time.sleep(3)  # some calls are decided before the other faults come
+    goal = ended() + 8
+    life.wait(lambda: ended() < goal, "some long calls end before the other faults come")
     yield
     flag.unlink()
 
@@ -240,12 +245,12 @@ PARTITIONS = {
 }
 #: In a round, they come in this order. The first ones need a cluster that still writes.
 FAULTS = {
+    "long_calls": long_calls,
     "lost_writes": lost_writes,
     "misplaced_writes": partial(lost_writes, misplaced=True),
     "old_store": partial(lost_writes, whole=True),
     "damage": damage,
     "wrong_clock": wrong_clock,
-    "long_calls": long_calls,
     "full_disk": full_disk,
     **PARTITIONS,
     "pause": partial(pause, callers=False),

@@ -44,7 +44,7 @@ class Typed(Caller):
 
     def outcome_of(self, error: Exception, call: Call) -> str:
         if self.model == "tables" and isinstance(error, paxos.StateMachineFailed) and "has stopped at" in str(error):
-            return REFUSED  # a long call waits for the operator
+            return REFUSED if call.kind == "undo" else UNKNOWN  # a long call waits for the operator
         if isinstance(error, paxos.CommandFailed) and isinstance(error.__cause__, TimeoutError):
             return REFUSED
         if isinstance(error, paxos.InvalidValue | paxos.KeyReused | paxos.VersionRefused | paxos.StateMachineFailed):
@@ -59,7 +59,8 @@ class Typed(Caller):
         while True:
             if self.may_call():
                 kind = self.choose.choice(next(self.kinds))
-                if self.model == "tables" and kind == "execute" and os.path.exists(f"{self.place.folder}/{LONG_CALLS}"):
+                # After a kill, each waiting long call may need the operator. So only one caller of a machine makes them.
+                if self.name == "tables by a client" and os.path.exists(f"{self.place.folder}/{LONG_CALLS}"):
                     kind = "long"
                 await (self.lock() if self.model == "lock" else self.read(kind) if kind in READS else self.write(kind))
             await asyncio.sleep(self.pause())

@@ -178,7 +178,7 @@ class Undone(Votes):
         return words.popitem()[1] or ""
 
     async def restart_as_told(self) -> None:
-        last = {each.node_id: each for each in self.alarms if each.kind != "command-failed"}
+        last = {each.node_id: each for each in self.alarms if each.kind in ("apply-failed", "restart-needed")}
         for node in self.stopped():
             if last[node].cause == "value-skipped" or isinstance(last[node].error, KeyError):
                 await self.do_restart(str(node))
@@ -291,9 +291,18 @@ class Undone(Votes):
     async def do_pad(self) -> None:
         """Fills the log, so that a node which catches up gets the call long before the next record."""
         group = self[1]._calls.group
-        for _ in range(20):
-            group.proposals.submit_unchecked(group.tasks.future(), bytes(25_000), 1 << 62, 0xFFFF_FFFC)
-            await self.sleep(0.02)
+        for _ in range(150):
+            group.proposals.submit_unchecked(group.tasks.future(), bytes(3000), 1 << 62, 0xFFFF_FFFC)
+            await self.sleep(0.01)
+
+    async def do_hang(self, node: str) -> None:
+        """The log of this node stores nothing for a second."""
+        self.cluster.world.disk(int(node) - 1, hang=10**9)
+
+    async def do_create(self) -> None:
+        """The story goes on in a new group."""
+        self.name = "new"
+        await self.node(1).create_group(self.name, kind="shop")
 
     async def do_fill(self, node: str) -> None:
         self.excused = True
@@ -367,6 +376,7 @@ PROOFS = (
         f"first, alone, outcomes OOOa, deafen 3, call 1, pad, hear; {RECORDS}: join",
         f"first, outcomes OOOO, deafen 3, call 1, pad, hear; {RECORDS}: wipe|again|skip|restart|fill 3",
         "first, outcomes OOOO, call 2; Failing x is proposed: wipe|remove 3",
+        "first, alone, outcomes OOOa, deafen 4, call 1; Failed x is proposed: join",
         "first, alone, outcomes OOOa, deafen 3, call 1, pad, hear, wait 1, join",
         "first, outcomes OOOO, deafen 3, call 1, again 2; TryAgain x is proposed: hear and wait 1",
         "first, crowd, outcomes OOOO, call 1; Failed x is proposed: isolate 3 and again 2 and cut 124 and hear and wait 3",
@@ -376,6 +386,7 @@ PROOFS = (
         "first, outcomes OOaO, deafen 3, call 3, restart|wipe 3 MMMM",
         "first, outcomes aaaa, call 1, wait 5?, restart 1234 MMMM",
         "first, outcomes OOOO, fill 3, call 1, free, restart 3",
+        "first, alone, outcomes OOaO, deafen 3, hang 3, create?, call 1, restart 3 MMMM",
         "first, outcomes aaOa, deafen 3, call 1, wait 5, serves 3",
         "first, outcomes OOOO, deafen 4, call 1, skip 1, again 3; node 2 gets AskSkip to agree from node 1: deafen 1",
         "first, crowd, outcomes OOOO, call 1, wait 1, cut 124; Failed x is proposed: isolate|kill 3",
@@ -399,7 +410,12 @@ NIGHTLY = (
         "undone-success", "faults at each moment, if one node has succeeded",
         "first, outcomes OOaO, call 3", faults="restart 3|1234 MMMM, wipe 3 MMMM, restart 1, remove 3, skip 1, save 3",
     ),
-    scope("undone-join", "a node joins at each moment", "first|named, alone, outcomes OOOa, call 1", faults="join"),
+    scope(
+        "undone-disks", "a disk is full, or the log is cut, while a group waits",
+        "first|named, outcomes OOOO, fill 3, call 1, again|skip 1, restart 3",
+        "first|named, crowd, outcomes OOOO, deafen 3, call 1, wait 4, cut 1234, restart 1234?",
+    ),
+    scope("undone-join", "a node joins at each moment", "first|named|thread, alone, outcomes OOOa, call 1", faults="join"),
     scope(
         "undone-two-faults", "faults at each moment of two votes",
         "thread, alone, outcomes OOOO|OaOO, outcomes OOOa y, call 2 execute pxyq", faults="restart 1|2, again 3, join",

@@ -186,7 +186,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "group/system/skip_list.py:follow",
         "Failed) and not ruling.retried_at",
         "Failed)",
-        hunt="explore undone-records",
+        hunt="explore undone",
     ),
     Mutant(
         "retry-overrules-a-failure",
