@@ -16,6 +16,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 
 import shim
+from faults.history import LONG_CALLS
 from faults.life import Life
 from faults.machines import DEADLINE, GROUPS, ROLES, Machine, end, group_of, kill
 from paxos.sql.protocol import PAGE
@@ -109,6 +110,18 @@ def wrong_clock(life: Life, victims: Victims) -> Iterator[None]:
     yield
     for machine in victims:
         machine.set_clock(0)
+
+
+def long_calls(life: Life, victims: Victims) -> Iterator[None]:
+    def ended() -> int:
+        life.history.read()
+        return sum(call.kind == "long" and call.ended > 0 for call in life.history.calls.values())
+
+    (flag := life.cluster.base / LONG_CALLS).touch()
+    goal = ended() + 8
+    life.wait(lambda: ended() < goal, "some long calls end before the other faults come")
+    yield
+    flag.unlink()
 
 
 def damage(life: Life, victims: Victims) -> Iterator[None]:
@@ -232,6 +245,7 @@ PARTITIONS = {
 }
 #: In a round, they come in this order. The first ones need a cluster that still writes.
 FAULTS = {
+    "long_calls": long_calls,
     "lost_writes": lost_writes,
     "misplaced_writes": partial(lost_writes, misplaced=True),
     "old_store": partial(lost_writes, whole=True),
@@ -266,7 +280,7 @@ def play(life: Life, names: Sequence[str]) -> None:
                 time.sleep(life.choose.uniform(0, 0.5))
                 count = life.choose.choice([1, 1, 1, minority, minority, minority, minority + 1, len(order)])
                 most = {"lost_disk": minority, "split": len(order) - 1}.get(name, count)
-                count = len(order) if name in ("kill_all", "blackout") else min(count, most)
+                count = len(order) if name in ("kill_all", "blackout", "long_calls") else min(count, most)
                 victims = order[:: life.choose.choice([1, 1, 1, -1])][:count]
                 print(f"{name} at {sorted(machine.id for machine in victims)}", end="; ", flush=True)
                 faults.enter_context(contextlib.contextmanager(FAULTS[name])(life, victims))
