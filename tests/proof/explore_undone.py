@@ -179,7 +179,7 @@ class Undone(Votes):
 
     async def restart_as_told(self) -> None:
         last = {each.node_id: each for each in self.alarms if each.kind in ("apply-failed", "restart-needed")}
-        for node in self.stopped():
+        for node in sorted(last.keys() & self.stopped()):
             if last[node].cause == "value-skipped" or isinstance(last[node].error, KeyError):
                 await self.do_restart(str(node))
 
@@ -291,9 +291,17 @@ class Undone(Votes):
     async def do_pad(self) -> None:
         """Fills the log, so that a node which catches up gets the call long before the next record."""
         group = self[1]._calls.group
-        for _ in range(150):
-            group.proposals.submit_unchecked(group.tasks.future(), bytes(3000), 1 << 62, 0xFFFF_FFFC)
+        for _ in range(100):
+            group.proposals.submit_unchecked(group.tasks.future(), bytes(30_000), 1 << 62, 0xFFFF_FFFC)
             await self.sleep(0.01)
+
+    async def do_lag(self, node: str) -> None:
+        """A read gets its index now, but its node handles that only together with the next instances."""
+        self.begin(self.see(partial(self[node].read, Word.show())))
+        await self.sleep(1e-5)
+        self.cluster.world.pause_python(int(node) - 1, True)
+        self.loop.call_later(0.1, self.cluster.world.pause_python, int(node) - 1, False)
+        await self.sleep(0.02)
 
     async def do_hang(self, node: str) -> None:
         """The log of this node stores nothing for a second."""
@@ -363,7 +371,7 @@ FAULTS = "restart 1|3|4|1234, deafen 1|3, wipe 3|4, remove 3|4, promote, again 1
 SMALL = (
     scope(
         "undone", "a call is undone on some nodes, or on all",
-        "first, outcomes OOOO, subscribe 1, deafen 3, call 1, look 1, restart 2",
+        "first, outcomes OOOO, subscribe 1, deafen 3, lag 2, call 1, look 1, restart 2",
         "first, outcomes OOOa|MaMM, deafen 4, call 4",
         "first, outcomes OOOO, isolate 3, call 1, restart 3",
         "first, outcomes OOOa, deafen 4, call 4, remove 4",
@@ -374,12 +382,11 @@ PROOFS = (
     scope(
         "undone-records", "members change, or an operator acts, just before a record",
         f"first, alone, outcomes OOOa, deafen 3, call 1, pad, hear; {RECORDS}: join",
-        f"first, outcomes OOOO, deafen 3, call 1, pad, hear; {RECORDS}: wipe|again|skip|restart|fill 3",
-        "first, outcomes OOOO, call 2; Failing x is proposed: wipe|remove 3",
+        f"first, outcomes OOOO, call 1; {RECORDS}: wipe|remove|again|skip|restart|fill 3",
         "first, alone, outcomes OOOa, deafen 4, call 1; Failed x is proposed: join",
         "first, alone, outcomes OOOa, deafen 3, call 1, pad, hear, wait 1, join",
         "first, outcomes OOOO, deafen 3, call 1, again 2; TryAgain x is proposed: hear and wait 1",
-        "first, crowd, outcomes OOOO, call 1; Failed x is proposed: isolate 3 and again 2 and cut 124 and hear and wait 3",
+        "first, crowd, outcomes OOOO, call 1; Failed x is proposed: again 2 and cut 1234 and wipe 4",
     ),
     scope(
         "undone-late", "a node loses its success, its failure or its log",
@@ -388,7 +395,7 @@ PROOFS = (
         "first, outcomes OOOO, fill 3, call 1, free, restart 3",
         "first, alone, outcomes OOaO, deafen 3, hang 3, create?, call 1, restart 3 MMMM",
         "first, outcomes aaOa, deafen 3, call 1, wait 5, serves 3",
-        "first, outcomes OOOO, deafen 4, call 1, skip 1, again 3; node 2 gets AskSkip to agree from node 1: deafen 1",
+        "first, outcomes OOOO, deafen 4, call 1, skip 1, again 4; node 2 gets AskSkip to agree from node 1: deafen 1",
         "first, crowd, outcomes OOOO, call 1, wait 1, cut 124; Failed x is proposed: isolate|kill 3",
         "first, crowd, outcomes OOOO, call 1, wait 1, cut 1234, wipe 4",
     ),

@@ -268,4 +268,12 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "",
         hunt="explore undone",
     ),
+    Mutant(
+        "finished-call-held-again",
+        "78: a replay stops at an announced call that has succeeded since",
+        "group/system/skip_list.py:follow",
+        "ruling.succeeded or ",
+        "",
+        hunt="explore undone-records",
+    ),
 )
