@@ -381,7 +381,7 @@ SMALL = (
 PROOFS = (
     scope(
         "undone-records", "members change, or an operator acts, just before a record",
-        f"first, alone, outcomes OOOa, deafen 3, call 1, pad, hear; {RECORDS}: join",
+        f"first, alone, outcomes OOOa, deafen 3, call 1, pad, hear, deafen 4; {RECORDS}: join",
         f"first, outcomes OOOO, call 1; {RECORDS}: wipe|remove|again|skip|restart|fill 3",
         "first, alone, outcomes OOOa, deafen 4, call 1; Failed x is proposed: join",
         "first, alone, outcomes OOOa, deafen 3, call 1, pad, hear, wait 1, join",
