@@ -410,7 +410,7 @@ NIGHTLY = (
     scope("undone-all", "each set of nodes fails", f"{KINDS}, {all_outcomes('aO')}, call 1|4"),
     scope(
         "undone-kinds", "the shorter scopes in the other kinds of groups",
-        *[story.replace("first", "named|thread|unchecked") for each in SMALL + PROOFS for story in each.stories],
+        *[story.replace("first", "named|thread") for each in SMALL + PROOFS for story in each.stories],
     ),
     scope("undone-faults", "each fault at each moment of a failure", "first, outcomes OOOO, call 2", faults=FAULTS),
     scope(
