@@ -7,7 +7,7 @@
 ##   campaign       simulated clusters under random faults                  --help
 ##   explore        every order of events in a small cluster                --list
 ##   faults         real processes under faults; needs Go                   --help
-##   fuzz           decoders and replicas under libFuzzer; needs clang      --help
+##   fuzz           decoders, replicas and ports in libFuzzer; needs clang  --help
 ##   log            a log on a simulated disk, for a range of seeds         "0 10000"
 ##   leases         leases of an idle cluster, for simulated seconds        1000000
 ##   corruption     damages each byte of a data directory: 15 minutes       "--every 20 --scan 20"

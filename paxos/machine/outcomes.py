@@ -15,7 +15,7 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from paxos.errors import Applied, CommandFailed, EventRefused, VersionRefused, error_text
-from paxos.machine.codec._values import SUMMED
+from paxos.machine.codec._values import SUMMED, hashable
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.classes import slots_in, type_name
@@ -36,9 +36,9 @@ _ITERATOR: Final = b"i"
 _MOST_YIELDED: Final = 10_000_000  # items; a generator may be infinite
 #: Results that are views of other data, by their letter: the class, what the node sends, and how the caller rebuilds the view.
 _VIEWS: Final[dict[bytes, tuple[type, Callable[[Any], object], Callable[[Any], object]]]] = {
-    b"k": (KeysView, list, lambda keys: dict.fromkeys(keys).keys()),
+    b"k": (KeysView, list, lambda keys: dict.fromkeys(hashable(keys)).keys()),
     b"w": (ValuesView, list, lambda values: dict(enumerate(values)).values()),
-    b"p": (ItemsView, list, lambda pairs: dict(pairs).items()),
+    b"p": (ItemsView, list, lambda pairs: {hashable([key])[0]: value for key, value in pairs}.items()),
     b"m": (MappingProxyType, dict, MappingProxyType),
     b"d": (Table, lambda table: dict(table.items()), dict),
 }
@@ -210,10 +210,14 @@ def _decoded(
     letter = data[_HEAD - 1 : _HEAD]
     if letter == _VALUE:
         return _value(data, _HEAD, codecs)
-    if letter == _ITERATOR:
-        return (each for each in _value(data, _HEAD, codecs))
-    if letter in _VIEWS:
-        return _VIEWS[letter][2](_value(data, _HEAD, codecs))
+    if letter == _ITERATOR or letter in _VIEWS:
+        items = _value(data, _HEAD, codecs)
+        try:
+            if type(items) is not (dict if letter in b"md" else list):  # a forged range could fill the memory
+                raise TypeError(f"its items are a {type(items).__name__}")
+            return (each for each in items) if letter == _ITERATOR else _VIEWS[letter][2](items)
+        except Exception as error:
+            raise _NoResult(f"this process cannot read its result: {error}") from error
     if is_exception(data):
         parts = _value(data, _HEAD, codecs)
         if not _are_parts(parts, _GROUPS, set()):

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from paxos.errors import (
     ConfigError,
+    DamagedCheckpoint,
     DamagedLog,
     PaxosError,
     StateMachineFailed,
@@ -218,7 +219,11 @@ def cluster_state(store: CheckpointStore, manifest: Manifest | None) -> SystemMa
     system = SystemMachine({0: NoMachine()}, {}, GroupTable() if manifest is None else table_in(store, manifest))
     if manifest is not None:
         with store.open_stream(manifest, SYSTEM) as stream:
-            system.restore(stream)
+            try:
+                system.restore(stream)
+            except (ValueError, OverflowError, RecursionError, LookupError) as error:
+                why = f"checkpoint {manifest.instance} has a system state that this release cannot read: {error}"
+                raise DamagedCheckpoint(f"{why}. Use another copy, or the release that wrote it") from error
     return system
 
 

@@ -20,6 +20,7 @@ import click
 from rich.progress import Progress, SpinnerColumn, TimeElapsedColumn
 
 from fuzz.building import HERE, TOP, WORK, build
+from fuzz.costs import LARGE_BYTES
 from fuzz.targets import TARGETS
 from proof import mutating
 from proof.mutant import Mutant
@@ -33,14 +34,16 @@ STATUS = re.compile(r"#(\d+)\s+\w+ +cov: (\d+)")
 NOISE = re.compile(r"^#\d|/(Include|Modules|Objects|Python|compiler-rt)/")  # status lines, and frames of other projects
 
 
-def write_fuzzer(name: str, folder: Path, mutated: Path | None) -> None:
+def write_fuzzer(name: str, folder: Path, mutated: Path | None, large: bool) -> None:
     """Builds a target. The script ``folder/fuzzer`` then behaves like any program with libFuzzer."""
     target = TARGETS[name]
-    files = build(target.harness, target.modules, mutated) if target.modules else {}
-    path = os.pathsep.join(map(str, (mutated or TOP, TOP / "tests")))
+    files = build(target.harness if target.harness.startswith("_") else "_memory", target.modules, mutated)
+    sources = [source for pattern in target.modules for source in TOP.glob(f"paxos/{pattern}.py")]
+    counted = [".".join(each.relative_to(TOP).with_suffix("").parts) for each in sources if each.stem != "__init__"]
+    path = os.pathsep.join(map(str, (mutated or TOP, TOP / "tests", TOP / "tests/support")))
     # With PYTHONMALLOC, AddressSanitizer also knows where each Python object ends.
     words = ["env", f"LD_PRELOAD={RUNTIME}", "PYTHONMALLOC=malloc", f"PYTHONPATH={path}", sys.executable, "-P"]
-    words += ["-m", "fuzz.fuzzer", target.harness, name, json.dumps(files)]
+    words += ["-m", "fuzz.fuzzer", target.harness, name, json.dumps([files, counted, large])]
     script = folder / "fuzzer"
     script.write_text(
         f'#!/bin/sh\nexport ASAN_OPTIONS={ASAN_OPTIONS}:$ASAN_OPTIONS\nexec {shlex.join(words)} "$0" "$@"\n'
@@ -73,7 +76,7 @@ def save_corpus(name: str, folder: Path) -> None:
 
 def run(name: str, folder: Path, *options: str) -> tuple[int, str]:
     """Runs libFuzzer on ``folder/inputs``. Returns its exit status and its output."""
-    words = [folder / "fuzzer", f"-max_len={TARGETS[name].longest}", f"-artifact_prefix={folder}/", "-timeout=60"]
+    words = [folder / "fuzzer", f"-max_len={TARGETS[name].longest}", f"-artifact_prefix={folder}/", "-timeout=180"]
     words += [
         "-print_final_stats=1",
         "-print_funcs=0",
@@ -87,7 +90,14 @@ def run(name: str, folder: Path, *options: str) -> tuple[int, str]:
         Progress(
             SpinnerColumn(), TimeElapsedColumn(), "{task.description}", transient=True, disable=not sys.stdout.isatty()
         ) as progress,
-        subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace") as process,
+        tempfile.TemporaryDirectory() as scratch,  # libFuzzer exits without any clean-up
+        subprocess.Popen(
+            words,
+            env=os.environ | {"TMPDIR": scratch},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            errors="replace",
+        ) as process,
     ):
         task = progress.add_task(name)
         try:
@@ -101,16 +111,18 @@ def run(name: str, folder: Path, *options: str) -> tuple[int, str]:
     return process.returncode, "".join(lines)
 
 
-def fuzz(name: str, limits: list[str], planted: bool, save: bool) -> bool:
+def fuzz(name: str, limits: list[str], planted: bool, save: bool, large: bool) -> bool:
     """Runs a target and prints its row. Returns whether the outcome is the right one."""
     target = TARGETS[name]
-    folder = WORK / (f"{name}-planted" if planted else name)
-    if planted and folder.exists():
+    folder = WORK / (f"{name}-planted" if planted else f"{name}-large" if large else name)
+    if (planted or large) and folder.exists():
         shutil.rmtree(folder)
     (folder / "inputs").mkdir(parents=True, exist_ok=True)
-    write_fuzzer(name, folder, mutating.build(Mutant(name, "fuzzing", *target.bug), folder) if planted else None)
-    for data in target.seeds() + ([] if planted else corpus(name)):
+    write_fuzzer(name, folder, mutating.build(Mutant(name, "fuzzing", *target.bug), folder) if planted else None, large)
+    for data in target.seeds() + (target.large() if large else [] if planted else corpus(name)):
         (folder / "inputs" / hashlib.sha1(data).hexdigest()).write_bytes(data)
+    if large:
+        limits = [*limits, f"-max_len={LARGE_BYTES}"]
     if target.words:
         (folder / "words").write_text("".join(f'"{word}"\n' for word in target.words))
         limits = [*limits, f"-dict={folder}/words"]
@@ -138,13 +150,16 @@ def fuzz(name: str, limits: list[str], planted: bool, save: bool) -> bool:
 
 @click.command()
 @click.argument("names", nargs=-1, type=click.Choice(list(TARGETS)))
-@click.option("--seconds", type=click.IntRange(1, 2**31 - 1), help="Time for each target. Default without --runs: 6.")
+@click.option(
+    "--seconds", type=click.IntRange(1, 2**31 - 1), help="Time for each target. Default without --runs: 6 or 60."
+)
 @click.option(
     "--runs", type=click.IntRange(0, 2**31 - 1), help="Executions of each target. 0 runs only the known inputs."
 )
 @click.option("--save", is_flag=True, help="Afterwards, minimise the known inputs into tests/fuzz/corpus.")
 @click.option("--planted", is_flag=True, help="Put a bug into a copy of the library. The target must find it in 600 s.")
-def main(names: tuple[str, ...], seconds: int | None, runs: int | None, save: bool, planted: bool) -> None:
+@click.option("--large", is_flag=True, help="Use inputs of up to 1 MiB, for the targets that judge time and memory.")
+def main(names: tuple[str, ...], seconds: int | None, runs: int | None, save: bool, planted: bool, large: bool) -> None:
     """Fuzzes the named targets, or all of them. A later run continues with the inputs of earlier runs.
 
     \b
@@ -152,17 +167,26 @@ def main(names: tuple[str, ...], seconds: int | None, runs: int | None, save: bo
     make proof KIND=fuzz ARGS="replica records --seconds 3600 --save"
     make proof KIND=fuzz ARGS="frames --planted"
     """
-    if planted and save:
-        raise click.UsageError("--planted runs without the corpus, so --save would lose inputs. Use only one of them.")
+    if (planted or large) and save:
+        raise click.UsageError(
+            "--planted and --large run without the corpus, so --save would lose inputs. Leave it out."
+        )
+    able = [name for name, target in TARGETS.items() if target.large or not large]
+    if not {*names} <= {*able}:
+        raise click.UsageError(f"only these targets take --large: {', '.join(able)}")
+    names = names or tuple(name for name in able if runs != 0 or not TARGETS[name].nightly)
     if shutil.which("clang") is None:
         raise click.ClickException("fuzzing needs clang. On Debian and Ubuntu: apt-get install clang llvm")
     if not RUNTIME.exists():
         raise click.ClickException(f"{RUNTIME} is missing. Install a wheel of atheris: pip install atheris")
-    if seconds is None and runs is None:
-        seconds = 600 if planted else 6
-    limits = [f"-max_total_time={seconds or 0}", f"-runs={-1 if runs is None else runs}"]
+
+    def limits(name: str) -> list[str]:
+        # A target in Python needs the first seconds for its known inputs.
+        usual = 600 if planted else 6 if TARGETS[name].large is None else 60
+        return [f"-max_total_time={seconds or (usual if runs is None else 0)}", f"-runs={-1 if runs is None else runs}"]
+
     click.echo(f"{'target':<10}{'executions':>13}{'CPU s':>8}{'edges':>7}")
-    if failed := [name for name in names or TARGETS if not fuzz(name, limits, planted, save)]:
+    if failed := [name for name in names if not fuzz(name, limits(name), planted, save, large)]:
         raise click.ClickException(f"these targets {'missed their bug' if planted else 'failed'}: {', '.join(failed)}")
 
 

@@ -6,6 +6,7 @@ The C files of the library are those of ``make build``. So the fuzzer tests the 
 from __future__ import annotations
 
 import hashlib
+import os
 import subprocess
 import sys
 import sysconfig
@@ -29,6 +30,7 @@ COUNTERS = [
     "-fsanitize-coverage=inline-8bit-counters,pc-table,trace-cmp",
     f"-fsanitize-coverage-allowlist={HERE}/counted.txt",
 ]
+LOOPBACK = ["-DPY_SSIZE_T_CLEAN", "-include", str(HERE / "loopback.h")]
 
 
 def build(harness: str, patterns: tuple[str, ...], mutated: Path | None) -> dict[str, str]:
@@ -48,10 +50,13 @@ def build(harness: str, patterns: tuple[str, ...], mutated: Path | None) -> dict
         for source in TOP.glob(f"paxos/{pattern}.pyx"):
             file = source.relative_to(TOP).with_suffix(".c")
             folder = mutated if mutated and (mutated / file).exists() else TOP / "build/cython-release"
-            jobs[".".join(file.with_suffix("").parts)] = (folder / file, FLAGS + COUNTERS)
+            jobs[".".join(file.with_suffix("").parts)] = (
+                folder / file,
+                FLAGS + COUNTERS + (LOOPBACK if source.parent.name == "network" else []),
+            )
     built = {name: _kept(*job) for name, job in jobs.items()}
     if missing := [name for name in jobs if not built[name].exists()]:
-        with ThreadPoolExecutor(2) as pool:
+        with ThreadPoolExecutor(int(os.environ.get("PAXOS_BUILD_JOBS") or 2)) as pool:
             done = pool.map(lambda name: _compile(*jobs[name], built[name]), missing)
             list(track(done, "compiling", len(missing), transient=True, disable=not sys.stdout.isatty()))
     return {name: str(file) for name, file in built.items()}
@@ -59,7 +64,7 @@ def build(harness: str, patterns: tuple[str, ...], mutated: Path | None) -> dict
 
 def _kept(source: Path, flags: list[str]) -> Path:
     """Names a compiled module after all that it is made from."""
-    made_of = [file.read_bytes() for file in (source, HERE / "checked_crc.h", HERE / "counted.txt")]
+    made_of = [file.read_bytes() for file in (source, *sorted(HERE.glob("*.h")), HERE / "counted.txt")]
     return WORK / f"{source.stem}.{hashlib.sha256(b''.join(made_of) + repr(flags).encode()).hexdigest()[:16]}.so"
 
 

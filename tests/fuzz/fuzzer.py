@@ -1,17 +1,21 @@
 """The process of one target. ``fuzz.__main__`` writes the script that starts it.
 
-Arguments: harness, target, the compiled modules as JSON, the path of the script, and the arguments of libFuzzer.
+Arguments: harness, target, the settings as JSON, the path of the script, and the arguments of libFuzzer.
 """
 
 from __future__ import annotations
 
 import ctypes
+import gc
 import importlib.util
 import json
 import os
 import signal
 import sys
 from importlib.machinery import ModuleSpec
+from pathlib import Path
+
+TOP = Path(__file__).parents[2]
 
 
 class Instrumented:
@@ -24,17 +28,39 @@ class Instrumented:
         return importlib.util.spec_from_file_location(name, self._files[name]) if name in self._files else None
 
 
-def main(harness: str, name: str, files: str, *words: str) -> None:
+def fuzz_python(harness: str, name: str, counted: list[str], large: bool, words: list[str]) -> None:
+    """Runs a target that is written in Python. atheris counts the branches of the Python modules ``counted``."""
+    import atheris
+
+    from fuzz import _memory, costs
+
+    modules = {".".join(file.relative_to(TOP).with_suffix("").parts) for file in TOP.glob("paxos/**/*.py")}
+    # `include` takes only whole packages, and atheris needs a minute for this one.
+    with atheris.instrument_imports(include=["paxos"], exclude=modules.difference(counted)):
+        target = importlib.import_module(f"fuzz.{harness}").TARGETS[name]
+        for module in counted:
+            importlib.import_module(module)
+    judged = costs.judged(target, _memory, large)
+
+    def run(data: bytes) -> None:
+        if hasattr(target, "prepare"):
+            target.prepare()
+        judged(data)
+
+    gc.freeze()  # a collection of all modules would count as the time of one input
+    atheris.Setup(words, run)
+    atheris.Fuzz()
+
+
+def main(harness: str, name: str, settings: str, *words: str) -> None:
     del os.environ["LD_PRELOAD"]  # libFuzzer starts other programs, which need no sanitizer
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # libFuzzer handles only signals that have no handler
-    sys.meta_path.insert(0, Instrumented(json.loads(files)))
-    target = importlib.import_module(f"fuzz.{harness}").TARGETS[name]
-    if callable(target):
-        import atheris
-
-        atheris.Setup(list(words), target)
-        atheris.Fuzz()
-    else:  # the address of a C function, which libFuzzer calls directly
+    files, counted, large = json.loads(settings)
+    sys.meta_path.insert(0, Instrumented(files))
+    if not harness.startswith("_"):
+        fuzz_python(harness, name, counted, large, list(words))
+    else:  # the target is the address of a C function, which libFuzzer calls directly
+        target = importlib.import_module(f"fuzz.{harness}").TARGETS[name]
         argc = ctypes.c_int(len(words))
         argv = ctypes.pointer((ctypes.c_char_p * (len(words) + 1))(*map(os.fsencode, words)))
         sys.exit(

@@ -1,16 +1,12 @@
-"""The target ``manifests``. The decoder is Python code, so atheris counts its branches."""
+"""The target ``manifests``."""
 
 from __future__ import annotations
 
 import struct
 
-import atheris
-
 from paxos.errors import DamagedCheckpoint, StorageError
+from paxos.group.checkpoints.manifest import Manifest
 from paxos.native.protocol._codec import checksum
-
-with atheris.instrument_imports(include=["paxos.group.checkpoints.manifest"]):
-    from paxos.group.checkpoints.manifest import Manifest
 
 
 def manifests(data: bytes) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from fuzz import seeds
+from fuzz import app_seeds, seeds
 
 
 @dataclass(frozen=True)
@@ -13,7 +13,7 @@ class Target:
     harness: str
     """The module of this folder that has the target. Names of Cython modules begin with an underscore."""
     modules: tuple[str, ...]
-    """Patterns for the Cython modules below ``paxos/`` that get sanitizers and counters."""
+    """Patterns for the modules below ``paxos/`` that get counters. The Cython modules also get sanitizers."""
     seeds: Callable[[], list[bytes]]
     longest: int
     """The size of the longest input in bytes."""
@@ -21,10 +21,39 @@ class Target:
     """The bug that ``--planted`` puts in: place, old and new, as in a ``Mutant``."""
     words: tuple[str, ...] = ()
     """Words that the fuzzer puts into inputs, because no branch leads it to them."""
+    large: Callable[[], list[bytes]] | None = None
+    """Further seeds for ``--large``. None: the target has no such run."""
+    nightly: bool = False
+    """Whether ``--runs 0`` leaves the target out, because it takes long to build or to start."""
 
 
 CODEC = ("native/protocol/_codec", "native/protocol/_membership")
 CORE = ("native/protocol/*", "_core")
+VALUES = ("machine/codec/_values", "machine/codec/class_codec", "machine/codec/leaves", "machine/codec/containers")
+ROWS = ("machine/tables/_rows", "machine/tables/_keys", "machine/tables/stored", "machine/codec/row_codec")
+CALLS = ("machine/_calls", "machine/codec/call_codec", "machine/codec/_shapes", "machine/codec/_checksum")
+SYSTEM = ("group/system/_callers", "group/system/_keystore")
+PORT = ("remote/server/_resp_parser", "remote/server/port")
+BACKUPS = ("group/backups/backup_format", "offline/backups/restore", "group/system/[acgkp]*", "kv/snapshot_format")
+NETWORK = tuple(
+    f"native/network/_{name}"
+    for name in (
+        "conn",
+        "dial_peers",
+        "flow_control",
+        "gate",
+        "host",
+        "net",
+        "outqueue",
+        "pieces",
+        "resolver",
+        "stream",
+    )
+)
+ENGINE = tuple(
+    f"native/engine/_{name}"
+    for name in ("alive", "effects", "init_request", "member_gossip", "old_copies", "peer_clocks", "round")
+)
 
 TARGETS = {
     "frames": Target(
@@ -48,7 +77,7 @@ TARGETS = {
         ("_core.pyx:replica_restore", " or learn.value.size != size - sizeof(RecordLearn)", ""),
     ),
     "manifests": Target(
-        "manifests", (), seeds.manifests, 1536,
+        "manifests", ("group/checkpoints/manifest",), seeds.manifests, 1536,
         ("group/checkpoints/manifest.py:_entry_wrong", "len(entry.pieces) != ", "len(entry.pieces) > "),
     ),
     "resp": Target(
@@ -62,5 +91,43 @@ TARGETS = {
     "replica": Target(
         "_replicas", CORE, seeds.replica, 1536,
         ("native/protocol/_election.pyx:election_promise_value", "value_ref(value)", "pass"),
+    ),
+    "values": Target(
+        "typed", VALUES, app_seeds.values, 4096,
+        ("machine/codec/_values.pyx:tagged", "self.need(8)", "pass"), large=app_seeds.large_values,
+    ),
+    "tables": Target(
+        "typed", (*VALUES, *ROWS), app_seeds.tables, 4096,
+        ("machine/tables/_rows.pyx:_parse", "key_size + row_size > end - at", "key_size > end - at"),
+        large=app_seeds.large_tables,
+    ),
+    "arguments": Target(
+        "typed", (*VALUES, *CALLS), app_seeds.arguments, 4096,
+        ("machine/codec/containers.py:_scalar", "return kind.__new__(subclass, value)", "return value * (1 << 25)"),
+        large=app_seeds.large_arguments, nightly=True,
+    ),
+    "backups": Target(
+        "backups", (VALUES[0], ROWS[0], *SYSTEM, *BACKUPS), app_seeds.backups, 16384,
+        ("group/backups/backup_format.py:_decode", "msgspec.DecodeError, ", "msgspec.ValidationError, "),
+        large=app_seeds.large_backups, nightly=True,
+    ),
+    "serve": Target(
+        "connections", (VALUES[0], *CALLS, *SYSTEM, *PORT, "remote/server/[ersv]*"), app_seeds.serve, 1024,
+        ("remote/server/server.py:_run", "len(args) < 5 or ", ""),
+        ("nan", "inf", "-1", "1e308", "4294967295", "18446744073709551616", "null"), app_seeds.large_serve, nightly=True,
+    ),
+    "redis": Target(
+        "connections", (*PORT, "kv/*"), app_seeds.redis, 512,
+        ("kv/command_table.py:", 'b"ECHO": CommandSpec(2,', 'b"ECHO": CommandSpec(1,'),
+        ("-1", "9223372036854775807", "-9223372036854775808"), app_seeds.large_redis, nightly=True,
+    ),
+    "metrics": Target(
+        "connections", ("remote/metrics/server", "remote/metrics/page"), app_seeds.metrics, 512,
+        ("remote/metrics/server.py:expects", '"latin-1"', ""), large=list, nightly=True,
+    ),
+    "peers": Target(
+        "connections", (*CORE, *NETWORK, *ENGINE, "group/tasks/peers"), app_seeds.peers, 2048,
+        ("native/protocol/_codec.pyx:rows_check", " or row.address > size - at", ""),
+        large=app_seeds.large_peers, nightly=True,
     ),
 }  # fmt: skip

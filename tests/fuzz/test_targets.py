@@ -1,9 +1,14 @@
-"""CI does not run ``make proof KIND=fuzz ARGS=--planted``. This test keeps its bugs up to date."""
+"""CI does not run ``make proof KIND=fuzz ARGS=--planted``. These tests keep its bugs, and the nightly targets, up to date."""
 
 from __future__ import annotations
 
+import itertools
+from contextlib import closing
+from types import SimpleNamespace
+
 import pytest
 
+from fuzz import backups, connections, costs
 from fuzz.targets import TARGETS
 from proof.mutating import PACKAGE, extent, without_comments
 
@@ -13,5 +18,33 @@ def test_the_planted_bug_of_a_target_fits_the_sources(name: str) -> None:
     place, old, _ = TARGETS[name].bug
     file, function = place.split(":")
     text = without_comments((PACKAGE / file).read_text())
-    assert text[slice(*extent(text, function))].count(old) == 1
-    assert all(any(PACKAGE.glob(f"{pattern}.pyx")) for pattern in TARGETS[name].modules), "a module was renamed"
+    assert (text[slice(*extent(text, function))] if function else text).count(old) == 1
+    assert all(any(PACKAGE.glob(f"{pattern}.py*")) for pattern in TARGETS[name].modules), "a module was renamed"
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(
+    ("name", "reply"),
+    [("serve", b"signature"), ("redis", b"+QUEUED"), ("metrics", b"200 OK"), ("peers", b"127.0.0.1:")],
+)
+def test_the_seeds_of_a_port_get_past_its_door(name: str, reply: bytes) -> None:
+    with closing(connections.TARGETS[name]) as port:
+        port.prepare()
+        assert reply in b"".join(map(port, TARGETS[name].seeds()[:20]))
+
+
+@pytest.mark.proof
+def test_the_seeds_of_backups_are_valid() -> None:
+    for data in TARGETS["backups"].seeds():
+        backups.load(backups.sealed(data) if backups.GROUP in data else data)
+
+
+@pytest.mark.parametrize(("seconds", "growth", "text"), [(9, 0, "took 9.0 s"), (0, 40 << 20, "took 40 MiB")])
+def test_only_a_large_input_may_be_expensive(
+    seconds: int, growth: int, text: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(costs, "time", SimpleNamespace(process_time=itertools.count(0, seconds).__next__))
+    run = costs.judged(len, SimpleNamespace(begin=int, growth=lambda: growth), large=False)
+    run(bytes(costs.LARGE_BYTES))
+    with pytest.raises(AssertionError, match=text):
+        run(b"short")

@@ -90,6 +90,7 @@ def test_mutants_are_only_where_make_looks_for_them() -> None:
         ("nightly", "-m faults --seconds 900$"),
         ("nightly", "-m campaign --seeds new:1000$"),
         ("nightly", "-m fuzz$"),
+        ("nightly", "-m fuzz --large"),
         ("nightly", r"debug_test.sh .*python$"),
     ],
 )

@@ -46,6 +46,9 @@ class Layout:
         For a writer, ``positions`` then has the index of each name among the attributes of the object.
         """
 
+def hashable(keys: list[Any]) -> list[Any]:
+    """Returns the decoded ``keys``. Raises Malformed if hashing one of them would not end."""
+
 def set_attribute(target: object, name: str, setter: object, value: object) -> None:
     """Sets an attribute without calling code of the class. For ``setter``, see :class:`Layout`."""
 
@@ -81,6 +84,9 @@ class Codec:
     def decode_result(self, data: bytes, start: int = 0) -> Any: ...
     def encode_row(self, row: object) -> bytes: ...
     def decode_row(self, data: bytes) -> Any: ...
+    def check_default(self, data: bytes) -> None:
+        """Raises Malformed if a reader would refuse these bytes as the default of a field in a row."""
+
     def write_state(
         self, root: object, write: Callable[[bytes], object], replace: Callable[[Any], object] | None = None
     ) -> None:

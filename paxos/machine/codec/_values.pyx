@@ -60,6 +60,7 @@ cdef enum:
     OBJECT_LEVELS = 5           # the nesting levels charged for one object in a key, because hashing it needs Python frames
     RESULT_STEPS = 0x4000       # for the checksum of a result
     LARGEST = 0x40000000        # bytes of arguments or of a result
+    INNER_DEFAULTS = 0x10000    # bytes of the defaults that the objects within one default leave out
 
 cdef enum Mode:
     CALL            # the arguments of a new call, which have limits; see call_codec.py
@@ -219,6 +220,11 @@ cdef class Codec:
 
     def decode_row(self, bytes data not None):
         return self.read_row(data)
+
+    def check_default(self, bytes data not None):
+        cdef Reader reader = new_reader(self, ROW, b"", 0)
+        reader.is_trial = True
+        reader.default(data, 0)
 
     def write_state(self, root, write, replace=None):
         cdef Writer writer = new_writer(self, STATE)
@@ -755,6 +761,9 @@ cdef class Reader:
     cdef list hashed            # containers whose keys must be complete before they are hashed, with their items
     cdef list rebuilt
     cdef bint in_fields_set     # whether the next value is pydantic's set of fields
+    cdef int in_default         # 0, or the level at which this reader begins within the outermost default
+    cdef Py_ssize_t inner       # the bytes of the defaults that were read within the outermost one
+    cdef bint is_trial          # whether defaults are only checked, so that no code of the user runs
 
     cdef int need(self, uint64_t size) except -1:
         """Makes sure that `size` more bytes are available. It allocates memory only for bytes that have arrived."""
@@ -1181,7 +1190,7 @@ cdef class Reader:
         cdef bytes default = layout.defaults[index]
         if default is not None:
             if self.end - self.at < TAG or memcmp(self.at, <char *>layout.tags[index], TAG) != 0:
-                return self.codec.read_row(default)
+                return self.default(default, depth)
             self.at += TAG
         if index == layout.fields_set:
             text = self.sized()
@@ -1189,6 +1198,23 @@ cdef class Reader:
         if written is not None:
             _note_field(written, layout.names[index])
         return self.value(depth + 1)
+
+    cdef object default(self, bytes data, int depth):
+        """Reads the default of a field in a row. It comes from a checkpoint, so it may contain itself, or multiply."""
+        cdef int level = self.in_default + depth + 1 if self.in_default else 1
+        self.inner = self.inner + len(data) if self.in_default else 0
+        if level > DEEPEST or self.inner > INNER_DEFAULTS:
+            raise Malformed("the default of a field contains itself, or too many other defaults")
+        if len(data) == 1:
+            return self.codec.read_row(data)
+        cdef Reader reader = new_reader(self.codec, ROW, data, 0)
+        reader.in_default, reader.inner, reader.is_trial = level, self.inner, self.is_trial
+        value = reader.value(0)
+        reader.finish()
+        if not self.is_trial:
+            reader.complete()
+        self.inner = reader.inner
+        return value
 
     cdef int attributes(self, object target, Layout layout, int depth, tuple guide) except -1:
         cdef Py_ssize_t index
@@ -1241,6 +1267,11 @@ cdef tuple _unread_tuple(Py_ssize_t size):
         Py_INCREF(UNREAD)
         PyTuple_SET_ITEM(made, index, UNREAD)
     return made
+
+
+def hashable(list keys not None):
+    _check_keys(keys, 1)
+    return keys
 
 
 cdef int _check_keys(list items, Py_ssize_t step) except -1:

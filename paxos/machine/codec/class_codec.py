@@ -6,7 +6,6 @@ import array
 import collections
 import enum
 import functools
-import inspect
 import random
 import types
 import zlib
@@ -71,7 +70,9 @@ def setter_of(description: Description, name: str) -> object:
         return description.slots[name]
     if not description.kind.__dictoffset__:
         raise Unknown(f"{description.kind.__name__} has no attribute {name!r:.60}")
-    return True if hasattr(type(inspect.getattr_static(description.kind, name, None)), "__set__") else None
+    # inspect.getattr_static would take seconds for the names in a megabyte.
+    found = next((vars(base)[name] for base in description.kind.__mro__ if name in vars(base)), None)
+    return True if hasattr(type(found), "__set__") else None
 
 
 def _is_plain(value: object) -> bool:
@@ -238,7 +239,9 @@ class ClassCodec(Codec):
             if name not in values:
                 values[name] = description.defaults[name]()
         if FIELDS_SET in values:
-            values[FIELDS_SET] &= {*description.fields, *(values.get("__pydantic_extra__") or ())}
+            if not isinstance(extra := values.get("__pydantic_extra__"), dict | None):  # a range may have any length
+                raise Malformed("the extra fields of a model are not a dict")
+            values[FIELDS_SET] &= {*description.fields, *(extra or ())}
         for name in dict.fromkeys([*description.fields, *values]):
             if name in values and name not in unknown:
                 set_attribute(target, name, setter_of(description, name), values[name])

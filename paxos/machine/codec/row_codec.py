@@ -29,6 +29,7 @@ _OF_MODELS: Final = "__pydantic_extra__", "__pydantic_private__"
 #: These factories give a constant default, like list and dict.
 _EMPTY: Final = OrderedSet, FrozenOrderedSet, deque, Counter, OrderedDict
 _ID: Final = 4  # bytes
+_read_irregular: Final = msgspec.msgpack.Decoder(tuple[set[str], list[str]]).decode
 
 
 class Form(msgspec.Struct, frozen=True, array_like=True):
@@ -86,8 +87,10 @@ def _new_forms(classes: ClassCodec, kind: Any) -> dict[str, Form]:
         traits += [*kind.__private_attributes__, str(kind.model_config.get("extra") == "allow")]
     fields: dict[str, bytes | None] = dict.fromkeys(names)
     for field in {_tag(each): each for each in reversed(names) if each in defaults}.values():  # one field per tag
-        with contextlib.suppress(Unstorable):  # an unstorable default is code, and never a part of a row
-            fields[field] = scratch.encode_row(defaults[field]())
+        # An unstorable default is code, and never a part of a row. A default beyond the reader's limits is written in each row.
+        with contextlib.suppress(Unstorable, Malformed):
+            scratch.check_default(data := scratch.encode_row(defaults[field]()))
+            fields[field] = data
     return scratch.forms | {name: Form(fields, classes.types_of(kind), (*traits,))}
 
 
@@ -148,13 +151,14 @@ class RowCodec(Codec):
         self.classes.layout_to_write(value, names)  # refuses bad names
         text = self.name_of(type(value), value)
         form = self.forms[self._names[text]]
-        lacking = [each for each in form.fields if each not in names and not self._has_default(type(value), each, form)]
+        index = {name: at for at, name in enumerate(names)}  # an object may have very many attributes
+        lacking = [each for each in form.fields if each not in index and not self._has_default(type(value), each, form)]
         further = [each for each in names if each not in form.fields]
         if lacking or further:
             self.forms[self._names[text]] = replace(form, irregular=True)
             text += msgspec.msgpack.encode((lacking, further))
-        order = tuple(each for each in _attributes(form, text) if each in names)
-        positions = None if order == names else tuple(map(names.index, order))
+        order = tuple(each for each in _attributes(form, text) if each in index)
+        positions = None if order == names else tuple(index[each] for each in order)
         return _for_row(Layout(type(value), None, text, order, order, None, (), False, None, positions), form, order)
 
     def _has_default(self, kind: type, field: str, form: Form) -> bool:
@@ -184,7 +188,7 @@ class RowCodec(Codec):
 
 
 def _attributes(form: Form, text: bytes) -> tuple[str, ...]:
-    lacking, further = msgspec.msgpack.decode(text[_ID:]) if text[_ID:] else ((), ())
+    lacking, further = _read_irregular(text[_ID:]) if text[_ID:] else ((), ())
     return *(each for each in form.fields if each not in lacking), *further
 
 

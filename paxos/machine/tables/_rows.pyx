@@ -94,11 +94,15 @@ cdef class Rows:
         cdef const uint8_t *start
         cdef const uint8_t *at
         cdef Entry entry
+        cdef bytes last = None
         self.blocks = []
         for piece in pieces:
             waiting += piece
             start = at = entry.end = waiting
             while _parse(&entry, entry.end, start + len(waiting)):
+                if entry.row == entry.end or (last is not None and _compare(&entry, _start(last), _end(last)) <= 0):
+                    raise ValueError(f"row {self.count} is empty, or its key is out of order")      # a loop might never end
+                last = _between(entry.key, entry.row)
                 self.count += 1
                 self.checksum += _checksum(entry.start, entry.end)
                 if entry.end - at > BLOCK and entry.start > at:

@@ -9,7 +9,7 @@ import msgspec
 
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.row_codec import Form, RowCodec
-from paxos.machine.tables._keys import decode_key
+from paxos.machine.tables._keys import CODES, DOTS, decode_key
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, store_of
 from paxos.machine.tables.table import Table
@@ -87,10 +87,23 @@ def _verified(name: str, rows: Rows) -> Iterator[bytes]:
         ) from None
 
 
+def _is_key_type(found: object) -> bool:
+    """Compiled code trusts a key type, and uses its numbers as indexes."""
+    if type(found) is list:
+        return bool(found) and all(map(_is_key_type, found[:1] if found[1:] == [DOTS] else found))
+    return type(found) is int and found in CODES.values()
+
+
 def read_tables(more: Callable[[], bytes]) -> dict[str, Stored]:
     """Reverses :func:`write_tables`. ``more`` returns no bytes at the end of each stream. Raises ValueError."""
     tables = {}
-    for name, head in msgspec.msgpack.decode(b"".join(iter(more, b"")), type=dict[str, _Head]).items():
+    try:
+        heads = msgspec.msgpack.decode(b"".join(iter(more, b"")), type=dict[str, _Head])
+        if not all(_is_key_type(head.key_type) for head in heads.values()):
+            raise ValueError("a table in the checkpoint has an unknown type of keys")
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise ValueError(f"the list of the tables in the checkpoint is not valid: {error}") from None
+    for name, head in heads.items():
         rows = Rows(iter(more, b""))
         if rows.checksum != head.checksum:
             raise ValueError(f"the rows of the table {name} in the checkpoint do not have their checksum")

@@ -201,6 +201,27 @@ def test_an_attack_is_refused(name: str, place: str) -> None:
     assert peak_of(refuses) < MOST
 
 
+def test_forged_extra_fields_of_a_model_are_not_iterated() -> None:
+    """The reader adapts an object with an unknown field. It has put a range of any length into a set for that."""
+    names = "__pydantic_fields_set__", "__pydantic_extra__"
+    data = b"put(value)" + OBJECT + b"\0" + sized(msgspec.msgpack.encode(("types.SimpleNamespace", {"new": 0}, names)))
+    data += b"\0" + layout(1, "set") + b"\0" + LEAF + b"\x0a" + sized(b"0 fffff 1")
+    with pytest.raises(paxos.InvalidValue, match="extra fields"):
+        Target()._paxos_refuse(data)
+
+
+CYCLE = SHARED + TUPLE + b"\2" + AGAIN + b"\0\0"
+VIEWS = [letter + LIST + b"\1" + CYCLE for letter in (b"k", b"p", b"d")]
+VIEWS += [b"w" + LEAF + b"\x0a" + sized(b"0 fffff 1"), b"i\1", b"k" + LIST + b"\1" + LIST + b"\0"]
+
+
+@pytest.mark.parametrize("view", VIEWS)
+def test_a_forged_view_is_refused(view: bytes) -> None:
+    """The caller builds such a result from its items. Hashing a tuple that contains itself has ended the process."""
+    with pytest.raises(paxos.Applied, match="cannot read its result"):
+        Target.put(None).method.result(b"\xc1" + bytes(4) + view)
+
+
 def test_the_bytes_of_these_tests_are_valid_without_an_attack() -> None:
     def harmless(first: int) -> bytes:
         return DICT + b"\1" + SHARED + layout(first, "Key", "inner") + b"\5" + AGAIN + number(first)

@@ -22,6 +22,7 @@ from paxos.group.backups.backup_format import MAGIC, BackupReader, GroupHead
 from paxos.group.system.records import SYSTEM
 from paxos.native.protocol._codec import checksum
 from paxos.offline import restore, verify_backup
+from paxos.offline.backups.backup_reader import groups_in_backup
 from paxos.offline.log_records import membership_bytes
 
 GOOD = framed(bodies())
@@ -93,6 +94,11 @@ def test_a_hostile_backup_is_refused_and_leaves_nothing(tmp_path: Path, why: str
     assert not list(tmp_path.iterdir())
     with pytest.raises(paxos.StorageError, match=why):
         verify_backup(io.BytesIO(HOSTILE[why]))
+
+
+def test_a_forged_system_state_raises_a_typed_error() -> None:
+    with pytest.raises(paxos.StorageError, match="checkpoint 5 has a system state that this release cannot read"):
+        next(groups_in_backup(io.BytesIO(framed(bodies(machine=SYSTEM))), [""]))
 
 
 def test_a_restore_touches_no_data_and_mixes_no_clusters(tmp_path: Path) -> None:

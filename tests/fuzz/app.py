@@ -1,0 +1,91 @@
+"""The state machines that the targets attack. They have one class of each style that the codec treats differently."""
+
+import enum
+from dataclasses import dataclass, field
+from datetime import date, datetime, time
+from typing import Any, NamedTuple
+from uuid import UUID
+
+import msgspec
+import pydantic
+
+import paxos
+
+#: Separates the parts of an input. A target adds their lengths and checksums, which a fuzzer cannot guess.
+CUT = b"\xfe|\xfe"
+
+
+class Color(enum.Enum):
+    RED = 1
+
+
+class Rights(enum.Flag):
+    READ = 1
+    WRITE = 2
+
+
+class Pair(NamedTuple):
+    left: Any
+    right: int = 0
+
+
+class Packed(msgspec.Struct, frozen=True):
+    inner: Any = None
+
+
+class Model(pydantic.BaseModel, extra="allow"):
+    inner: Any = "model"
+
+
+class Text(str):
+    pass
+
+
+@dataclass(frozen=True, slots=True)
+class Key:
+    inner: Any = "key"
+
+
+@dataclass
+class Order:
+    inner: Any = None
+    key: Key = Key()
+    notes: list[str] = field(default_factory=list)
+
+
+Declared = Color | Rights | Pair | Packed | Model | Text | Key | Order | None
+
+
+class Refusal(Exception):
+    pass
+
+
+class Box(paxos.Replicated):
+    emits = Key
+    value: Any = None
+    declared: Declared = None
+
+    @paxos.command(raises=(Refusal, ExceptionGroup))
+    def put(self, value: Any) -> Any:
+        if type(value) is str and value == "fail":
+            raise ExceptionGroup("all", [Refusal(1, [2])])
+        self.value = value
+        return value
+
+    @paxos.command
+    def typed(self, one: Declared, many: dict[str, list[int]] | tuple[float, ...] = ()) -> Declared:
+        self.emit("typed", Key())
+        return one
+
+    @paxos.query
+    def echo(self, value: Any) -> Any:
+        return value
+
+
+class Shop(paxos.Replicated):
+    orders: paxos.Table[int, Declared]
+    keys: paxos.Table[tuple[str, bytes, float, date, datetime, time, UUID, tuple[int, ...]], int]
+
+    @paxos.command
+    def place(self, number: int, row: Declared) -> None:
+        self.orders[number] = row

@@ -1,0 +1,281 @@
+"""Inputs for the targets that run the state machines of ``app``. Those named ``large_`` have up to a megabyte."""
+
+from __future__ import annotations
+
+import array
+import io
+import struct
+import tempfile
+import zlib
+from collections import Counter, OrderedDict, defaultdict, deque
+from datetime import UTC, date, datetime, time
+from functools import partial
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+from uuid import UUID
+
+import msgspec
+import pydantic
+import zstandard
+from msgspec import inspect
+
+import frames as f
+import paxos
+from drawn_values import LEAVES, snapshot_of
+from fuzz import seeds
+from fuzz.app import CUT, Box, Color, Key, Model, Order, Packed, Pair, Rights, Shop, Text
+from fuzz.backups import FILE, GROUP, KINDS, sealed
+from fuzz.connections import OPTIONS, SECRETS, SPACE
+from paxos.group.backups.backup_format import BackupHead, GroupHead
+from paxos.group.tasks import messages
+from paxos.kv.command_table import RIGHTS
+from paxos.kv.values import encode_append
+from paxos.machine.declarations import rules_of
+from paxos.machine.tables.stored import pinned
+from paxos.offline.backups.backup_reader import groups_in_backup
+from paxos.remote.metrics.page import PATHS
+from paxos.remote.rpc.events import Added, Request
+from paxos.remote.rpc.replies import NAME, VERSION
+from paxos.remote.rpc.verbs import VERBS
+from ports import free_port
+
+DECLARED = [Color.RED, Rights(3), Pair(1), Packed((1,)), Model(inner=1, more=2), Text("a"), Key(), Order(1, Key(2))]
+PEER_MESSAGE = 31
+
+
+def _values() -> list[Any]:
+    shared, cycle, deep = [1], [], ()
+    cycle.append((cycle, Order(cycle)))
+    for _ in range(105):
+        deep = (deep,)
+    return [
+        *(each for each in LEAVES if type(each) is not int or each.bit_length() < 99), *DECLARED, [shared, shared], cycle, deep,
+        {Key(): 1, (1, "a"): 2, Packed(): 3, Pair(2): 4}, OrderedDict(a=1), Counter("ab"), deque([1], 3), bytearray(b"ab"),
+        defaultdict(list, a=[]), defaultdict(partial(defaultdict, int)), paxos.OrderedSet([1, paxos.FrozenOrderedSet("a")]),
+        array.array("d", [1.5]), SimpleNamespace(a=1), Random(1), pydantic.HttpUrl("http://a.b/c"),
+    ]  # fmt: skip
+
+
+def _wide() -> Order:
+    vars(order := Order()).update({f"{number:x}": 0 for number in range(100_000)})
+    return order
+
+
+def _large_values() -> list[Any]:
+    lists = [[] for _ in range(500_000)]
+    return [
+        "é" * 500_000,
+        1 << 8_000_000,
+        lists,
+        {(n,): 0 for n in range(100_000)},
+        [*map(Key, range(90_000))],
+        _wide(),
+    ]
+
+
+def _calls(values: list[Any]) -> list[bytes]:
+    """A result has the bytes of an argument, but its writer accepts more."""
+    return [b"put(value)" + rules_of(Box).results.encode_result(each, False) for each in values]
+
+
+def arguments() -> list[bytes]:
+    return _calls(_values()) + [Box.typed(each, many).data for each in DECLARED for many in ({"a": [1]}, (1.5,))]
+
+
+def large_arguments() -> list[bytes]:
+    return [*_calls(_large_values()), b"put(value)" + _unknown_fields()]
+
+
+def _unknown_fields() -> bytes:
+    """Returns an object whose writer knows many more fields, all at their defaults."""
+    names = {f"{number:x}": 0 for number in range(80_000)}
+    layout = rules_of(Box).results.encode_result(msgspec.msgpack.encode(("Order", names, None)), False)[1:]
+    return b"\x8b\0" + layout + b"\x91\1\0" * len(names)
+
+
+def _states(values: list[Any]) -> list[bytes]:
+    made, box = [], Box()
+    for box.value in values:
+        made.append(snapshot_of(box)[8:-4])
+    return made
+
+
+def values() -> list[bytes]:
+    results = [rules_of(Box).results.encode_result(each, True) for each in [*_values(), {1, frozenset({(2,)})}]]
+    results += [b"\xc1\0\0\0\0%c\x89\1\x8f\x88\2\1\x90\0" % letter for letter in b"ikwpmd"]  # views
+    return [*results, *Box().apply_batch(0, [Box.put("fail").data, b"lacking()"]), *_states(_values())]
+
+
+def large_values() -> list[bytes]:
+    return [*_states(_large_values()), _unknown_fields()]
+
+
+def _tables(rows: list[Any], **defaults: bytes) -> bytes:
+    """Other ``defaults`` for the class Order make a restore decode the rows."""
+    shop = Shop()
+    shop.orders.update(enumerate(rows))
+    if not rows:
+        shop.keys["a\0", b"b", 1.5, date.min, datetime(2026, 1, 1, tzinfo=UTC), time(1), UUID(int=1), (-1, 1 << 70)] = 1
+    stored = pinned(shop)
+    if defaults:
+        forms = stored["orders"].forms
+        forms["Order"] = msgspec.structs.replace(forms["Order"], fields=forms["Order"].fields | defaults)
+    head = msgspec.msgpack.encode({name: (each.key_type, each.forms, 0) for name, each in stored.items()})
+    return CUT.join([head, *(b"".join(each.rows.pieces()) for each in stored.values())])
+
+
+def tables() -> list[bytes]:
+    order = b"\x8b\4" + struct.pack("<I", zlib.crc32(b"Order")) + b"\x93"
+    made = [_tables([]), _tables(DECLARED), _tables([Text("x" * 700)] * 4), _tables([Order()], inner=order)]
+    return made + [_tables([Order(each), Order()], inner=b"\x86\5other") for each in _values()[-24:]]
+
+
+def large_tables() -> list[bytes]:
+    fields = {f"{number:x}": b"\0" for number in range(100_000)}
+    return [_tables([None] * 140_000), _tables([Order()] * 70_000, inner=b"\1"), _tables([Order()], **fields)]
+
+
+def _backup(kinds: list[str], rows: int = 2, compressed: bool = False) -> bytes:
+    """Returns the backup of a real node, in the form that ``sealed`` takes."""
+    options = {"cluster": {1: f"127.0.0.1:{free_port()}"}, "kinds": {kind: KINDS[kind] for kind in kinds}, **OPTIONS}
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        paxos.SyncNode.open(folder, node_id=1, state_machine=Box, **options) as node,
+    ):
+        node.execute(Box.typed(Order()), key="key", timeout=60)
+        node.execute(Box.put([*range(rows)]), timeout=60)
+        for kind in kinds:
+            group = node.create_group(kind, kind=kind, timeout=60)
+            if value := {"shop": Shop.place(1, Order()), "kv": encode_append(b"k", b"v")}.get(kind):
+                group.execute(value, timeout=60)
+        node.admin.backup(file := io.BytesIO())
+    made = [msgspec.json.encode(BackupHead("0" * 32, 1, 0, len(kinds)))]
+    for group in groups_in_backup(io.BytesIO(file.getvalue()), ["", *kinds]):
+        (manifest,) = group.checkpoints
+        parts = [msgspec.json.encode(GroupHead(group.row.id if group.row else 0, group.name, "saved"))]
+        parts.append(struct.pack("<Q", manifest.instance) + manifest.membership)
+        for entry in manifest.entries:
+            with group.store.open_stream(manifest, entry.machine, entry.path) as stream:
+                body = stream.read()
+            head = FILE.pack(entry.machine, entry.path.encode(), len(body) * compressed)
+            parts.append(head + (zstandard.compress(body) if compressed else body))
+        made.append(CUT.join(parts))
+    return GROUP.join(made)
+
+
+def backups() -> list[bytes]:
+    return [sealed(small := _backup([], compressed=True)), small, *(_backup([kind]) for kind in KINDS)]
+
+
+def large_backups() -> list[bytes]:
+    return [_backup([], 120_000)]
+
+
+def _example(kind: inspect.Type) -> Any:
+    """Returns a value of a type. So each new message and each new verb gets a seed."""
+    match kind:
+        case inspect.StructType() | inspect.DataclassType():
+            return kind.cls(**{each.name: _example(each.type) for each in kind.fields})
+        case inspect.UnionType():
+            return _example(kind.types[0])
+        case inspect.TupleType():
+            return [*map(_example, kind.item_types)]
+        case inspect.CollectionType():
+            return [_example(kind.item_type)]
+        case inspect.DictType():
+            return {_example(kind.key_type): _example(kind.value_type)}
+        case inspect.LiteralType():
+            return kind.values[0]
+        case inspect.StrType():
+            return "" if kind.pattern else "shop"
+    return {inspect.BytesType: b"data", inspect.BoolType: False}.get(type(kind), 1)
+
+
+def _session(*commands: list[bytes]) -> bytes:
+    return CUT.join([b"AUTH u password\n", *(SPACE.join(each) if each[1:] else each[0] + b"\n" for each in commands)])
+
+
+def _call(name: bytes, *words: bytes, group: bytes = b"") -> list[bytes]:
+    return [b"CALL", b"1", group, name, b"1.0", *words]
+
+
+def serve() -> list[bytes]:
+    put, expiry = Box.typed(Order()).data, b"%d" % (100 * 10**9)
+    calls = [
+        [b"PING"], [b"ACL", b"LOAD"], _call(b"AUTH", b"u", b"password"), _call(b"HELLO", b"%d" % VERSION), _call(b"LIMITS"),
+        _call(b"PROPOSE", b"0", b"Box", put), _call(b"PROPOSEMANY", b"", b"", put, put), _call(b"ABANDON", expiry, b"key"),
+        _call(b"PROPOSE", b"", b"Shop", Shop.place(1, Order()).data, group=b"shop"),
+        _call(b"KEYED", expiry, b"", b"Box", b"key", put), _call(b"BATCH", expiry, b"", b"", NAME.pack(b"", 1, 0), put),
+        _call(b"READ", b"", b"Box", b"linearizable", b"", b"1", Box.echo([1]).data),
+        _call(b"READ", b"0", b"", b"stale", b"1.5", b"3", Box.echo(Key()).data),
+        _call(b"EVENTS", msgspec.msgpack.encode(Request(1, True, [Added(1, b"t", None, 0, ("Box",))], [2]))),
+        _call(b"BACKUP", b"1", b"BEGIN"), _call(b"BACKUP", b"1", b"LOG", b"", b"0", b"5"),
+    ]  # fmt: skip
+    for name, verb in VERBS.items():
+        named = {each: _example(inspect.type_info(kind)) for each, kind in verb.arguments.items()}
+        named |= {each: value for each, value in {"name": "other", "voters": None}.items() if each in named}
+        calls.append(_call(name.encode(), msgspec.json.encode(named)))
+    return [*map(_session, calls)]
+
+
+def large_serve() -> list[bytes]:
+    return [
+        _session(_call(b"PROPOSEMANY", b"", b"", *[Box.put(1).data] * 60_000)),
+        _session(_call(b"READ", b"", b"", b"stale", b"", b"1", Box.echo("x" * 10**6).data)),
+        _session(_call(b"NEXTMEMBERS", b'{"known":[{"a":' + b"[" * 10**6)),
+    ]
+
+
+def redis() -> list[bytes]:
+    fill = [b"SET", b"k", b"1", b"EX", b"9"], [b"RPUSH", b"l", b"1", b"2"]
+    made = [_session([b"WATCH", b"k"], [b"MULTI"], *fill, [b"SCAN", b"0", b"MATCH", b"*[a-k]?"], [b"EXEC"])]
+    for name, spec in RIGHTS.items():
+        words = [*name.split(b"|"), b"l" if "list" in spec.categories else b"k", b"1", b"1"]
+        made.append(_session(*fill, words[: spec.least]))
+    return made
+
+
+def large_redis() -> list[bytes]:
+    words = [b"%x" % number for number in range(60_000)]
+    return [
+        _session([b"MSET", *words], [b"KEYS", b"*"], [b"DEL", *words]),
+        _session([b"RPUSH", b"l", *[b"1"] * 60_000], [b"LREM", b"l", b"0", b"1"]),
+    ]
+
+
+def metrics() -> list[bytes]:
+    return [b"GET %b?a HTTP/1.1\r\nHost: localhost:1\r\n\r\n" % path for path in (*PATHS, b"/metrics", b"/readyz")]
+
+
+def _from_node_2(frame: bytes, kind: int = 0) -> bytes:
+    return (
+        frame[:8] + bytes(4) + bytes([frame[12], kind or frame[13]]) + frame[14:24] + b"".join(SECRETS[1:]) + frame[48:]
+    )
+
+
+def _hello() -> bytes:
+    high, low = struct.unpack("<QQ", b"".join(SECRETS[:2]))
+    return _from_node_2(
+        f.frame(f.HELLO, 2, sig_hi=high, sig_lo=low, to=1, restart_count=1, state=2, oldest=4, newest=4)
+    )
+
+
+def _with_body(kind: int, body: bytes) -> bytes:
+    return _from_node_2(_hello()[: f.HEAD.size] + body, kind)
+
+
+def peers() -> list[bytes]:
+    frames = [*map(_from_node_2, seeds.frames()), _with_body(f.ALIVE, struct.pack("<3Q", 10**9, 0, 1))]
+    frames += [
+        _with_body(PEER_MESSAGE, bytes(8) + messages.encode(_example(inspect.type_info(each)))) for each in messages.ALL
+    ]
+    whole = f.frame(f.LEARNED, 2)
+    frames.append(_from_node_2(f.frame(f.PIECE, 2, lane=1, total=len(whole), data=whole)))
+    strangers = [f.frame(f.HELLO, 3, oldest=4, newest=4, address=address) for address in (b"init/", b"127.0.0.1:1")]
+    return [_hello() + CUT + each for each in frames] + [each[:8] + bytes(4) + each[12:] for each in strangers]
+
+
+def large_peers() -> list[bytes]:
+    bodies = messages.encode(messages.MemberTable(bytes(10**6))), b"\x92\xaaAskMembers" + b"\x91" * 10**6
+    return [_hello() + CUT + _with_body(PEER_MESSAGE, bytes(8) + body) for body in bodies]

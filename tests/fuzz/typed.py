@@ -1,0 +1,97 @@
+"""The targets ``arguments``, ``values`` and ``tables``."""
+
+from __future__ import annotations
+
+import io
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+
+import msgspec
+
+import paxos
+from fuzz.app import CUT, Box, Refusal, Shop
+from paxos.machine.codec.errors import MissingResource
+from paxos.machine.deploy.old_tables import OldTable
+from paxos.machine.state import next_piece, write_pieces
+from paxos.machine.tables._rows import Rows
+from paxos.machine.tables.stored import read_tables, restore_tables, stores_in
+
+PUT = Box.put(None).method
+Box().snapshot(_empty := io.BytesIO())
+FORMAT = _empty.getvalue()[:4]
+
+
+def _has_known_cost(data: bytes) -> bool:
+    """Whether a stored value may have a long chain of deques; see "Limits" in value-format.md."""
+    return len(data) > 1 << 16 and any(word in data for word in (b"deque", b"defaultdict"))
+
+
+def _stream(head: bytes, *streams: bytes) -> io.BytesIO:
+    (file := io.BytesIO()).write(head)
+    for data in streams:
+        write_pieces(file, [data[: len(data) // 2], data[len(data) // 2 :]])
+    file.seek(0)
+    return file
+
+
+def arguments(data: bytes) -> None:
+    """The input is a call. If a node admits it, each node can apply it, and can save and restore the new state."""
+    box = Box()
+    try:
+        box._paxos_refuse(data)
+    except (paxos.InvalidValue, paxos.VersionRefused):
+        return
+    box.apply_batch(0, [data])
+    box.digest()
+    box.snapshot(file := io.BytesIO())
+    Box().restore(io.BytesIO(file.getvalue()))
+
+
+def values(data: bytes) -> None:
+    """The input is read as a result, and as a state."""
+    if _has_known_cost(data):
+        return
+    with suppress(paxos.PaxosError, Refusal, ExceptionGroup):
+        PUT.result(data)
+    with suppress(ValueError, MissingResource):
+        Box().restore(_stream(FORMAT, data))
+
+
+def tables(data: bytes) -> None:
+    """The input has the heads of the tables, and the rows of each. A checksum of 0 is repaired."""
+    if _has_known_cost(data):
+        return
+    head, *pages = data.split(CUT, 2)
+    with suppress(ValueError, TypeError, LookupError, AttributeError, RecursionError):
+        heads = msgspec.msgpack.decode(head)
+        for each, page in zip(heads.values(), pages, strict=False):
+            each[2] = each[2] or Rows([page]).checksum
+        head = msgspec.msgpack.encode(heads)
+    try:
+        stored = read_tables(partial(next_piece, _stream(b"", head, *pages), "Shop"))
+    except ValueError:
+        return
+    shop = Shop()
+    for name, each in stored.items():
+        found = list(each.encoded())
+        assert len(found) == each.rows.count, "a loop finds each row once"
+        assert all(each.rows.get(key) == row for key, row in found[:100]), "each row is found by its key"
+        # A conversion reads the table with the stored forms, and with the stored type of the keys.
+        _use(OldTable.of(name, each, stores_in(shop)["orders"].codec.classes))
+    with suppress(ValueError, MissingResource):
+        restore_tables(shop, stored)
+    for store in stores_in(shop).values():
+        while last := store.rows.before(None):
+            assert store.rows.swap(last[0], None) == last[1], "each row can be deleted"
+        assert store.rows.count == store.rows.checksum == 0
+
+
+def _use(table: OldTable) -> None:
+    with suppress(TypeError, ValueError, OverflowError, MissingResource):
+        table.get(1)
+    with suppress(ValueError, OverflowError, MissingResource):  # a row is decoded only when it is used
+        list(islice(table.items(), 100))
+
+
+TARGETS = {"arguments": arguments, "values": values, "tables": tables}
