@@ -31,7 +31,9 @@ ASAN_OPTIONS = (
     "detect_leaks=0:malloc_context_size=2:quarantine_size_mb=8:print_legend=0:allocator_release_to_os_interval_ms=-1"
 )
 STATUS = re.compile(r"#(\d+)\s+\w+ +cov: (\d+)")
-NOISE = re.compile(r"^#\d|/(Include|Modules|Objects|Python|compiler-rt)/")  # status lines, and frames of other projects
+NOISE = re.compile(
+    r"^#\d|^INFO: Instrumenting|/(Include|Modules|Objects|Python|compiler-rt)/"
+)  # status lines, and frames of other projects
 
 
 def write_fuzzer(name: str, folder: Path, mutated: Path | None, large: bool) -> None:

@@ -221,6 +221,7 @@ def serve() -> list[bytes]:
 
 def large_serve() -> list[bytes]:
     return [
+        _session() + b"PING\n" * 50_000,
         _session(_call(b"PROPOSEMANY", b"", b"", *[Box.put(1).data] * 60_000)),
         _session(_call(b"READ", b"", b"", b"stale", b"", b"1", Box.echo("x" * 10**6).data)),
         _session(_call(b"NEXTMEMBERS", b'{"known":[{"a":' + b"[" * 10**6)),
@@ -239,6 +240,7 @@ def redis() -> list[bytes]:
 def large_redis() -> list[bytes]:
     words = [b"%x" % number for number in range(60_000)]
     return [
+        _session(*[[b"SET", b"k", b"1"]] * 20_000, *[[b"GET", b"k"]] * 20_000),
         _session([b"MSET", *words], [b"KEYS", b"*"], [b"DEL", *words]),
         _session([b"RPUSH", b"l", *[b"1"] * 60_000], [b"LREM", b"l", b"0", b"1"]),
     ]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import shutil
 import socket
 import struct
 import tempfile
@@ -67,11 +68,14 @@ class Port:
         self._runner.run(self._stack.aclose())
         self._runner.close()
 
+    def run(self, talk: Awaitable[bytes]) -> bytes:
+        return self._runner.get_loop().run_until_complete(asyncio.wait_for(talk, DEADLINE_SECONDS))
+
     def __call__(self, data: bytes) -> bytes:
         """Returns what the node has sent."""
         self._inputs_left -= 1
         self._bytes_left -= len(data)
-        said = self._runner.get_loop().run_until_complete(asyncio.wait_for(self.attack(data), DEADLINE_SECONDS))
+        said = self.run(self.attack(data))
         if self._tracebacks.found:
             raise self._tracebacks.found[0]
         return said
@@ -80,7 +84,9 @@ class Port:
         await self._stack.aclose()
         logging.root.addHandler(self._tracebacks)
         self._stack.callback(logging.root.removeHandler, self._tracebacks)
-        self.folder = Path(self._stack.enter_context(tempfile.TemporaryDirectory()))
+        # A TemporaryDirectory would vanish after a failure. The node would then end the process before the input is saved.
+        self.folder = Path(tempfile.mkdtemp())
+        self._stack.callback(shutil.rmtree, self.folder)
         self._inputs_left, self._bytes_left, self.port = NODE_INPUTS, NODE_BYTES, free_port()
         await self.start(f"127.0.0.1:{self.port}")
 

@@ -7,6 +7,8 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
+from fuzz.app import CUT
+
 LARGE_BYTES = 1 << 20
 # Sanitizers and counters slow Python down. The limits pass linear work on a slow machine, but no quadratic work on a megabyte.
 BASE_SECONDS, SECONDS_PER_BYTE = 5.0, 60e-6
@@ -19,6 +21,10 @@ def stretched(data: bytes) -> bytes:
     at = dice.randrange(len(data) or 1)
     part = data[at : at + dice.choice([1, 2, dice.randint(3, 16), dice.randint(17, 256)])] or b"\0"
     room = (LARGE_BYTES >> dice.choice([0, 3, 6])) - len(data)
+    if (
+        CUT in part * 2 or b"\n" in part
+    ):  # a short command may rightly take a millisecond, so only seeds have long pipelines
+        room = 100 * len(part)
     return data[:at] + part * (room // len(part)) + data[at:]
 
 

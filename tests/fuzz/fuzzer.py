@@ -32,14 +32,14 @@ def fuzz_python(harness: str, name: str, counted: list[str], large: bool, words:
     """Runs a target that is written in Python. atheris counts the branches of the Python modules ``counted``."""
     import atheris
 
-    from fuzz import _memory, costs
-
     modules = {".".join(file.relative_to(TOP).with_suffix("").parts) for file in TOP.glob("paxos/**/*.py")}
     # `include` takes only whole packages, and atheris needs a minute for this one.
     with atheris.instrument_imports(include=["paxos"], exclude=modules.difference(counted)):
         target = importlib.import_module(f"fuzz.{harness}").TARGETS[name]
         for module in counted:
             importlib.import_module(module)
+    from fuzz import _memory, costs  # not earlier, because it imports the library
+
     judged = costs.judged(target, _memory, large)
 
     def run(data: bytes) -> None:

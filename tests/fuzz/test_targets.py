@@ -10,6 +10,7 @@ import pytest
 
 from fuzz import backups, connections, costs
 from fuzz.targets import TARGETS
+from paxos.remote.server.server import _Connection
 from proof.mutating import PACKAGE, extent, without_comments
 
 
@@ -48,3 +49,15 @@ def test_only_a_large_input_may_be_expensive(
     run(bytes(costs.LARGE_BYTES))
     with pytest.raises(AssertionError, match=text):
         run(b"short")
+
+
+@pytest.mark.proof
+def test_a_pipeline_is_not_counted_again_for_each_reply(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The target ``serve`` has found this. A megabyte of short calls kept the applying thread busy for seconds."""
+    counted, count = [], _Connection._count
+    monkeypatch.setattr(_Connection, "_count", lambda self: (counted.append(len(self._todo)), count(self)))
+    with closing(connections.Serve()) as port:
+        port.prepare()
+        said = port.run(port.talk(b"AUTH u password\n" + b"PING\n" * 2000 + b"END\n", stays=True))
+    assert said.count(b"PONG") == 2000
+    assert sum(counted) < 20_000

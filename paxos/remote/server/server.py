@@ -481,7 +481,8 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             if self.held > _FEW_BYTES and len(data) > _EACH_CALL:  # throttles other connections' reads too
                 self.account.add_reply(len(data))
             self._out.append(data)
-            at_once = self.server.here and not self._asked
+            # A flush counts all calls that wait. One for each reply to a pipeline would take quadratic time.
+            at_once = self.server.here and not self._asked and not self._todo
             if not at_once:
                 if self._sending:
                     return
