@@ -280,7 +280,7 @@ def accept(directory: Path | None) -> None:
     """
     from paxos.offline.deploy.accept_code import accept_code  # lazy: the other commands do not need the log modules
 
-    for kind, accepted in accept_code(data_directory(directory)).items():
+    for kind, accepted in (kinds := accept_code(data_directory(directory))).items():
         checked = "nothing checks this" if accepted.alone else "the node stops if a checksum shows this"
         effect = "It begins at the instance that has failed, so acknowledged writes stay"
         if not accepted.stops or not all(stop.instance for stop in accepted.stops.values()):
@@ -291,7 +291,7 @@ def accept(directory: Path | None) -> None:
         click.echo(
             f"{kind_title(kind)}: at the next start, new code may take the place of version {accepted.version}. {effect}"
         )
-    click.echo("To take this back, start the node with the old code")
+    click.echo("To take this back, start the node with the old code" if kinds else "The next start tries again")
 
 
 @command.command(

@@ -22,6 +22,7 @@ from paxos.config import all_loopback
 from paxos.group.tasks.children import open_standard_streams
 from paxos.group.tasks.garbage import unfreeze
 from paxos.kv import KvStateMachine
+from paxos.native.engine._running import end_process_after
 from paxos.remote.server.endpoint import make_folder_above
 
 logger = logging.getLogger("paxos")
@@ -144,4 +145,8 @@ def command(settings: RunSettings, until_stdin_ends: bool) -> None:
         machines = import_machines(settings)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    run(functools.partial(serve, settings, machines), settings.log_level, until_stdin_ends)
+    end_process_after(settings.exit_after_stuck)
+    try:
+        run(functools.partial(serve, settings, machines), settings.log_level, until_stdin_ends)
+    finally:
+        end_process_after(0)

@@ -64,6 +64,7 @@ class RunSettings:
     databases: Sequence[str] | None = None
     redis: RedisSettings | None = None
     when_removed: Literal["exit", "idle"] = "exit"
+    exit_after_stuck: float = 300.0
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     options: dict[str, Any] = field(default_factory=dict)
     """The keys that are options of the node."""
@@ -72,6 +73,7 @@ class RunSettings:
 
     def __post_init__(self) -> None:
         Options(**self.options)
+        Bounds(0, 86_400, "seconds").check("exit_after_stuck", self.exit_after_stuck)
         if REDIS in (self.databases or ()):
             raise ConfigError(f"databases: {REDIS!r} is the group of the Redis service: choose another name")
         if taken := self.kinds.keys() & {SQL, REDIS}:

@@ -10,6 +10,7 @@ from operator import call
 from paxos.alarm import Alarms
 from paxos.config import Options
 from paxos.group.applying.applier import Applier
+from paxos.group.applying.deaths import Deaths
 from paxos.group.applying.fetcher import Fetcher
 from paxos.group.applying.own_thread import StoringApplier, ThreadApplier
 from paxos.group.applying.recovery import GroupRecovery
@@ -122,7 +123,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         pause=platform.scrub_pause, oldest_log_user=scheduler.oldest_log_user,
         states=lambda: state_scrubs(first.tasks, [group.applier for group in running.values()]),
     )  # fmt: skip
-    hangs = Hangs(engine, groups, background, options.stuck_limit)
+    hangs = Hangs(engine, groups, background, options.stuck_limit, builder.deaths.slots)
     log_budget = LogBudget(engine, running, table, platform.policy.budget)
     return NodeRuntime(
         platform,
@@ -176,6 +177,8 @@ class _GroupBuilder:
         self._scheduler = scheduler
         self._sizes = StoredSizes()
         files = platform.engine.group(0).files()
+        self.deaths = Deaths(files, options.stuck_limit)
+        self.deaths.count(platform.call_slots)
         self._folders = Folders(platform.directory, lambda: files.hurried)
         self._budget = LargeValueBudget(options.tuning.max_pending_bytes, running, platform.parts)
         engine = platform.engine
@@ -219,6 +222,7 @@ class _GroupBuilder:
         else:
             shared = platform.shared.get(name)
             machines = MarkedMachines(*common, engine, self._folders, alarms, platform.whole_after, shared)
+        self.deaths.watch(id_, name, machines)
 
         # Timeouts must fire even during a slow `apply`. So proposals and reads use the background of the node.
         state = GroupState(engine, self._own[0], name, own)
@@ -238,6 +242,7 @@ class _GroupBuilder:
             engine, state, readers, applier.readable, platform.background, self._read_tokens, proposals,
             proposals.call_failed, applier.unproven,
         )  # fmt: skip
+        reads.running = machines.running
 
         # Most other parts use the state machines. So their callbacks wait while a method of a state machine runs.
         tasks, peers = Tasks(Shared(platform.background, applier.when_idle), engine.now, guard.report), Peers(engine)

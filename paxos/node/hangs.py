@@ -1,7 +1,7 @@
 """Names the group whose code blocks the applying thread.
 
-The engine notices that Python is stuck, and gives up all leaderships. But only Python knows which code runs. The code is
-never interrupted.
+The engine notices that Python is stuck, and gives up all leaderships. But only Python knows which code runs. If that code holds
+the GIL, this module cannot run, and the native thread names the call: see ``native/engine/_running.pyx``.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Final
 from paxos.group.group import GroupRuntime
 from paxos.group.tasks.background import Background
 from paxos.native.engine._node_engine import NodeEngine
+from paxos.native.engine._running import CallSlots
 from paxos.node.cluster.groups import Groups
 
 #: The regular work of a healthy node may pause for this many seconds.
@@ -28,7 +29,8 @@ AGAIN: Final = 0.5
 class Hangs:
     """Raises the alarm ``stuck`` from another thread, once for each group that blocks the applying thread."""
 
-    def __init__(self, engine: NodeEngine, groups: Groups, background: Background, stuck_limit: float) -> None:
+    def __init__(self, engine: NodeEngine, groups: Groups, background: Background, stuck_limit: float, slots: CallSlots) -> None:
+        self.slots = slots
         self._engine = engine
         self._groups = groups
         self._background = background
@@ -47,6 +49,7 @@ class Hangs:
         frame = sys._current_frames().get(thread)
         if round_ != self._round or frame is None or self._groups.first.closed:
             return
+        self.slots.note_free_gil()
         if self._engine.stuck()[1]:  # otherwise the whole process may have been paused, or the thread is only very busy
             group = self._group_in(frame)
             if not named or group not in (None, *named):

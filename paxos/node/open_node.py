@@ -25,6 +25,7 @@ from paxos.config import (
     unprotected,
 )
 from paxos.errors import ConfigError
+from paxos.group.applying.deaths import mapped_slots
 from paxos.group.applying.own_thread import WorkerThreads
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.checkpoints.maker import AppliedState, Maker
@@ -136,11 +137,13 @@ def open_node(
         addresses={node: address_text(*address) for node, address in book.items()},
         free_space=lambda: shutil.disk_usage(directory).free, obstacles=engine.obstacles, shared=shared,
         salt=os.urandom(16), archive=None if archive is None else (archive, RequestThreads(threads)),
+        call_slots=mapped_slots(directory),
     )  # fmt: skip
     alarms, runtime = Alarms(node_id, options.on_alarm, call, engine.now), None
     try:
         prepare_shared(path, shared)
         runtime = assemble(platform, options, kinds, alarms)
+        engine.watch_calls(runtime.hangs.slots)
         runtime.start()
         if credentials is not None:
             runtime.survey.certificates.ports.append(own := NodeCertificates(engine, node_id, credentials))

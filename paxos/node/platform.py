@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from mmap import mmap
 from pathlib import Path
 from typing import Protocol
 
@@ -52,6 +53,8 @@ class Platform:
     """The data directory. The state machines of groups keep their files below it."""
     addresses: Mapping[int, str]
     """The addresses in ``cluster=``, by node."""
+    call_slots: mmap | bytearray
+    """Memory that outlives the process, for the calls that run now."""
     free_space: Callable[[], int] = lambda: 0
     """Returns the free bytes on the volume of the data directory."""
     obstacles: Callable[[], dict[int, int]] = dict

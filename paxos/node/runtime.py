@@ -10,6 +10,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Hashable
 from functools import partial
+from mmap import mmap
 from typing import Final
 from weakref import WeakKeyDictionary, ref
 
@@ -120,7 +121,7 @@ class NodeRuntime:
         self.balancer = balancer
         self._scrub = scrub
         self._log_budget = log_budget
-        self._hangs = hangs
+        self.hangs = hangs
         self._shutdown_checksums = shutdown_checksums
         self._closing = closing
         self._comparisons = comparisons
@@ -260,7 +261,7 @@ class NodeRuntime:
 
     def do_regular_work(self) -> None:
         """Does the regular work. Even a group without events may have calls to time out, for example if the disk hangs."""
-        self._hangs.note_progress()
+        self.hangs.note_progress()
         self.slow.end_quiet(self.first.peers.stretch(0))
         # This loop over all groups takes about 2 ms for 10,000 idle groups.
         late: list[tuple[int, None]] = [
@@ -415,6 +416,9 @@ class NodeRuntime:
         for group in self.groups.snapshot().values():
             group.close()
         self.tasks.close(node_closed)
+        self.hangs.slots.close()  # a call that still hangs counts as a death
+        if isinstance(self._platform.call_slots, mmap):
+            self._platform.call_slots.close()
 
     def abandon(self) -> None:
         """Ends a simulated node whose process was killed. Waiting calls get no answer."""

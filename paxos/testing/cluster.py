@@ -45,6 +45,7 @@ from paxos.machine.statemachine import (
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine.engine_status import EngineStatus
 from paxos.node.archive.archive_format import Archive
+from paxos.native.engine._running import SIZE
 from paxos.node.assemble import assemble
 from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.kinds import Kinds
@@ -316,6 +317,7 @@ class SimReplica:
         self.leaders: dict[int, Leader] = {}  # by group: the newest leadership that this process has seen
         self.restored = 0  # how often state machines were restored from a checkpoint
         self.tick_at = 0
+        self.call_slots = bytearray(SIZE)
         self.skew = 0  # ns by which this machine's wall clock runs ahead
 
     @property
@@ -404,7 +406,7 @@ class SimReplica:
             wall_clock=lambda: EPOCH + cluster.now + self.skew, new_maker=new_maker, policy=cluster.policy,
             directory=self.folder.path, addresses={}, simulated=True, strict=not self.copy, manager=_Manager,
             scrub_pause=SCRUB_PAUSE, parts=cluster.parts, whole_after=WHOLE_AFTER[cluster.seed % len(WHOLE_AFTER)],
-            restore_stride=SEED_STRIDE,
+            restore_stride=SEED_STRIDE, call_slots=self.call_slots,
         )  # fmt: skip
 
     def side(self, group: int) -> GroupRuntime | None:

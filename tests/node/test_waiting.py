@@ -90,7 +90,7 @@ def test_a_second_group_that_blocks_right_after_the_first_is_named_too() -> None
         group.applier.by_id = {}
     due: list[Callable[[], None]] = []
     background = Mock(watch=lambda _, check: due.append(check))
-    hangs = Hangs(Mock(stuck=lambda: (False, True)), Mock(first=groups[0], snapshot=groups.copy), background, 1)
+    hangs = Hangs(Mock(stuck=lambda: (False, True)), Mock(first=groups[0], snapshot=groups.copy), background, 1, Mock())
     hangs.note_progress()
     for blocking in 1, 1, None, 2, 1, 2:
         for id_, group in groups.items():

@@ -74,7 +74,7 @@ class Applier(Receiver):
         super().__init__(proposals, agreed.times, machines.results.tally, typed, after_values)
         self._engine = engine
         self.state = state
-        self.machines = machines
+        self.machines, self.running = machines, machines.running
         self._proposals = proposals
         self._alarms = alarms
         self.failures = FailureHandler(engine, state, machines, alarms)

@@ -15,6 +15,7 @@ from paxos.group.tasks.completion import Completion
 from paxos.machine.statemachine import StateMachine
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._receiver import Callers
+from paxos.native.engine._running import RunningCall
 
 __test__: dict[str, str]
 
@@ -66,6 +67,7 @@ class WaitingReads:
     #: The stale reads, which the present state can answer.
     _now: deque[Read]
     _waiting: int
+    running: RunningCall
     _timer_at: int | None
 
     def __init__(

@@ -5,6 +5,7 @@ from libc.stdint cimport int64_t, uint64_t
 from paxos.native.engine._meter cimport Meter
 from paxos.native.engine._queues cimport clock_now
 from paxos.native.engine._receiver cimport Callers
+from paxos.native.engine._running cimport QUERY, RunningCall
 from paxos.native.engine._wakeups cimport Wakeups, complete, complete_in_row
 
 import threading
@@ -52,11 +53,12 @@ cdef class WaitingReads:
     cdef public Py_ssize_t _waiting
     cdef readonly int64_t answered
     cdef readonly Callers _callers
+    cdef public RunningCall running
     cdef object machines, known, unproven, acquire, release
     cdef object fresh_at            # the state contains everything that was chosen before this time; None: no such time is known
 
     def __init__(self, engine, state, machines, known, unproven, Callers callers not None):
-        self._callers = callers
+        self._callers, self.running = callers, RunningCall()
         self._engine, self._state, self.machines, self.known, self.unproven = engine, state, machines, known, unproven
         self._lock = threading.Lock()
         self.acquire, self.release = self._lock.acquire, self._lock.release     # `with` takes twice as long
@@ -181,7 +183,11 @@ cdef class WaitingReads:
         machine = self.machines[read.machine]
         cdef Meter meter = self._callers.meter
         cdef int64_t begun = clock_now(&meter.clock), now
+        cdef int outer = self.running.enter(-1, False)
         try:
+            self.running.begin(QUERY, 0, len(read.queries))
+            if len(read.queries) == 1:
+                self.running.note(0, read.queries[0])
             if read.count is None:
                 answers = machine.read_batch(read.queries)
             else:
@@ -205,6 +211,7 @@ cdef class WaitingReads:
                 raise
             return FAILED
         finally:
+            self.running.leave(outer)
             now = clock_now(&meter.clock)
             meter.ran(begun, now)
             if now - begun >= meter.notable or now - read.begun >= meter.limit:

@@ -18,6 +18,10 @@ from paxos.group.system.wrong_state import note_wrong
 from paxos.native.engine._node_engine import GroupEngine
 
 
+class DiedTwice(Exception):
+    """Takes the place of a timer or a conversion in which the process has died twice."""
+
+
 class FailureHandler:
     """Stops one group after an error. Use it on the applying thread only."""
 
@@ -155,6 +159,11 @@ class FailureHandler:
             self._state.fail(error, text)
             return
         self.failed_at = instance
+        if isinstance(error, DiedTwice):
+            text = f"this node stops applying at instance {instance}, but still votes: {error}"
+            self._alarms.sound("apply-failed", "%s", text, instance=instance)
+            self._state.fail(error, text, resumes_from)
+            return
         which, way_out = advice(value, self._state.name)
         self._alarms.sound(
             "apply-failed",

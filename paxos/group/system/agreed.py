@@ -43,6 +43,7 @@ from paxos.machine.inspection import NEWEST, known_versions, span_text
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
 from paxos.native.engine import formats
+from paxos.native.engine._running import NEXT_WAKE, TIMER
 from paxos.native.engine._timeline import SAVED_BYTES, Timeline
 
 __all__ = ["FIRST", "PAUSED", "Agreed", "is_stamp", "saved_position", "wall_of"]
@@ -255,7 +256,9 @@ class Agreed:
         self.keys.forget(steady)
         for id_, machine in self._with_timers.items():
             if self._applies(id_) and not self.unbound:
+                self.typed.running.begin(TIMER, id_)
                 self._timers.run(id_, machine)
+                self.typed.running.end()
 
     @property
     def converts(self) -> bool:
@@ -449,8 +452,10 @@ class Agreed:
         """Sets ``due``. Call this after each instance of a group with timers. Any arguments are ignored."""
         first = NEVER
         for id_, machine in self._with_timers.items():
+            self.typed.running.begin(NEXT_WAKE, id_)
             if (at := self._timers.due(id_, machine)) < first:
                 first = at
+            self.typed.running.end()
         due = int(max(first, 0) * 1e9) if first < NEVER else None
         if due != self.due and not self.typed.lacking:  # while code is missing, keep the `due` from the checkpoint
             self.due, self.news = due, True

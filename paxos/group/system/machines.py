@@ -18,7 +18,7 @@ from paxos.group.system.skip_list import SkipList, ValueId, skipped_by
 from paxos.group.system.storage import Storage
 from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.statemachine import StateMachine, stores_state
-from paxos.native.engine._receiver import TrackedValues
+from paxos.native.engine._running import TrackedValues
 from paxos.native.protocol._codec import checksum
 
 
@@ -50,6 +50,7 @@ class Machines(Storage):
         #: The checksums of the results and of the state.
         self.results = self.system.results
         self.agreed = self.system.agreed
+        self.running = self.agreed.typed.running
         #: The epoch at instance 0.
         self.first_epoch = first_epoch
         if first_epoch:
@@ -138,6 +139,8 @@ class Machines(Storage):
                     break
             ids = [id_ for id_, _ in values]
             agreed.check_values(ids)
+            if instance == self.running.suspect:
+                self.running.inquiry.identify(runs, step or Step.of(runs))
             if ids == [self._only]:  # the usual case in a node with many groups
                 results = [self._apply_one(ids[0], instance, values[0][1])]
             else:
@@ -210,7 +213,7 @@ class Machines(Storage):
             if values:
                 self.results.void()
             return [None] * len(values)  # this state machine has applied the instance already
-        batch = TrackedValues(values) if len(values) != 1 else values.copy()
+        batch = self.running.track(id_, values)
         try:
             results = self._machines[id_].apply_batch(instance, batch)
         except BaseException:
@@ -224,5 +227,6 @@ class Machines(Storage):
             )
         # Copy other sequence types into a list here, because a faulty type could raise exceptions in later code.
         results = results if type(results) is list else list(results)
+        self.running.end()
         self.results.tally.add(instance, id_, results, self._machines[id_].commands_of is not None)
         return results

@@ -2,6 +2,7 @@
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos.native.engine._meter cimport Meter
 from paxos.native.engine._queues cimport Event, Queues
+from paxos.native.engine._running cimport RunningCall
 from paxos.native.engine._timeline cimport Timeline
 from paxos.native.engine._wakeups cimport Wakeups
 from paxos.machine._checksums cimport Tally
@@ -34,6 +35,7 @@ cdef class Receiver:
     cdef public uint32_t machine
     cdef public object apply_batch
     cdef public Callers callers
+    cdef public RunningCall running
     cdef public object calls
     cdef public object after_stamp
     cdef public object after_values

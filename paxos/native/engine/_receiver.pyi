@@ -7,6 +7,7 @@ from typing_extensions import disjoint_base
 
 from paxos.machine._checksums import Tally
 from paxos.native.engine._meter import Meter
+from paxos.native.engine._running import RunningCall
 from paxos.native.engine._timeline import Timeline
 from paxos.native.engine.engine_events import Settled
 
@@ -18,14 +19,6 @@ _AfterValues: TypeAlias = Callable[[int, int, list[bytes], list[object]], object
 
 def raw_size(values: list[Any]) -> int:
     """Returns the number of bytes that the values take in a chunk, or -1 unless they all have the type ``bytes``."""
-
-class TrackedValues(list[bytes]):
-    """The values of an instance for one state machine. The list remembers which value the state machine took last."""
-    def last_taken(self) -> int | None:
-        """Returns the index of the value that ``apply_batch`` was working on, or None if this is not known.
-
-        It is not known if ``apply_batch`` reads the values by index, or has taken them all already.
-        """
 
 @disjoint_base
 class Callers:
@@ -88,6 +81,7 @@ class Receiver:
     #: The method of the only state machine. None: all values take the general path.
     apply_batch: Callable[[int, Sequence[bytes]], Sequence[object]] | None
     callers: Callers
+    running: RunningCall
     #: The table of callers, with the methods ``enter`` and ``leave``. None: batches of ``execute`` take the general path.
     calls: Any
     #: Called with the steady time of each timestamped instance, before its values are applied. None: no keys and no timer.

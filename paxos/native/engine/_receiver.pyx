@@ -50,23 +50,6 @@ def raw_size(list values not None):
     return size
 
 
-class TrackedValues(list):
-    """The values of an instance for one state machine. The list tracks which value its iterator yielded last."""
-
-    __slots__ = ("_taken",)
-
-    def __iter__(self):
-        self._taken = list.__iter__(self)
-        return self._taken
-
-    def last_taken(self):
-        taken = getattr(self, "_taken", None)
-        if taken is None:
-            return None
-        index = taken.__reduce__()[2:]      # the index of the next value; nothing after the end of the list
-        return index[0] - 1 if index and index[0] else None
-
-
 cdef bint _is_batch(const ChunkHead *head, const uint8_t *body, CallHead *record) noexcept nogil:
     """Returns whether a chunk is exactly one batch of calls without keys. If so, reads its record."""
     cdef uint32_t length
@@ -233,7 +216,7 @@ cdef class Receiver:
         command_timer.longest = 0
         command_timer_use(command_timer)
         try:
-            results = apply(instance, runs)
+            results = self.running.run(instance, apply, (instance, runs), apart)
         finally:
             command_timer_use(None)
         self.ended = clock_now(&meter.clock)
@@ -245,6 +228,7 @@ cdef class Receiver:
 
     cdef bint takes(self, const Event *e) noexcept:
         return (self.fast_path and <int64_t>e.instance == self.applied + 1 and <int64_t>e.instance > self.since
+                and <int64_t>e.instance != self.running.suspect
                 and <int64_t>e.instance != self.tally.stop_at and _only_for(e, self.machine, self.calls is not None))
 
     cdef int take(self, Queues *d, const Event *e) except -1:
@@ -282,11 +266,12 @@ cdef class Receiver:
         cdef int64_t begun = clock_now(&d.clock), now
         meter.command_timer.longest = 0
         self.applying = True
+        cdef int outer = self.running.enter(<int64_t>e.instance, False)
         try:
             if self.after_stamp is not None and end != e.value.data + e.value.size:       # the instance has a timestamp
                 self.after_stamp(self.timeline.steady)
             values = entries if starts is None else self.unwrap(e.value.data, end, entries, starts)
-            batch = [values[0]] if len(values) == 1 else TrackedValues(values)      # the state machine may change this list
+            batch = self.running.track(self.machine, values)        # the state machine may change this list
             if self.typed:
                 command_timer_use(meter.command_timer)
             try:
@@ -298,6 +283,7 @@ cdef class Receiver:
                 if self.typed:
                     command_timer_use(None)
             results = found if type(found) is list else list(found)
+            self.running.end()
             if len(results) != len(values):
                 name = type(self.apply_batch.__self__).__name__
                 raise TypeError(f"{name}.apply_batch returned {len(results)} results for {len(values)} values of "
@@ -308,11 +294,13 @@ cdef class Receiver:
             if starts is not None:
                 answers = self.calls.leave(results)
         except BaseException as error:
+            self.running.leave(outer)
             self.applying = False
             self.tally.total = total        # roll back: the checksum of the earlier instances is still useful
             position = position if position is None or starts is None else _entry_index(starts, position)
             self.raised(e.instance, entries, position, error, _own_chunks(d, e.value.data, end))
             return 0
+        self.running.leave(outer)
         self.applying = False
         self.applied = <int64_t>e.instance
         self.checksum = <uint32_t>e.a
@@ -440,6 +428,7 @@ cdef int _events_ahead(Queues *d, const Event *e, dict receivers) except -1:
         prefetch(<void *>(<Receiver?>next).apply_batch, 1)
         prefetch(<void *>(<Receiver>next).callers, 128)
         prefetch(<void *>(<Receiver>next).tally, 1)
+        prefetch(<void *>(<Receiver>next).running, 256)
         prefetch(<void *>(<Receiver>next).timeline, 128)
         prefetch(<void *>(<Receiver>next).calls, 128)
         prefetch(<void *>(<Receiver>next).failed_calls, 128)

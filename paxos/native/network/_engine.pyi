@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import final
 
 from paxos.native.engine._node_engine import NodeEngine
+from paxos.native.engine._running import CallSlots
 from paxos.native.network.credentials import Credentials
 
 __test__: dict[str, str]
@@ -50,6 +51,8 @@ class Engine(NodeEngine):
     ) -> None: ...
     def renew(self, credentials: Credentials) -> None:
         """Replaces the credentials within a second. Raises ConfigError if the new ones cannot be used."""
+    def watch_calls(self, slots: CallSlots) -> None:
+        """Lets the native thread name a call that holds the GIL. Call this before ``start``."""
     def obstacles(self) -> dict[int, int]:
         """Maps each node that answers but is not connected to the cause, a code from ``_obstacle.pxd``."""
     def start(self, applied: int) -> int:

@@ -20,6 +20,7 @@ from paxos.native.network._host cimport Native, native_ask, native_init, native_
 from paxos.native.network._net cimport net_abandon, net_free, net_init, net_members
 from paxos.native.network._stream cimport stream_renew
 from paxos.native.network._tls cimport TlsContext, context_free, context_new
+from paxos.native.engine._running cimport CallSlots
 from paxos.native.engine._state cimport Host
 from paxos.native.protocol._formation cimport STATE_EMPTY, STATE_FORMED
 from paxos.native.protocol._types cimport Membership, xzalloc
@@ -90,6 +91,7 @@ cdef class Engine(NodeEngine):
     """One node: its log, its connections and its replica, run by one native thread. See _engine.pyi."""
     cdef Native *native             # `host` points to native.host
     cdef object thread
+    cdef CallSlots slots            # keeps native.calls alive
     cdef object guard               # a lock, so that start() and stop() cannot run at the same time
     cdef object __weakref__
     cdef bint step_log              # true after the engine was told to write the debug log
@@ -159,6 +161,9 @@ cdef class Engine(NodeEngine):
 
     def knows_cluster(self):
         return NodeEngine.knows_cluster(self) or shared_get(&self.native.knows_cluster) != 0
+
+    def watch_calls(self, CallSlots slots not None):
+        self.slots, self.native.calls = slots, &slots.watch
 
     def obstacles(self):
         cdef Obstacle *each

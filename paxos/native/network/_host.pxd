@@ -2,11 +2,13 @@
 """A node on a real network: its Host, its connections, and the loop of its thread."""
 from libc.stdint cimport int64_t
 from paxos.native.network._conn cimport Net
+from paxos.native.engine._running cimport Watch
 from paxos.native.engine._state cimport Host
 
 cdef struct Native:
     Host host                       # must be the first field: a pointer to the Host is also a pointer to the Native
     Net net
+    Watch *calls                    # the running calls, or NULL
     int64_t spin                    # after a log write, the thread polls for this many ns
     int64_t knows_cluster           # whether a peer has shown this empty node that its cluster exists; read with shared_get
 

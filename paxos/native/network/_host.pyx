@@ -39,6 +39,7 @@ from paxos.native.engine._member_gossip cimport members_told
 from paxos.native.engine._old_copies cimport copies_answer
 from paxos.native.engine._alive cimport long_write_pause
 from paxos.native.engine._prefetch cimport prefetch
+from paxos.native.engine._running cimport watch_calls
 from paxos.native.engine._round cimport (
     ROUND_NOT_ADMITTED, ROUND_NO_GROUP, ROUND_TOO_LARGE, round_begin, round_deadline, round_end,
     round_frame, round_hello, round_peer, round_start, round_steps, round_write, round_writes,
@@ -707,5 +708,6 @@ cdef void native_run(Native *n) noexcept nogil:
             round_write(&n.host)
             spin_until = n.host.now + n.spin
         round_end(&n.host)
+        watch_calls(n.calls, n.host.options.node, n.host.now, n.host.stuck_since != 0)
         net_sweep(&n.net)
         timeout = wait_time(n)

@@ -9,10 +9,11 @@ beginning of the next instance it adopts all of them or none, as the verdict say
 
 from __future__ import annotations
 
+import math
 import traceback
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -50,6 +51,11 @@ from paxos.machine.replicated import (
     state_in,
 )
 from paxos.machine.statemachine import StateMachine, has_marks, stores_state
+from paxos.native.engine._running import CONVERSION, RunningCall
+from paxos.native.protocol._codec import checksum
+
+#: A trial belongs to no instance. Its deaths are counted under this number.
+_TRIAL: Final = -2
 
 
 @dataclass(slots=True)
@@ -117,6 +123,7 @@ class CodeInForce:
         self.machines = {id_: machines[id_] for id_ in code.schema}
         self._code = code
         self._applies = applies
+        self.running = RunningCall()
         self._layouts: dict[int, Schema] = {}  # the schemas of the current states; empty before the first version
         self.taking = Taking(1, {id_: type(machine) for id_, machine in self.machines.items()})
         #: The state machines whose code this node lacks.
@@ -301,6 +308,7 @@ class CodeInForce:
         """Converts the states for ``version``, but keeps the old ones in use. Raises UnknownVersion, and errors of the host."""
         choices, prepared = self._choose_needed(version, instance), Prepared(instance, version)
         self.converting, self.error = True, None
+        self.running.begin(CONVERSION, version)
         try:
             if self.schemas().lacks_reverse(self.kind, self.taking.version, version):
                 raise TypeError("the group has the newer code, which has no reverse. So only `upgrade` can help")
@@ -313,6 +321,7 @@ class CodeInForce:
                 raise
             traceback.clear_frames(error.__traceback__)  # they hold the half-made state
             prepared.failed, self.error = True, error
+        self.running.end()
         self.converting, self.waits, self.prepared = False, True, prepared
         assert self._on_prepared is not None
         self._on_prepared(prepared)
@@ -331,6 +340,7 @@ class CodeInForce:
         """Switches to ``version``: creates new states, or converts those of the previous version. Raises UnknownVersion."""
         choices = self._choose_needed(version, instance)
         self.converting = True
+        self.running.begin(CONVERSION, version)
         if (prepared := self.prepared) is not None:
             for action in prepared.actions:
                 action()
@@ -348,6 +358,7 @@ class CodeInForce:
         if not any(each.stands_in for each in choices.values()):  # stand-in code may have a different __init__
             old = self.schemas().schema(self.kind, min(self.taking.version, version - 1)) if self.begun else {}
             self._watcher(old, self.schemas().schema(self.kind, version))
+        self.running.end()
         self.converting, self.converted_at, self.begun = False, instance if self.begun else -1, True
         self._note(version, choices)
 
@@ -408,6 +419,8 @@ class CodeInForce:
             )
         found = {id_: each.kind for id_, each in choices.items() if each.kind is not None}
         self.taking = Taking(version, {id_: found.get(id_, type(machine)) for id_, machine in self.machines.items()})
+        limits = [getattr(each, "time_limit", 0) for each in (*found.values(), *self.machines.values())]
+        self.running.limit = max([math.inf if each is None else each for each in limits], default=0)
 
     def needs_trial(self, goal: Goal) -> bool:
         """Whether the conversion to the next version may fail, or block writes for a long time."""
@@ -416,6 +429,10 @@ class CodeInForce:
 
     def try_upgrade(self, goal: Goal) -> Counts:
         """Converts the states in memory, and drops the result. Raises each error of the conversion."""
+        return self.running.run(_TRIAL, self._try_upgrade, (goal,))
+
+    def _try_upgrade(self, goal: Goal) -> Counts:
+        self.running.begin(CONVERSION, checksum(self._code.name.encode()))  # corrected code gets a new trial
         return summed(convert_state(*arguments, trial=True) for arguments in self._moves(goal))
 
     def _moves(self, goal: Goal) -> Iterator[tuple[StateMachine, type, Schema, Steps]]:

@@ -1,0 +1,57 @@
+"""Notes which calls run now, where the native thread and the next process can read it. This costs no system call."""
+
+from collections.abc import Callable
+from typing import Any, Final, TypeVar, final
+
+from typing_extensions import Buffer
+
+__test__: dict[str, str]
+_T = TypeVar("_T")
+SIZE: Final[int]
+VALUE: Final[int]
+TIMER: Final[int]
+NEXT_WAKE: Final[int]
+CONVERSION: Final[int]
+QUERY: Final[int]
+
+def end_process_after(seconds: float) -> None:
+    """Lets each node end this process if one call blocks its applying thread or the GIL for so long. 0: never."""
+
+@final
+class CallSlots:
+    """The running calls of one node, in ``SIZE`` bytes of ``memory``."""
+    def __init__(self, memory: Buffer) -> None: ...
+    def calls(self) -> list[tuple[int, int, tuple[int, int, int, int]]]:
+        """Returns ``(serial, group, (instance, phase, part, index))`` for all calls but queries, the oldest first."""
+    def note_free_gil(self) -> None: ...
+    def close(self) -> None:
+        """Leaves the memory as it is, even if a call still runs. The native thread must have ended."""
+
+@final
+class RunningCall:
+    """The call that one group runs. Nobody sees it before ``attach``, or outside of ``run``, a read and the fast path."""
+
+    #: The instance in which an earlier process has died, or -1. It takes the general path, and is shown to the ``inquiry``.
+    suspect: int
+    inquiry: Any
+    #: The instances below this one are known to have succeeded.
+    proven: int
+    #: The seconds that the classes allow for a call.
+    limit: float
+    def attach(self, slots: CallSlots, group: int, title: bytes, typed: bool) -> None: ...
+    def run(self, instance: int, work: Callable[..., _T], arguments: tuple[Any, ...] = (), apart: bool = False) -> _T:
+        """Calls ``work``, which may ``begin`` calls. ``apart``: this is not the applying thread."""
+    def begin(self, phase: int, part: int = 0, calls: int = 1) -> int:
+        """Notes a call of the state machine or the version ``part``. Raises an error if it must not run again."""
+    def end(self) -> None: ...
+    def track(self, machine: int, values: list[bytes]) -> list[bytes]:
+        """Like ``begin``. Returns a copy for ``apply_batch``: a plain list for one value, and otherwise TrackedValues."""
+
+@final
+class TrackedValues(list[bytes]):
+    """The values of an instance for one state machine. The list remembers which value the state machine took last."""
+    def last_taken(self) -> int | None:
+        """Returns the index of the value that ``apply_batch`` was working on, or None if this is not known.
+
+        It is not known if ``apply_batch`` reads the values by index, or has taken them all already.
+        """

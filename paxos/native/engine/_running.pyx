@@ -1,0 +1,199 @@
+# cython: language_level=3
+"""Notes which calls run now, where the native thread and the next process can read it. See the stub _running.pyi."""
+cimport cython
+from cpython.buffer cimport PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer
+from libc.math cimport INFINITY
+from libc.stdint cimport int64_t, uint32_t
+from libc.stdio cimport snprintf
+from libc.string cimport memcpy, strcspn
+from posix.unistd cimport _exit, write
+from paxos.machine._calls cimport EncodedCall
+
+cdef extern from "<poll.h>" nogil:
+    struct pollfd:
+        int fd
+        short events, revents
+    enum: POLLOUT
+    int poll(pollfd *fds, int count, int timeout)
+
+cdef enum:
+    LOOK_EVERY_NS = 250_000_000
+    SLACK_SECONDS = 2               # Python shows within this time that the GIL is free, or interrupts a call at its limit
+    EXIT_BLOCKED = 75
+
+SIZE = (SLOTS + 1) * sizeof(Slot)
+cdef double exit_after = INFINITY
+cdef CallSlots UNREAD = CallSlots(bytearray(SIZE))
+
+
+def end_process_after(double seconds):
+    global exit_after
+    exit_after = seconds or INFINITY
+
+
+@cython.final
+cdef class CallSlots:
+    def __init__(self, memory):
+        cdef Py_buffer view
+        if len(memory) != SIZE:
+            raise ValueError(f"the slots need {SIZE} bytes")
+        PyObject_GetBuffer(memory, &view, PyBUF_WRITABLE)
+        self.watch.slots = <Slot *>view.buf
+        self.memory = memoryview(memory)
+        PyBuffer_Release(&view)
+
+    def calls(self):
+        return sorted([(s.serial, s.group, (s.instance, s.phase, s.part, s.index))
+                       for s in self.watch.slots[:SLOTS] if 0 < s.phase < QUERY])
+
+    def note_free_gil(self):
+        self.watch.python_ran = True
+
+    def close(self):
+        self.__init__(bytearray(SIZE))
+
+
+@cython.final
+cdef class RunningCall:
+    def __cinit__(self):
+        self.slots, self.at, self.suspect, self.blank.instance, self.blank.taken = UNREAD, SLOTS, -1, -1, True
+
+    def attach(self, CallSlots slots not None, int64_t group, bytes title not None, bint typed):
+        self.slots, self.blank.group, self.typed = slots, group, typed
+        snprintf(self.blank.title, sizeof(self.blank.title), "%s", <const char *>title)
+
+    cdef int enter(self, int64_t instance, bint apart) noexcept:
+        cdef int outer = self.at
+        self.at, self.blank.instance, self.blank.apart = 0, instance, apart
+        while self.at < SLOTS and self.slots.watch.slots[self.at].taken:
+            self.at += 1
+        self.slots.watch.slots[self.at] = self.blank
+        return outer
+
+    cdef void leave(self, int outer) noexcept:
+        self.end()
+        self.slots.watch.slots[self.at].taken, self.at, self.blank.instance = False, outer, -1
+
+    cpdef object run(self, int64_t instance, object work, tuple arguments=(), bint apart=False):
+        cdef int outer = self.enter(instance, apart)
+        try:
+            return self.inquiry.run_alone(work, *arguments) if instance == self.suspect else work(*arguments)
+        finally:
+            self.leave(outer)
+
+    cpdef int begin(self, int phase, int64_t part=0, int64_t calls=1) except -1:
+        if self.blank.instance == self.suspect != -1:
+            self.inquiry.check(phase, part)
+        cdef Slot *s = &self.slots.watch.slots[self.at]
+        self.note(-1, None)
+        s.limit = INFINITY if phase == CONVERSION or 0 <= s.instance < self.proven else calls * self.limit
+        s.part, s.phase = part, phase
+        return 0
+
+    cdef void note(self, int64_t index, object call) noexcept:
+        cdef Slot *s = &self.slots.watch.slots[self.at]
+        self.slots.serial += 1
+        s.serial, s.index, s.call[0] = self.slots.serial, index, 0
+        if self.typed and call is not None:
+            if isinstance(call, bytes):
+                memcpy(s.call, <const char *><bytes>call, min(<size_t>len(<bytes>call) + 1, sizeof(s.call) - 1))
+            elif isinstance(call, EncodedCall):
+                self.note(index, (<EncodedCall>call).data)
+
+    cpdef void end(self) noexcept:
+        self.slots.watch.slots[self.at].phase = 0
+
+    cpdef object track(self, int64_t machine, list values):
+        self.begin(VALUE, machine)
+        if len(values) == 1:
+            self.note(0, values[0])
+            return [values[0]]
+        cdef TrackedValues batch = TrackedValues(values)
+        batch.running, batch.instance, batch.taken = self, self.blank.instance, -1
+        return batch
+
+
+@cython.final
+cdef class TrackedValues(list):
+    cdef RunningCall running
+    cdef int64_t instance, taken
+
+    def __iter__(self):
+        if self.running is None or self.instance != self.running.blank.instance:    # a state machine has kept the list
+            return list.__iter__(self)
+        cdef _Tracker tracker = _Tracker.__new__(_Tracker)
+        tracker.batch = self
+        return tracker
+
+    def __reduce__(self):
+        return list, (self[:],)
+
+    def last_taken(self):
+        return None if self.taken < 0 else self.taken
+
+
+@cython.final
+@cython.internal
+cdef class _Tracker:
+    cdef TrackedValues batch
+    cdef Py_ssize_t count
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        if self.count >= len(<list>self.batch):
+            self.batch.taken = -1
+            self.batch.running.note(-1, None)
+            raise StopIteration
+        value = (<list>self.batch)[self.count]
+        self.batch.taken = self.count
+        self.batch.running.note(self.count, value)
+        self.count += 1
+        return value
+
+
+cdef void _name(const Slot *s, uint32_t node, double seconds, const char *effect) noexcept nogil:
+    """Writes to stderr, because the logger needs the GIL. A full pipe must not block the native thread."""
+    cdef char text[512]
+    cdef char place[48]
+    cdef pollfd output = pollfd(2, POLLOUT, 0)
+    cdef const char **kinds = ["a call", "a call", "a timer", "a timer", "a conversion", "a query"]
+    place[0] = 0
+    if s.instance >= 0:
+        snprintf(place, sizeof(place), " at instance %lld", <long long>s.instance)
+    cdef int size = snprintf(text, sizeof(text), "paxos: node %u: %s%s%.*s in %s%s has not returned for %.0f s. %s\n", node,
+                             kinds[s.phase], <const char *>" of " if s.call[0] else <const char *>"",
+                             <int>strcspn(s.call, "(\n"), s.call, s.title, place, seconds, effect)
+    if poll(&output, 1, 0) == 1 and output.revents == POLLOUT:
+        size = <int>write(2, text, <size_t>size)
+
+
+cdef void watch_calls(Watch *w, uint32_t node, int64_t now, bint stuck) noexcept nogil:
+    if w == NULL or now - w.looked_at < LOOK_EVERY_NS:
+        return
+    cdef double passed = min(<double>(now - w.looked_at) / 1e9, 1.0)    # after a longer gap, the process was paused
+    cdef int64_t named = w.named
+    cdef int at, overdue = -1
+    cdef bint waits = False
+    cdef const Slot *s
+    w.looked_at, w.silence, w.python_ran = now, w.silence + passed if stuck and not w.python_ran else 0, False
+    for at in range(SLOTS):
+        s = &w.slots[at]
+        w.ages[at], w.serials[at] = w.ages[at] + passed if s.serial == w.serials[at] else 0, s.serial
+        # A call on its own thread blocks the node only with the GIL. Which thread holds the GIL is not known.
+        if not (stuck and s.phase) or (s.apart and w.silence <= SLACK_SECONDS):
+            continue
+        if min(w.silence, w.ages[at]) > SLACK_SECONDS and s.serial > named:
+            w.named = max(w.named, s.serial)
+            _name(s, node, w.ages[at], "It may hold the GIL, because Python does not respond")
+        if (min(w.ages[at], w.silence) if s.apart else w.ages[at]) > max(exit_after, s.limit + <double>SLACK_SECONDS):
+            overdue = at
+        else:
+            waits = True
+    if overdue >= 0 and not waits:
+        for at in range(SLOTS if w.silence <= SLACK_SECONDS else 0):
+            if at != overdue:
+                w.slots[at].phase = 0       # this death must not count against a call that has blocked nothing
+        _name(&w.slots[overdue], node, w.ages[overdue], "The process ends with status 75 (exit_after_stuck). Start it again")
+        _exit(EXIT_BLOCKED)

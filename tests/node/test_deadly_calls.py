@@ -1,0 +1,163 @@
+"""Real processes of ``paxos run`` under a supervisor, with calls that block or end them."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import random
+import re
+import signal
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import deadly
+import paxos
+from commands import printed
+from deadly import Risky
+from marks import nightly
+from paxos.native.engine._running import CallSlots
+from process_cluster import DEADLINE, MakeCluster, Node, wait_until
+
+pytestmark = pytest.mark.proof
+
+
+@pytest.fixture(autouse=True)
+def importable(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PYTHONPATH", str(Path(deadly.__file__).parent))
+
+
+class Supervised:
+    """Nodes with the groups "a" and "b"."""
+
+    def __init__(self, make: MakeCluster, size: int, kind: str = "Risky", exit_after: float = 1) -> None:
+        settings = f"kinds=a=deadly:{kind},b=deadly:Apart", "stuck_limit=0.3", f"exit_after_stuck={exit_after}"
+        self.nodes: list[Node] = [*make(size=size, arguments=[f"--set={each}" for each in settings])]
+        self.ends: list[int] = []
+        for name in "ab":
+            self.until(lambda name=name: self.call(lambda client: client.create_group(name, kind=name)))
+
+    def call(self, work: Callable[[Any], Any], *at: Node) -> Any:
+        with contextlib.suppress(paxos.PaxosError), paxos.connect_sync([each.serve for each in at or self.nodes], timeout=2) as client:
+            return work(client)
+
+    def write(self, group: str, how: str, key: str) -> Any:
+        return self.call(lambda client: client.group(group).execute(Risky.do(how), key=key, timeout=2))
+
+    def until(self, condition: Callable[..., Any]) -> Any:
+        def supervise() -> Any:
+            for node in self.nodes:
+                if node.process is not None and (status := node.process.poll()) is not None:
+                    self.ends.append(status)
+                    node.kill()
+                    node.start()
+            return condition()
+
+        return wait_until(supervise, "the condition holds", 2 * DEADLINE)
+
+    def all_say(self, pattern: str) -> Any:
+        found = [re.search(pattern, node.output.read_text()) for node in self.nodes]
+        return all(found) and found[0]
+
+
+@pytest.mark.parametrize(
+    ("how", "kind", "status"),
+    [
+        ("segfault", "Risky", -signal.SIGSEGV),
+        *nightly(("memory", "Apart", -signal.SIGKILL), ("regex", "Apart", 75), ("gil", "Risky", 75)),
+    ],
+)
+def test_other_groups_return_by_themselves_and_the_group_after_one_command(
+    make_cluster: MakeCluster, how: str, kind: str, status: int
+) -> None:
+    site = Supervised(make_cluster, 3, kind, exit_after=5)
+    assert site.until(lambda: site.write("a", "", "before")) == 1
+    advice = r"paxos (admin skip \d+ \d+ \w+ --group a)"
+    site.until(lambda: site.write("a", how, "bad") or site.ends)
+    command = site.until(lambda: site.all_say(advice))[1]
+    assert site.until(lambda: site.write("b", "", "other")) == 1
+    assert site.until(lambda: site.call(lambda client: client.group("a").status().state_machine_error))
+    printed(0, *command.split(), "--at", site.nodes[0].serve)
+    assert site.until(lambda: site.write("a", "", "after")) == 2
+    assert site.ends == [status] * 6
+    assert status < 0 or site.all_say(r"a call of do in group 'a' at instance \d+ .* may hold the GIL")
+
+
+def test_a_query_that_blocks_ends_the_process_and_stops_no_group(make_cluster: MakeCluster) -> None:
+    site = Supervised(make_cluster, 1)
+    site.until(lambda: site.call(lambda client: client.group("a").read(Risky.ask("gil"), timeout=1)) or site.all_say("status 75"))
+    assert site.until(lambda: site.write("a", "", "after")) == 1
+    assert site.ends == [75]
+    assert site.all_say("a query of ask in group 'a' has not returned")
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("kind", ["Patient", "Apart"])
+def test_a_call_within_its_limit_or_on_its_own_thread_may_take_long(make_cluster: MakeCluster, kind: str) -> None:
+    site = Supervised(make_cluster, 1, kind)
+    assert site.until(lambda: site.write("a", "6", "slow")) == 1
+    assert not site.ends
+
+
+@pytest.mark.nightly
+def test_a_pause_of_the_process_does_not_count(make_cluster: MakeCluster) -> None:
+    site = Supervised(make_cluster, 1, exit_after=8)
+    site.until(lambda: site.write("a", "pause", "slow") or os.waitpid(site.nodes[0].pids[0], os.WUNTRACED | os.WNOHANG)[0])
+    time.sleep(9)
+    site.nodes[0].resume()
+    assert site.until(lambda: site.write("a", "", "after")) == 2
+    assert not site.ends
+
+
+@pytest.mark.nightly
+def test_the_replay_of_a_call_that_has_succeeded_may_take_long(make_cluster: MakeCluster) -> None:
+    site = Supervised(make_cluster, 1, exit_after=0)
+    assert site.until(lambda: site.write("a", "6", "slow")) == 1
+    (node,) = site.nodes
+    time.sleep(3)
+    node.kill()
+    node.cluster.arguments[-1] = "--set=exit_after_stuck=1"
+    node.start()
+    assert site.until(lambda: site.write("a", "", "after")) == 2
+    assert not site.ends
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(3600)
+def test_random_kills_under_short_calls_stop_no_group(make_cluster: MakeCluster) -> None:
+    site, done, met = Supervised(make_cluster, 3, exit_after=0), threading.Event(), 0
+
+    def load(name: str) -> None:
+        def write(client: Any) -> None:
+            while not done.wait(0.05):
+                client.group(name).execute_many([Risky.do("short")] * 20, timeout=2)
+
+        while not done.is_set():
+            site.call(write)
+
+    threads = [threading.Thread(target=load, args=(name,)) for name in "ab"]
+    for thread in threads:
+        thread.start()
+    try:
+        for _ in range(int(os.environ.get("PAXOS_KILL_ROUNDS", "30"))):
+            node = random.choice(site.nodes)
+            slots = node.data / "running-calls"
+            before = slots.read_bytes()
+            site.until(lambda slots=slots, before=before: slots.read_bytes() != before)
+            time.sleep(random.random() / 5)
+            node.kill()
+            met += bool(CallSlots(bytearray(slots.read_bytes())).calls())
+            node.start()
+    finally:
+        done.set()
+        for thread in threads:
+            thread.join()
+    for node in site.nodes:
+        for name in "ab":
+            site.until(lambda node=node, name=name: site.call(lambda client: client.group(name).read(Risky.ask("")), node))
+    print(met, "kills have met a call;", sum(each.output.read_text().count("ended twice") for each in site.nodes), "holds")
+    assert not site.ends

@@ -1,0 +1,56 @@
+"""Calls that end or block a real process."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import re
+import resource
+import signal
+import time
+
+import paxos
+
+
+def harm(how: str) -> None:
+    if how == "regex":
+        re.match("(a+)+$", "a" * 99 + "b")
+    elif how == "gil":
+        ctypes.PyDLL(None).sleep(3600)
+    elif how == "segfault":
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+        ctypes.string_at(0)
+    elif how == "memory":  # what the kernel does to such a process
+        os.kill(os.getpid(), signal.SIGKILL)  # paxos: allow
+    elif how == "pause":
+        time.sleep(0.6)  # paxos: allow
+        os.kill(os.getpid(), signal.SIGSTOP)  # paxos: allow
+        time.sleep(0.6)  # paxos: allow
+    elif how == "short":
+        sum(range(20_000))
+    elif how.isdecimal():
+        time.sleep(int(how))  # paxos: allow
+
+
+class Risky(paxos.Replicated):
+    time_limit = 1.0
+    count: int = 0
+
+    @paxos.command
+    def do(self, how: str) -> int:
+        harm(how)
+        self.count += 1
+        return self.count
+
+    @paxos.query
+    def ask(self, how: str) -> int:
+        harm(how)
+        return self.count
+
+
+class Apart(Risky):
+    own_thread = True
+
+
+class Patient(Risky):
+    time_limit = 3600.0
