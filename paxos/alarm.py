@@ -177,7 +177,7 @@ HELP: Final[dict[str, Help]] = {
     "state-warning": Help("A limit is 80 % used, or a state machine reports a problem, such as a long transaction"),
     "stuck": Help(
         "A state machine or other code has not returned for `stuck_limit`",
-        "Correct the code that does not return, and restart the node",
+        "If the code does not return, restart the node, twice if needed; see docs/how-to/repair.md",
     ),
     "upgrade-overdue": Help(
         "The old code is still in force: a conversion has failed, or this node has had new code for an hour",

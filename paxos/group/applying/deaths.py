@@ -5,10 +5,10 @@ The counts are only hints. Their loss costs more attempts, and they never count 
 
 from __future__ import annotations
 
+import math
 import mmap
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -16,8 +16,7 @@ import msgspec
 
 from paxos.errors import group_title
 from paxos.group.life_cycle.failures import DiedTwice
-from paxos.group.system.answers import Runs, Step
-from paxos.group.system.machines import Machines
+from paxos.group.system.machines import Begun, Machines
 from paxos.group.system.skip_list import ValueId
 from paxos.logger import logger
 from paxos.native.engine._running import CONVERSION, SIZE, VALUE, CallSlots
@@ -93,17 +92,17 @@ class Deaths:
 
     def watch(self, group: int, name: str, machines: Machines) -> None:
         """Call this for each new group. Holds the value in which the process has died twice."""
-        running = machines.running
-        running.attach(self.slots, group, group_title(name).encode(), bool(machines.agreed.code.name))
-        running.proven = machines.results.tail_end
+        running, typed = machines.running, machines.agreed.typed.machines.values()
+        limit = max([getattr(each, "time_limit", 10) or math.inf for each in typed], default=0)
+        running.attach(self.slots, group, group_title(name).encode(), bool(typed), limit)
+        running.prove(machines.results.tail_end)
         if (suspect := self.suspects.get(group)) is None:
             return
         running.suspect, running.inquiry = suspect.call[0], _Inquiry(self, group, suspect)
         if suspect.twice and suspect.value is not None:
-            with suppress(OSError):  # the inquiry then stops the group
-                machines.skips.hold(suspect.value, _WHY % "this call")
-                suspect.twice = False  # after a retry, one more death holds the value again
-                self.save()
+            machines.skips.hold(suspect.value, _WHY % "this call")
+            suspect.twice = False  # after a retry, one more death holds the value again
+            self.save()
 
     def pardon(self) -> bool:
         """Lets the calls without a value run once more. Returns whether there are any."""
@@ -137,12 +136,13 @@ class _Inquiry(msgspec.Struct):
         if self.deaths.suspects.pop(self.group, None) is not None:
             self.deaths.save()
 
-    def identify(self, runs: Runs, step: Step) -> None:
-        """Stores the id of the value, because the next process must hold it before its instance begins."""
-        instance, _, machine, index = self.suspect.call
-        if 0 <= index < sum([len(run) for id_, run in step.runs if id_ == machine]):
-            index = step.position(machine, index)
-            value = ValueId(instance, index, f"{checksum([each for _, run in runs for each in run][index]):08x}")
+    def identify(self, begun: Begun, machine: int, indexes: list[int]) -> None:
+        """Stores the id of the value, so that the next process can hold it. The ``machine`` gets its values at ``indexes``."""
+        instance, _, part, index = self.suspect.call
+        if part == machine and 0 <= index < len(indexes):
+            index = begun.step.position(machine, indexes[index])
+            data = [each for _, run in begun.runs for each in run][index]
+            value = ValueId(instance, index, f"{checksum(data):08x}")
             if self.suspect.value is None:
                 self.suspect.value = value
                 self.deaths.save()

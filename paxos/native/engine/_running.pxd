@@ -35,8 +35,9 @@ cdef class RunningCall:
     cdef CallSlots slots
     cdef int at
     cdef Slot blank
-    cdef public int64_t suspect, proven
-    cdef public double limit
+    cdef public int64_t suspect
+    cdef int64_t proven
+    cdef double limit
     cdef public object inquiry
     cdef bint typed
 

@@ -34,11 +34,10 @@ class RunningCall:
     #: The instance in which an earlier process has died, or -1. It takes the general path, and is shown to the ``inquiry``.
     suspect: int
     inquiry: Any
-    #: The instances below this one are known to have succeeded.
-    proven: int
-    #: The seconds that the classes allow for a call.
-    limit: float
-    def attach(self, slots: CallSlots, group: int, title: bytes, typed: bool) -> None: ...
+    def attach(self, slots: CallSlots, group: int, title: bytes, typed: bool, limit: float) -> None:
+        """``limit``: the seconds that the classes allow for a call."""
+    def prove(self, end: int) -> None:
+        """Notes that the instances below ``end`` have succeeded, so that they may take any time."""
     def run(self, instance: int, work: Callable[..., _T], arguments: tuple[Any, ...] = (), apart: bool = False) -> _T:
         """Calls ``work``, which may ``begin`` calls. ``apart``: this is not the applying thread."""
     def begin(self, phase: int, part: int = 0, calls: int = 1) -> int:

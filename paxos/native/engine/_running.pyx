@@ -58,9 +58,12 @@ cdef class RunningCall:
     def __cinit__(self):
         self.slots, self.at, self.suspect, self.blank.instance, self.blank.taken = UNREAD, SLOTS, -1, -1, True
 
-    def attach(self, CallSlots slots not None, int64_t group, bytes title not None, bint typed):
-        self.slots, self.blank.group, self.typed = slots, group, typed
+    def attach(self, CallSlots slots not None, int64_t group, bytes title not None, bint typed, double limit):
+        self.slots, self.blank.group, self.typed, self.limit = slots, group, typed, limit
         snprintf(self.blank.title, sizeof(self.blank.title), "%s", <const char *>title)
+
+    def prove(self, int64_t end):
+        self.proven = max(self.proven, end)
 
     cdef int enter(self, int64_t instance, bint apart) noexcept:
         cdef int outer = self.at

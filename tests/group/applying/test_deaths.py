@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 from typing_extensions import override
@@ -108,7 +108,7 @@ class Lone:
             self.dead = False
             self.alarms.clear()
             await self.sim.start(1)
-            await self.sim.sleep(2)
+            await self.sim.sleep(8)
         return next((each for each in self.alarms if each.kind == "apply-failed"), None)
 
     def play(self, story: Callable[[Lone], Awaitable[None]]) -> None:
@@ -137,19 +137,47 @@ def test_after_two_deaths_the_call_can_be_skipped(kind: Any, name: str, beside: 
     Lone(kind, name).play(story)
 
 
+@pytest.mark.parametrize("kind", [Plain, *proofs(Typed)])
+def test_two_deadly_neighbours_are_held_in_turn_and_a_retry_costs_one_death(kind: Any) -> None:
+    async def story(node: Lone) -> None:
+        node.deadly = [b"x"] * 3 + [b"y"] * 2
+        await node.write(b"a", b"b", b"x", b"y", b"c")
+        for left, retry in (3, True), (2, False), (0, False):
+            assert (alarm := await node.restart())
+            assert len(node.deadly) == left
+            await node.group.admin.skip(alarm.instance, alarm.index, alarm.checksum, retry=retry)
+            await node.sim.sleep(1)
+        assert await node.write(b"last") == [5]
+        assert [each.args[0] for each in meet.call_args_list[-4:]] == [b"a", b"b", b"c", b"last"]
+
+    Lone(kind).play(story)
+
+
+def test_a_call_that_has_succeeded_runs_once_more_without_an_operator() -> None:
+    async def story(node: Lone) -> None:
+        await node.write(b"a")
+        await node.sim.sleep(15)  # until the log has its checksum
+        node.deadly = [b"a"] * 2
+        assert not await node.restart()
+        assert await node.write(b"last") == [3]
+
+    Lone(Plain).play(story)
+
+
 def test_deaths_in_different_calls_do_not_add_up_and_the_end_of_a_call_clears_its_count() -> None:
     async def story(node: Lone) -> None:
         await node.write(b"a", b"b", b"c")
         for node.deadly in [b"b", b"c", b"b"], [b"b"], [b"b"]:
             assert not await node.restart()
             assert not node.deadly
+        assert not node.sim.cluster.replicas[0].runtime.first.applier.machines.skips.reaches(0)
 
     Lone(Plain).play(story)
 
 
 def test_the_slots_follow_the_iterator_of_the_present_batch_only() -> None:
     running, slots = RunningCall(), CallSlots(bytearray(SIZE))
-    running.attach(slots, 7, b"", False)
+    running.attach(slots, 7, b"", False, 0)
     kept = running.run(1, running.track, (0, [b"x", b"y"]))
 
     def apply() -> None:
@@ -168,7 +196,7 @@ def test_suspects_take_turns_and_only_the_one_that_began_last_is_blamed(tmp_path
 
     def live() -> None:
         (deaths := Deaths(folder.files())).count(memory)
-        groups = [Mock(running=RunningCall(), results=Mock(tail_end=0)) for _ in range(2)]
+        groups = [MagicMock(running=RunningCall(), results=Mock(tail_end=0)) for _ in range(2)]
         for id_, each in enumerate(groups):
             deaths.watch(id_, "", each)
 

@@ -9,7 +9,6 @@ beginning of the next instance it adopts all of them or none, as the verdict say
 
 from __future__ import annotations
 
-import math
 import traceback
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -419,8 +418,6 @@ class CodeInForce:
             )
         found = {id_: each.kind for id_, each in choices.items() if each.kind is not None}
         self.taking = Taking(version, {id_: found.get(id_, type(machine)) for id_, machine in self.machines.items()})
-        limits = [getattr(each, "time_limit", 0) for each in (*found.values(), *self.machines.values())]
-        self.running.limit = max([math.inf if each is None else each for each in limits], default=0)
 
     def needs_trial(self, goal: Goal) -> bool:
         """Whether the conversion to the next version may fail, or block writes for a long time."""
