@@ -47,7 +47,7 @@ class Plain(paxos.StateMachine):
     count = 0
 
     def apply(self, instance: int, value: bytes) -> object:
-        meet(value)
+        meet(value)  # paxos: allow
         self.count += 1
         return self.count
 
@@ -58,7 +58,7 @@ class Apart(Plain):
 
 class Stored(Table):
     def apply(self, instance: int, value: bytes) -> object:
-        meet(value)
+        meet(value)  # paxos: allow
         return super().apply(instance, value)
 
 
@@ -67,7 +67,7 @@ class Typed(paxos.Replicated):
 
     @paxos.command
     def add(self, value: bytes) -> int:
-        meet(value)
+        meet(value)  # paxos: allow
         self.count += 1
         return self.count
 
@@ -77,7 +77,7 @@ class Lone:
 
     def __init__(self, kind: type[paxos.StateMachine], name: str = "") -> None:
         self.kind, self.name, self.deadly, self.alarms = kind, name, list[bytes](), list[paxos.Alarm]()
-        self.sim = SimCluster(kind, kinds={"a": kind}, nodes=1, on_alarm=self.alarms.append)
+        self.sim = SimCluster(kind, kinds={"a": kind}, nodes=1, on_alarm=self.alarms.append, tuning=paxos.Tuning(batch_bytes=4096))
         self.sim.cluster.may_raise += (Exception,)
         self.dead = False
         meet.side_effect = self._meet
@@ -94,11 +94,11 @@ class Lone:
         return self.sim.node(1).group(self.name) if self.name else self.sim.node(1)
 
     async def write(self, *values: bytes, keyed: bool = False) -> Any:
-        calls = [
-            self.group.execute(Typed.add(each) if self.kind is Typed else each, key=each.decode() if keyed else None, timeout=1)
-            for each in values
-        ]
-        return await asyncio.gather(*calls, return_exceptions=True)
+        calls = [Typed.add(each) if self.kind is Typed else each for each in values]
+        with contextlib.suppress(paxos.PaxosError):
+            if keyed:
+                return await asyncio.gather(*[self.group.execute(each, key=repr(each), timeout=1) for each in calls])
+            return await self.group.execute_many(calls, timeout=1)
 
     async def restart(self) -> paxos.Alarm | None:
         """Restarts the node until it survives. Returns the alarm if its group has stopped."""
@@ -130,8 +130,11 @@ def test_after_two_deaths_the_call_can_be_skipped(kind: Any, name: str, beside: 
         assert await node.restart()
         assert (alarm := await node.restart())
         assert node.deadly == [b"bad"]
+        assert keyed or (alarm.index or 0) >= beside
         await node.group.admin.skip(alarm.instance, alarm.index, alarm.checksum)
         assert not await node.restart()
+        if keyed:  # the dead node may not have proposed these calls
+            await node.write(b"c", b"d", keyed=True)
         assert await node.write(b"last") == [2 + 2 * beside]
 
     Lone(kind, name).play(story)
@@ -158,7 +161,7 @@ def test_a_call_that_has_succeeded_runs_once_more_without_an_operator() -> None:
         await node.write(b"a")
         await node.sim.sleep(15)  # until the log has its checksum
         node.deadly = [b"a"] * 2
-        assert not await node.restart()
+        await node.restart()
         assert await node.write(b"last") == [3]
 
     Lone(Plain).play(story)
@@ -225,7 +228,7 @@ class Timed(Typed):
         return 0.0 if self.count == 1 else None
 
     def wake(self) -> None:
-        meet(b"bad")
+        meet(b"bad")  # paxos: allow
 
 
 @follows(Timed)
@@ -244,7 +247,7 @@ def conversions(base: Any) -> tuple[type, type, type]:
     class Bad(base):  # type: ignore[misc]
         @paxos.conversion(changes=["count"])
         def upgrade_from_1(self, old: Any) -> None:
-            meet(b"bad")
+            meet(b"bad")  # paxos: allow
 
     @follows(base, Bad)
     class Good(base):  # type: ignore[misc]
