@@ -29,7 +29,9 @@ AGAIN: Final = 0.5
 class Hangs:
     """Raises the alarm ``stuck`` from another thread, once for each group that blocks the applying thread."""
 
-    def __init__(self, engine: NodeEngine, groups: Groups, background: Background, stuck_limit: float, slots: CallSlots) -> None:
+    def __init__(
+        self, engine: NodeEngine, groups: Groups, background: Background, stuck_limit: float, slots: CallSlots
+    ) -> None:
         self.slots = slots
         self._engine = engine
         self._groups = groups

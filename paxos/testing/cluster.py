@@ -44,9 +44,9 @@ from paxos.machine.statemachine import (
     has_snapshot,
 )
 from paxos.native.engine._node_engine import GroupEngine
+from paxos.native.engine._running import SIZE
 from paxos.native.engine.engine_status import EngineStatus
 from paxos.node.archive.archive_format import Archive
-from paxos.native.engine._running import SIZE
 from paxos.node.assemble import assemble
 from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.kinds import Kinds

@@ -7,6 +7,8 @@ import os
 import random
 import re
 import signal
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -20,6 +22,7 @@ import paxos
 from commands import printed
 from deadly import Risky
 from marks import nightly
+from nodes import book
 from paxos.native.engine._running import CallSlots
 from process_cluster import DEADLINE, MakeCluster, Node, wait_until
 
@@ -42,7 +45,10 @@ class Supervised:
             self.until(lambda name=name: self.call(lambda client: client.create_group(name, kind=name)))
 
     def call(self, work: Callable[[Any], Any], *at: Node) -> Any:
-        with contextlib.suppress(paxos.PaxosError), paxos.connect_sync([each.serve for each in at or self.nodes], timeout=2) as client:
+        with (
+            contextlib.suppress(paxos.PaxosError),
+            paxos.connect_sync([each.serve for each in at or self.nodes], timeout=2) as client,
+        ):
             return work(client)
 
     def write(self, group: str, how: str, key: str) -> Any:
@@ -87,9 +93,42 @@ def test_other_groups_return_by_themselves_and_the_group_after_one_command(
     assert status < 0 or site.all_say(r"a call of do in group 'a' at instance \d+ .* may hold the GIL")
 
 
+@pytest.mark.nightly
+def test_a_long_call_beside_a_deadly_one_is_not_held(make_cluster: MakeCluster) -> None:
+    site = Supervised(make_cluster, 1)
+    site.write("b", "6", "slow")
+    site.until(lambda: site.write("a", "segfault", "bad") or site.all_say("--group a"))
+    assert site.until(lambda: site.write("b", "6", "slow")) == 1
+    assert not site.all_say("--group b")
+
+
+BLOCKS = """
+import asyncio, ctypes, sys, paxos.recipes
+from paxos.native.engine import _running
+async def main(path, address, phase, seconds):
+    _running.end_process_after(int(seconds))
+    async with paxos.Node.open(path, node_id=1, cluster={1: address}, kinds={"a": paxos.recipes.Counter}, stuck_limit=0.1) as node:
+        running = node._runtime.first.applier.running
+        running.run(9, lambda: (running.begin(getattr(_running, phase)), ctypes.PyDLL(None).sleep(8)))
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("phase", "seconds"), [("CONVERSION", "1"), ("TIMER", "0")])
+def test_a_conversion_or_a_call_in_an_embedded_node_is_only_named(tmp_path: Path, phase: str, seconds: str) -> None:
+    words = sys.executable, "-c", BLOCKS, tmp_path, book(1)[1], phase, seconds
+    said = subprocess.run(words, check=True, capture_output=True, text=True).stderr
+    assert said.count(f"a {phase.lower()} in the main state machine at instance 9 has not returned") == 1
+
+
 def test_a_query_that_blocks_ends_the_process_and_stops_no_group(make_cluster: MakeCluster) -> None:
     site = Supervised(make_cluster, 1)
-    site.until(lambda: site.call(lambda client: client.group("a").read(Risky.ask("gil"), timeout=1)) or site.all_say("status 75"))
+    site.until(
+        lambda: (
+            site.call(lambda client: client.group("a").read(Risky.ask("gil"), timeout=1)) or site.all_say("status 75")
+        )
+    )
     assert site.until(lambda: site.write("a", "", "after")) == 1
     assert site.ends == [75]
     assert site.all_say("a query of ask in group 'a' has not returned")
@@ -106,7 +145,9 @@ def test_a_call_within_its_limit_or_on_its_own_thread_may_take_long(make_cluster
 @pytest.mark.nightly
 def test_a_pause_of_the_process_does_not_count(make_cluster: MakeCluster) -> None:
     site = Supervised(make_cluster, 1, exit_after=8)
-    site.until(lambda: site.write("a", "pause", "slow") or os.waitpid(site.nodes[0].pids[0], os.WUNTRACED | os.WNOHANG)[0])
+    site.until(
+        lambda: site.write("a", "pause", "slow") or os.waitpid(site.nodes[0].pids[0], os.WUNTRACED | os.WNOHANG)[0]
+    )
     time.sleep(9)
     site.nodes[0].resume()
     assert site.until(lambda: site.write("a", "", "after")) == 2
@@ -158,6 +199,10 @@ def test_random_kills_under_short_calls_stop_no_group(make_cluster: MakeCluster)
             thread.join()
     for node in site.nodes:
         for name in "ab":
-            site.until(lambda node=node, name=name: site.call(lambda client: client.group(name).read(Risky.ask("")), node))
-    print(met, "kills have met a call;", sum(each.output.read_text().count("ended twice") for each in site.nodes), "holds")
+            site.until(
+                lambda node=node, name=name: site.call(lambda client: client.group(name).read(Risky.ask("")), node)
+            )
+    print(
+        met, "kills have met a call;", sum(each.output.read_text().count("ended twice") for each in site.nodes), "holds"
+    )
     assert not site.ends

@@ -153,7 +153,8 @@ class _Inquiry(msgspec.Struct):
         """Raises DiedTwice before a call that must not run, and has no value that could be held."""
         if self.suspect.twice and self.suspect.call[1:3] == (phase, part):
             raise DiedTwice(
-                _WHY % {VALUE: "apply_batch", CONVERSION: "a conversion"}.get(phase, "a timer")
+                _WHY
+                % {VALUE: "apply_batch", CONVERSION: "a conversion"}.get(phase, "a timer")
                 + ". Stop the node, run `paxos admin accept-code`, and start it with corrected code. With the same code, it "
                 "then tries once more; see docs/how-to/repair.md"
             )

@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
-import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import MagicMock, Mock
@@ -77,7 +75,9 @@ class Lone:
 
     def __init__(self, kind: type[paxos.StateMachine], name: str = "") -> None:
         self.kind, self.name, self.deadly, self.alarms = kind, name, list[bytes](), list[paxos.Alarm]()
-        self.sim = SimCluster(kind, kinds={"a": kind}, nodes=1, on_alarm=self.alarms.append, tuning=paxos.Tuning(batch_bytes=4096))
+        self.sim = SimCluster(
+            kind, kinds={"a": kind}, nodes=1, on_alarm=self.alarms.append, tuning=paxos.Tuning(batch_bytes=4096)
+        )
         self.sim.cluster.may_raise += (Exception,)
         self.dead = False
         meet.side_effect = self._meet
@@ -275,7 +275,9 @@ class Real:
     def open(self, kind: Any, **options: Any) -> Iterator[Any]:
         self.left, self.alarms = None, []
         options |= {"kinds": {"a": kind}} if self.name else {"state_machine": kind}
-        with paxos.SyncNode.open(self.path, node_id=1, cluster=self.cluster, on_alarm=self.alarms.append, **options) as node:
+        with paxos.SyncNode.open(
+            self.path, node_id=1, cluster=self.cluster, on_alarm=self.alarms.append, **options
+        ) as node:
             self.node = node
             yield node.create_group("a", kind="a", timeout=DEADLINE) if self.name else node
         if self.left:
