@@ -17,6 +17,7 @@ from paxos.group.system.shared_folders import SharedFolder
 from paxos.group.tasks.background import Background, NodeBackground, Workers
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.engine._node_engine import GroupEngine, NodeEngine
+from paxos.native.engine._running import SIZE
 from paxos.node.archive.archive_format import Archive
 from paxos.node.archive.store_requests import RunApart
 from paxos.node.cluster.restore_group import STRIDE
@@ -53,7 +54,7 @@ class Platform:
     """The data directory. The state machines of groups keep their files below it."""
     addresses: Mapping[int, str]
     """The addresses in ``cluster=``, by node."""
-    call_slots: mmap | bytearray
+    call_slots: mmap | bytearray = field(default_factory=lambda: bytearray(SIZE))
     """Memory that outlives the process, for the calls that run now."""
     free_space: Callable[[], int] = lambda: 0
     """Returns the free bytes on the volume of the data directory."""

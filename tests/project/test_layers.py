@@ -165,6 +165,7 @@ FOR_CLI = {
     "paxos.kernel",  # no other module may make these system calls
     "paxos.group.tasks.children",
     "paxos.group.tasks.garbage",  # only the command line owns its process
+    "paxos.native.engine._running.end_process_after",
     "paxos.remote.client",  # for the calls of VERBS that the public classes do not offer
     "paxos.remote.rpc",
     "paxos.remote.server",

@@ -116,4 +116,12 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "i < instance < i",
         hunt="explore skip",
     ),
+    Mutant(
+        "end-of-call-keeps-its-count",
+        "17: two deaths stop a group although the call has ended between them",
+        "group/applying/deaths.py:run_alone",
+        "self._acquit()",
+        "pass",
+        hunt="test group/applying/test_deaths.py::test_the_end_of_a_call_clears_its_count",
+    ),
 )

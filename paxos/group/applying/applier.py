@@ -87,10 +87,10 @@ class Applier(Receiver):
         agreed = machines.agreed
         marked = machines if isinstance(machines, MarkedMachines) else None
         after_values = self._commit if marked is not None else agreed.plan_wake if agreed.has_timers else None
-        super().__init__(proposals, agreed.times, machines.results.tally, typed, after_values)
+        super().__init__(proposals, agreed.times, machines.results.tally, typed, after_values, machines.running)
         self._engine = engine
         self.state = state
-        self.machines, self.running = machines, machines.running
+        self.machines = machines
         self._proposals = proposals
         self._alarms = alarms
         self.failures = FailureHandler(engine, state, machines, alarms)

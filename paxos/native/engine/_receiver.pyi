@@ -60,8 +60,9 @@ class Receiver:
     """
 
     def __init__(
-        self, callers: Callers, timeline: Timeline, tally: Tally, typed: bool, after_values: _AfterValues | None
-    ) -> None:
+        self, callers: Callers, timeline: Timeline, tally: Tally, typed: bool, after_values: _AfterValues | None,
+        running: RunningCall,
+    ) -> None:  # fmt: skip
         """``tally`` gets all results. ``typed`` says whether the first state machine takes commands."""
     #: Whether the next chosen instance may take the fast path. False while something else has to happen first.
     fast_path: bool

@@ -192,7 +192,9 @@ cdef class Callers:
 cdef class Receiver:
     """See the stub _receiver.pyi."""
 
-    def __init__(self, Callers callers not None, Timeline timeline not None, Tally tally not None, bint typed, after_values):
+    def __init__(self, Callers callers not None, Timeline timeline not None, Tally tally not None, bint typed, after_values,
+                 RunningCall running not None):
+        self.running = running
         self.after_values = after_values
         self.tally = tally
         self.typed = typed

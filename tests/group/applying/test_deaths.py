@@ -128,7 +128,8 @@ def test_after_two_deaths_the_call_can_be_skipped(kind: Any, name: str, beside: 
         node.deadly = [b"bad"] * 3
         await node.write(*[b"a", b"b"][:beside], b"bad", *[b"c", b"d"][:beside], keyed=keyed)
         assert await node.restart()
-        assert (alarm := await node.restart())
+        alarm = await node.restart()
+        assert alarm
         assert node.deadly == [b"bad"]
         assert keyed or (alarm.index or 0) >= beside
         await node.group.admin.skip(alarm.instance, alarm.index, alarm.checksum)
@@ -146,7 +147,8 @@ def test_two_deadly_neighbours_are_held_in_turn_and_a_retry_costs_one_death(kind
         node.deadly = [b"x"] * 3 + [b"y"] * 2
         await node.write(b"a", b"b", b"x", b"y", b"c")
         for left, retry in (3, True), (2, False), (0, False):
-            assert (alarm := await node.restart())
+            alarm = await node.restart()
+            assert alarm
             assert len(node.deadly) == left
             await node.group.admin.skip(alarm.instance, alarm.index, alarm.checksum, retry=retry)
             await node.sim.sleep(1)
@@ -167,7 +169,7 @@ def test_a_call_that_has_succeeded_runs_once_more_without_an_operator() -> None:
     Lone(Plain).play(story)
 
 
-def test_deaths_in_different_calls_do_not_add_up_and_the_end_of_a_call_clears_its_count() -> None:
+def test_the_end_of_a_call_clears_its_count() -> None:
     async def story(node: Lone) -> None:
         await node.write(b"a", b"b", b"c")
         for node.deadly in [b"b", b"c", b"b"], [b"b"], [b"b"]:

@@ -94,6 +94,11 @@ class _Choice(NamedTuple):
     stands_in: bool = False
 
 
+class _Watchers(NamedTuple):
+    on_switch: Callable[[GroupSchema, GroupSchema], object]
+    on_prepared: Callable[[Prepared], object]
+
+
 class CodeInForce:
     """The typed ``machines`` of one group. ``applies(id)``: whether a state machine must still apply this instance.
 
@@ -135,12 +140,11 @@ class CodeInForce:
         self.converting = False
         #: Whether the group has needed code that this node lacks, since its last restore.
         self.has_missed = False
-        self._watcher: Callable[[GroupSchema, GroupSchema], object] = lambda old, new: None
         self.prepared: Prepared | None = None
         #: The exception of the last prepared conversion in this process.
         self.error: Exception | None = None
         self._again_at: int | None = None
-        self._on_prepared: Callable[[Prepared], object] | None = None  # None: the group has no verdicts
+        self._watchers: _Watchers | None = None  # None: the group has no verdicts
 
     def watch(
         self, call: Callable[[GroupSchema, GroupSchema], object], on_prepared: Callable[[Prepared], object]
@@ -149,7 +153,7 @@ class CodeInForce:
 
         Calls ``on_prepared`` with each conversion that needs a verdict.
         """
-        self._watcher, self._on_prepared = call, on_prepared
+        self._watchers = _Watchers(call, on_prepared)
 
     # -- the versions of the kind
 
@@ -288,7 +292,7 @@ class CodeInForce:
         schemas = self.schemas()
         has_tables = schemas.has_tables(self.kind, old) or schemas.has_tables(self.kind, new)
         return (
-            has_tables and self.begun and self._on_prepared is not None and not schemas.same_code(self.kind, old, new)
+            has_tables and self.begun and self._watchers is not None and not schemas.same_code(self.kind, old, new)
         )
 
     def note_attempt(self, instance: int) -> None:
@@ -322,8 +326,8 @@ class CodeInForce:
             prepared.failed, self.error = True, error
         self.running.end()
         self.converting, self.waits, self.prepared = False, True, prepared
-        assert self._on_prepared is not None
-        self._on_prepared(prepared)
+        assert self._watchers is not None
+        self._watchers.on_prepared(prepared)
 
     def discard(self, version: int) -> None:
         """Drops the prepared states, if there are any. ``version`` stays in force."""
@@ -354,9 +358,10 @@ class CodeInForce:
             else:
                 serve_with(machine, found, new=True)
                 self._took_over(id_)
-        if not any(each.stands_in for each in choices.values()):  # stand-in code may have a different __init__
+        # Stand-in code may have a different __init__.
+        if self._watchers and not any(each.stands_in for each in choices.values()):
             old = self.schemas().schema(self.kind, min(self.taking.version, version - 1)) if self.begun else {}
-            self._watcher(old, self.schemas().schema(self.kind, version))
+            self._watchers.on_switch(old, self.schemas().schema(self.kind, version))
         self.running.end()
         self.converting, self.converted_at, self.begun = False, instance if self.begun else -1, True
         self._note(version, choices)
