@@ -21,7 +21,6 @@ import deadly
 import paxos
 from commands import printed
 from deadly import Risky
-from marks import nightly
 from nodes import book
 from paxos.native.engine._running import CallSlots
 from process_cluster import DEADLINE, MakeCluster, Node, wait_until
@@ -70,11 +69,14 @@ class Supervised:
         return all(found) and found[0]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("how", "kind", "status"),
     [
         ("segfault", "Risky", -signal.SIGSEGV),
-        *nightly(("memory", "Apart", -signal.SIGKILL), ("regex", "Apart", 75), ("gil", "Risky", 75)),
+        ("memory", "Apart", -signal.SIGKILL),
+        ("regex", "Apart", 75),
+        ("gil", "Risky", 75),
     ],
 )
 def test_other_groups_return_by_themselves_and_the_group_after_one_command(

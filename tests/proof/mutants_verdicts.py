@@ -224,8 +224,8 @@ VERDICTS: Final[tuple[Mutant, ...]] = (
         "conversion-without-verdict",
         "38: a conversion that succeeds here needs no verdict",
         "group/system/deploy/code_in_force.py:prepare",
-        "self._on_prepared(prepared)",
-        "prepared.failed and self._on_prepared(prepared)",
+        "self._watchers.on_prepared(prepared)",
+        "prepared.failed and self._watchers.on_prepared(prepared)",
         hunt="explore conversion",
     ),
     Mutant(

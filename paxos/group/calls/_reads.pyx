@@ -5,7 +5,7 @@ from libc.stdint cimport int64_t, uint64_t
 from paxos.native.engine._meter cimport Meter
 from paxos.native.engine._queues cimport clock_now
 from paxos.native.engine._receiver cimport Callers
-from paxos.native.engine._running cimport QUERY, RunningCall
+from paxos.native.engine._running cimport RunningCall
 from paxos.native.engine._wakeups cimport Wakeups, complete, complete_in_row
 
 import threading
@@ -185,9 +185,7 @@ cdef class WaitingReads:
         cdef int64_t begun = clock_now(&meter.clock), now
         cdef int outer = self.running.enter(-1, False)
         try:
-            self.running.begin(QUERY, 0, len(read.queries))
-            if len(read.queries) == 1:
-                self.running.note(0, read.queries[0])
+            self.running.begin_queries(read.queries)
             if read.count is None:
                 answers = machine.read_batch(read.queries)
             else:

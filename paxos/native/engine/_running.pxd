@@ -44,7 +44,7 @@ cdef class RunningCall:
     # Takes a slot for the present thread. Give the result to `leave`.
     cdef int enter(self, int64_t instance, bint apart) noexcept
     cdef void leave(self, int outer) noexcept
-    cdef void note(self, int64_t index, object call) noexcept
+    cdef int begin_queries(self, object queries) except -1
     cpdef int begin(self, int phase, int64_t part=*, int64_t calls=*) except -1
     cpdef void end(self) noexcept
     cpdef object track(self, int64_t machine, list values)

@@ -2,6 +2,7 @@
 """Notes which calls run now, where the native thread and the next process can read it. See the stub _running.pyi."""
 cimport cython
 from cpython.buffer cimport PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.math cimport INFINITY
 from libc.stdint cimport int64_t, uint32_t
 from libc.stdio cimport snprintf
@@ -53,6 +54,14 @@ cdef class CallSlots:
         self.__init__(bytearray(SIZE))
 
 
+cdef inline void _note(RunningCall running, int64_t index, object call) noexcept:
+    cdef Slot *s = &running.slots.watch.slots[running.at]
+    running.slots.serial += 1
+    s.serial, s.index, s.call[0] = running.slots.serial, index, 0
+    if running.typed and isinstance(call, bytes):
+        memcpy(s.call, PyBytes_AS_STRING(call), min(<size_t>PyBytes_GET_SIZE(call) + 1, sizeof(s.call) - 1))
+
+
 @cython.final
 cdef class RunningCall:
     def __cinit__(self):
@@ -88,20 +97,18 @@ cdef class RunningCall:
         if self.blank.instance == self.suspect != -1:
             self.inquiry.check(phase, part)
         cdef Slot *s = &self.slots.watch.slots[self.at]
-        self.note(-1, None)
+        _note(self, -1, None)
         s.limit = INFINITY if phase == CONVERSION or 0 <= s.instance < self.proven else calls * self.limit
         s.part, s.phase = part, phase
         return 0
 
-    cdef void note(self, int64_t index, object call) noexcept:
-        cdef Slot *s = &self.slots.watch.slots[self.at]
-        self.slots.serial += 1
-        s.serial, s.index, s.call[0] = self.slots.serial, index, 0
-        if self.typed and call is not None:
-            if isinstance(call, bytes):
-                memcpy(s.call, <const char *><bytes>call, min(<size_t>len(<bytes>call) + 1, sizeof(s.call) - 1))
-            elif isinstance(call, EncodedCall):
-                self.note(index, (<EncodedCall>call).data)
+    cdef int begin_queries(self, object queries) except -1:
+        cdef Py_ssize_t count = len(queries)
+        self.begin(QUERY, 0, count)
+        if self.typed and count == 1:
+            query = queries[0]
+            _note(self, 0, (<EncodedCall>query).data if isinstance(query, EncodedCall) else query)
+        return 0
 
     cpdef void end(self) noexcept:
         self.slots.watch.slots[self.at].phase = 0
@@ -109,7 +116,7 @@ cdef class RunningCall:
     cpdef object track(self, int64_t machine, list values):
         self.begin(VALUE, machine)
         if len(values) == 1:
-            self.note(0, values[0])
+            _note(self, 0, values[0])
             return [values[0]]
         cdef TrackedValues batch = TrackedValues(values)
         batch.running, batch.instance, batch.taken = self, self.blank.instance, -1
@@ -145,13 +152,14 @@ cdef class _Tracker:
         return self
 
     def __next__(self):
+        cdef RunningCall running = self.batch.running
         if self.count >= len(<list>self.batch):
             self.batch.taken = -1
-            self.batch.running.note(-1, None)
+            _note(running, -1, None)
             raise StopIteration
         value = (<list>self.batch)[self.count]
         self.batch.taken = self.count
-        self.batch.running.note(self.count, value)
+        _note(running, self.count, value)
         self.count += 1
         return value
 
