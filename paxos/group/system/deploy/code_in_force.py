@@ -291,9 +291,7 @@ class CodeInForce:
         """Whether a change of the version takes two steps. This depends only on the schemas, so all processes agree on it."""
         schemas = self.schemas()
         has_tables = schemas.has_tables(self.kind, old) or schemas.has_tables(self.kind, new)
-        return (
-            has_tables and self.begun and self._watchers is not None and not schemas.same_code(self.kind, old, new)
-        )
+        return has_tables and self.begun and self._watchers is not None and not schemas.same_code(self.kind, old, new)
 
     def note_attempt(self, instance: int) -> None:
         """Call this if a failed conversion runs again at the end of ``instance``."""
