@@ -109,7 +109,8 @@ import asyncio, ctypes, sys, paxos.recipes
 from paxos.native.engine import _running
 async def main(path, address, phase, seconds):
     _running.end_process_after(int(seconds))
-    async with paxos.Node.open(path, node_id=1, cluster={1: address}, kinds={"a": paxos.recipes.Counter}, stuck_limit=0.1) as node:
+    kinds = {"a": paxos.recipes.Counter}
+    async with paxos.Node.open(path, node_id=1, cluster={1: address}, kinds=kinds, stuck_limit=0.1) as node:
         running = node._runtime.first.applier.running
         running.run(9, lambda: (running.begin(getattr(_running, phase)), ctypes.PyDLL(None).sleep(8)))
 asyncio.run(main(*sys.argv[1:]))

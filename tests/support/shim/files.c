@@ -316,14 +316,16 @@ static void refuse_into(int fd, const char *what) {
     struct stat st;
     if (shim_undoing && shim_classify(fd, &st) == FD_FILE) shim_die(what);
 }
-/* A start makes SQLite's index of a WAL and the file of a lease anew. So their bytes after a power loss mean nothing. */
+/* A start makes SQLite's index of a WAL and the file of a lease anew. So their bytes after a power loss mean nothing.
+ * Those of running-calls are only a hint. */
 static bool is_built_anew(int fd) {
     char link[64], path[PATH_MAX];
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
     ssize_t n = readlink(link, path, sizeof path - 1);
     path[n < 0 ? 0 : n] = 0;
     const char *name = strrchr(path, '/');
-    return name && (strstr(name, "-shm") || strstr(name, ".lease")); /* " (deleted)" may follow */
+    /* " (deleted)" may follow. */
+    return name && (strstr(name, "-shm") || strstr(name, ".lease") || strstr(name, "running-calls"));
 }
 void *mmap(void *address, size_t size, int protection, int flags, int fd, off_t offset) {
     if ((protection & PROT_WRITE) && (flags & MAP_SHARED) && !(flags & MAP_ANONYMOUS) && !is_built_anew(fd))
