@@ -42,7 +42,8 @@ from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.background import Guard, Shared
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Tasks
-from paxos.machine.statemachine import StateMachineFactory, has_marks, stores_state
+from paxos.machine.replicated import limit_calls
+from paxos.machine.statemachine import StateMachineFactory, has_marks, stores_state, unwrapped
 from paxos.node.archive.archiver import Archiver
 from paxos.node.archive.backlog import Backlog
 from paxos.node.archive.checkpoint_uploads import CheckpointUploads
@@ -223,6 +224,8 @@ class _GroupBuilder:
             shared = platform.shared.get(name)
             machines = MarkedMachines(*common, engine, self._folders, alarms, platform.whole_after, shared)
         self.deaths.watch(id_, name, machines)
+        for machine in own.values():
+            limit_calls(unwrapped(machine), platform.call_clock)
 
         # Timeouts must fire even during a slow `apply`. So proposals and reads use the background of the node.
         state = GroupState(engine, self._own[0], name, own)

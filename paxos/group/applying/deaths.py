@@ -93,7 +93,7 @@ class Deaths:
     def watch(self, group: int, name: str, machines: Machines) -> None:
         """Call this for each new group. Holds the value in which the process has died twice."""
         running, typed = machines.running, machines.agreed.typed.machines.values()
-        limit = max([getattr(each, "time_limit", 10) or math.inf for each in typed], default=0)
+        limit = max([getattr(each, "time_limit", None) or math.inf for each in typed], default=0)
         running.attach(self.slots, group, group_title(name).encode(), bool(typed), limit)
         running.prove(machines.results.tail_end)
         if (suspect := self.suspects.get(group)) is None:

@@ -1,5 +1,6 @@
 cimport cython
 from libc.stdint cimport uint64_t
+from paxos.machine._call_limit cimport CallLimit
 from paxos.machine.codec._values cimport Codec
 
 # The stub _transaction.pyi explains the class.
@@ -7,11 +8,12 @@ from paxos.machine.codec._values cimport Codec
 cdef class TableTransaction:
     cdef readonly dict tables
     cdef public Py_ssize_t least_room
+    cdef public CallLimit limit
     cdef bint has_node
     cdef uint64_t written
     cdef Codec codec
     cdef frozenset exempt
-    cdef dict attributes        # as they were at the last commit
+    cdef list names, values     # the attributes at the last commit; an exempt one has the value MISSING
     cdef int queries            # the number of running queries
 
     # Of the open transaction:
@@ -35,7 +37,8 @@ cdef class TableTransaction:
     cdef object nested(self, function, machine, tuple args, dict kwargs)
     cdef object nested_query(self, function, machine, tuple args, dict kwargs)
     cdef dict attributes_of(self, machine)
-    cdef bint has_attributes(self, machine, dict attributes) except -1
+    cdef dict saved(self)
+    cdef bint has_attributes(self, machine) except -1
     cdef bint differs(self, machine, dict attributes) except -1
     cpdef int accept_attributes(self, machine) except -1
     cdef int reset_attributes(self, machine) except -1
