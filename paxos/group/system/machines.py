@@ -24,7 +24,7 @@ from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.failed_calls import CallUndone, Decided, Unlimited
 from paxos.machine.outcomes import refused
 from paxos.machine.statemachine import StateMachine, stores_state
-from paxos.native.engine._receiver import TrackedValues
+from paxos.native.engine._running import TrackedValues
 from paxos.native.protocol._codec import checksum
 
 #: Stands for the outcome of a skipped command until its batch has ended.
@@ -87,6 +87,7 @@ class Machines(Storage):
         #: The checksums of the results and of the state.
         self.results = self.system.results
         self.agreed = self.system.agreed
+        self.running = self.agreed.typed.running
         #: The epoch at instance 0.
         self.first_epoch = first_epoch
         if first_epoch:
@@ -184,7 +185,7 @@ class Machines(Storage):
                         break
             ids = [id_ for id_, _ in values]
             agreed.check_values(ids)
-            if begun is not None or self.skips.reaches(instance):
+            if begun is not None or self.skips.reaches(instance) or instance == self.running.suspect:
                 results = self._apply_runs(instance, values, done, begun or Begun(runs, step or Step.of(runs), total))
             elif ids == [self._only]:  # the usual case in a node with many groups
                 results = [self._apply_one(ids[0], instance, values[0][1])]
@@ -268,8 +269,14 @@ class Machines(Storage):
             for value in (*skips.instances.get(instance, ()), *skips.rulings.of(instance))
             if value.index >= first and (at := begun.find(id_, value.index, rest)) is not None
         }
-        if not (self.typed_in_memory and self._machines[id_].commands_of):
-            return self._apply_without({at for at in ruled if skips.is_left_out(ruled[at])}, id_, instance, values)
+        is_typed = self.typed_in_memory and self._machines[id_].commands_of
+        omitted = {at for at in ruled if not is_typed and skips.is_left_out(ruled[at])}
+        if skips.succeeded(instance):
+            self.running.prove(instance + 1)
+        if instance == self.running.suspect:
+            self.running.inquiry.identify(begun, id_, [at for at in range(len(values)) if at not in omitted])
+        if not is_typed:
+            return self._apply_without(omitted, id_, instance, values)
         # Each call keeps its index, so a node that has paused in the batch computes the same as a replay.
         calls = [*map(Decided, values, outcomes), *values[len(outcomes) :]]
         for at, value in ruled.items():
@@ -293,7 +300,7 @@ class Machines(Storage):
             if values:
                 self.results.void()
             return [None] * len(values)  # this state machine has applied the instance already
-        batch = TrackedValues(values) if len(values) != 1 else values.copy()
+        batch = self.running.track(id_, values)
         try:
             results = self._machines[id_].apply_batch(instance, batch)
         except BaseException:
@@ -307,5 +314,6 @@ class Machines(Storage):
             )
         # Copy other sequence types into a list here, because a faulty type could raise exceptions in later code.
         results = results if type(results) is list else list(results)
+        self.running.end()
         self.results.tally.add(instance, id_, results, self._machines[id_].commands_of is not None)
         return results

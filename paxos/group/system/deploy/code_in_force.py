@@ -12,7 +12,7 @@ from __future__ import annotations
 import traceback
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -50,6 +50,11 @@ from paxos.machine.replicated import (
     state_in,
 )
 from paxos.machine.statemachine import StateMachine, has_marks, stores_state
+from paxos.native.engine._running import CONVERSION, RunningCall
+from paxos.native.protocol._codec import checksum
+
+#: A trial belongs to no instance. Its deaths are counted under this number.
+_TRIAL: Final = -2
 
 
 @dataclass(slots=True)
@@ -89,6 +94,11 @@ class _Choice(NamedTuple):
     stands_in: bool = False
 
 
+class _Watchers(NamedTuple):
+    on_switch: Callable[[GroupSchema, GroupSchema], object]
+    on_prepared: Callable[[Prepared], object]
+
+
 class CodeInForce:
     """The typed ``machines`` of one group. ``applies(id)``: whether a state machine must still apply this instance.
 
@@ -117,6 +127,7 @@ class CodeInForce:
         self.machines = {id_: machines[id_] for id_ in code.schema}
         self._code = code
         self._applies = applies
+        self.running = RunningCall()
         self._layouts: dict[int, Schema] = {}  # the schemas of the current states; empty before the first version
         self.taking = Taking(1, {id_: type(machine) for id_, machine in self.machines.items()})
         #: The state machines whose code this node lacks.
@@ -129,12 +140,11 @@ class CodeInForce:
         self.converting = False
         #: Whether the group has needed code that this node lacks, since its last restore.
         self.has_missed = False
-        self._watcher: Callable[[GroupSchema, GroupSchema], object] = lambda old, new: None
         self.prepared: Prepared | None = None
         #: The exception of the last prepared conversion in this process.
         self.error: Exception | None = None
         self._again_at: int | None = None
-        self._on_prepared: Callable[[Prepared], object] | None = None  # None: the group has no verdicts
+        self._watchers: _Watchers | None = None  # None: the group has no verdicts
 
     def watch(
         self, call: Callable[[GroupSchema, GroupSchema], object], on_prepared: Callable[[Prepared], object]
@@ -143,7 +153,7 @@ class CodeInForce:
 
         Calls ``on_prepared`` with each conversion that needs a verdict.
         """
-        self._watcher, self._on_prepared = call, on_prepared
+        self._watchers = _Watchers(call, on_prepared)
 
     # -- the versions of the kind
 
@@ -281,9 +291,7 @@ class CodeInForce:
         """Whether a change of the version takes two steps. This depends only on the schemas, so all processes agree on it."""
         schemas = self.schemas()
         has_tables = schemas.has_tables(self.kind, old) or schemas.has_tables(self.kind, new)
-        return (
-            has_tables and self.begun and self._on_prepared is not None and not schemas.same_code(self.kind, old, new)
-        )
+        return has_tables and self.begun and self._watchers is not None and not schemas.same_code(self.kind, old, new)
 
     def note_attempt(self, instance: int) -> None:
         """Call this if a failed conversion runs again at the end of ``instance``."""
@@ -301,6 +309,7 @@ class CodeInForce:
         """Converts the states for ``version``, but keeps the old ones in use. Raises UnknownVersion, and errors of the host."""
         choices, prepared = self._choose_needed(version, instance), Prepared(instance, version)
         self.converting, self.error = True, None
+        self.running.begin(CONVERSION, version)
         try:
             if self.schemas().lacks_reverse(self.kind, self.taking.version, version):
                 raise TypeError("the group has the newer code, which has no reverse. So only `upgrade` can help")
@@ -313,9 +322,10 @@ class CodeInForce:
                 raise
             traceback.clear_frames(error.__traceback__)  # they hold the half-made state
             prepared.failed, self.error = True, error
+        self.running.end()
         self.converting, self.waits, self.prepared = False, True, prepared
-        assert self._on_prepared is not None
-        self._on_prepared(prepared)
+        assert self._watchers is not None
+        self._watchers.on_prepared(prepared)
 
     def discard(self, version: int) -> None:
         """Drops the prepared states, if there are any. ``version`` stays in force."""
@@ -331,6 +341,7 @@ class CodeInForce:
         """Switches to ``version``: creates new states, or converts those of the previous version. Raises UnknownVersion."""
         choices = self._choose_needed(version, instance)
         self.converting = True
+        self.running.begin(CONVERSION, version)
         if (prepared := self.prepared) is not None:
             for action in prepared.actions:
                 action()
@@ -345,9 +356,11 @@ class CodeInForce:
             else:
                 serve_with(machine, found, new=True)
                 self._took_over(id_)
-        if not any(each.stands_in for each in choices.values()):  # stand-in code may have a different __init__
+        # Stand-in code may have a different __init__.
+        if self._watchers and not any(each.stands_in for each in choices.values()):
             old = self.schemas().schema(self.kind, min(self.taking.version, version - 1)) if self.begun else {}
-            self._watcher(old, self.schemas().schema(self.kind, version))
+            self._watchers.on_switch(old, self.schemas().schema(self.kind, version))
+        self.running.end()
         self.converting, self.converted_at, self.begun = False, instance if self.begun else -1, True
         self._note(version, choices)
 
@@ -416,6 +429,10 @@ class CodeInForce:
 
     def try_upgrade(self, goal: Goal) -> Counts:
         """Converts the states in memory, and drops the result. Raises each error of the conversion."""
+        return self.running.run(_TRIAL, self._try_upgrade, (goal,))
+
+    def _try_upgrade(self, goal: Goal) -> Counts:
+        self.running.begin(CONVERSION, checksum(self._code.name.encode()))  # corrected code gets a new trial
         return summed(convert_state(*arguments, trial=True) for arguments in self._moves(goal))
 
     def _moves(self, goal: Goal) -> Iterator[tuple[StateMachine, type, Schema, Steps]]:
