@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from mmap import mmap
 from pathlib import Path
 from typing import Protocol
 
@@ -17,6 +18,7 @@ from paxos.group.tasks.background import Background, NodeBackground, Workers
 from paxos.machine._call_limit import CallClock
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.engine._node_engine import GroupEngine, NodeEngine
+from paxos.native.engine._running import SIZE
 from paxos.node.archive.archive_format import Archive
 from paxos.node.archive.store_requests import RunApart
 from paxos.node.cluster.restore_group import STRIDE
@@ -53,6 +55,8 @@ class Platform:
     """The data directory. The state machines of groups keep their files below it."""
     addresses: Mapping[int, str]
     """The addresses in ``cluster=``, by node."""
+    call_slots: mmap | bytearray = field(default_factory=lambda: bytearray(SIZE))
+    """Memory that outlives the process, for the calls that run now."""
     call_clock: CallClock = field(default_factory=CallClock)
     free_space: Callable[[], int] = lambda: 0
     """Returns the free bytes on the volume of the data directory."""

@@ -45,6 +45,7 @@ from paxos.machine.statemachine import (
     has_snapshot,
 )
 from paxos.native.engine._node_engine import GroupEngine
+from paxos.native.engine._running import SIZE
 from paxos.native.engine.engine_status import EngineStatus
 from paxos.node.archive.archive_format import Archive
 from paxos.node.assemble import assemble
@@ -322,6 +323,7 @@ class SimReplica:
         self.leaders: dict[int, Leader] = {}  # by group: the newest leadership that this process has seen
         self.restored = 0  # how often state machines were restored from a checkpoint
         self.tick_at = 0
+        self.call_slots = bytearray(SIZE)
         self.call_clock = CallClock()  # a test raises its `line_seconds` to make the calls of this node late
         self.skew = 0  # ns by which this machine's wall clock runs ahead
 
@@ -411,7 +413,7 @@ class SimReplica:
             wall_clock=lambda: EPOCH + cluster.now + self.skew, new_maker=new_maker, policy=cluster.policy,
             directory=self.folder.path, addresses={}, simulated=True, strict=not self.copy, manager=_Manager,
             scrub_pause=SCRUB_PAUSE, parts=cluster.parts, whole_after=WHOLE_AFTER[cluster.seed % len(WHOLE_AFTER)],
-            restore_stride=SEED_STRIDE, call_clock=self.call_clock,
+            restore_stride=SEED_STRIDE, call_clock=self.call_clock, call_slots=self.call_slots,
         )  # fmt: skip
 
     def side(self, group: int) -> GroupRuntime | None:

@@ -1,4 +1,4 @@
-"""A part of the workload ``service``: calls that meet an error of the host or the time limit, on some nodes or on all (rule 78)."""
+"""A part of the workload ``service``: calls that meet an error of the host or the time limit (rule 78)."""
 
 from __future__ import annotations
 

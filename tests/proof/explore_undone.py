@@ -1,8 +1,8 @@
 """Explores the vote on an undone call (rule 78), with the stories and faults of ``explore_votes``.
 
-Each call has a letter as its name, and the state is the word of the calls that have succeeded. The calls "p" and "q" always succeed.
-They enclose the others in one instance. Further moments are the first attempt of each node, and the proposal of each
-record. Such a proposal waits until the fault of its moment is complete.
+Each call has a letter as its name, and the state is the word of the calls that have succeeded. The calls "p" and "q" always
+succeed. They enclose the others in one instance. Further moments are the first attempt of each node, and the proposal of each
+record. Such a proposal waits until the fault of its moment is complete. The word "and" joins the steps of a fault.
 """
 
 from __future__ import annotations
@@ -365,7 +365,8 @@ def scope(name: str, about: str, *stories: str, faults: str = "") -> Scope:
 
 
 RECORDS = "Failing|Failed x is proposed"
-FAULTS = "restart 1|3|4|1234, deafen 1|3, wipe 3|4, remove 3|4, promote, again 1|3, skip 1|3, fill 1|3, look 1|3"
+FAULTS = "restart 1|3|4|1234, deafen 1|3, wipe 3|4, fill 1|3"
+ORDERS = "remove 3|4, promote, again 1|3, skip 1|3, look 1|3"
 
 # fmt: off
 SMALL = (
@@ -413,6 +414,7 @@ NIGHTLY = (
         *[story.replace("first", "named|thread") for each in SMALL + PROOFS for story in each.stories],
     ),
     scope("undone-faults", "each fault at each moment of a failure", "first, outcomes OOOO, call 2", faults=FAULTS),
+    scope("undone-orders", "the same for each order of an operator", "first, outcomes OOOO, call 2", faults=ORDERS),
     scope(
         "undone-success", "faults at each moment, if one node has succeeded",
         "first, outcomes OOaO, call 3", faults="restart 3|1234 MMMM, wipe 3 MMMM, restart 1, remove 3, skip 1, save 3",

@@ -72,7 +72,7 @@ class Applier(Receiver):
         agreed = machines.agreed
         marked = machines if isinstance(machines, MarkedMachines) else None
         after_values = self._commit if marked is not None else agreed.plan_wake if agreed.has_timers else None
-        super().__init__(proposals, agreed.times, machines.results.tally, typed, after_values)
+        super().__init__(proposals, agreed.times, machines.results.tally, typed, after_values, machines.running)
         self._engine = engine
         self.state = state
         self.machines = machines

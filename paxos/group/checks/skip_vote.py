@@ -443,6 +443,7 @@ class Skipping:
             for check in comparisons_in(runs):
                 if (verdict := as_verdict(check, 0)) is not None:
                     self._skips.note_checked(verdict.end)
+                    self._applier.running.prove(verdict.end)
         for data in [record for id_, records in runs if id_ == SKIPS for record in records]:
             try:
                 record = record_in(data)

@@ -22,6 +22,10 @@ from paxos.machine.failed_calls import CallUndone
 from paxos.native.engine._node_engine import GroupEngine
 
 
+class DiedTwice(Exception):
+    """Takes the place of a timer or a conversion in which the process has died twice."""
+
+
 @dataclass(slots=True, eq=False)
 class Pause:
     """A group waits at a value, with a state that can go on with or without it (rule 78)."""
@@ -188,6 +192,11 @@ class FailureHandler:
             self._state.fail(error, text)
             return
         self.failed_at = instance
+        if isinstance(error, DiedTwice):
+            text = f"this node stops applying at instance {instance}, but still votes: {error}"
+            self._alarms.sound("apply-failed", "%s", text, instance=instance)
+            self._state.fail(error, text, resumes_from)
+            return
         which, way_out = advice(value, self._state.name)
         self._alarms.sound(
             "apply-failed",
