@@ -75,7 +75,7 @@ class Undone(Votes):
         self.counted: dict[str, set[int]] = defaultdict(set)  # by call: the nodes whose failure may count
         self.finished: set[str] = set()  # the calls that some node has run to their end
         self.refused: set[str] = set()  # the calls whose callers have got an error of the host
-        self.bound: set[int] = set()  # the nodes that have said that a failure counts
+        self.bound: dict[int, str] = {}  # by node: the last call of which it has said that its failure counts
         self.whole: set[str] = set()  # the words that must not end within an instance
         self.complaints: list[str] = []  # an exception in a command would only fail its call
         self.last_undone = ""
@@ -117,7 +117,7 @@ class Undone(Votes):
         outcome = "a" if before and outcome in "OT" else outcome
         if name == "x" and node in self.agreed:
             self.complaints.append(f"node {node} runs a call that it has agreed to skip")
-        if before and node in self.bound and not (name in self.finished or self.retried):
+        if before and self.bound.get(node) == name and not (name in self.finished or self.retried):
             self.complaints.append(f"node {node} runs {name} again without a reason")
         if len(before) > 8:
             self.complaints.append(f"node {node} runs {name} again and again")
@@ -136,7 +136,8 @@ class Undone(Votes):
         if isinstance(message, AskSkip):
             self.question = self.question or message
         elif isinstance(message, SkipReply) and message.counts:
-            self.bound.add(peers._engine.node.node_id)
+            node = peers._engine.node.node_id
+            self.bound[node] = "y" if self.attempts[node, "y"] else "x"
         super().send(peers, receiver, message)
 
     async def see(self, call: Callable[[], Awaitable[str]], *, answer: str = "") -> str | None:  # type: ignore[override]
@@ -340,7 +341,7 @@ class Undone(Votes):
         self.excused = True
         await self.do_kill(node)
         await super().do_wipe(node)
-        self.bound.discard(int(node))
+        self.bound.pop(int(node), None)
         await self.do(outcomes and f"outcomes {outcomes}", f"start {node}", "wait 2")
 
     async def do_join(self) -> None:
