@@ -259,8 +259,8 @@ def test_a_truncated_snapshot_is_refused_and_changes_nothing() -> None:
 
 def test_a_snapshot_of_an_unknown_format_is_refused() -> None:
     data = bytearray(state(filled()))
-    data[0] = 10
-    with pytest.raises(ValueError, match="has format 10; this release knows 9"):
+    data[0] = 11
+    with pytest.raises(ValueError, match="has format 11; this release knows 10"):
         system().restore(io.BytesIO(data))
 
 
