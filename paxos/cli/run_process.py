@@ -117,7 +117,8 @@ async def opened(
             end()
         elif alarm.kind == "restart-needed" and (alarm.cause != "old-copy" or options.get("self_repair", True)):
             # Restart only once for each problem. Otherwise two processes with one id could keep replacing each other.
-            if (problem := (alarm.cause, alarm.group, alarm.instance, alarm.index)) in tried:
+            decision = alarm.text if alarm.cause == "value-skipped" else ""  # a skip may follow a retry
+            if (problem := (alarm.cause, alarm.group, alarm.instance, alarm.index, decision)) in tried:
                 logger.error(
                     "this problem has returned after an automatic restart: find its cause, and restart the node"
                 )

@@ -237,13 +237,13 @@ def test_a_leader_with_a_hanging_disk_is_replaced(make_registers) -> None:  # ty
 
 
 def test_a_leader_with_stuck_python_steps_down_only_above_stuck_limit(make_registers) -> None:  # type: ignore[no-untyped-def]
-    """Below stuck_limit (10 s) nothing happens. Above it the leader steps down."""
+    """Below stuck_limit (15 s) nothing happens. Above it the leader steps down."""
     cluster = make_registers(10)
     leader = leader_of(cluster)
     cluster.run(1)
     ballots = cluster.world.ballots
     cluster.world.pause_python(leader.index, True)
-    cluster.run(9)
+    cluster.run(14)
     assert cluster.world.ballots == ballots
     assert leader.status().role == "leader"
     cluster.run(5)

@@ -50,7 +50,7 @@ from paxos.group.life_cycle.failures import Pause
 from paxos.group.members.member_table import MembershipTable, true_from
 from paxos.group.system.answers import Runs
 from paxos.group.system.failed_calls import as_verdict, comparisons_in
-from paxos.group.system.records import SKIPS, AboutValue, Failed, Failing, Skip, TryAgain
+from paxos.group.system.records import RARE, SKIPS, SYSTEM, AboutValue, Failed, Failing, Skip, TryAgain
 from paxos.group.system.rulings import Ruling
 from paxos.group.system.skip_list import UNDECIDED, ValueId, record_in, value_of
 from paxos.group.tasks.completion import Completion, complete, nanoseconds
@@ -208,17 +208,22 @@ class Skipping:
                     before and behind and self._peers.deadline(PATIENCE) < deadline
                 ):
                     continue
-                recorded = self._skips.is_checked(value.instance) or value.instance < applier.machines.results.tail_end
-                succeeded = recorded or any(each.succeeded or each.reply == Reply.APPLIED for each in answers.values())
+                succeeded = self._has_checksum(value) or any(
+                    each.succeeded or each.reply == Reply.APPLIED for each in answers.values()
+                )
                 sure = [node for node, each in answers.items() if each.reply == Reply.FAILED and not each.restarted]
                 unsure = [node for node in self._members() if node not in sure]
                 return FailedValue(value, what, self._engine.chosen(), self._is_skipped(value), succeeded, unsure)
         raise NotAvailable("this node is still applying the later values: watch its alarms")
 
+    def _has_checksum(self, value: ValueId) -> bool:
+        """Whether the log, or the last process of this node, has recorded the results of the value's instance."""
+        return self._skips.is_checked(value.instance) or value.instance < self._applier.machines.results.tail_end
+
     async def _skip(self, value: ValueId, deadline: int) -> None:
-        if self._applier.pause and self._skips.is_checked(value.instance) and self._skips.decided(value) is None:
+        if self._applier.pause and self._has_checksum(value) and self._skips.decided(value) is None:
             raise Refused(
-                "the log shows that this call has run to its end before, so a skip could lose an acknowledged write. Give the "
+                "a checksum shows that this call has run to its end before, so a skip could lose an acknowledged write. Give the "
                 "nodes what they lack, such as memory. Then repeat this command with --retry (retry=True)"
             )
         await self._win_majority(value, deadline, agree=False)
@@ -440,21 +445,31 @@ class Skipping:
             return  # the state comes from a later checkpoint
         if has_all := instance == self._read or instance == applied + 1 > self._read:
             self._read = instance + 1
-            for check in comparisons_in(runs):
+        for id_, values in runs:
+            for data in values if id_ in (SKIPS, SYSTEM) else ():
+                if id_ == SKIPS:
+                    self._read_record(instance, data, has_all)
+                elif data[:4] == RARE and has_all:
+                    self._read_checksums(data)
+        if self._joins:
+            self.follow_members()
+
+    def _read_checksums(self, data: bytes) -> None:
+        with suppress(UnknownVersion):  # the group stops when it applies the record
+            for check in comparisons_in([(SYSTEM, [data])]):
                 if (verdict := as_verdict(check, 0)) is not None:
                     self._skips.note_checked(verdict.end)
                     self._applier.running.prove(verdict.end)
-        for data in [record for id_, records in runs if id_ == SKIPS for record in records]:
-            try:
-                record = record_in(data)
-            except UnknownVersion as error:
-                self._diverged(instance, Diverged(str(error)))
-                return
-            # After a gap, or after a checkpoint beyond the value, this node may have missed an earlier decision.
-            if isinstance(record, Skip) or (record is not None and has_all and record.instance >= self._applier.sure):
-                self._follow(record, instance)
-        if self._joins:
-            self.follow_members()
+
+    def _read_record(self, instance: int, data: bytes, has_all: bool) -> None:
+        try:
+            record = record_in(data)
+        except UnknownVersion as error:
+            self._diverged(instance, Diverged(str(error)))
+            return
+        # After a gap, or after a checkpoint beyond the value, this node may have missed an earlier decision.
+        if isinstance(record, Skip) or (record is not None and has_all and record.instance >= self._applier.sure):
+            self._follow(record, instance)
 
     def _follow(self, record: AboutValue, instance: int) -> None:
         value, applier = value_of(record), self._applier
