@@ -199,7 +199,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "second-decision-followed",
         "78: a node follows a record, although its checkpoint hides an earlier one",
-        "group/checks/skip_vote.py:learn",
+        "group/checks/skip_vote.py:_read_record",
         " and has_all and record.instance >= self._applier.sure",
         "",
         hunt="explore undone-records",
