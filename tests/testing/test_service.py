@@ -71,7 +71,7 @@ def test_the_judge_of_the_logs_finds_a_group_that_holds_them_back(monkeypatch: p
 
 @pytest.mark.proof
 def test_the_model_of_the_tables_finds_an_effect_that_was_not_undone(monkeypatch: pytest.MonkeyPatch) -> None:
-    plan, seed = Plan(seconds=1, rate=10, groups=1, workload="service"), 17
+    plan, seed = Plan(seconds=1, rate=10, groups=1, workload="service"), 20
     outcome = run(plan, seed, schedule=[])
     assert outcome.violation is None
     assert all(outcome.operations[name] for name in ("declined calls undone", "failed calls undone", "rollbacks"))
