@@ -14,13 +14,19 @@ from opcode import opmap
 from time import monotonic, process_time
 
 cdef extern from "Python.h":
-    "static _Thread_local PyObject *paxos_running_call;"
+    """
+    static _Thread_local PyObject *paxos_running_call;
+    #if PY_VERSION_HEX < 0x030C0000
+    #define py_recursion_remaining recursion_remaining
+    #endif
+    """
     PyObject *running "paxos_running_call"
     ctypedef struct PyFrameObject
     ctypedef int (*Py_tracefunc)(PyObject *, PyFrameObject *, int, PyObject *) except -1
     ctypedef struct PyThreadState:
         Py_tracefunc c_tracefunc
         unsigned long thread_id
+        int py_recursion_remaining
     PyThreadState *PyThreadState_Get()
     void PyThreadState_EnterTracing(PyThreadState *thread)
     void PyThreadState_LeaveTracing(PyThreadState *thread)
@@ -33,6 +39,8 @@ cdef bytes SPIN = bytes([opmap["JUMP_BACKWARD"], 1])
 # A call that is late goes through turns. Each lasts a tick and at least one line, and allows more places for the interruption.
 cdef enum:
     IN_LOOP = 1, AT_NOP = 2, AT_CALL = 3, ANYWHERE = 6
+# A first attempt leaves these levels of recursion unused, because a replay of the call may begin deeper in the stack.
+cdef int SPARE_FRAMES = 100
 
 
 class Interrupted(BaseException):
@@ -94,13 +102,17 @@ cdef class CallLimit:
         running, self.leaves_trace, self.error, self.draws = <PyObject *>self, False, None, None
         if is_limited and self.clock is not None:
             self.thread, self.spent = PyThreadState_Get(), -1       # the time counts from the first tick
-            if not self.is_watched:
+            self.spare = SPARE_FRAMES if (<PyThreadState *>self.thread).py_recursion_remaining > 2 * SPARE_FRAMES else 0
+            (<PyThreadState *>self.thread).py_recursion_remaining -= self.spare
+            if not self.is_watched and self.seconds:
                 (<CallClock>self.clock).watch(self)
         return 0
 
     cdef int stop(self) except -1:
         """Raises TimeoutError if the call was interrupted, even if it has caught the interruption."""
         global running
+        if self.thread != NULL:
+            (<PyThreadState *>self.thread).py_recursion_remaining += self.spare
         running = self.thread = NULL
         if self.spent >= 0:
             self.old_frames = None
@@ -154,7 +166,7 @@ cdef int _trace(PyObject *tracer, PyFrameObject *place, int event, PyObject *arg
     if limit.spent < limit.seconds or not _may_interrupt(limit, frame, event):
         return 0
     if limit.error is None:
-        while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith("paxos.machine."):
+        while frame.f_back is not None and _is_library(frame):
             frame = frame.f_back
         where = f"{os.path.basename(frame.f_code.co_filename)}, line {frame.f_lineno}"
         limit.error = TimeoutError(f"the call was interrupted in {where}, after its time_limit of {limit.seconds:g} s")
@@ -171,10 +183,25 @@ cdef bint _may_interrupt(CallLimit limit, frame, int event) except -1:
     if limit.spent - limit.turn_at > TICK_SECONDS / 2:
         limit.turn, limit.turn_at = limit.turn + 1, limit.spent
     if event == PyTrace_CALL:       # a recursion has no loop; only once, so that its cleanup can run
-        return limit.turn >= AT_CALL and limit.error is None
+        return limit.turn >= AT_CALL and limit.error is None and _is_repeated(limit, frame)
     if frame in limit.old_frames and limit.turn < ANYWHERE:
         # The line `try:` is a NOP, which no enclosing `with` or `finally` covers.
         if limit.turn >= AT_NOP or frame.f_code.co_code[frame.f_lasti] != opmap["NOP"]:
             before, limit.old_frames[frame] = limit.old_frames[frame], frame.f_lasti
             return limit.turn >= IN_LOOP and frame.f_lasti <= before
     return limit.turn >= ANYWHERE
+
+
+cdef bint _is_repeated(CallLimit limit, frame) except -1:
+    """Whether a new frame belongs to the endless part. A deeper helper may be about to release a lock, as in logging."""
+    code, caller = frame.f_code, frame.f_back
+    if caller in limit.old_frames:
+        return True
+    while caller is not None and caller.f_code is not code:
+        caller = caller.f_back
+    return caller is not None
+
+
+cdef bint _is_library(frame) except -1:
+    name = frame.f_globals.get("__name__", "")
+    return name.startswith("paxos.machine.") or name.partition(".")[0] in sys.stdlib_module_names

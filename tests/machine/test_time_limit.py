@@ -375,3 +375,37 @@ async def test_a_real_node_interrupts_queries(tmp_path: Path, kind: type[Plain])
             await caller.execute(kind.fill(1))
             with pytest.raises(TimeoutError, match=r"test_time_limit\.py, line"):
                 await caller.read(kind.search(how), timeout=60)
+
+
+def test_the_interruption_of_a_recursion_spares_the_cleanup_of_its_helpers() -> None:
+    held: list[int] = []
+
+    def release() -> None:
+        held.pop()
+
+    def log() -> None:
+        held.append(1)
+        release()
+
+    def ways(depth: int) -> int:
+        log()
+        return depth and ways(depth - 1) + ways(depth - 1)
+
+    for step in range(10, 30):
+        bench, call = calling(lambda _: ways(99), line_seconds=step * 1e-4)
+        with pytest.raises(CallUndone):
+            bench.run(call)
+        assert not held
+
+
+def test_a_first_attempt_leaves_levels_of_recursion_to_its_replays() -> None:
+    def descend(depth: int) -> None:
+        reached[-1] = depth
+        descend(depth + 1)
+
+    (bench, call), reached = calling(lambda _: descend(0), line_seconds=0), []
+    for each in call, Unlimited(call.data), call:
+        reached.append(0)
+        with pytest.raises(CallUndone):
+            bench.run(each)
+    assert [round(each - reached[0], -1) for each in reached] == [0, 100, 0]

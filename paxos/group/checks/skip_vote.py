@@ -50,7 +50,7 @@ from paxos.group.life_cycle.failures import Pause
 from paxos.group.members.member_table import MembershipTable, true_from
 from paxos.group.system.answers import Runs
 from paxos.group.system.failed_calls import as_verdict, comparisons_in
-from paxos.group.system.records import RARE, SKIPS, SYSTEM, AboutValue, Failed, Failing, Skip, TryAgain
+from paxos.group.system.records import SKIPS, SYSTEM, AboutValue, Failed, Failing, Skip, TryAgain
 from paxos.group.system.rulings import Ruling
 from paxos.group.system.skip_list import UNDECIDED, ValueId, record_in, value_of
 from paxos.group.tasks.completion import Completion, complete, nanoseconds
@@ -59,7 +59,9 @@ from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Future, Signal, Tasks
 from paxos.logger import logger
 from paxos.machine.failed_calls import CallUndone
+from paxos.machine.replicated import expect_replay
 from paxos.native.engine._node_engine import GroupEngine
+from paxos.native.engine._receiver import json_records
 from paxos.status import FailedValue
 
 #: Seconds until the nodes that have not answered are asked again.
@@ -71,6 +73,10 @@ SOON: Final = 0.002
 #: After its first attempt, a paused node waits this many seconds for a decision before it counts as failed. Another member may
 #: begin the call late, or run another group's call up to the time limit first.
 PATIENCE: Final = 15.0
+#: The same after a restart in the middle of the vote. The others have usually decided by then.
+SHORT_PATIENCE: Final = 3.0
+#: A node may have restarted because of a decision within this many instances of the end of its log.
+RECENT: Final = 64
 RESTART: Final = "Restart this node: it then builds its state without the value"
 
 
@@ -156,10 +162,24 @@ class Skipping:
     def await_decisions(self) -> None:
         """Call this at the start. Asks for the decision about each value that an earlier process has agreed to skip."""
         self._joins = self._applier.machines.typed_in_memory
+        self._end_replay_at_stop()
         for values in self._skips.instances.values():
             for value in values:
                 if not self._is_skipped(value):
                     self._tasks.start(self._ask_for_decision(value))
+
+    def _end_replay_at_stop(self) -> None:
+        """The calls behind a value at which the last process stood are in the log, but have never run. So they need the limit."""
+        first = max(self._checkpoints.newest, self._applier.machines.results.tail_end)
+        for value in self._skips.values():
+            _, decided = self._skips.decision(value) or (None, 0)
+            if value.instance >= first and (
+                self._skips.held(value.instance) or (decided and decided + RECENT > self._replayed)
+            ):
+                self._replayed = min(self._replayed, value.instance)
+                for machine in self._applier.machines.agreed.typed.machines.values():
+                    expect_replay(machine, self._replayed)
+                return
 
     async def _ask_for_decision(self, value: ValueId) -> None:
         """Polls the other nodes for the decision, because they may trim the skip record before this node has seen it.
@@ -224,7 +244,7 @@ class Skipping:
         if self._applier.pause and self._has_checksum(value) and self._skips.decided(value) is None:
             raise Refused(
                 "a checksum shows that this call has run to its end before, so a skip could lose an acknowledged write. Give the "
-                "nodes what they lack, such as memory. Then repeat this command with --retry (retry=True)"
+                "nodes what they lack, such as memory or a higher recursion limit. Then repeat this command with --retry (retry=True)"
             )
         await self._win_majority(value, deadline, agree=False)
         try:
@@ -290,7 +310,7 @@ class Skipping:
         is_new = value.instance >= self._replayed and ruling == Ruling()
         if isinstance(pause.error, CallUndone) and is_new:
             self._store(value, Ruling(held=pause.error.what, outcome=pause.error.outcome))
-        else:
+        elif not (ruling.counts or ruling.announced_at):
             self._applier.failures.give_up(pause)
         self._tasks.start(self._wait_for_decision(pause, ruling))
 
@@ -308,7 +328,8 @@ class Skipping:
         return self._is_skipped(value) or (again and self._skips.decided(value) is None)
 
     async def _wait_for_decision(self, pause: Pause, before: Ruling) -> None:
-        applier, value, seconds, until = self._applier, pause.value, SOON, self._peers.deadline(PATIENCE, 6)
+        applier, value, seconds = self._applier, pause.value, SOON
+        until = self._peers.deadline(SHORT_PATIENCE if before.held else PATIENCE, 6)
 
         def is_over() -> bool:
             return applier.pause is not pause or self._is_decided(value, before)
@@ -328,6 +349,8 @@ class Skipping:
                     await self._fail_if_all_have(value, {node for node, each in answers.items() if each.counts})
             # A failed node fetches the checkpoint of a member that is too far ahead to vouch for the call.
             is_late = self._engine.now() >= until or any(each.reply == Reply.APPLIED for each in answers.values())
+            failed = [each.counts for each in answers.values() if each.reply == Reply.FAILED]
+            is_late |= seconds >= AGAIN and len(failed) == len(self._members()) and not all(failed)
             if is_late and not (is_over() or applier.stopped or self._proposed):
                 applier.failures.give_up(pause)
                 applier.suspend()  # the table of groups needs the instances that the pause has dropped
@@ -445,12 +468,11 @@ class Skipping:
             return  # the state comes from a later checkpoint
         if has_all := instance == self._read or instance == applied + 1 > self._read:
             self._read = instance + 1
-        for id_, values in runs:
-            for data in values if id_ in (SKIPS, SYSTEM) else ():
-                if id_ == SKIPS:
-                    self._read_record(instance, data, has_all)
-                elif data[:4] == RARE and has_all:
-                    self._read_checksums(data)
+        for id_, data in json_records(runs):
+            if id_ == SKIPS:
+                self._read_record(instance, data, has_all)
+            elif has_all:
+                self._read_checksums(data)
         if self._joins:
             self.follow_members()
 

@@ -30,6 +30,7 @@ from paxos.machine.codec.classes import type_name
 from paxos.machine.failed_calls import REPORTS
 from paxos.machine.replicated import Replicated
 from paxos.machine.statemachine import StateMachine, stores_state, unwrapped
+from paxos.native.engine._receiver import json_records
 from paxos.native.protocol._codec import checksum
 
 _BEGINNINGS: Final = Check.BEGINNING, Verdict.BEGINNING
@@ -64,10 +65,9 @@ class LocalFailures:
 def comparisons_in(runs: Runs) -> list[Check | Verdict]:
     """Returns the Check and Verdict records of an instance. Both refer to earlier instances."""
     found = []
-    for id_, run in runs:
-        for data in run if id_ == SYSTEM else ():
-            if data.startswith(_BEGINNINGS) and isinstance(record := decode(data), Check | Verdict):
-                found.append(record)
+    for id_, data in json_records(runs):
+        if id_ == SYSTEM and data.startswith(_BEGINNINGS) and isinstance(record := decode(data), Check | Verdict):
+            found.append(record)
     return found
 
 

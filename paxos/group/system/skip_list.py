@@ -232,6 +232,8 @@ class SkipList:
         ruling = self.rulings[value := value_of(record)]
         if ruling.failed_at or (self.decided(value) or UNDECIDED) <= instance:
             return
+        if isinstance(record, Failing) and self._files is None:
+            return  # a tool has nobody to ask, and no decision may follow
         if isinstance(record, Skip):
             self.decide(value, instance, False)
         elif isinstance(record, TryAgain) and instance > ruling.retried_at:
@@ -271,7 +273,6 @@ class SkipList:
             return Skip(*value), at
         return (TryAgain(*value), ruling.retried_at) if ruling.retried_at else None
 
-    def decisions(self) -> list[tuple[AboutValue, int]]:
-        """Returns :meth:`decision` for all values that have one."""
-        values = {value for each in self.instances.values() for value in each} | dict(self.rulings.items()).keys()
-        return [*filter(None, map(self.decision, sorted(values)))]
+    def values(self) -> list[ValueId]:
+        """Returns the values that have an entry or a ruling, in the order of the log."""
+        return sorted({value for each in self.instances.values() for value in each} | dict(self.rulings.items()).keys())

@@ -117,7 +117,7 @@ def _has_other_attributes(owner: type, annotated: Collection[str]) -> bool:
     reached = [name for name, _ in members if _library_defines(owner, name) or name == "__post_init__"]
     reached += [name for base in own_classes(owner) if not of_library(base) for name in _commands(base)]
     for member in (member for wanted in reached for name, member in members if name == wanted):  # `reached` grows
-        methods = (member.fget, member.fset) if isinstance(member, property) else (inspect.unwrap(member),)
+        methods = (member.fget, member.fset) if isinstance(member, property) else [*_layers(member)]
         for name, assigns in [use for each in methods if inspect.isfunction(each) for use in uses_of_self(each)]:
             is_property = isinstance(inspect.getattr_static(owner, name, None), property)
             if name in beyond or (assigns and name not in annotated and not is_property):
@@ -125,6 +125,13 @@ def _has_other_attributes(owner: type, annotated: Collection[str]) -> bool:
             if name not in reached:
                 reached.append(name)
     return False
+
+
+def _layers(member: object) -> Iterator[object]:
+    """Yields a method, and each function that its decorators wrap."""
+    yield member
+    if inspect.unwrap(member) is not member:  # type: ignore[arg-type]
+        yield from _layers(member.__wrapped__)  # type: ignore[attr-defined]
 
 
 def _commands(base: type) -> list[str]:

@@ -17,6 +17,9 @@ _R = TypeVar("_R")
 _T = TypeVar("_T")
 _AfterValues: TypeAlias = Callable[[int, int, list[bytes], list[object]], object]
 
+def json_records(runs: Sequence[tuple[int, list[bytes]]]) -> list[tuple[int, bytes]]:
+    """Returns the library's rare records in an instance, each with its reserved id. Most instances have none."""
+
 def raw_size(values: list[Any]) -> int:
     """Returns the number of bytes that the values take in a chunk, or -1 unless they all have the type ``bytes``."""
 

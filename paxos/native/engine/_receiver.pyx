@@ -39,6 +39,7 @@ from paxos.machine.failed_calls import CallUndone
 cdef uint32_t RESERVED = statemachine.RESERVED
 cdef uint32_t JSON_KIND = 0x1101    # the first bytes of a JSON-encoded record; see group/system/records.py
 cdef Meter UNUSED = Meter()         # a placeholder, so that compiled code need not check for None
+cdef bytes JSON_PREFIX = int(JSON_KIND).to_bytes(4, "little")
 cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
 
 
@@ -49,6 +50,11 @@ def raw_size(list values not None):
             return -1
         size += 4 + len(<bytes>value)
     return size
+
+
+def json_records(runs):
+    return [(machine, data) for machine, values in runs if machine >= RESERVED and machine != CALLS
+            for data in values if machine != SYSTEM or (<bytes?>data).startswith(JSON_PREFIX)]
 
 
 cdef bint _is_batch(const ChunkHead *head, const uint8_t *body, CallHead *record) noexcept nogil:

@@ -158,9 +158,8 @@ def _numbers(source: ArchiveSource) -> dict[str, int]:
 
 def _recovered(source: ArchiveSource) -> SalvagedGroup:
     # A value stays skipped even if the decision came after the restore point.
-    late = [
-        batch_value(SKIPS, [each.encode()]) for each, at in source.skips.decisions() if each.instance < source.end <= at
-    ]
+    decisions = filter(None, map(source.skips.decision, source.skips.values()))
+    late = [batch_value(SKIPS, [each.encode()]) for each, at in decisions if each.instance < source.end <= at]
     checkpoint = next((Checkpoint("the archive", source.store.files, each) for each in source.checkpoints), None)
     numbers = _numbers(source)
     return SalvagedGroup(

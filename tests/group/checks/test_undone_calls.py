@@ -29,6 +29,8 @@ class Shop(paxos.Replicated):
         self.stock[name] = self.stock.get(name, 0) + 1
         self.emit("added", name)
         self.host(name)
+        for _ in range(100 * name.startswith("long")):
+            pass
         if name == "bug":
             raise KeyError(name)
         return sum(self.stock.values())
@@ -225,6 +227,25 @@ def test_a_late_failure_counts_only_without_a_restart(options: dict[str, Any], r
         sim.heal()
         await sim.sleep(2 * PATIENCE)
         assert [sim.failed(node, sim.name) for node in (1, 2, 3)] == [restarted] * 3
+
+    sim.play(story)
+
+
+def test_the_calls_behind_a_held_one_have_their_limit_after_a_restart() -> None:
+    sim = Shops()
+
+    async def story() -> None:
+        await sim.crash(3)
+        for replica in sim.cluster.replicas:
+            replica.call_clock.line_seconds = 0.1
+        await sim[1].execute(Shop.add("a"), timeout=30)
+        with pytest.raises(paxos.PaxosError):
+            await sim[1].execute_many([Shop.add("bad"), Shop.add("long")], timeout=30)
+        await sim.sleep(10)
+        await sim.restart(1, 2)
+        await sim.until(lambda: sim.failed(1, ""))
+        await sim[1].admin.skip(*sim.group(1).applier.machines.failed)
+        await sim.until(lambda: "TimeoutError" in sim.alarms[-1].text)
 
     sim.play(story)
 
