@@ -328,7 +328,7 @@ def skip(instance: int, index: int, checksum: str, group: str | None, retry: boo
 
     async def skip_in(client: Operator, name: str) -> tuple[str, FailedValue | None]:
         status = await _group(client, name).status()
-        failure = None if status.hangs else await client.ask("NEXTFAILURE", TIMEOUT, group=name, before=0)
+        failure = None if status.hangs else await client.ask("NEXTFAILURE", TIMEOUT, name=name, before=0)
         await _group(client, name).admin.skip(instance, index, checksum, retry=retry, timeout=TIMEOUT)
         return name, failure
 
@@ -341,9 +341,14 @@ def skip(instance: int, index: int, checksum: str, group: str | None, retry: boo
             return await skip_in(client, name)
 
     name, first = at.run(work, late=f". The value may still be {'retried' if retry else 'skipped'}: repeat the command")
-    click.echo(f"{_value_title(name, (instance, index, checksum))} {'runs again' if retry else 'is skipped'}")
+    effect = "runs again; `paxos status` shows whether it succeeds" if retry else "is skipped"
+    click.echo(f"{_value_title(name, (instance, index, checksum))} {effect}")
     if first is not None and not retry and first.value[:2] == (instance, index):
         _skip_following(at, name, first, yes)
+    elif first is not None and not (retry or first.skipped):
+        raise RequestFailed(
+            f"{group_title(name)} is stopped at another value ({first.what}). {_how_to_skip(name, first)}"
+        )
     click.echo(
         "Now restart each node that has raised the alarm restart-needed, if any. `paxos run` does this by itself"
     )
@@ -353,10 +358,14 @@ def _value_title(name: str, value: tuple[int, int, str]) -> str:
     return f"{group_title(name)}: the value at index {value[1]} of instance {value[0]}"
 
 
+def _how_to_skip(name: str, failure: FailedValue) -> str:
+    return f"To skip it: paxos admin skip {' '.join(map(str, failure.value))}{how_to_name(name)[0]}"
+
+
 def _skip_following(at: Target, name: str, first: FailedValue, yes: bool) -> None:
     while (failure := _next_failure(at, name, first.chosen)) is not None:
         title = f"{_value_title(name, failure.value)} ({failure.what})"
-        how = f"To skip it: paxos admin skip {' '.join(map(str, failure.value))}{how_to_name(name)[0]}"
+        how = _how_to_skip(name, failure)
         if failure.succeeded:
             raise RequestFailed(
                 f"{title} is not skipped, because it has succeeded before. Remove the cause of its failure"
@@ -378,7 +387,7 @@ def _next_failure(at: Target, name: str, before: int) -> FailedValue | None:
     while True:
         try:
             failure: FailedValue | None = at.run(
-                lambda client: client.ask("NEXTFAILURE", TIMEOUT, group=name, before=before)
+                lambda client: client.ask("NEXTFAILURE", TIMEOUT, name=name, before=before)
             )
         except RequestFailed as error:
             if time.monotonic() > begun + TIMEOUT:

@@ -74,7 +74,7 @@ class Operator(Client):
         """Returns the signature of the node's cluster, or an empty string. This call needs no permission."""
         return self._link.cluster_identity.signature
 
-    async def ask(self, name: str, timeout: float = STEP_TIMEOUT, **arguments: object) -> Any:
+    async def ask(self, name: str, /, timeout: float = STEP_TIMEOUT, **arguments: object) -> Any:
         done = self._link.loop.create_future()
         ask(self._link, done, link.TargetGroup(), name, timeout, VERBS[name].encode(arguments))
         return await done

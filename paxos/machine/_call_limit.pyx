@@ -171,7 +171,8 @@ cdef int _trace(PyObject *tracer, PyFrameObject *place, int event, PyObject *arg
         where = f"{os.path.basename(frame.f_code.co_filename)}, line {frame.f_lineno}"
         limit.error = TimeoutError(f"the call was interrupted in {where}, after its time_limit of {limit.seconds:g} s")
         limit.error.__cause__ = Interrupted()       # has the traceback, even if the call catches it
-    raise limit.error.__cause__
+        raise limit.error.__cause__
+    raise Interrupted       # a new one, because the traceback of the first would grow with each `except`
 
 
 cdef bint _may_interrupt(CallLimit limit, frame, int event) except -1:

@@ -55,4 +55,4 @@ def of_library(kind: type) -> bool:
 
 def of_recipe(code: object) -> bool:
     """Whether a class or a function belongs to a recipe. No transaction undoes the changes of a recipe's attributes."""
-    return str(code.__module__).startswith("paxos.recipes.")
+    return str(getattr(code, "__module__", "")).startswith("paxos.recipes.")

@@ -327,7 +327,7 @@ def _failure(parts: Any, what: str, codecs: Sequence[ClassCodec], letter: bytes)
     """Returns the error for an undeclared exception."""
     (module, name), text = parts[0][0], parts[1]
     effect = "Nothing was changed" if letter == _UNDONE else "Its changes before the exception stay"
-    error = CommandFailed(f"{what} has raised {name}: {text}. {effect}")
+    error = CommandFailed(f"{what} has raised {name}{text and ': '}{text}. {effect}")
     known = _BUILT_IN.get(name, Exception) if module == "builtins" else Exception  # a search of all classes is slow
     with contextlib.suppress(_NoResult):  # the cause is optional: the message already names the exception
         error.__cause__ = _exception(parts, codecs, [known])

@@ -522,7 +522,7 @@ def test_skip_skips_a_value_that_the_service_cannot_apply(tmp_path: Path, capsys
             assert await skip(alarm.instance, alarm.index, "poison") == 1
             assert "must have 8 hexadecimal digits" in capsys.readouterr().err
             assert await skip(alarm.instance, alarm.index, alarm.checksum) == 0
-            assert "build their state again" in capsys.readouterr().out
+            assert "restart-needed" in capsys.readouterr().out
             assert [alarm.cause for alarm in alarms] == ["apply-failed", "value-skipped"]
         async with cluster(tmp_path, 1, machine=KvStateMachine) as nodes:
             await nodes[1].propose(v.encode_set(b"k", b"v", 0))

@@ -402,13 +402,14 @@ def test_an_index_is_rebuilt_after_a_restart_and_after_a_fetched_checkpoint(mach
         world.partition([1, 2], [3])
         for number in range(60):
             await world.node(1).execute(Users.add(f"{number}" * 10_000), timeout=30)
+        await world.sleep(10)  # the others trim their logs
         world.heal()
         await world.settle()
         assert world.cluster.replicas[2].restored, "node 3 has fetched a checkpoint"
         assert (len(behind.index), behind.callback) == (61, callback)
         assert await world.node(3).execute(Users.add("7" * 10_000)) == 8
 
-    with SimCluster(machine, tuning=paxos.Tuning(checkpoint_instances=10)) as world:
+    with SimCluster(machine, tuning=paxos.Tuning(checkpoint_instances=10, log_hold=0)) as world:
         world.run(story(world))
 
 

@@ -211,7 +211,8 @@ class Applier(Receiver):
                 self.after_stamp = pass_time if self.marked is None else partial(watched, pass_time)
             else:
                 self.after_stamp = agreed.keys.forget if agreed.keys else None  # only the general path adds keys
-            self.fast_path = not (self.failures.paused or self.machines.skips.reaches(self.applied + 1))
+            skips = self.machines.skips
+            self.fast_path = skips.last <= self.applied >= skips.rulings.last and not self.failures.paused
 
     def close_fast_path(self) -> None:
         """Makes the next instances arrive as events."""

@@ -244,7 +244,7 @@ class Skipping:
         if self._applier.pause and self._has_checksum(value) and self._skips.decided(value) is None:
             raise Refused(
                 "a checksum shows that this call has run to its end before, so a skip could lose an acknowledged write. Give the "
-                "nodes what they lack, such as memory or a higher recursion limit. Then repeat this command with --retry (retry=True)"
+                "nodes what they lack, such as memory or a higher recursion limit. Then add --retry (retry=True)"
             )
         await self._win_majority(value, deadline, agree=False)
         try:
@@ -352,10 +352,15 @@ class Skipping:
             failed = [each.counts for each in answers.values() if each.reply == Reply.FAILED]
             is_late |= seconds >= AGAIN and len(failed) == len(self._members()) and not all(failed)
             if is_late and not (is_over() or applier.stopped or self._proposed):
-                applier.failures.give_up(pause)
+                missing = [node for node in self._members() if not (node in answers and answers[node].counts)]
+                applier.failures.give_up(
+                    pause, f". Nodes {missing} report no failure at their first attempt" * bool(missing)
+                )
                 applier.suspend()  # the table of groups needs the instances that the pause has dropped
             await self._changed.until(is_over, self._engine.now() + nanoseconds(seconds))
             seconds = min(2 * seconds, ASK_FOR_DECISION if applier.stopped else AGAIN)
+        if self._skips.decision(value) and not self._skips.rulings[value].failed_at:
+            await self._tasks.sleep(AGAIN)  # the operator must get the answer first: the next call may end this process
         if applier.pause is pause:
             self._go_on(pause)
 

@@ -222,7 +222,7 @@ class FailureHandler:
         self.pause, self.paused = pause, True
         self._on_pause(pause)
 
-    def give_up(self, pause: Pause) -> None:
+    def give_up(self, pause: Pause, more: str = "") -> None:
         """Lets a paused group count as failed (rule 17). It can still go on."""
         if self._state.stopped:
             return
@@ -237,7 +237,7 @@ class FailureHandler:
             "the state machine has stopped at instance %d%s: %s. This node applies no values, but still votes. It goes on by "
             "itself if another node has applied the call, or if the nodes decide that it fails; see docs/how-to/repair.md%s. "
             "Add --retry (retry=True) to run the call again instead, without a time limit",
-            value.instance, which, why, way_out, instance=value.instance, index=value.index, checksum=value.checksum,
+            value.instance, which, f"{why}{more}", way_out, instance=value.instance, index=value.index, checksum=value.checksum,
             error=error,
         )  # fmt: skip
         text = f"the state machine of this node has stopped at instance {value.instance}: {error_repr(error)}"

@@ -103,6 +103,7 @@ class Machines(Storage):
         self.table_at: int | None = None
         #: After CallUndone: the instance that the next :meth:`apply` continues (rule 78).
         self.begun: Begun | None = None
+        self._is_ruled = False  # whether `skips` may concern the present instance
 
     @property
     def last(self) -> MutableMapping[int, int]:
@@ -124,7 +125,8 @@ class Machines(Storage):
         Raises OtherResults if this execution differs from an earlier one. After CallUndone or ValueHeld, call it again with the
         same instance as soon as ``skips`` says how to go on.
         """
-        if (is_ruled := self.skips.reaches(instance)) and self.begun is None and (held := self.skips.held(instance)):
+        self._is_ruled = instance <= self.skips.last or instance <= self.skips.rulings.last
+        if self._is_ruled and self.begun is None and (held := self.skips.held(instance)):
             self.failed = held[0]
             raise ValueHeld(held[1])
         for record in comparisons_in(runs) if self.begun is None else ():
@@ -135,7 +137,7 @@ class Machines(Storage):
                 raise
             if isinstance(record, Check):
                 self.results.apply(instance, record, self._comparable(instance))
-        if is_ruled and self.skips.voids(instance):
+        if self._is_ruled and self.skips.voids(instance):
             self.results.void()
         results = self._apply(instance, runs)
         if self.agreed.typed.unchecked:
@@ -185,7 +187,7 @@ class Machines(Storage):
                         break
             ids = [id_ for id_, _ in values]
             agreed.check_values(ids)
-            if begun is not None or self.skips.reaches(instance) or instance == self.running.suspect:
+            if begun is not None or self._is_ruled or instance == self.running.suspect:
                 results = self._apply_runs(instance, values, done, begun or Begun(runs, step or Step.of(runs), total))
             elif ids == [self._only]:  # the usual case in a node with many groups
                 results = [self._apply_one(ids[0], instance, values[0][1])]

@@ -81,7 +81,8 @@ class SkipList:
         #: The skipped values whose effects are in the state of this node.
         self._applied: frozenset[ValueId] = frozenset()
         self.rulings = Rulings(files)
-        self._last = -1  # the highest instance of a decision in `instances`
+        #: The highest instance of a decision in ``instances``.
+        self.last = -1
         self._checked = 0  # recorded checksums show that the nodes have applied the instances below this one
         if files is None or FILE not in files.names():
             return
@@ -92,14 +93,10 @@ class SkipList:
                 raise damaged(files, FILE, repr(line[:80]))
             value = ValueId(int(found[1]), int(found[2]), found[3])
             self.instances.setdefault(value.instance, {})[value] = int(found[4])
-            self._last = max(self._last, int(found[4]))
+            self.last = max(self.last, int(found[4]))
             if found[5] == "1":
                 self._applied |= {value}
             self._withdraw(value)
-
-    def reaches(self, instance: int) -> bool:
-        """Whether an entry or a ruling concerns this instance, or a later one."""
-        return instance <= self._last or instance <= self.rulings.last
 
     def is_left_out(self, value: ValueId) -> bool:
         """Whether a chosen record has skipped or failed this value."""
@@ -134,7 +131,7 @@ class SkipList:
             ]
             quarantine_mark.replace(self._files, FILE, "".join(lines).encode())
         self.instances, self._applied = skips, applied
-        self._last = max([at for each in skips.values() for at in each.values()], default=-1)
+        self.last = max([at for each in skips.values() for at in each.values()], default=-1)
 
     def decide(self, value: ValueId, instance: int, applied: bool) -> None:
         """Notes that the record in ``instance`` has decided to skip a value. ``applied``: see :meth:`add`.
@@ -146,7 +143,7 @@ class SkipList:
         except OSError as error:
             logger.error("a skipped value could not be stored, so the next start has to learn it again: %s", error)
             self.instances.setdefault(value.instance, {})[value] = instance
-            self._last = max(self._last, instance)
+            self.last = max(self.last, instance)
 
     def contains_skipped(self, instance: int) -> bool:
         """Whether a checkpoint of this instance may contain the effects of a skipped value (rule 34).
@@ -248,7 +245,7 @@ class SkipList:
     def _withdraw(self, value: ValueId) -> None:
         """Forgets the agreement to skip a call that has failed first. The file may keep it."""
         if self.rulings[value].failed_at and self.instances.get(value.instance, {}).pop(value, 0):
-            self._last = max([at for each in self.instances.values() for at in each.values()], default=-1)
+            self.last = max([at for each in self.instances.values() for at in each.values()], default=-1)
 
     def _rule(self, value: ValueId, ruling: Ruling) -> None:
         try:

@@ -92,7 +92,7 @@ cdef class NodeEngine:
         self.poked = set()
 
     def _configure(self, node_id, nodes, *, window=8, batch_bytes=1 << 20, batch_values=4096, heartbeat_ns=50_000_000,
-                   election_min_ns=300_000_000, election_max_ns=600_000_000, stuck_limit_ns=10_000_000_000,
+                   election_min_ns=300_000_000, election_max_ns=600_000_000, stuck_limit_ns=15_000_000_000,
                    max_value=10 << 20, segment_size=16 << 20, least_segment=1 << 20, max_pending=16384,
                    max_pending_bytes=128 << 20,
                    log_budget=1 << 30, log_hold=0, priority=1, max_wait_ns=0, follow=()):

@@ -13,7 +13,7 @@ from cpython.dict cimport PyDict_GetItem
 from cpython.object cimport PyObject
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
-from libc.string cimport memcpy
+from libc.string cimport memcmp, memcpy
 from paxos.native.engine._admission cimport admission_done
 from paxos.native.engine._call_head cimport CALLS, CALLS_KIND, SYSTEM, CallHead
 from paxos.native.engine._histogram cimport histogram_add
@@ -39,7 +39,6 @@ from paxos.machine.failed_calls import CallUndone
 cdef uint32_t RESERVED = statemachine.RESERVED
 cdef uint32_t JSON_KIND = 0x1101    # the first bytes of a JSON-encoded record; see group/system/records.py
 cdef Meter UNUSED = Meter()         # a placeholder, so that compiled code need not check for None
-cdef bytes JSON_PREFIX = int(JSON_KIND).to_bytes(4, "little")
 cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
 
 
@@ -53,8 +52,13 @@ def raw_size(list values not None):
 
 
 def json_records(runs):
-    return [(machine, data) for machine, values in runs if machine >= RESERVED and machine != CALLS
-            for data in values if machine != SYSTEM or (<bytes?>data).startswith(JSON_PREFIX)]
+    cdef uint32_t machine
+    cdef list found = []
+    for machine, values in runs:
+        for data in values if machine >= RESERVED and machine != CALLS else ():
+            if machine != SYSTEM or (len(<bytes?>data) >= 4 and memcmp(<const char *>data, &JSON_KIND, 4) == 0):
+                found.append((machine, data))
+    return found
 
 
 cdef bint _is_batch(const ChunkHead *head, const uint8_t *body, CallHead *record) noexcept nogil:

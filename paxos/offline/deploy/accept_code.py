@@ -56,6 +56,6 @@ def _still_holds(stop: StoppedVersion, kind: str, files: Files | None) -> bool:
             f"{kind_title(kind)} has stopped at instance {stop.instance}. This node has neither a checkpoint of the state before "
             "it nor a frozen copy of the old code, so new code could change acknowledged writes. Add the copy to the new code "
             "with `paxos freeze MODULE:CLASS --from OLD_CHECKOUT`, start the node, stop it when the group has failed again, and "
-            "repeat this command. Or start the old code, and leave out the value with `paxos admin skip`"
+            "repeat this command. If the alarm names a value, you can instead leave it out with `paxos admin skip`"
         )
     return not 0 < stop.instance < saved

@@ -51,6 +51,7 @@ from paxos.group.system.records import (
     Verdict,
     decode,
 )
+from paxos.group.system.rulings import Rulings, ValueId
 from paxos.group.system.skip_list import SkipList, record_in, value_of
 from paxos.kernel import sync_all
 from paxos.native.log._data_dir import sync_directory
@@ -122,12 +123,21 @@ class SalvagedGroup:
     leadership: int
     """The new cluster's rounds and leadership versions are all higher than ``round`` and ``leadership``."""
     lease: int
+    held: tuple[tuple[ValueId, str], ...] = ()
+    """The calls before which a survivor has stopped, with its reasons. A replay of such a call may never end (rule 78)."""
 
     @classmethod
     def of(cls, judgement: Judgement) -> SalvagedGroup:
         report = judgement.report
         values = ((at, _unchecked(value) if at > report.certain else value) for at, value in judgement.values())
-        return cls(judgement.source, values, report.kept, report.round, report.leadership, judgement.lease)
+        held = []
+        for each in judgement.survivors:
+            with suppress(StorageError, OSError):  # without the file, the new cluster finds the call by its deaths
+                rulings = Rulings(None if each.quarantined else each.log.checkpoint_files(each.group))
+                held += [
+                    (value, one.held) for value, one in rulings.items() if one.held and value.instance < report.kept
+                ]
+        return cls(judgement.source, values, report.kept, report.round, report.leadership, judgement.lease, tuple(held))
 
 
 def _unchecked(value: Value) -> Value:
@@ -509,6 +519,9 @@ class ClusterMaker:
             # Replace old membership changes with no-ops, because they would bring old members back.
             values = ((instance, NOTHING if value.kind == "change" else value) for instance, value in values)
         chain, skips = self._write_values(group, values, chain, (first, end), list(logs.values()))
+        for value, why in recovered.held:
+            if value.instance >= first:
+                skips.hold(value, why)
         for files in targets:
             known = SkipList(files)
             for each in skips.instances.values():

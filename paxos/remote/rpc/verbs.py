@@ -138,7 +138,7 @@ VERBS: Final[dict[str, Verb]] = {
     # for the command line
     "OVERVIEW": Verb("overview", STATUS, _NODE, VerbEffect.NONE, {"every_group": bool}, dict[str, Any]),
     "NEXTFAILURE": Verb(
-        "next_failure", b"PAXOS.SKIP", _NODE, VerbEffect.NODE, {"group": str, "before": int}, FailedValue | None
+        "next_failure", b"PAXOS.SKIP", _NODE, VerbEffect.NODE, {"name": str, "before": int}, FailedValue | None
     ),
     "WAITING": Verb("waiting", ANY_USER, _NODE, result=list[str]),
     "CATCHUP": Verb("catch_up", ANY_USER, _NODE),

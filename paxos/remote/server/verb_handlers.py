@@ -84,8 +84,8 @@ def _try_rollback(calls: LocalNode, done: Completion, drop: list[str], timeout: 
     tasks.start(calls.runtime.cluster.rollbacks.try_reverses(drop, tasks.now() + nanoseconds(timeout)), done)
 
 
-def _next_failure(calls: LocalNode, done: Completion, group: str, before: int, timeout: float) -> None:
-    found = calls.runtime.groups.get(group) if group else calls.group
+def _next_failure(calls: LocalNode, done: Completion, name: str, before: int, timeout: float) -> None:
+    found = calls.runtime.groups.get(name) if name else calls.group
     found.tasks.start(found.skip_vote.next_failure(before, found.tasks.now() + nanoseconds(timeout)), done)
 
 

@@ -74,8 +74,8 @@ class Scene:
         """Waits until the node has forgotten all slow calls. A fast call does not count."""
         await self.sim.sleep(6)
         await self.group.execute(self.bank.deposit(1))
-        second = self.runtime._hangs._round
-        while self.runtime._hangs._round == second:  # the timer of a node takes events, although Python is paused
+        second = self.runtime.hangs._round
+        while self.runtime.hangs._round == second:  # the timer of a node takes events, although Python is paused
             await self.sim.sleep(0.1)
         assert self.recent() == Slowness()
 

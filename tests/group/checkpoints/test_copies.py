@@ -609,7 +609,7 @@ def test_a_restore_hangs_only_without_progress(advances: bool) -> None:
         catch_up = group.fetcher.catch_up = Mock(wraps=group.fetcher.catch_up)
         for _ in range(7):
             await sim.node(1).execute(b"0")
-            await asyncio.sleep(2)
+            await asyncio.sleep(3)
             if advances:
                 group.checkpoints.store.reading.step()
         assert group.state.hangs != advances

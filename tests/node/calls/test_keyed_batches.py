@@ -102,13 +102,13 @@ def test_calls_that_need_no_validation_are_checked_one_by_one(tmp_path: Path) ->
     """The simulator validates each value, so this needs a real node. Its limit for values holds for the record, too."""
     calls: list[tuple[Any, Any]] = [(Bank.deposit(1), str(key)) for key in range(50)]
     calls[3:9] = [
-        (Bank.deposit(1 << 8 * (600 - HEAD)), "long"), (Bank.deposit(1), "k" * 1025), (Bank.deposit(1), ""),
+        (Bank.deposit(1 << 8 * (700 - HEAD)), "long"), (Bank.deposit(1), "k" * 1025), (Bank.deposit(1), ""),
         (Bank.deposit(1), 5), (b"no command", "a"), (Bank.balance(), "b"),
     ]  # fmt: skip
     calls += [(Bank.deposit(1), b"0"), (Bank.deposit(1), "\ud800"), (Bank.deposit(1), "\ud800")]
 
     async def story() -> None:
-        async with paxos.Node.open(tmp_path, node_id=1, cluster=book(1), state_machine=Bank, max_value=600) as node:
+        async with paxos.Node.open(tmp_path, node_id=1, cluster=book(1), state_machine=Bank, max_value=700) as node:
             await node.execute(Bank.deposit(0))
             found = await outcomes(*await begun(node, *calls))
             assert found[3:9] == [ValueTooLarge, *[paxos.ConfigError] * 3, paxos.InvalidValue, TypeError]

@@ -180,9 +180,9 @@ async def test_full_disks_of_a_majority_are_an_outage_although_there_is_a_leader
 @simulated
 async def test_a_node_whose_disks_hang_does_not_say_that_the_cluster_takes_writes(sim: SimCluster) -> None:
     for index in range(3):
-        sim.cluster.world.disk(index, hang=20 * 10**9)
+        sim.cluster.world.disk(index, hang=25 * 10**9)
     with pytest.raises(paxos.OutcomeUnknown):
-        await sim.node(2).propose(b"two", timeout=12)
+        await sim.node(2).propose(b"two", timeout=17)
     seen = await look(sim)
     assert (seen.health, problems(seen)) == ("down", ["the native thread of node 2 stands still"])
 

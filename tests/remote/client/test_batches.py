@@ -478,7 +478,7 @@ def test_typed_reads_share_a_request_and_fail_alone(
             ("linearizable", 1),
             ("stale", 2),
         ]
-        for bad, error in ((broken(Till.share(1)), TypeError), (Till.filler(20_000), ValueTooLarge)):
+        for bad, error in ((broken(Till.share(1)), paxos.InvalidValue), (Till.filler(20_000), ValueTooLarge)):
             assert await outcomes(map(client.read, (Till.share(1), bad, Till.share(2)))) == [12, error, 6]
         sent.clear()
         assert await outcomes(map(client.read, [Till.filler(3000)] * 2)) == [bytes(3000)] * 2
