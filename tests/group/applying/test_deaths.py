@@ -175,7 +175,7 @@ def test_the_end_of_a_call_clears_its_count() -> None:
         for node.deadly in [b"b", b"c", b"b"], [b"b"], [b"b"]:
             assert not await node.restart()
             assert not node.deadly
-        assert not node.sim.cluster.replicas[0].runtime.first.applier.machines.skips.reaches(0)
+        assert not node.sim.cluster.replicas[0].runtime.first.applier.machines.skips.values()
 
     Lone(Plain).play(story)
 
