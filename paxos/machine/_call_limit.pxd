@@ -3,7 +3,7 @@ cimport cython
 @cython.final
 cdef class CallLimit:
     cdef object clock           # None: there is no limit
-    cdef double seconds         # 0: only the recursion is limited
+    cdef double seconds
     cdef bint for_commands
     cdef public bint replays
     cdef bint is_watched        # whether the clock's next tick looks at this limit
@@ -12,7 +12,8 @@ cdef class CallLimit:
     cdef void *thread           # its PyThreadState; NULL: no call with a limit runs
     cdef void *other_tracer     # the trace function of a debugger, or of coverage
     cdef double spent, turn_at, line_seconds
-    cdef int turn, spare
+    cdef int turn
+    cdef int levels             # of recursion, which the thread has got in addition
     cdef dict old_frames        # the stack when the time ran out, with the last position in each frame
     cdef object error           # an exception that must not become an outcome without a vote
     cdef public bint leaves_trace

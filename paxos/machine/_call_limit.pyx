@@ -28,6 +28,7 @@ cdef extern from "Python.h":
         unsigned long thread_id
         int py_recursion_remaining
     PyThreadState *PyThreadState_Get()
+    int Py_GetRecursionLimit()
     void PyThreadState_EnterTracing(PyThreadState *thread)
     void PyThreadState_LeaveTracing(PyThreadState *thread)
     void PyEval_SetTrace(Py_tracefunc function, PyObject *argument)
@@ -39,8 +40,8 @@ cdef bytes SPIN = bytes([opmap["JUMP_BACKWARD"], 1])
 # A call that is late goes through turns. Each lasts a tick and at least one line, and allows more places for the interruption.
 cdef enum:
     IN_LOOP = 1, AT_NOP = 2, AT_CALL = 3, ANYWHERE = 6
-# A first attempt leaves these levels of recursion unused, because a replay of the call may begin deeper in the stack.
-cdef int SPARE_FRAMES = 100
+# Each call counts as beginning at this depth. Otherwise a replay with a deeper stack could fail where the call has succeeded.
+cdef int FIRST_DEPTH = 10
 
 
 class Interrupted(BaseException):
@@ -100,26 +101,28 @@ cdef class CallLimit:
     cdef int start(self, bint is_limited) except -1:
         global running
         running, self.leaves_trace, self.error, self.draws = <PyObject *>self, False, None, None
+        cdef PyThreadState *thread = PyThreadState_Get()
+        self.levels = Py_GetRecursionLimit() - FIRST_DEPTH - thread.py_recursion_remaining
+        thread.py_recursion_remaining += self.levels
         if is_limited and self.clock is not None:
-            self.thread, self.spent = PyThreadState_Get(), -1       # the time counts from the first tick
-            self.spare = SPARE_FRAMES if (<PyThreadState *>self.thread).py_recursion_remaining > 2 * SPARE_FRAMES else 0
-            (<PyThreadState *>self.thread).py_recursion_remaining -= self.spare
-            if not self.is_watched and self.seconds:
+            self.thread, self.spent = thread, -1        # the time counts from the first tick
+            if not self.is_watched:
                 (<CallClock>self.clock).watch(self)
         return 0
 
     cdef int stop(self) except -1:
         """Raises TimeoutError if the call was interrupted, even if it has caught the interruption."""
         global running
-        if self.thread != NULL:
-            (<PyThreadState *>self.thread).py_recursion_remaining += self.spare
+        cdef PyThreadState *thread = PyThreadState_Get()
+        thread.py_recursion_remaining -= self.levels
+        self.levels = 0
         running = self.thread = NULL
         if self.spent >= 0:
             self.old_frames = None
-            if PyThreadState_Get().c_tracefunc == _trace:
+            if thread.c_tracefunc == _trace:
                 if self.other_tracer == NULL:
                     PyEval_SetTrace(NULL, NULL)
-                _set_tracer(PyThreadState_Get(), <Py_tracefunc>self.other_tracer)
+                _set_tracer(thread, <Py_tracefunc>self.other_tracer)
             if self.error is not None:
                 raise self.error
         return 0

@@ -416,8 +416,8 @@ def _needs_no_arguments(kind: type) -> bool:
 
 def limit_calls(root: StateMachine, clock: CallClock) -> None:
     """Puts the ``time_limit`` of a state machine in force. Only a node does so."""
-    if isinstance(root, Replicated):
-        _running_of(root).limit.enforce(clock, root.time_limit or 0, for_commands=id(root) in REPORTS)
+    if isinstance(root, Replicated) and root.time_limit is not None:
+        _running_of(root).limit.enforce(clock, root.time_limit, for_commands=id(root) in REPORTS)
 
 
 def expect_replay(root: StateMachine, end: int) -> None:

@@ -398,14 +398,18 @@ def test_the_interruption_of_a_recursion_spares_the_cleanup_of_its_helpers() -> 
         assert not held
 
 
-def test_a_first_attempt_leaves_levels_of_recursion_to_its_replays() -> None:
+def test_each_attempt_may_recurse_equally_deep() -> None:
     def descend(depth: int) -> None:
         reached[-1] = depth
         descend(depth + 1)
 
     (bench, call), reached = calling(lambda _: descend(0), line_seconds=0), []
-    for each in call, Unlimited(call.data), call:
+
+    def run(each: Any, below: int) -> None:
+        return run(each, below - 1) if below else bench.run(each)
+
+    for each, below in (call, 0), (Unlimited(call.data), 200), (call, 400), (call, 0):
         reached.append(0)
         with pytest.raises(CallUndone):
-            bench.run(each)
-    assert [round(each - reached[0], -1) for each in reached] == [0, 100, 0]
+            run(each, below)
+    assert max(reached) - min(reached) <= 3  # the simulator's tracing takes a few levels

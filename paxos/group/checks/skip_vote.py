@@ -512,6 +512,8 @@ class Skipping:
             and (value == applier.machines.failed or isinstance(record, Skip))
         ):
             self._ask_for_restart(value)
+        if applier.pause is not None and applier.pause.value == value and self._is_skipped(value):
+            applier.failures.take_calls(applier.pause)
         self._changed.notify()
         for decision, proposed in self._proposed.items():
             if value_of(proposed) == value and (

@@ -249,6 +249,12 @@ class FailureHandler:
         system = self._machines.system
         return self._state.cause is pause.cause and not (self._state.tombstoned or system.ahead or system.torn)
 
+    def take_calls(self, pause: Pause) -> None:
+        """Lets new calls wait for the end of a pause, which is near."""
+        if self.can_go_on(pause):
+            self._state.change(StateChange.RESUME)
+            pause.cause = self._state.cause
+
     def resume(self, pause: Pause) -> None:
         """Ends a pause. The caller must apply its instance at once."""
         self.pause, self.paused, self.resumed_at = None, False, pause.value.instance

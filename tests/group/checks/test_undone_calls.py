@@ -204,6 +204,7 @@ def test_with_a_silent_member_the_operator_decides(options: dict[str, Any], retr
             await sim.sleep(5)
         assert sim.runs[1, "bad"] == sim.runs[2, "bad"] == 1
         await sim[2].admin.skip(*value, retry=retry)
+        assert retry or await sim[2].read(Shop.view()) == {"a": 1}
         stock = {"a": 1, "bad": 1} if retry else {"a": 1}
         await sim.agree(1, 2, **stock)
         with contextlib.nullcontext() if retry else pytest.raises(paxos.Fenced):
