@@ -222,8 +222,6 @@ class Method:
 
     def _why(self, error: Unstorable, shape: Shape) -> str:
         """Explains why an argument cannot be stored. The advice differs for a recipe, whose annotations users cannot change."""
-        if inspect.isroutine(error.value):
-            return "is a function, which a call cannot carry. Pass a name, or a member of an enum"
         if not isinstance(error, Undeclared):
             return str(error)
         name, base = error.kind.__name__, next(each for each in self.owner.__mro__ if self.name in vars(each))

@@ -86,7 +86,7 @@ def test_a_failed_group_is_named_with_its_alarm_until_it_is_dropped(
         said = printed(3, *AT)
         assert "has failed on node 1" in said
         assert "alarm apply-failed at node 1" in said
-        assert "what to do: Remove the cause" in said
+        assert "what to do: Do what the alarm says" in said
         words = " ".join(said.split())
         assert "The exception: ValueError(" in words
         assert "node.group('shop').admin.skip(" in words

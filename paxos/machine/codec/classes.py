@@ -201,8 +201,8 @@ def _container_of(kind: type) -> Container | None:
     if kind in (types.FunctionType, types.MethodType, types.BuiltinFunctionType):
         raise Unstorable(
             kind,
-            "is a function, which cannot be stored. As the factory of a defaultdict, use a class, or functools.partial "
-            "with a class, as in defaultdict(partial(defaultdict, int)) or defaultdict(partial(float, 1.0))",
+            "is a function, which cannot be stored. As the factory of a defaultdict in the state, use a class, or "
+            "functools.partial with a class, as in defaultdict(partial(defaultdict, int)) or defaultdict(partial(float, 1.0))",
         )
     if kind is object:
         raise Unstorable(
