@@ -1,6 +1,9 @@
 from collections.abc import Callable
 from typing import final
 
+class Interrupted(BaseException):
+    """Ends a call whose time is over."""
+
 @final
 class CallClock:
     """Times the calls of a node. ``later(seconds, call)`` must run ``call`` on a thread that runs no state machine.

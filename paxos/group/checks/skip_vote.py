@@ -120,7 +120,7 @@ class Skipping:
         self._skips = applier.machines.skips
         self._changed = Signal()
         log = engine.recovered()
-        self._replayed = log.chosen
+        self._first_logged, self._replayed = log.first_instance, log.chosen
         # No earlier process of this node has run the instances from this one on. The log cannot tell: it may lack its end.
         self._fresh_from = math.inf if log.formed else 0
         self._read = 0  # this node has read all records from its next instance up to this one
@@ -307,10 +307,12 @@ class Skipping:
     def _on_pause(self, pause: Pause) -> None:
         value, ruling = pause.value, self._skips.rulings[pause.value]
         self._read = max(self._read, value.instance + 1)  # an instance on the fast path has no records
-        is_new = value.instance >= self._replayed and ruling == Ruling()
-        if isinstance(pause.error, CallUndone) and is_new:
+        may_be_decided = ruling.counts or ruling.announced_at > 0
+        if isinstance(pause.error, CallUndone) and value.instance >= self._replayed and ruling == Ruling():
+            may_be_decided = True
             self._store(value, Ruling(held=pause.error.what, outcome=pause.error.outcome))
-        elif not (ruling.counts or ruling.announced_at):
+        # The start reads the files of unapplied values only once, and the table of groups needs their records.
+        if not may_be_decided or value.instance < self._first_logged:
             self._applier.failures.give_up(pause)
         self._tasks.start(self._wait_for_decision(pause, ruling))
 
