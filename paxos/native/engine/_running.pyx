@@ -98,7 +98,7 @@ cdef class RunningCall:
             self.inquiry.check(phase, part)
         cdef Slot *s = &self.slots.watch.slots[self.at]
         _note(self, -1, None)
-        s.limit = INFINITY if phase == CONVERSION or 0 <= s.instance < self.proven else calls * self.limit
+        s.limit = INFINITY if phase == CONVERSION or 0 <= s.instance < self.proven else <double>calls * self.limit
         s.part, s.phase = part, phase
         return 0
 
