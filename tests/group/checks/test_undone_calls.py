@@ -232,6 +232,31 @@ def test_a_late_failure_counts_only_without_a_restart(options: dict[str, Any], r
     sim.play(story)
 
 
+def test_a_node_does_not_wait_for_a_decision_that_cannot_come() -> None:
+    sim = Shops()
+
+    async def story() -> None:
+        await sim.crash(3)
+        await sim.stop_at_bad_call(1, 2)
+        await sim.start(3)
+        await sim.until(lambda: sim.failed(3, ""), PATIENCE / 2)
+        assert "Nodes [3] report no failure at their first attempt" in sim.alarms[-1].text
+
+    sim.play(story)
+
+
+def test_a_failure_that_was_not_undone_is_known_by_its_method_and_error() -> None:
+    async def story() -> None:
+        value = await sim.poison("", 1, 2, 3)
+        group, found = sim.cluster.replicas[0].runtime.first, sim.loop.create_future()
+        group.tasks.start(group.skip_vote.next_failure(0, group.peers.deadline(5)), found)
+        failure = await found
+        assert (failure.value, failure.what, failure.unsure) == (value, "Fussy.apply has raised Bug", [])
+
+    with Failing() as sim:
+        sim.run(story())
+
+
 def test_the_calls_behind_a_held_one_have_their_limit_after_a_restart() -> None:
     sim = Shops()
 
