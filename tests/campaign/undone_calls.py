@@ -19,7 +19,7 @@ class HostError(OSError):
 
 @dataclass(slots=True)
 class Strain:
-    """What the hosts do with one request."""
+    """The behaviour of the hosts for one request."""
 
     cluster: Cluster
     nodes: set[int]

@@ -1,4 +1,4 @@
-"""What a node has promised, or has read in the log, about calls that it could not finish (rule 78).
+"""Stores the promises of a node, and the decisions in its log, about calls that it could not finish (rule 78).
 
 The rulings are in files beside the checkpoints. Each file covers a range of instances, so a new ruling costs the same however
 many there are.
@@ -31,7 +31,7 @@ class ValueId(NamedTuple):
 
 
 class Ruling(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a node does with a call. If the call is neither held nor has failed, it runs without a time limit."""
+    """Tells a node how to treat a call. If the call is neither held nor has failed, it runs without a time limit."""
 
     held: str = ""
     """Why this node stops before the call. Empty: it does not stop."""
@@ -44,7 +44,7 @@ class Ruling(msgspec.Struct, frozen=True, omit_defaults=True):
     retried_at: int = 0
     """The instances of the records ``Failing``, ``Failed`` and the last ``TryAgain``. 0: no such record is known."""
     outcome: bytes = b""
-    """What the caller gets if the call fails."""
+    """The caller gets this outcome if the call fails."""
 
 
 _NONE: Final = Ruling()
