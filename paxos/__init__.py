@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from paxos.machine.deploy.steps import conversion
     from paxos.machine.replicated import Replicated
     from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
+    from paxos.machine.tables.index import Index
     from paxos.machine.tables.table import Table
     from paxos.node.founding import init
     from paxos.node.release import __version__ as __version__
@@ -83,6 +84,7 @@ __all__ = [
     "DamagedState",
     "DiskFull",
     "Diverged",
+    "DuplicateKey",
     "Event",
     "EventRefused",
     "EventsLost",
@@ -90,6 +92,7 @@ __all__ = [
     "FrozenOrderedSet",
     "Group",
     "GroupInfo",
+    "Index",
     "InvalidValue",
     "KeyReused",
     "Leader",
@@ -155,6 +158,7 @@ _MODULES = {
     "machine.deploy.steps": ("conversion",),
     "machine.replicated": ("Replicated",),
     "machine.statemachine": ("Consistency", "SnapshotReader", "SnapshotWriter", "StateMachine"),
+    "machine.tables.index": ("Index",),
     "machine.tables.table": ("Table",),
     "group.members.member_table": ("Member", "Members"),
     "node.founding": ("init",),

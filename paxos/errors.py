@@ -23,6 +23,7 @@ __all__ = [
     "DamagedState",
     "DiskFull",
     "Diverged",
+    "DuplicateKey",
     "EventRefused",
     "EventsLost",
     "Fenced",
@@ -99,6 +100,20 @@ class DiskFull(Refused):
 class InvalidValue(Refused):
     """The value is larger than ``max_value``, an argument of a command is bad, or ``validate`` has refused the value. The
     exception of ``validate`` is in ``__cause__``."""
+
+
+class DuplicateKey(InvalidValue):
+    """A command was undone, because two rows would have had the same key in a unique :class:`Index`.
+
+    Every command declares this exception. So it raises no alarm, and a call with the same idempotency key gets it again.
+    """
+
+    def __init__(self, message: str, index: str = "", key: object = None) -> None:
+        super().__init__(message)
+        #: The name of the index, such as ``"by_invoice"``.
+        self.index = index
+        #: The key in that index.
+        self.key = key
 
 
 class NodeClosed(Refused):

@@ -15,7 +15,7 @@ from typing import Any, ClassVar, Final, NamedTuple, get_args, get_origin
 
 from msgspec import Struct
 
-from paxos.errors import Applied, InvalidValue
+from paxos.errors import Applied, DuplicateKey, InvalidValue
 from paxos.machine import outcomes
 from paxos.machine._calls import CallPlan, Decoder, Query, usual_maker, usual_reader
 from paxos.machine.codec._shapes import Misfit, Shape, first_misfit
@@ -147,7 +147,7 @@ class Method:
         readers: Sequence[ClassCodec],
     ) -> None:
         self.owner, self.name, self.what = owner, name, signature.what
-        self.function, self.raises = declaration.function, declaration.raises
+        self.function, self.raises = declaration.function, (*declaration.raises, DuplicateKey)
         self._in_transaction = declaration.in_transaction
         self._declared = None if declaration.is_query else self.raises
         self.signature = signature

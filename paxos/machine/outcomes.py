@@ -22,7 +22,7 @@ from paxos.machine.codec.classes import slots_in, type_name
 from paxos.machine.codec.errors import Malformed, MissingResource, Unknown, Unstorable
 from paxos.machine.codec.texts import path_to
 from paxos.machine.deploy.imported import FROZEN, is_standard, original
-from paxos.machine.tables.table import Table
+from paxos.machine.tables.table import SortedMapping
 
 _VALUE, _RAISED, _REFUSED, _UNSENDABLE, _EVENT_REFUSED, _FAILED = b"v", b"e", b"r", b"u", b"n", b"f"
 _UNDONE: Final = b"t"  # replaces _FAILED in a transactional class
@@ -40,7 +40,7 @@ _VIEWS: Final[dict[bytes, tuple[type, Callable[[Any], object], Callable[[Any], o
     b"w": (ValuesView, list, lambda values: dict(enumerate(values)).values()),
     b"p": (ItemsView, list, lambda pairs: {hashable([key])[0]: value for key, value in pairs}.items()),
     b"m": (MappingProxyType, dict, MappingProxyType),
-    b"d": (Table, lambda table: dict(table.items()), dict),
+    b"d": (SortedMapping, lambda table: dict(table.items()), dict),
 }
 
 

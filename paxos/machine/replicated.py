@@ -692,6 +692,7 @@ def free_rows(machine: StateMachine) -> None:
     """Empties the tables of an object that does not hold the state. The program may keep that object for ever."""
     for table in stores_in(machine).values():
         table.load(Rows())
+        table.build_indexes()
 
 
 def prepare_state(root: StateMachine, kind: type, schema: Schema, steps: Steps) -> Actions:

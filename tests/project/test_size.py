@@ -14,8 +14,8 @@ from paxos.cli.app import SUBCOMMANDS
 COUNTS = {
     "options": 29,
     "options for tuning": 13,
-    "public errors": 27,
-    "public names": 68,
+    "public errors": 28,
+    "public names": 70,
     "methods of StateMachine": 17,
     "top-level commands": 15,
 }

@@ -45,6 +45,9 @@ def plan(
     tables = pinned(old)
     if not all(stays(name, each, machine, changes) for name, each in tables.items()):
         return None
+    stores = stores_in(machine)
+    if any(len(each.indexes_for(stores[name])) < len(stores[name].specs) for name, each in tables.items()):
+        return None  # a new index takes time, and may refuse the rows
     if (tables_in(machine) and not tables) or (UNDO in schema_of(after) and UNDO not in schema):
         return None  # the class gets its first table or becomes transactional, so `convert` must check the attributes
     nested = [each for each in after.stored.classes if each is not type(machine) and not issubclass(each, enum.Enum)]
@@ -70,7 +73,7 @@ def plan(
         owned.change(new)
         fill(machine, {name: new.get(id(value), value) for name, value in data.items() if name in carried})
         for name, each in tables.items():
-            each.give_to(stores_in(machine)[name])
+            each.give_to(stores[name])
         before.clear(old)
 
     return move

@@ -93,7 +93,14 @@ class Drafts:
         self._tables, hints = self._transaction.tables, rules_of(type(machine)).hints
         for name, real in self._real.items():
             codec = RowCodec(reader, old[name].forms if name in old else {})
-            store = RowStore(self._transaction, real.name, real.key_type, text_of(key_hint(hints[name])), codec)
+            store = RowStore(
+                self._transaction,
+                real.name,
+                real.key_type,
+                text_of(key_hint(hints[name])),
+                codec,
+                specs=real.specs.values(),
+            )
             self._tables[name] = Table(store)
             if name in old:
                 store.load(_with_keys_of(store, old[name]))
@@ -141,21 +148,23 @@ class Drafts:
             draft, old, unchanged = store_of(self._tables[name]), self._old.get(name), Rows()
             rows, decode = draft.rows, RowCodec(final, draft.codec.forms).decode_row
             if old is not None and stays(name, old, self._machine, changes):
-                old.give_to(real)
                 if rows.checksum == (unchanged := old.rows).checksum:
+                    old.give_to(real)
                     untouched.append(name)
                     continue
+                real.codec.adopt(old.forms)
             for key, data in Stored(real.key_type, {}, rows).encoded():
                 if data == unchanged.get(key):
                     continue
                 try:
                     rows.swap(key, real.codec.encode_row(row := decode(data)))
                 except Unstorable as error:
-                    where = f"{real.name}[{decode_key(real.key_type, key)!r:.100}]{path_to(error.value, row)}"
+                    where = real.location(key) + path_to(error.value, row)
                     raise refusal(where, error) from None
                 if why := real.misfit(key, row):
                     raise TypeError(why)
             real.load(rows)
+            real.build_indexes()
         return untouched
 
 
@@ -164,7 +173,7 @@ def _with_keys_of(table: RowStore, old: Stored) -> Rows:
         return old.rows.copy()
     rows = Rows()
     for key, row in old.encoded():
-        rows.swap(table.bound(decode_key(old.key_type, key), False), row)
+        rows.swap(table.encoded(decode_key(old.key_type, key)), row)
     _check_count(table.name, old.rows.count, rows.count)
     return rows
 

@@ -25,6 +25,7 @@ from paxos.machine.inspection import of_library
 from paxos.machine.state import StateSpec
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables.binding import is_transactional
+from paxos.machine.tables.declared import indexes_of
 
 #: Maps each key to a type, as text. It is the same on every Python. A key is a noun and a name, such as ``class Order``.
 #: A key for a part adds ``_PART`` and the part's name, as in ``class Order/field note``.
@@ -96,7 +97,7 @@ def _library_keys(state: StateSpec) -> Iterator[str]:
     """Yields the schema keys that a recipe declares. The library tracks changes to them with its own ``versions``."""
     for base in filter(of_library, state.rules.owner.__mro__):
         yield from (f"attribute {name}" for name in annotated_names(base))
-        yield from (f"command {name}" for name in vars(base))
+        yield from (f"{noun} {name}" for name in vars(base) for noun in ("command", "index"))
     for kind in filter(of_library, state.logged.classes):
         yield from (f"class {type_name(kind)}", f"event {type_name(kind)}")
 
@@ -108,6 +109,8 @@ def _entries(state: StateSpec) -> Iterator[tuple[str, str]]:
         (f"attribute {name}", shape.text + _default(rules.owner, name)) for name, shape in rules.attributes.items()
     )
     yield from ((f"attribute {name}", _UNANNOTATED) for name in state.unannotated)
+    for index in indexes_of(rules.owner):
+        yield f"index {index.name}", f"{index.table} by {', '.join(index.fields)}" + ", unique" * index.unique
     for name, method in rules.commands.methods.items():
         yield f"command {name}", f"a command that returns {method.signature.result.text}"
         for each in method.signature.parameters.values():
@@ -165,7 +168,7 @@ def differences(stored: Schema, own: Schema) -> list[str]:
             continue
         if whole == CODE:
             change = "is new" if key not in stored else "has changed" if key in own else "is gone"
-            declared = [f"{sort} {part.partition('.')[2]}" for sort in ("attribute", "command")]
+            declared = [f"{sort} {part.partition('.')[2]}" for sort in ("attribute", "command", "index")]
             if all((each in stored) == (each in own) for each in declared):  # otherwise it is reported separately
                 code.append(f"{part} {change}")
             continue

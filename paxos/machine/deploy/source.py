@@ -39,6 +39,7 @@ from paxos.machine.deploy.syntax import (
     text_of,
 )
 from paxos.machine.methods import Declaration
+from paxos.machine.tables.index import Index
 
 #: The kinds of entry point into the user's code. "hook" includes ``wake``. "class" is the rest of the class body, with the
 #: classes of the state, the arguments and the events.
@@ -149,7 +150,7 @@ class _Outline:
         name, *more = _names(node) or [""]
         value = vars(kind).get(name)
         is_inherited = any(name in vars(each) for each in self.others)  # a library may call it
-        if more:
+        if more or isinstance(value, Index):
             return "class"
         if isinstance(value, Declaration) and not (value.is_query and is_inherited):
             return "query" if value.is_query else "command"
@@ -270,7 +271,8 @@ class Reach:
         if piece in self.outline.members:
             self._of_self |= text.of_self
             # `self` also escapes to a decorator, and to a function that is assigned in the class body.
-            is_method = any(hasattr(vars(piece.holder).get(name), "__get__") for name in _names(piece.node))
+            values = map(vars(piece.holder).get, _names(piece.node))
+            is_method = any(hasattr(each, "__get__") and not isinstance(each, Index) for each in values)
             is_wrapped = (
                 is_method and not is_ordinary_method(piece.node) and getattr(piece.node, "value", True) is not None
             )

@@ -1,4 +1,4 @@
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, Self, TypeVar, final
 
 from typing_extensions import disjoint_base
@@ -6,7 +6,9 @@ from typing_extensions import disjoint_base
 from paxos.machine._call_limit import CallLimit
 from paxos.machine.codec._shapes import Shape
 from paxos.machine.codec.row_codec import RowCodec
+from paxos.machine.tables._entries import Entries
 from paxos.machine.tables._rows import Rows
+from paxos.machine.tables.index import IndexSpec
 
 _T = TypeVar("_T")
 
@@ -21,19 +23,33 @@ class RowStore:
     codec: Final[RowCodec]
     name: Final[str]
     key_type: Final[Any]
+    specs: Final[dict[str, IndexSpec]]
+    indexes: Final[list[Entries]]
+    """The indexes that are built. Only a draft of a conversion lacks some, until its code reads them."""
     def __init__(
         self, transaction: TableTransaction, name: str, key_type: Any, key_text: str, codec: RowCodec,
-        shape: Shape | None = None,
+        shape: Shape | None = None, specs: Iterable[IndexSpec] = (),
     ) -> None: ...  # fmt: skip
-    def load(self, rows: Rows) -> None:
+    def load(self, rows: Rows, indexes: Iterable[Entries] = ()) -> None:
         """Replaces the content, which no undo brings back. An open transaction must not have used a row of the table."""
 
+    def build_indexes(self) -> None:
+        """Builds the missing indexes, outside a transaction. Raises DuplicateKey, TypeError or ValueError."""
+
+    def entries(self, spec: IndexSpec) -> Entries:
+        """Returns an index, with the changes of this thread's transaction."""
+
+    def location(self, encoded: bytes) -> str: ...
     def misfit(self, key: bytes, row: object) -> str:
         """Returns where and why a row does not fit the annotation of the table, or an empty text."""
 
-    def bound(self, key: object, is_prefix: bool) -> bytes: ...
+    def encoded(self, key: object, is_bound: bool = False, is_prefix: bool = False) -> bytes: ...
     def scan(self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool) -> Iterator[Any]:
-        """Yields keys, rows, or pairs of both, from ``low`` on and before ``high``."""
+        """Yields keys, rows, pairs of both, or None for each row, from ``low`` on and before ``high``."""
+
+    def scan_index(
+        self, spec: IndexSpec, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool
+    ) -> Iterator[Any]: ...
 
 @disjoint_base
 class BaseTable:

@@ -7,6 +7,9 @@ a list of their values is enough to restore them. Sums wrap around on purpose.
 
 From time to time, a long transaction *releases* the rows that its code can no longer reach: it stores them, and forgets their
 objects. Reference counts decide this, and they differ between Pythons. So no outcome may depend on what was released.
+
+Rows change in place, so the indexes lag behind them. Each read of an index, each release and the commit first bring the entries of
+the held rows up to date (rule 79).
 """
 cimport cython
 from cpython.dict cimport PyDict_Next
@@ -18,11 +21,13 @@ from paxos.machine.codec._shapes cimport misfit_in_row
 from paxos.machine.codec._values cimport Codec, is_scalar
 from paxos.machine._checksums cimport checksum_of_bytes, joined_checksum
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
+from paxos.machine.tables._entries cimport Entries, row_key
 from paxos.machine.tables._keys cimport decode_key, encode_key
 from paxos.machine.tables._rows cimport Rows
 
 import zlib
 from functools import partial
+from operator import attrgetter
 from weakref import getweakrefcount
 
 from paxos.machine.codec.errors import Unstorable
@@ -63,6 +68,7 @@ cdef class HeldRow:
     cdef object row             # or MISSING
     cdef bytes before, stored   # the row's bytes in the table before it was held, and now
     cdef bint is_mutable
+    cdef tuple indexed          # the values of the fields, as the indexes have them; None: as in `before`
 
     cdef str location(self, part):
         return self.store.location(self.key) + path_to(part, self.row)
@@ -93,17 +99,33 @@ cdef class HeldRow:
             self.stored = data
         return 0
 
+    cdef list moves(self):
+        """Returns what :meth:`reindex` must do, or None. Raises TypeError or ValueError if a field cannot be a part of a key."""
+        if not self.store.indexes:
+            return None
+        if self.indexed is None:
+            self.indexed = self.store.values_of(self.store.codec.read_row(self.before) if self.before else MISSING)
+        if self.store.has_values(self.row, self.indexed):
+            return None
+        return self.store.moves(self.store.indexes, self.key, self.indexed, self.store.values_of(self.row))
+
+    cdef int reindex(self, list moves) except -1:
+        if moves is not None:
+            self.indexed = _move(self.key, moves)
+        return 0
+
     cdef bint release(self) except -1:
         """Stores and forgets the row, if no code can tell. Returns whether it did."""
         try:
             if self.is_mutable and _is_in_reach(self):
                 return False
-            data = self.checked(None)
+            data, moves = self.checked(None), self.moves()
         except Exception:       # the code may still correct the row, or else the commit raises this again
             return False
         if data != self.before:
             self.store.keep_original()
         self.write(data)
+        self.reindex(moves)
         for watch in self.store.transaction.watches:
             (<CallWatch>watch).remove(self, data)
         del self.store.held[self.key]
@@ -111,10 +133,23 @@ cdef class HeldRow:
         return True
 
 
+cdef tuple _move(bytes key, list moves):
+    """Moves the entries of a row, and returns its new values."""
+    cdef tuple values = ()
+    for index, old, old_head, new, new_head in moves:
+        (<Entries>index).move(key, old, old_head, new, new_head)
+        values += new
+    return values
+
+
+cdef inline object _field(row, name):
+    return (<dict>row).get(name) if type(row) is dict else getattr(row, name, None)
+
+
 cdef bint _is_in_reach(HeldRow held) except -1:
     """Whether something outside a row refers to a part of it, or whether a decoded copy would differ from it."""
     cdef ContentAccess access
-    cdef list waiting = [held.row]
+    cdef list waiting = [held.row, *(held.indexed or ())]
     cdef dict parts = {}        # by address
     cdef Py_ssize_t outside = 0
     while waiting:
@@ -200,6 +235,9 @@ cdef class RowStore:
     cdef bint has_datetimes
     cdef object shape
     cdef Py_ssize_t additions, loops
+    cdef readonly dict specs
+    cdef readonly list indexes
+    cdef tuple fields           # of all indexes, one index after the other
 
     # Of the open transaction:
     cdef bint used
@@ -207,13 +245,22 @@ cdef class RowStore:
     cdef Rows original          # the rows as they were at the beginning; None until a changed row is released
     cdef Rows added             # for each key that was added during a loop: the value of `additions` then; or None
 
-    def __init__(self, TableTransaction transaction not None, name, key_type, str key_text, Codec codec not None, shape=None):
+    def __init__(self, TableTransaction transaction not None, name, key_type, str key_text, Codec codec not None, shape=None,
+                 specs=()):
         self.transaction, self.name, self.key_type, self.key_text, self.codec = transaction, name, key_type, key_text, codec
         self.rows, self.held, self.has_datetimes, self.shape = Rows(), {}, has_datetimes(key_type), shape
         self.weight = zlib.crc32(name.rpartition(".")[2].encode()) | 1
+        self.specs, self.indexes, self.fields = {each.name: each for each in specs}, [], ()
 
-    def load(self, Rows rows not None):
-        self.rows = rows
+    def load(self, Rows rows not None, indexes=()):
+        self.rows, self.indexes = rows, sorted(indexes, key=attrgetter("spec.name"))     # all nodes check them in one order
+        self.fields = tuple([name for index in self.indexes for name in index.spec.fields])
+
+    def build_indexes(self):
+        for spec in self.specs.values():
+            self.entries(spec)
+        self.check_indexes()
+        self.end()
 
     cpdef str misfit(self, bytes key, row):
         if self.shape is None or (found := misfit_in_row(self.shape, row)) is None:
@@ -223,12 +270,9 @@ cdef class RowStore:
             return f"{where} is not a field of {type(found.value).__name__}. Correct the name, or annotate it in that class"
         return f"{where} is {with_class(found.value)}, but must be {found.expected}. Store such a value, or change the annotation"
 
-    cdef str location(self, bytes encoded):
+    cpdef str location(self, bytes encoded):
         key = decode_key(self.key_type, encoded)
         return f"{self.name}[{key if isinstance(key, tuple) else brief(key)!s:.100}]"
-
-    def bound(self, key, bint is_prefix):
-        return self.encoded(key, True, is_prefix)
 
     def scan(self, bytes low, bytes high, bint reverse, bint keys, bint rows):
         cdef Py_ssize_t additions = self.additions
@@ -251,7 +295,7 @@ cdef class RowStore:
                     if keys and rows:
                         yield decode_key(self.key_type, key), self.fetch(key, data)
                     else:
-                        yield self.fetch(key, data) if rows else decode_key(self.key_type, key)
+                        yield self.fetch(key, data) if rows else decode_key(self.key_type, key) if keys else None
                 found = self.visible().before(key) if reverse else self.visible().after(key, False)
         finally:
             self.loops -= 1
@@ -260,7 +304,7 @@ cdef class RowStore:
         """Other threads do not see the released rows, which may still be undone."""
         return self.rows if self.original is None or self.transaction.is_open() else self.original
 
-    cdef bytes encoded(self, key, bint is_bound=False, bint is_prefix=False):
+    cpdef bytes encoded(self, key, bint is_bound=False, bint is_prefix=False):
         try:
             data = encode_bound(self.key_type, key, is_prefix) if is_bound else encode_key(self.key_type, key)
             if self.has_datetimes and (first := self.rows.after(b"", True)) is not None:
@@ -283,6 +327,8 @@ cdef class RowStore:
                 return row
             held = self.hold(key, data)
             held.row, held.is_mutable = row, not is_scalar(row)
+            if self.indexes:
+                held.indexed = self.values_of(row)
         else:
             row, data = held.row, None
         for watch in self.transaction.watches:
@@ -323,7 +369,17 @@ cdef class RowStore:
             raise TypeError(f"{self.name} must be equal on all nodes, so only a command, wake() or a conversion may change it")
         cdef HeldRow held = HeldRow.__new__(HeldRow)
         held.store, held.key, held.row, held.is_mutable = self, key, row, row is not MISSING
-        if self.rows.swap(key, held.checked(None)) is None:
+        data = held.checked(None)
+        held.before = self.rows.get(key)
+        try:
+            held.reindex(held.moves())
+            self.check_indexes()
+        except BaseException:
+            self.undo()
+            raise
+        finally:
+            self.end()
+        if self.rows.swap(key, data) is None:
             self.additions += 1
         return 0
 
@@ -348,6 +404,104 @@ cdef class RowStore:
     cdef keep_original(self):
         if self.original is None:
             self.original = self.undone(self.rows.copy())
+
+    cdef int undo(self) except -1:
+        self.rows = self.undone(self.rows) if self.original is None else self.original
+        for index in self.indexes:
+            (<Entries>index).undo()
+        return 0
+
+    cdef int end(self) except -1:
+        self.used, self.original, self.added = False, None, None
+        for held in self.held.values():
+            (<HeldRow>held).note_size()
+        self.held.clear()
+        for index in self.indexes:
+            (<Entries>index).end()
+        return 0
+
+    # -- indexes
+
+    cpdef Entries entries(self, spec):
+        if self.transaction.is_open():
+            _for_all(_reindex_rows, [*self.held.values()])
+        for index in self.indexes:
+            if (<Entries>index).spec is spec:
+                return index
+        return self.build(Entries(spec))
+
+    cdef Entries build(self, Entries index):
+        cdef HeldRow held
+        found = self.rows.after(b"", True)
+        while found is not None:
+            key, data = found
+            held = self.held.get(key)
+            row = self.codec.read_row(data) if held is None else held.row
+            _move(key, self.moves([index], key, (), tuple([_field(row, name) for name in index.fields])))
+            found = self.rows.after(key, False)
+        self.load(self.rows, [*self.indexes, index])
+        for held in self.held.values():
+            held.indexed = self.values_of(held.row)
+        return index
+
+    def scan_index(self, spec, bytes low, bytes high, bint reverse, bint keys, bint rows):
+        cdef Entries index = self.entries(spec)
+        cdef Rows pinned = index.rows.copy()    # so the loop meets no row twice, no matter when an entry moves
+        cdef HeldRow held
+        cdef bytes entry, key
+        cdef tuple found = pinned.before(high) if reverse else pinned.after(low, True)
+        while found is not None:
+            entry, key = found[0], row_key(found[0], found[1])
+            if (entry < low) if reverse else (high is not None and entry >= high):
+                return
+            if self.transaction.is_open() and (held := self.held.get(key)) is not None:
+                held.reindex(held.moves())
+            if index.rows.blocks is pinned.blocks or index.rows.get(entry) is not None:
+                row = self.fetch(key, None) if rows else None
+                # A command on another thread may have moved an entry, and not yet stored its row.
+                is_raced = self.transaction.thread and not self.transaction.is_open()
+                if row is not MISSING and not (is_raced and self.lacks(index, entry, key)):
+                    if keys:
+                        values = decode_key(index.key_type, entry)
+                        shown = spec.key_of(values) if index.is_unique else (*values, decode_key(self.key_type, key))
+                    yield (shown, row) if keys and rows else shown if keys else row
+            found = pinned.before(entry) if reverse else pinned.after(entry, False)
+
+    cdef bint lacks(self, Entries index, bytes entry, bytes key) except -1:
+        row = self.fetch(key, None)
+        return row is MISSING or index.head(tuple([_field(row, name) for name in index.fields])) != entry.removesuffix(key)
+
+    cdef tuple values_of(self, row):
+        return () if row is MISSING else tuple([_field(row, name) for name in self.fields])
+
+    cdef bint has_values(self, row, tuple values) except -1:
+        """Whether a row still has these very objects in its fields. The parts of keys cannot change in place."""
+        cdef Py_ssize_t at
+        if row is MISSING or not values:
+            return row is MISSING and not values
+        for at in range(len(values)):
+            if _field(row, self.fields[at]) is not values[at]:
+                return False
+        return True
+
+    cdef list moves(self, list indexes, bytes key, tuple old, tuple new):
+        cdef Entries index
+        cdef list moves = []
+        cdef Py_ssize_t start, end = 0
+        for index in indexes:
+            start, end = end, end + len(index.fields)
+            before, after = old[start:end], new[start:end]
+            try:
+                moves.append((index, before, index.head(before), after, index.head(after)))
+            except (TypeError, ValueError) as error:
+                why = f"{index.spec.title} cannot sort {self.location(key)} by {', '.join(index.fields)}: {error}"
+                raise type(error)(why) from None
+        return moves
+
+    cdef int check_indexes(self) except -1:
+        for index in self.indexes:
+            (<Entries>index).check((<object>self).location)
+        return 0
 
 
 cdef class BaseTable:
@@ -412,15 +566,25 @@ cdef int _store_rows(list rows) except -1:
                 raise TypeError(f"{other.location(part)} and {held.location(part)} are one {type(part).__name__} object, but "
                                 "rows are stored apart. Store the key of the other row, or a copy from copy.deepcopy()")
         held.write(data)
+        held.reindex(held.moves())
     return 0
 
 
-cdef int _store_all(list rows) except -1:
+cdef int _reindex_rows(list rows) except -1:
+    cdef HeldRow held
+    for held in rows:
+        held.reindex(held.moves())
+    return 0
+
+
+cdef int _for_all(int (*step)(list) except -1, list rows) except -1:
     try:
-        return _store_rows(rows)
+        return step(rows)
+    except (MemoryError, SystemError):      # an entry may have moved half way
+        raise
     except Exception:       # raised again below: the order of the rows depends on the releases, but the error must not
         rows.sort(key=_place)
-    return _store_rows(rows)
+    return step(rows)
 
 
 cdef list _held_in(list stores):
@@ -455,8 +619,12 @@ cdef class TableTransaction:
 
     cpdef uint64_t checksum(self) except? 0:
         cdef uint64_t total = 0
+        cdef RowStore store
         for table in self.tables.values():
-            total += (<BaseTable>table).store.rows.checksum * (<BaseTable>table).store.weight
+            store = (<BaseTable>table).store
+            total += store.rows.checksum * store.weight
+            for index in store.indexes:
+                total += (<Entries>index).rows.checksum
         return total
 
     cpdef int begin(self, machine, bint defers=True) except -1:
@@ -478,7 +646,9 @@ cdef class TableTransaction:
                 "and so does an argument or a row that cannot be stored"
             ) from error
         if self.used:
-            _store_all(_held_in(self.used))
+            _for_all(_store_rows, _held_in(self.used))
+            for store in self.used:
+                (<RowStore>store).check_indexes()
         _save_attributes(self, machine)
         cdef list actions = self.deferred
         cdef uint64_t change = self.checksum() - self.checksum_before if self.tables else 0
@@ -495,7 +665,7 @@ cdef class TableTransaction:
         if not self.is_open():
             return 0
         for store in self.used:
-            store.rows = store.undone(store.rows) if store.original is None else store.original
+            store.undo()
         self.reset_attributes(machine)
         return self.end()
 
@@ -505,10 +675,7 @@ cdef class TableTransaction:
         if self.deferred:       # the next transaction reuses an empty list
             self.deferred = None
         for store in self.used:
-            store.used, store.original, store.added = False, None, None
-            for held in store.held.values():
-                (<HeldRow>held).note_size()
-            store.held.clear()
+            store.end()
         if self.used:
             PyList_SetSlice(self.used, 0, len(self.used), ())   # `del` would make a slice object
         return 0

@@ -13,7 +13,7 @@ from paxos.machine.declarations import rules_of
 from paxos.machine.inspection import of_library, of_recipe
 from paxos.machine.methods import in_transaction
 from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, TableTransaction
-from paxos.machine.tables.declared import can_undo, key_hint, key_type, of_recipes, row_hint, text_of
+from paxos.machine.tables.declared import can_undo, indexes_of, key_hint, key_type, of_recipes, row_hint, text_of
 from paxos.machine.tables.row_shapes import RowShapes
 from paxos.machine.tables.table import Table
 
@@ -54,7 +54,9 @@ def bind(machine: object) -> bool:
     transaction = TableTransaction(RowCodec(rules.rows), description.transient | of_recipes(owner))
     for name, shape in _row_shapes(owner).items():
         keys, codec = key_hint(rules.hints[name]), RowCodec(rules.rows)
-        store = RowStore(transaction, f"{owner.__name__}.{name}", key_type(keys), text_of(keys), codec, shape)
+        indexes = [each for each in indexes_of(owner) if each.table == name]
+        store = RowStore(transaction, f"{owner.__name__}.{name}", key_type(keys), text_of(keys), codec, shape, indexes)
+        store.build_indexes()
         vars(machine)[name] = transaction.tables[name] = Table(store)
     TRANSACTIONS[id(machine)] = transaction
     weakref.finalize(machine, _forget, id(machine)).atexit = False

@@ -11,8 +11,11 @@ import typing
 from collections.abc import Collection, Iterator, Mapping
 from typing import Annotated, Any, Final, Literal, get_args, get_origin
 
+import typing_extensions
+
 from paxos.machine.codec._shapes import Shape
 from paxos.machine.codec.annotations import Annotations, AnnotationSite
+from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import (
     MISPLACED_TABLE,
     TABLE,
@@ -23,13 +26,15 @@ from paxos.machine.codec.classes import (
     object_annotations,
     own_classes,
 )
-from paxos.machine.codec.hints import alias_value, annotated_names, choices_of, is_alias
+from paxos.machine.codec.errors import Unstorable
+from paxos.machine.codec.hints import alias_value, annotated_names, annotations_of, choices_of, is_alias
 from paxos.machine.codec.ordered_set import FrozenOrderedSet
 from paxos.machine.deploy.bytecode import uses_of_self
 from paxos.machine.inspection import of_library
 from paxos.machine.methods import Declaration
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables._keys import CODES, DOTS
+from paxos.machine.tables.index import Index, IndexSpec, declared_indexes
 
 _OWN_STORAGE: Final = "snapshot", "restore", "open_files", "last_applied"
 
@@ -90,6 +95,7 @@ def check_tables(owner: type) -> None:
     with contextlib.suppress(TypeError):
         if tables := [name for name, hint in object_annotations(owner).items() if is_table(hint)]:
             mistake = next(_mistakes_in(owner, f"{owner.__name__} has the table {tables[0]}"), None)
+        mistake = next(_mistakes_of_indexes(owner), mistake)
     if mistake is not None:
         raise TypeError(mistake)
 
@@ -232,3 +238,52 @@ def _instead(name: str, hint: Any) -> str:
     return (
         f"use a frozen class with immutable fields, or store it as a row: `{name}: paxos.Table[str, {text_of(hint)}]`"
     )
+
+
+# -- indexes
+
+
+@cached
+def indexes_of(owner: type) -> list[IndexSpec]:
+    """Returns the indexes of a class that has passed :func:`check_tables`."""
+    return [
+        index._replace(key_type=[key_type(_fields(owner, index)[name]) for name in index.fields])
+        for index in declared_indexes(owner)
+    ]
+
+
+def _fields(owner: type, index: IndexSpec) -> dict[str, Any]:
+    """Returns the annotations of the stored fields that all classes of the rows have in common."""
+    first, *others = map(_fields_of, choices_of(_bare(row_hint(object_annotations(owner)[index.table]))))
+    return {name: hint for name, hint in first.items() if all(each.get(name) == hint for each in others)}
+
+
+def _fields_of(hint: Any) -> Mapping[str, Any]:
+    kind = get_origin(_bare(hint)) or _bare(hint)
+    if typing_extensions.is_typeddict(kind):
+        return annotations_of(kind, kind)
+    with contextlib.suppress(Unstorable):
+        if isinstance(kind, type) and not issubclass(kind, enum.Enum):
+            return describe(kind).fields
+    return {}
+
+
+def _mistakes_of_indexes(owner: type) -> Iterator[str]:
+    hints, indexes = object_annotations(owner), {each.name: each for each in declared_indexes(owner)}
+    for name, hint in hints.items():
+        if name in indexes or (get_origin(hint) or hint) is Index:
+            yield f'{owner.__name__}.{name} is an index. Write `{name} = paxos.Index[ROW]("TABLE", "FIELD")`, unannotated'
+    tables = [name for name, hint in hints.items() if is_table(hint) and key_hint(hint) is not Any]
+    for index in indexes.values():
+        if index.table not in tables:
+            yield f"{index.title} needs the table {index.table!r}, but the class has {', '.join(tables) or 'none'}"
+            continue
+        fields = _fields(owner, index)
+        for name in index.fields:
+            if name not in fields:
+                yield (
+                    f"{index.title} needs the field {name!r}, but the rows of {index.table} have only these in common: "
+                    f"{', '.join(fields) or 'none'}. To sort by another value, store it in an annotated field of the row"
+                )
+            elif key_type(fields[name]) is None:
+                yield f"{index.title} cannot sort by {name}: a key cannot be `{text_of(fields[name])}`. See help(paxos.Table)"

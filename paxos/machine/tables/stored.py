@@ -2,23 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+import itertools
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
 
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.row_codec import Form, RowCodec
+from paxos.machine.tables._entries import Entries
 from paxos.machine.tables._keys import CODES, DOTS, decode_key
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, store_of
+from paxos.machine.tables.index import IndexSpec
 from paxos.machine.tables.table import Table
+
+
+class _IndexHead(msgspec.Struct, array_like=True):
+    sorts_by: bytes
+    zones: tuple[int, ...]
+    checksum: int
+
+
+def _sorts_by(index: IndexSpec) -> bytes:
+    """Returns all that determines the entries for given rows. The name of the index does not."""
+    return msgspec.msgpack.encode((index.fields, index.unique, index.key_type))
 
 
 class _Head(msgspec.Struct, array_like=True):
     key_type: int | list[Any]
     forms: dict[str, Form]
     checksum: int
+    indexes: list[_IndexHead]
 
 
 class Stored(NamedTuple):
@@ -27,15 +42,26 @@ class Stored(NamedTuple):
     key_type: Any
     forms: dict[str, Form]
     rows: Rows
+    indexes: Sequence[tuple[_IndexHead, Rows]] = ()
 
     def fits(self, table: RowStore) -> bool:
         """Whether a table would write the same bytes for these keys and rows."""
         return self.key_type == table.key_type and table.codec.continues(self.forms)
 
+    def indexes_for(self, table: RowStore) -> list[Entries]:
+        """Returns copies of the stored indexes that a table can use."""
+        found = {}
+        for spec, (head, rows) in itertools.product(table.specs.values(), self.indexes):
+            if head.sorts_by == _sorts_by(spec) and len(head.zones) == 2 * len(spec.fields):
+                found[spec.name] = Entries(spec)
+                found[spec.name].load(rows.copy(), head.zones)
+        return [*found.values()]
+
     def give_to(self, table: RowStore) -> None:
-        """Replaces the content of ``table`` with these rows, without decoding them. :meth:`fits` must be true for the table."""
+        """Replaces the content of a table for which :meth:`fits` is true. It decodes rows only to build a new index."""
         table.codec.adopt(self.forms)
-        table.load(self.rows.copy())
+        table.load(self.rows.copy(), self.indexes_for(table))
+        table.build_indexes()
 
     def encoded(self) -> Iterator[tuple[bytes, bytes]]:
         found = self.rows.after(b"", True)
@@ -65,16 +91,27 @@ def checksums_in(machine: object) -> dict[str, int]:
 
 def pinned(machine: object) -> dict[str, Stored]:
     """Returns a snapshot of the tables without copying rows. Later commands do not change it."""
-    tables = stores_in(machine).items()
-    return {name: Stored(each.key_type, each.codec.forms.copy(), each.rows.copy()) for name, each in tables}
+    return {
+        name: Stored(each.key_type, each.codec.forms.copy(), each.rows.copy(), [*map(_pinned_index, each.indexes)])
+        for name, each in stores_in(machine).items()
+    }
+
+
+def _pinned_index(index: Entries) -> tuple[_IndexHead, Rows]:
+    return _IndexHead(_sorts_by(index.spec), index.zones, index.rows.checksum), index.rows.copy()
 
 
 def write_tables(tables: Mapping[str, Stored], write: Callable[[Iterable[bytes]], object]) -> None:
-    """Passes a header stream, then one stream per table, to ``write``, on any thread. Raises ValueError on memory corruption."""
-    heads = {name: _Head(each.key_type, each.forms, each.rows.checksum) for name, each in tables.items()}
+    """Passes a header, each table and each index as a stream to ``write``, on any thread. Raises ValueError on bad memory."""
+    heads = {
+        name: _Head(each.key_type, each.forms, each.rows.checksum, [head for head, _ in each.indexes])
+        for name, each in tables.items()
+    }
     write([msgspec.msgpack.encode(heads)])
     for name, each in tables.items():
         write(_verified(name, each.rows))
+        for _, entries in each.indexes:
+            write(_verified(name, entries))
 
 
 def _verified(name: str, rows: Rows) -> Iterator[bytes]:
@@ -105,9 +142,10 @@ def read_tables(more: Callable[[], bytes]) -> dict[str, Stored]:
         raise ValueError(f"the list of the tables in the checkpoint is not valid: {error}") from None
     for name, head in heads.items():
         rows = Rows(iter(more, b""))
-        if rows.checksum != head.checksum:
+        indexes = [(each, Rows(iter(more, b""))) for each in head.indexes]
+        if rows.checksum != head.checksum or any(each.checksum != entries.checksum for each, entries in indexes):
             raise ValueError(f"the rows of the table {name} in the checkpoint do not have their checksum")
-        tables[name] = Stored(head.key_type, head.forms, rows)
+        tables[name] = Stored(head.key_type, head.forms, rows, indexes)
     return tables
 
 
@@ -121,7 +159,8 @@ def restore_tables(machine: object, stored: Mapping[str, Stored]) -> None:
             stored[name].give_to(table)
             continue
         # Re-encode the rows: a subclass that no annotation names can be removed without a new version, if no row uses it.
-        table.load(Rows())
+        table.load(Rows(), stored[name].indexes_for(table))
         old = RowCodec(table.codec.classes, stored[name].forms)
         for key, row in stored[name].encoded():
             table.rows.swap(key, table.codec.encode_row(old.decode_row(row)))
+        table.build_indexes()

@@ -1,10 +1,11 @@
-"""The public class of tables."""
+"""The public class of tables, and the ranges that they share with indexes."""
 
 from __future__ import annotations
 
 import copy
 import itertools
-from collections.abc import ItemsView, Iterator, KeysView, MutableMapping, ValuesView
+from abc import abstractmethod
+from collections.abc import ItemsView, Iterator, KeysView, Mapping, MutableMapping, ValuesView
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
 
 from paxos.machine.tables._transaction import TRANSACTIONS, BaseTable, store_of
@@ -16,7 +17,65 @@ T = TypeVar("T")
 _SHOWN: Final = 10  # the number of rows that repr() shows
 
 
-class Table(BaseTable, MutableMapping[K, V]):
+class SortedMapping(Mapping[K, V]):
+    """A mapping in the order of its encoded keys: a table or an index."""
+
+    __slots__ = ()
+
+    @property
+    @abstractmethod
+    def _title(self) -> str: ...
+
+    @abstractmethod
+    def _bound(self, key: object, is_prefix: bool) -> bytes:
+        """Returns the bytes of a key, or of its beginning."""
+
+    @abstractmethod
+    def _span(self, key: object) -> tuple[bytes, bytes | None]:
+        """Returns the bounds of the range that has only this key, which must be whole."""
+
+    @abstractmethod
+    def _scan(self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool) -> Iterator[Any]: ...
+
+    def __iter__(self) -> Iterator[K]:
+        return self._scan(b"", None, False, True, False)
+
+    def __reversed__(self) -> Iterator[K]:
+        return self._scan(b"", None, True, True, False)
+
+    def __repr__(self) -> str:
+        rows = [f"{key!r}: {row!r}" for key, row in itertools.islice(self.items(), _SHOWN)]
+        return (
+            f"{'Table' if isinstance(self, Table) else 'Index'}({{{', '.join(rows + ['...'] * (len(self) > _SHOWN))}}})"
+        )
+
+    def keys(
+        self, *, start: Any = None, stop: Any = None, after: Any = None, prefix: Any = None, reverse: bool = False
+    ) -> KeysView[K]:
+        """Returns a view of the keys from ``start`` (inclusive) to ``stop`` (exclusive). It decodes no rows.
+
+        :param start: a key, which need not be in the table. For a tuple key, its first parts are enough.
+        :param stop: like ``start``, for example ``stop=(deadline,)``.
+        :param after: the whole last key of the previous page. The view has only the keys that follow it, in either direction.
+        :param prefix: the beginning of a ``str`` or of ``bytes``, or the first parts of a tuple, as in ``prefix=("alice",)``.
+        :param reverse: yields the keys in descending order. ``start`` is still the lower bound.
+        """
+        return _Keys(self, start, stop, after, prefix, reverse)
+
+    def values(
+        self, *, start: Any = None, stop: Any = None, after: Any = None, prefix: Any = None, reverse: bool = False
+    ) -> ValuesView[V]:
+        """Returns a view of the rows, selected as in :meth:`keys`. Each row is decoded lazily during iteration."""
+        return _Values(self, start, stop, after, prefix, reverse)
+
+    def items(
+        self, *, start: Any = None, stop: Any = None, after: Any = None, prefix: Any = None, reverse: bool = False
+    ) -> ItemsView[K, V]:
+        """Returns a view of the pairs of :meth:`keys` and :meth:`values`."""
+        return _Items(self, start, stop, after, prefix, reverse)
+
+
+class Table(BaseTable, SortedMapping[K, V], MutableMapping[K, V]):
     """A mapping sorted by key, for the state of a :class:`Replicated`. Declare it with just an annotation; it starts empty.
 
     >>> import paxos
@@ -58,18 +117,18 @@ class Table(BaseTable, MutableMapping[K, V]):
         def __setitem__(self, key: K, row: V, /) -> None: ...
         def __delitem__(self, key: K, /) -> None: ...
 
-    def __iter__(self) -> Iterator[K]:
-        return store_of(self).scan(b"", None, False, True, False)
+    @property
+    def _title(self) -> str:
+        return store_of(self).name
 
-    def __reversed__(self) -> Iterator[K]:
-        return store_of(self).scan(b"", None, True, True, False)
+    def _bound(self, key: object, is_prefix: bool) -> bytes:
+        return store_of(self).encoded(key, True, is_prefix)
+
+    def _span(self, key: object) -> tuple[bytes, bytes | None]:
+        return (data := store_of(self).encoded(key)), data + b"\0"
 
     def _scan(self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool) -> Iterator[Any]:
         return store_of(self).scan(low, high, reverse, keys, rows)
-
-    def __repr__(self) -> str:
-        rows = [f"{key!r}: {row!r}" for key, row in itertools.islice(self.items(), _SHOWN)]
-        return f"Table({{{', '.join(rows + ['...'] * (len(self) > _SHOWN))}}})"
 
     def __reduce__(self) -> tuple[Any, ...]:
         raise TypeError(f"{store_of(self).name} is a table, which belongs to its object. Copy its rows with dict(...)")
@@ -83,28 +142,6 @@ class Table(BaseTable, MutableMapping[K, V]):
                 return table
         return rows
 
-    def keys(self, *, start: Any = None, stop: Any = None, prefix: Any = None, reverse: bool = False) -> KeysView[K]:
-        """Returns a view of the keys from ``start`` (inclusive) to ``stop`` (exclusive). It decodes no rows.
-
-        :param start: a key, which need not be in the table. For a tuple key, its first parts are enough.
-        :param stop: like ``start``, for example ``stop=(deadline,)``.
-        :param prefix: the beginning of a ``str`` or of ``bytes``, or the first parts of a tuple, as in ``prefix=("alice",)``.
-        :param reverse: yields the same keys in descending order.
-        """
-        return _Keys(self, start, stop, prefix, reverse)
-
-    def values(
-        self, *, start: Any = None, stop: Any = None, prefix: Any = None, reverse: bool = False
-    ) -> ValuesView[V]:
-        """Returns a view of the rows, selected as in :meth:`keys`. Each row is decoded lazily during iteration."""
-        return _Values(self, start, stop, prefix, reverse)
-
-    def items(
-        self, *, start: Any = None, stop: Any = None, prefix: Any = None, reverse: bool = False
-    ) -> ItemsView[K, V]:
-        """Returns a view of the pairs of :meth:`keys` and :meth:`values`."""
-        return _Items(self, start, stop, prefix, reverse)
-
     def popitem(self) -> tuple[K, V]:
         """Deletes the row with the last key, and returns the key and the row. Raises KeyError if the table is empty."""
         for key in reversed(self):
@@ -117,21 +154,42 @@ class Table(BaseTable, MutableMapping[K, V]):
             del self[key]
 
 
+def end_of(prefix: bytes) -> bytes | None:
+    """Returns the first bytes after all that begin with ``prefix``, or None if there are none."""
+    return stem[:-1] + bytes([stem[-1] + 1]) if (stem := prefix.rstrip(b"\xff")) else None
+
+
 class _Range(Generic[T]):
     """The common part of the views. ``_yields`` says whether a view has keys, and whether it has rows."""
 
     _yields: ClassVar[tuple[bool, bool]]
 
-    def __init__(self, table: Table[Any, Any], start: object, stop: object, prefix: object, reverse: bool) -> None:
-        self._mapping, self._store, self._reverse = table, store_of(table), reverse
-        self._low = b"" if start is None else self._store.bound(start, False)
-        self._high = None if stop is None else self._store.bound(stop, False)
+    def __init__(
+        self,
+        mapping: SortedMapping[Any, Any],
+        start: object,
+        stop: object,
+        after: object,
+        prefix: object,
+        reverse: bool,
+    ) -> None:
+        self._mapping, self._reverse = mapping, reverse
+        self._low = b"" if start is None else mapping._bound(start, False)
+        self._high = None if stop is None else mapping._bound(stop, False)
         if prefix is not None:
-            first = self._store.bound(prefix, True)
-            self._low = max(self._low, first)
-            if stem := first.rstrip(b"\xff"):
-                end = stem[:-1] + bytes([stem[-1] + 1])
-                self._high = end if self._high is None else min(self._high, end)
+            self._narrow(first := mapping._bound(prefix, True), end_of(first))
+        if after is not None:
+            first, end = mapping._span(after)
+            if reverse:
+                self._narrow(b"", first)
+            else:
+                self._narrow(end or first, None if end else first)  # without an end, no key follows
+
+    def _narrow(self, low: bytes, high: bytes | None) -> None:
+        if low > self._low:
+            self._low = low
+        if high is not None and (self._high is None or high < self._high):
+            self._high = high
 
     def __iter__(self) -> Iterator[T]:
         return self._mapping._scan(self._low, self._high, self._reverse, *self._yields)
@@ -140,19 +198,19 @@ class _Range(Generic[T]):
         return self._mapping._scan(self._low, self._high, not self._reverse, *self._yields)
 
     def __len__(self) -> int:
-        return sum(1 for _ in self._keys()) if self._low or self._high is not None else len(self._mapping)
+        return sum(1 for _ in self._steps()) if self._low or self._high is not None else len(self._mapping)
 
     def __bool__(self) -> bool:
-        return any(True for _ in self._keys())
+        return any(True for _ in self._steps())
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__[1:].lower()} of {self._store.name}>"
+        return f"<{type(self).__name__[1:].lower()} of {self._mapping._title}>"
 
-    def _keys(self) -> Iterator[object]:
-        return self._store.scan(self._low, self._high, False, True, False)
+    def _steps(self) -> Iterator[None]:
+        return self._mapping._scan(self._low, self._high, False, False, False)
 
     def _has(self, key: object) -> bool:
-        data = self._store.bound(key, False)
+        data, _ = self._mapping._span(key)
         return key in self._mapping and self._low <= data and (self._high is None or data < self._high)
 
 

@@ -112,7 +112,7 @@ def shop_with(room: int, count: int = 0) -> Shop:
 def plant_misfit(shop: Shop, key: int) -> None:
     """A conversion begins with such rows."""
     store = store_of(shop.rows)
-    store.rows.swap(store.bound(key, False), store.codec.encode_row(Row("wrong", ["x" * 100])))
+    store.rows.swap(store.encoded(key), store.codec.encode_row(Row("wrong", ["x" * 100])))
 
 
 # -- outcomes

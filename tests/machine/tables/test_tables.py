@@ -291,7 +291,7 @@ def test_the_bytes_and_the_checksums_of_rows_stay() -> None:
     table = keyed(tuple[str, int, int, float, date, time, datetime, tuple[bytes, ...]])().rows
     key = "\0", -300, 2**64, 1.5, date(2030, 1, 2), time(3), datetime(2030, 1, 2, tzinfo=UTC), (b"a",)
     assert (
-        store_of(table).bound(key, False).hex()
+        store_of(table).encoded(key).hex()
         == "000100007dfed4ff8109010000000000000000bff8000000000000830b4ed780850283baec0081018706ba2ab21e80000161000000"
     )
 
