@@ -1,6 +1,6 @@
-"""A part of the workload ``service``: in some runs the ledgers have tables and an outbox (rule 77).
+"""A part of the workload ``service``: in some runs the ledgers have tables and an outbox (rules 77 and 79).
 
-Release 1 has dicts, release 2 has tables in their place, and release 3 adds a field to the rows. The judge of the service
+Release 1 has dicts, release 2 has tables in their place, and release 3 adds a field and an index. The judge of the service
 compares the entries with the answers. All other rows, the attributes and the effects follow from these entries, and each read
 checks that. So any trace of a command that was undone ends the run.
 """
@@ -15,7 +15,7 @@ from zlib import crc32
 from campaign.ledgers import TIMER, AnyLedger, AnyNewLedger, Entry, releases
 from campaign.stumbling_calls import Stumble
 from campaign.undone_calls import meet_host
-from paxos import Table, command, conversion
+from paxos import Index, Table, command, conversion
 from paxos.recipes import Outbox
 from paxos.testing.cluster import Violation
 
@@ -133,6 +133,12 @@ class TableLedger(AnyNewTableLedger):
     accounts: Table[int, Account]
     recent: Table[tuple[str, int], None]
     due: Table[float, None]
+    by_request = Index[Entry]("listed", "request", "place", unique=True)
+
+    def entries(self) -> list[Entry]:
+        entries = super().entries()
+        _expect("declared index", [*self.by_request], sorted((each.request, each.place) for each in entries))
+        return entries
 
     @conversion(changes=["listed", "accounts", "recent", "due"])
     def upgrade_from_1(self, old: Any) -> None:
@@ -156,6 +162,7 @@ class WiderLedger(TableLedger):
 
     RELEASE = 3
     accounts: Table[int, WiderAccount]  # type: ignore[assignment]
+    by_points = Index[WiderAccount]("accounts", "points")
     points: int = 0
 
     def account(self, number: int) -> Any:
@@ -166,6 +173,7 @@ class WiderLedger(TableLedger):
 
     def entries(self) -> list[Entry]:
         _expect("points", sum(each.points for each in self.accounts.values()), self.points)
+        _expect("ranking", [*self.by_points], sorted((each.points, number) for number, each in self.accounts.items()))
         return super().entries()
 
 

@@ -6,6 +6,7 @@ from proof.mutant import Mutant
 
 _MODEL = "test machine/tables/test_table_model.py::test_"
 _RELEASE = "test machine/tables/test_released_rows.py::test_"
+_INDEXES = "test machine/tables/test_index_model.py::test_each_index_equals_a_sort_of_its_table"
 _UPGRADE = "test machine/tables/test_table_upgrades.py::test_"
 _CHECK = "test group/checks/test_checks.py::test_one_different_row_stops_its_node"
 
@@ -57,6 +58,54 @@ TABLES = (
         "self.original is None",
         "False",
         hunt=_RELEASE + "no_outcome_depends_on_when_rows_are_released",
+    ),
+    Mutant(
+        "index-misses-held-rows",
+        "79: a command does not see its own changes in an index",
+        "machine/tables/_transaction.pyx:entries",
+        "self.transaction.is_open()",
+        "False",
+        hunt=_INDEXES,
+    ),
+    Mutant(
+        "index-misses-released-rows",
+        "79: a released row keeps its old entries",
+        "machine/tables/_transaction.pyx:release",
+        "self.reindex(moves)",
+        "pass",
+        hunt=_INDEXES,
+    ),
+    Mutant(
+        "undo-leaves-entries",
+        "79: a command that raises keeps its entries",
+        "machine/tables/_transaction.pyx:undo",
+        "(<Entries>index).undo()",
+        "pass",
+        hunt=_INDEXES,
+    ),
+    Mutant(
+        "loop-meets-moved-rows",
+        "79: a loop meets a row again at its new place",
+        "machine/tables/_transaction.pyx:scan_index",
+        "index.rows.copy()",
+        "index.rows",
+        hunt=_INDEXES,
+    ),
+    Mutant(
+        "duplicate-is-committed",
+        "79: two rows may have the same key in a unique index",
+        "machine/tables/_entries.pyx:move",
+        "self.suspects.add(new_head)",
+        "pass",
+        hunt=_INDEXES,
+    ),
+    Mutant(
+        "other-index-is-kept",
+        "79: new code takes the entries of an index with other fields",
+        "machine/tables/stored.py:indexes_for",
+        "head.sorts_by == _sorts_by(spec)",
+        "True",
+        hunt=_INDEXES,
     ),
     Mutant(
         "error-shows-the-releases",
