@@ -22,8 +22,9 @@ from paxos.machine.codec.leaves import leaf_of
 from paxos.machine.declarations import rules_of
 from paxos.machine.replicated import Replicated, serving
 from paxos.machine.statemachine import StateMachine
-from paxos.machine.tables._keys import CODES, DOTS
+from paxos.machine.tables._keys import CODES, DOTS, OR_NONE
 from paxos.machine.tables._transaction import store_of
+from paxos.machine.tables.enum_keys import Members
 from paxos.machine.tables.stored import tables_in
 from paxos.machine.tables.table import Table
 
@@ -157,20 +158,27 @@ def part_of(value: object, path: Sequence[str]) -> object:
 
 def _row(table: Table[Any, Any], step: str, problem: str) -> object:
     found = False
-    with suppress(TypeError, ValueError):  # the text is not a valid key of this type
-        found = (key := _parsed_key(store_of(table).key_type, step)) in table
+    with suppress(TypeError, ValueError, KeyError, ArithmeticError):  # the text is not a valid key of this type
+        found = (key := _parsed_key(store_of(table).key_type, None if step == "null" else step)) in table
     if not found:
         raise ConfigError(f"{problem}. Its keys begin with {listed([repr(_key(each)) for each in islice(table, 3)])}")
     return table[key]
 
 
-def _parsed_key(key_type: Any, text: str) -> object:
+def _parsed_key(key_type: Any, shown: object) -> object:
     """Reverses :func:`_key`, to avoid a slow search among millions of keys."""
+    text = _key(shown)
+    if isinstance(key_type, Members):
+        return {each.name: each for each in key_type.by_name.values()}[text]
     if not isinstance(key_type, int):
+        if key_type[-1] == OR_NONE:
+            return None if shown is None else _parsed_key(key_type[0], shown)
         parts = json.loads(text)
         types = key_type[:1] * len(parts) if key_type[-1] == DOTS else key_type
-        return tuple(_parsed_key(each, _key(part)) for each, part in zip(types, parts, strict=True))
+        return tuple(_parsed_key(each, part) for each, part in zip(types, parts, strict=True))
     kind = next(each for each, code in CODES.items() if code == key_type)
+    if kind is bool:
+        return json.loads(text)
     if kind is bytes:
         return re.sub(rb"\\x([0-9a-f]{2})", lambda found: bytes([int(found[1], 16)]), text.encode())
     return int(text, 0) if kind is int else getattr(kind, "fromisoformat", kind)(text)

@@ -8,6 +8,8 @@ import math
 import os
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time
+from decimal import Decimal
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 from uuid import UUID, uuid4
@@ -30,6 +32,10 @@ KEYS: list[tuple[Any, list[Any]]] = [
     (datetime, [datetime.min, datetime.max]),
     (datetime, [datetime(2026, 12, 27, 9, tzinfo=UTC)]),
     (time, [time(9), time.max]),
+    (bool, [False, True]),
+    (Decimal, [Decimal("-Infinity"), Decimal("0.5"), Decimal("1E+999")]),
+    (HTTPStatus | None, [None, HTTPStatus.OK, HTTPStatus(422)]),
+    (tuple[str | None, bool, HTTPStatus], [(None, True, HTTPStatus.OK), ("null", True, HTTPStatus.OK)]),
     (UUID, [UUID(int=7)]),
     (tuple[str, int, float], [("1", 1, math.inf), ('a"', -1, 2.0)]),
     (tuple[tuple[date, bytes], UUID], [((date.min, b"\xff"), UUID(int=1))]),
@@ -44,7 +50,7 @@ def test_each_printed_key_selects_its_row(hint: Any, keys: list[Any]) -> None:
     machine.rows.update({key: place for place, key in enumerate(keys)})
     shown: Any = to_json(state := state_of(machine))
     assert [part_of(state, ["rows", text]) for text in shown["rows"]] == [*range(len(keys))]
-    for text in "nothing", "77", "[1]", "null":
+    for text in "nothing", "77", "[1]", "None" if None in keys else "null":
         with pytest.raises(paxos.ConfigError, match=r"the state rows has no .* Its keys begin with '"):
             part_of(state, ["rows", text])
 

@@ -3,6 +3,7 @@
 import enum
 from dataclasses import dataclass, field
 from datetime import date, datetime, time
+from decimal import Decimal
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -84,7 +85,9 @@ class Box(paxos.Replicated):
 
 class Shop(paxos.Replicated):
     orders: paxos.Table[int, Declared]
-    keys: paxos.Table[tuple[str, bytes, float, date, datetime, time, UUID, tuple[int, ...]], int]
+    keys: paxos.Table[
+        tuple[str, bytes, float, date, datetime, time, UUID, tuple[int, ...], bool, Decimal, Color | None], int
+    ]
 
     @paxos.command
     def place(self, number: int, row: Declared) -> None:

@@ -9,6 +9,7 @@ import tempfile
 import zlib
 from collections import Counter, OrderedDict, defaultdict, deque
 from datetime import UTC, date, datetime, time
+from decimal import Decimal
 from functools import partial
 from random import Random
 from types import SimpleNamespace
@@ -32,7 +33,7 @@ from paxos.group.tasks import messages
 from paxos.kv.command_table import RIGHTS
 from paxos.kv.values import encode_append
 from paxos.machine.declarations import rules_of
-from paxos.machine.tables.stored import pinned
+from paxos.machine.tables.stored import _written, pinned
 from paxos.offline.backups.backup_reader import groups_in_backup
 from paxos.remote.metrics.page import PATHS
 from paxos.remote.rpc.events import Added, Request
@@ -116,12 +117,13 @@ def _tables(rows: list[Any], **defaults: bytes) -> bytes:
     shop = Shop()
     shop.orders.update(enumerate(rows))
     if not rows:
-        shop.keys["a\0", b"b", 1.5, date.min, datetime(2026, 1, 1, tzinfo=UTC), time(1), UUID(int=1), (-1, 1 << 70)] = 1
+        first = "a\0", b"b", 1.5, date.min, datetime(2026, 1, 1, tzinfo=UTC), time(1), UUID(int=1), (-1, 1 << 70)
+        shop.keys[*first, True, Decimal("-1.5"), Color.RED] = shop.keys[*first, False, Decimal(100), None] = 1
     stored = pinned(shop)
     if defaults:
         forms = stored["orders"].forms
         forms["Order"] = msgspec.structs.replace(forms["Order"], fields=forms["Order"].fields | defaults)
-    head = msgspec.msgpack.encode({name: (each.key_type, each.forms, 0) for name, each in stored.items()})
+    head = msgspec.msgpack.encode({name: (_written(each.key_type), each.forms, 0) for name, each in stored.items()})
     return CUT.join([head, *(b"".join(each.rows.pieces()) for each in stored.values())])
 
 

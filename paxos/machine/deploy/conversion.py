@@ -103,7 +103,7 @@ class _Conversion:
         self._refuse(changes.obstacles)
         carried = {name: each for name, each in root.moved(self._tables).items() if name not in root.unset}
         for name in carried.keys() - tables_in(machine).keys():
-            fill(machine, {name: self._as_dict(name, carried[name].decoded(reader))})
+            fill(machine, {name: self._as_dict(name, carried[name].decoded(name, reader))})
         drafts, method = Drafts(machine, carried, reader), getattr(self._owner, self._step, None)
         with drafts.in_use():
             if method is not None:
@@ -293,7 +293,7 @@ class _Conversion:
         """With ``only_defaults``, refuses to drop a value that is not a default."""
         if self._steps.only_defaults:
             dropped = self._tables.keys() & self._steps.drop
-            reader.moved("", {name: self._tables[name].decoded(reader) for name in dropped})
+            reader.moved("", {name: self._tables[name].decoded(name, reader) for name in dropped})
             harmless = {*self._steps.drop} - reader.lost
             changes = Changes(self._schema, self._after, harmless, self._names)
             lost = [

@@ -22,7 +22,8 @@ from paxos.machine.tables._keys import decode_key
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, TableTransaction, store_of
 from paxos.machine.tables.declared import key_hint, text_of
-from paxos.machine.tables.stored import Stored, stores_in, tables_in
+from paxos.machine.tables.enum_keys import Members, with_enums
+from paxos.machine.tables.stored import Stored, check_count, stores_in, tables_in
 from paxos.machine.tables.table import Table
 
 #: An :class:`OldTable` notices changes to this many of its latest rows. So it sees a loop's changes with little memory.
@@ -46,7 +47,7 @@ class OldTable(Table[Any, Any]):
 
     @classmethod
     def of(cls, name: str, stored: Stored, reader: OldReader) -> OldTable:
-        codec = RowCodec(reader, stored.forms)
+        codec, stored = RowCodec(reader, stored.forms), stored.read_by(name, reader)
         store = RowStore(TableTransaction(codec, frozenset()), name, stored.key_type, "as they were stored", codec)
         store.load(stored.rows)
         (table := cls(store))._given = deque()
@@ -92,11 +93,15 @@ class Drafts:
         self._transaction = TableTransaction(RowCodec(reader), frozenset())
         self._tables, hints = self._transaction.tables, rules_of(type(machine)).hints
         for name, real in self._real.items():
-            codec = RowCodec(reader, old[name].forms if name in old else {})
-            store = RowStore(self._transaction, real.name, real.key_type, text_of(key_hint(hints[name])), codec)
+            key_type = with_enums(real.key_type, lambda each: Members(each.name, {}, is_open=True))
+            first = old[name].read_by(real.name, reader) if name in old else Stored(key_type, {}, Rows())
+            if first.key_type != key_type:
+                first = first.with_keys(real.name, key_type)
+            codec = RowCodec(reader, first.forms)
+            store = RowStore(self._transaction, real.name, first.key_type, text_of(key_hint(hints[name])), codec)
+            store.load(first.rows)
             self._tables[name] = Table(store)
             if name in old:
-                store.load(_with_keys_of(store, old[name]))
                 vars(machine)[name] = self._tables[name]
 
     @contextlib.contextmanager
@@ -132,14 +137,21 @@ class Drafts:
             table = own[name] = self._tables[name]
             table.clear()
             table.update(rows)
-            _check_count(store_of(table).name, len(rows), len(table))
+            check_count(store_of(table).name, len(rows), len(table))
 
     def finish(self, changes: Changes, final: OldReader, refusal: Callable[[str, Unstorable], TypeError]) -> list[str]:
         """Moves the rows into the real tables, and returns the untouched tables. Raises TypeError if a row does not fit."""
         untouched = []
         for name, real in self._real.items():
             draft, old, unchanged = store_of(self._tables[name]), self._old.get(name), Rows()
-            rows, decode = draft.rows, RowCodec(final, draft.codec.forms).decode_row
+            rows = (
+                Stored(draft.key_type, {}, draft.rows)
+                .read_by(real.name, final)
+                .with_keys(real.name, real.key_type)
+                .rows
+            )
+            draft.load(rows)  # frees each block as soon as its rows are converted
+            decode = RowCodec(final, draft.codec.forms).decode_row
             if old is not None and stays(name, old, self._machine, changes):
                 old.give_to(real)
                 if rows.checksum == (unchanged := old.rows).checksum:
@@ -157,18 +169,3 @@ class Drafts:
                     raise TypeError(why)
             real.load(rows)
         return untouched
-
-
-def _with_keys_of(table: RowStore, old: Stored) -> Rows:
-    if table.key_type == old.key_type:
-        return old.rows.copy()
-    rows = Rows()
-    for key, row in old.encoded():
-        rows.swap(table.bound(decode_key(old.key_type, key), False), row)
-    _check_count(table.name, old.rows.count, rows.count)
-    return rows
-
-
-def _check_count(table: str, given: int, stored: int) -> None:
-    if given != stored:
-        raise TypeError(f"two keys for {table} are the same moment or number, so one row would be lost. Use other keys")

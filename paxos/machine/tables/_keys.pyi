@@ -1,17 +1,24 @@
 """Encodes keys as bytes that sort like the keys. Equal keys have equal bytes. See docs/internals/value-format.md."""
 
-from collections.abc import Sequence
 from typing import Any, Final
 
-#: The code of each class of keys. A *key type* is such a code, or a sequence of key types for a tuple.
+from paxos.machine.tables._rows import Rows
+
+#: The code of each class of keys. A *key type* is such a code, the ``Members`` of an enum, or a list of key types for a tuple.
 CODES: Final[dict[type, int]]
 #: Stands for the dots in ``tuple[int, ...]``.
 DOTS: Final[int]
+#: The key type of ``X | None`` is ``[X, OR_NONE]``.
+OR_NONE: Final[int]
 
-def decode_key(key_type: int | Sequence[Any], data: bytes) -> Any: ...
-def encode_bound(key_type: int | Sequence[Any], key: object, is_prefix: bool) -> bytes:
+def decode_key(key_type: object, data: bytes) -> Any: ...
+def encode_key(key_type: object, key: object) -> bytes: ...
+def encode_bound(key_type: object, key: object, is_prefix: bool) -> bytes:
     """Returns the bytes of a key, or of its beginning. Raises TypeError or ValueError, whose text continues a sentence."""
 
-def has_datetimes(key_type: int | Sequence[Any]) -> bool: ...
-def check_zones(key: object, other: object) -> None:
-    """Raises TypeError if only one of two keys has a time zone. Python cannot order naive and aware datetimes."""
+def has_datetimes(key_type: object) -> bool: ...
+def check_zones(key_type: object, key: object, data: bytes, rows: Rows) -> None:
+    """Raises TypeError if a key with the bytes ``data`` would mix naive and aware datetimes, which Python cannot order.
+
+    Any stored key may have None in that place. But if Python cannot order this key with some key, a neighbour is such a key.
+    """

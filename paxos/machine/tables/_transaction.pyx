@@ -263,8 +263,8 @@ cdef class RowStore:
     cdef bytes encoded(self, key, bint is_bound=False, bint is_prefix=False):
         try:
             data = encode_bound(self.key_type, key, is_prefix) if is_bound else encode_key(self.key_type, key)
-            if self.has_datetimes and (first := self.rows.after(b"", True)) is not None:
-                check_zones(key, decode_key(self.key_type, first[0]))
+            if self.has_datetimes:
+                check_zones(self.key_type, key, data, self.rows)
         except (TypeError, ValueError) as error:
             raise type(error)(f"the keys of {self.name} are `{self.key_text}`, but {error}") from None
         return data

@@ -20,8 +20,10 @@ from paxos.machine.codec.classes import (
     is_table,
     is_transient,
     is_value,
+    name_of_member,
     object_annotations,
     own_classes,
+    type_name,
 )
 from paxos.machine.codec.hints import alias_value, annotated_names, choices_of, is_alias
 from paxos.machine.codec.ordered_set import FrozenOrderedSet
@@ -29,7 +31,8 @@ from paxos.machine.deploy.bytecode import uses_of_self
 from paxos.machine.inspection import of_library
 from paxos.machine.methods import Declaration
 from paxos.machine.statemachine import StateMachine
-from paxos.machine.tables._keys import CODES, DOTS
+from paxos.machine.tables._keys import CODES, DOTS, OR_NONE
+from paxos.machine.tables.enum_keys import Members
 
 _OWN_STORAGE: Final = "snapshot", "restore", "open_files", "last_applied"
 
@@ -61,12 +64,27 @@ def row_hint(table: Any) -> Any:
 
 def key_type(hint: Any) -> Any:
     """Returns the key type for an annotation, or None if a table cannot have such keys."""
-    hint = _bare(hint)
+    choices = _key_choices(hint)
+    found = [_plain_key_type(each) for each in choices if each is not type(None)]
+    if not found or None in found or any(each != found[0] for each in found):
+        return None
+    return [found[0], OR_NONE] if type(None) in choices else found[0]
+
+
+def _key_choices(hint: Any) -> list[Any]:
+    if get_origin(hint := _bare(hint)) is Literal:
+        return [*map(type, get_args(hint))]
+    choices = choices_of(hint)
+    return [each for choice in choices for each in _key_choices(choice)] if len(choices) > 1 else [hint]
+
+
+def _plain_key_type(hint: Any) -> Any:
     if get_origin(hint) is tuple:
         parts = [DOTS if each is ... else key_type(each) for each in get_args(hint)]
         return parts if parts and None not in parts else None
-    classes = {*map(type, get_args(hint))} if get_origin(hint) is Literal else {hint}
-    return CODES.get(classes.pop()) if len(classes) == 1 else None
+    if isinstance(hint, enum.EnumType) and not issubclass(hint, enum.Flag) and len(hint):
+        return Members(type_name(hint), {name_of_member(each): each for each in list[enum.Enum](hint)})
+    return CODES.get(hint)
 
 
 def of_recipes(owner: type) -> frozenset[str]:
@@ -167,8 +185,8 @@ def _mistakes_of_attribute(owner: type, name: str, hint: Any) -> Iterator[str]:
         if key_type(key_hint(hint)) is None:
             yield (
                 f"{where} cannot have the keys `{text_of(key_hint(hint))}`. Write `paxos.Table[KEY, ROW]`, where KEY is one of "
-                f"{', '.join(each.__name__ for each in CODES)}, or a tuple such as tuple[str, int]. For an enum, use the "
-                "class of its values, and give the `.value` of a member"
+                f"{', '.join(each.__name__ for each in CODES)}, an enum with members, `KEY | None`, or a tuple such as "
+                "tuple[str, int]. For a Flag, use int, and give its `.value`"
             )
         if _names_table(get_args(_bare(hint))):
             yield f"a row of {where} {MISPLACED_TABLE}"

@@ -9,14 +9,15 @@ import msgspec
 
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.row_codec import Form, RowCodec
-from paxos.machine.tables._keys import CODES, DOTS, decode_key
+from paxos.machine.tables._keys import CODES, DOTS, OR_NONE, decode_key, encode_key
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, store_of
+from paxos.machine.tables.enum_keys import Members, keeps_keys, with_enums
 from paxos.machine.tables.table import Table
 
 
 class _Head(msgspec.Struct, array_like=True):
-    key_type: int | list[Any]
+    key_type: Any
     forms: dict[str, Form]
     checksum: int
 
@@ -30,7 +31,7 @@ class Stored(NamedTuple):
 
     def fits(self, table: RowStore) -> bool:
         """Whether a table would write the same bytes for these keys and rows."""
-        return self.key_type == table.key_type and table.codec.continues(self.forms)
+        return keeps_keys(self.key_type, table.key_type) and table.codec.continues(self.forms)
 
     def give_to(self, table: RowStore) -> None:
         """Replaces the content of ``table`` with these rows, without decoding them. :meth:`fits` must be true for the table."""
@@ -43,10 +44,41 @@ class Stored(NamedTuple):
             yield found
             found = self.rows.after(found[0], False)
 
-    def decoded(self, classes: ClassCodec) -> dict[Any, Any]:
+    def with_keys(self, name: str, key_type: Any) -> Stored:
+        """Returns a copy of the table ``name`` with another key type. Raises TypeError if a key does not fit."""
+        if keeps_keys(self.key_type, key_type):
+            return Stored(key_type, self.forms, self.rows.copy())
+        rows = Rows()
+        for data, row in self.encoded():
+            key = decode_key(self.key_type, data)
+            try:
+                rows.swap(encode_key(key_type, key), row)
+            except TypeError as error:
+                raise TypeError(
+                    f"the keys of {name} have changed, and {key!r:.100} does not fit: {error}. Move or delete all such "
+                    "rows, with a command or in a conversion"
+                ) from None
+        check_count(name, self.rows.count, rows.count)
+        return Stored(key_type, self.forms, rows)
+
+    def read_by(self, name: str, classes: ClassCodec) -> Stored:
+        """Returns a copy whose keys have the enums of these classes. A name that is an alias there is replaced."""
+        key_type = with_enums(self.key_type, lambda each: each.read_by(classes))
+        return self._replace(key_type=key_type).with_keys(name, key_type)
+
+    def decoded(self, name: str, classes: ClassCodec) -> dict[Any, Any]:
         """Returns all rows as objects of these classes. Raises Malformed."""
-        decode = RowCodec(classes, self.forms).decode_row
-        return {decode_key(self.key_type, key): decode(row) for key, row in self.encoded()}
+        decode, table = RowCodec(classes, self.forms).decode_row, self.read_by(name, classes)
+        rows = {decode_key(table.key_type, key): decode(row) for key, row in table.encoded()}
+        check_count(name, self.rows.count, len(rows))  # the stand-in for a member may equal a member of an IntEnum
+        return rows
+
+
+def check_count(table: str, given: int, stored: int) -> None:
+    if given != stored:
+        raise TypeError(
+            f"two keys for {table} are the same moment, number or member, so one row would be lost. Use other keys"
+        )
 
 
 def tables_in(machine: object) -> Mapping[str, Table[Any, Any]]:
@@ -71,7 +103,7 @@ def pinned(machine: object) -> dict[str, Stored]:
 
 def write_tables(tables: Mapping[str, Stored], write: Callable[[Iterable[bytes]], object]) -> None:
     """Passes a header stream, then one stream per table, to ``write``, on any thread. Raises ValueError on memory corruption."""
-    heads = {name: _Head(each.key_type, each.forms, each.rows.checksum) for name, each in tables.items()}
+    heads = {name: _Head(_written(each.key_type), each.forms, each.rows.checksum) for name, each in tables.items()}
     write([msgspec.msgpack.encode(heads)])
     for name, each in tables.items():
         write(_verified(name, each.rows))
@@ -87,11 +119,22 @@ def _verified(name: str, rows: Rows) -> Iterator[bytes]:
         ) from None
 
 
-def _is_key_type(found: object) -> bool:
-    """Compiled code trusts a key type, and uses its numbers as indexes."""
-    if type(found) is list:
-        return bool(found) and all(map(_is_key_type, found[:1] if found[1:] == [DOTS] else found))
-    return type(found) is int and found in CODES.values()
+def _written(key_type: Any) -> Any:
+    return with_enums(key_type, lambda each: {"enum": each.name, "members": sorted(each.by_name)})
+
+
+def _key_type(written: object) -> Any:
+    """Reverses :func:`_written`. Compiled code trusts a key type, and uses its numbers as indexes."""
+    match written:
+        case [inner, int(mark)] if mark in (DOTS, OR_NONE):
+            return [_key_type(inner), mark]
+        case [*parts] if parts:
+            return [*map(_key_type, parts)]
+        case {"enum": str(name), "members": [*names]} if all(type(each) is str for each in names):
+            return Members(name, dict.fromkeys(names))
+    if type(written) is not int or written not in CODES.values():
+        raise ValueError("a table in the checkpoint has an unknown type of keys")
+    return written
 
 
 def read_tables(more: Callable[[], bytes]) -> dict[str, Stored]:
@@ -99,8 +142,8 @@ def read_tables(more: Callable[[], bytes]) -> dict[str, Stored]:
     tables = {}
     try:
         heads = msgspec.msgpack.decode(b"".join(iter(more, b"")), type=dict[str, _Head])
-        if not all(_is_key_type(head.key_type) for head in heads.values()):
-            raise ValueError("a table in the checkpoint has an unknown type of keys")
+        for head in heads.values():
+            head.key_type = _key_type(head.key_type)
     except (msgspec.DecodeError, RecursionError) as error:
         raise ValueError(f"the list of the tables in the checkpoint is not valid: {error}") from None
     for name, head in heads.items():

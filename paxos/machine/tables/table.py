@@ -38,8 +38,10 @@ class Table(BaseTable, MutableMapping[K, V]):
     **Transactions.** In a class with a table, a command that raises has changed nothing, and has emitted nothing. The other
     attributes of the class hold immutable values.
 
-    **Keys** are ``str``, ``bytes``, ``int``, ``float``, ``date``, ``datetime``, ``time``, ``UUID``, or tuples of these. A key of
-    another type than the annotated one raises TypeError, and NaN raises ValueError. A datetime with a zone comes back in UTC.
+    **Keys** are ``str``, ``bytes``, ``int``, ``bool``, ``float``, ``Decimal``, ``date``, ``datetime``, ``time``, ``UUID``, enums
+    other than flags, or tuples of these. Each may be ``X | None``. None sorts first, and all enums sort by name. A key of
+    another type than the annotated one raises TypeError, and NaN raises ValueError. Equal keys name one row: a datetime with a
+    zone comes back in UTC, and ``Decimal("1.50")`` as ``Decimal("1.5")``.
 
     **Rows** are stored as bytes. A command changes them in place, and stores them when it ends. It fails with TypeError if a row
     cannot be stored, if a changed row does not fit its annotation, or if two rows share a mutable object.

@@ -12,6 +12,13 @@ from two_releases import FROZEN, MUTABLE, moved, releases
 
 ROWS = 4
 HOLDERS = {"paxos.Table[int, Order]": "pass", "dict[int, Order]": "self.orders = {}", "list[Order]": "self.orders = []"}
+#: The keys of a second table, which no method touches: their type, and the key of row n.
+KEYS = {
+    "tuple[Size, int]": "(Size.LARGE if n % 2 else Size.SMALL, n)",
+    "tuple[Size«→ | None», Decimal]": "(Size.LARGE, Decimal(n) / 4)",
+    "int«→ | None»": "n",
+    "tuple[bool, «bool→...»] | None": "(n > 1, n > 2) if n else None",
+}
 #: For each type: its default, and the value in row n, which is never the default.
 TYPES = {
     "int": ("0", "n + 1"),
@@ -108,14 +115,18 @@ class Release:
 
     def text(self) -> str:
         fill = "self.orders.extend(rows())" if "list" in self.holder else "self.orders.update(enumerate(rows()))"
+        keys = self.dice.choice([*KEYS])
+        ranks = f"ranks: paxos.Table[{keys}, int]" if "Table" in self.holder else ""
+        fill += f"; self.ranks.update(({KEYS[keys]}, n) for n in range({ROWS}))" * bool(ranks)
         return f"""
-class Size(enum.Enum): SMALL = 1; LARGE = 2
+class Size(enum.Enum): «SMALL = 1; LARGE = 2→LARGE = 2; SMALL = 1»
 @dataclass
 class Address: city: str
 {self.style} «{self.old.body()}→{self.new.body()}»
 def rows(): return «{self.old.rows()}→{self.new.rows()}»
 class M(paxos.Replicated):
  orders: {self.holder}
+ {ranks}
  count: int = 0
  def __init__(self): {HOLDERS[self.holder]}
  @paxos.command
@@ -129,7 +140,8 @@ class M(paxos.Replicated):
 
 def judge(release: Release, text: str) -> None:
     def content(machine: Any) -> object:
-        return machine.count, len(machine.orders), [repr(machine.orders[n]) for n in range(ROWS)]
+        ranks = repr(getattr(machine, "ranks", None))
+        return machine.count, ranks, len(machine.orders), [repr(machine.orders[n]) for n in range(ROWS)]
 
     old, new = releases(text)
     (machine := old()).fill()

@@ -85,7 +85,27 @@ def test_rows_are_in_order_and_not_empty(second: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    "key_type", [-1, 8, 1 << 30, [], [8, 8], [2, [99]], [2.0], msgspec.Raw(b"\x91" * 10**5 + b"\2")]
+    "key_type",
+    [
+        -1,
+        8,
+        1 << 30,
+        [],
+        [8, 8],
+        [2, [99]],
+        [2.0],
+        11,
+        12,
+        13,
+        True,
+        [11, 11],
+        [2, 2, 11],
+        [2, 8.0],
+        "Size",
+        {"enum": "Size"},
+        {"enum": "Size", "members": [1]},
+        msgspec.Raw(b"\x91" * 10**5 + b"\2"),
+    ],
 )
 def test_a_forged_type_of_keys_is_refused(key_type: Any) -> None:
     """A conversion has used such a number as an index without a check."""
