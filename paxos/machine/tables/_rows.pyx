@@ -16,6 +16,7 @@ cdef extern from "Python.h":
     Py_ssize_t references "Py_REFCNT"(PyObject *value)
     char *content_of "PyBytes_AS_STRING"(PyObject *data)
     void prefetch "__builtin_prefetch"(const void *address)
+    uint64_t swapped "__builtin_bswap64"(uint64_t word)
 
 cdef enum:
     BLOCK = 2048        # bytes; a larger block is split
@@ -24,6 +25,7 @@ cdef enum:
 
 #: Stands for the block of a table without rows.
 cdef bytes EMPTY = b""
+cdef bytes NO_RANK = bytes(8)
 
 
 cdef inline const uint8_t *_start(bytes data) noexcept:
@@ -41,6 +43,9 @@ cdef inline bytes _between(const uint8_t *start, const uint8_t *end):
 cdef inline Py_ssize_t _read_length(const uint8_t **at, const uint8_t *end) noexcept:
     cdef Py_ssize_t length = 0
     cdef int shift = 0
+    if at[0] < end and at[0][0] < 0x80:
+        at[0] += 1
+        return (at[0] - 1)[0]
     while at[0] < end and shift < 42:
         length |= <Py_ssize_t>(at[0][0] & 0x7F) << shift
         at[0] += 1
@@ -79,6 +84,16 @@ cdef inline Py_ssize_t _compare(const Entry *entry, const uint8_t *key, const ui
     cdef Py_ssize_t size = entry.row - entry.key, other = end - key
     cdef int order = memcmp(entry.key, key, <size_t>min(size, other))
     return order if order else size - other
+
+
+cdef inline uint64_t _rank(const uint8_t *key, const uint8_t *key_end, const uint8_t *readable_end) noexcept:
+    """Returns the first 8 bytes of a key as a number. Two keys with different ranks have the order of their ranks."""
+    cdef uint64_t word = 0
+    if readable_end - key >= 8:     # a fixed size needs no call
+        memcpy(&word, key, 8)
+    else:
+        memcpy(&word, key, <size_t>(key_end - key))
+    return swapped(word if key_end - key >= 8 else word & ~(~<uint64_t>0 << 8 * (key_end - key)))
 
 
 cdef inline uint64_t _checksum(const uint8_t *start, const uint8_t *end) noexcept:
@@ -137,36 +152,43 @@ cdef class Rows:
             raise ValueError("the rows do not have their checksum")
         yield b"".join(waiting)
 
-    cdef Py_ssize_t block_for(self, bytes key, bint inclusive) except -1:
-        """Returns the index of the last block that begins before `key` (or at `key`, if `inclusive`), or else 0."""
+    cdef Py_ssize_t block_for(self, bytes key, uint64_t rank) except -1:
+        """Returns the index of the last block that begins at `key` or before it, or else 0."""
         cdef Py_ssize_t low = 0, high = len(self.blocks), middle
         cdef PyObject *block
         cdef Entry first
+        cdef bint is_before
+        cdef uint64_t *ranks = <uint64_t *><char *>self.ranks
         while high - low > 1:
             middle = (low + high) // 2
-            # Prefetch both blocks that the next step may probe, because few blocks are in the CPU cache.
-            prefetch(content_of(PyList_GET_ITEM(self.blocks, (low + middle) // 2)))
-            prefetch(content_of(PyList_GET_ITEM(self.blocks, (middle + high) // 2)))
-            block = PyList_GET_ITEM(self.blocks, middle)
-            _parse(&first, _start(<bytes>block), _end(<bytes>block))
-            if _compare(&first, _start(key), _end(key)) < (1 if inclusive else 0):
-                low = middle
-            else:
-                high = middle
+            is_before = ranks[middle] < rank
+            if ranks[middle] == 0 or ranks[middle] == rank:
+                # Prefetch both blocks that the next step may probe, because few blocks are in the CPU cache.
+                prefetch(content_of(PyList_GET_ITEM(self.blocks, (low + middle) // 2)))
+                prefetch(content_of(PyList_GET_ITEM(self.blocks, (middle + high) // 2)))
+                block = PyList_GET_ITEM(self.blocks, middle)
+                _parse(&first, _start(<bytes>block), _end(<bytes>block))
+                ranks[middle] = _rank(first.key, first.row, first.end)
+                is_before = _compare(&first, _start(key), _end(key)) <= 0
+            low, high = middle if is_before else low, high if is_before else middle
         return low
 
     cdef bint find(self, bytes key, Entry *entry) except -1:
         """Returns whether a key exists, and caches its position. If it is missing, `entry` is empty, at the insertion point."""
         cdef Py_ssize_t order = -1, line
+        cdef uint64_t rank = _rank(_start(key), _end(key), _end(key))
+        if self.ranks is None or len(self.ranks) != 8 * len(self.blocks):
+            self.ranks = bytearray(8 * len(self.blocks))
         if key is not self.last_key:
-            self.last_block, self.last_start = self.block_for(key, True), 0
+            self.last_block, self.last_start = self.block_for(key, rank), 0
         cdef bytes block = self.blocks[self.last_block] if self.blocks else EMPTY
         if self.last_start == 0:
             for line in range(min(len(block), <Py_ssize_t>BLOCK) // CACHE_LINE):
                 prefetch(_start(block) + line * CACHE_LINE)
         entry.end = _start(block) + self.last_start
         while order < 0 and _parse(entry, entry.end, _end(block)):
-            order = _compare(entry, _start(key), _end(key))
+            if _rank(entry.key, entry.row, _end(block)) >= rank:
+                order = _compare(entry, _start(key), _end(key))
         if order > 0:
             entry.end = entry.start
         self.last_key, self.last_start = key, entry.start - _start(block)
@@ -207,9 +229,11 @@ cdef class Rows:
         if not block:
             self.blocks.append(changed)
         elif not changed:
-            del self.blocks[index]
+            del self.blocks[index], self.ranks[8 * index:8 * index + 8]
         elif changed is not block:
             self.blocks[index] = changed
+            if offset == 0:
+                self.ranks[8 * index:8 * index + 8] = NO_RANK
             self.split(index)
         return old
 
@@ -226,6 +250,7 @@ cdef class Rows:
         cdef const uint8_t *cut = entry.start if entry.start > _start(block) else entry.end
         if _start(block) < cut < _end(block):
             self.blocks[index:index + 1] = _between(_start(block), cut), _between(cut, _end(block))
+            self.ranks[8 * index + 8:8 * index + 8] = NO_RANK
             self.last_key = None
             self.split(index + 1)
             self.split(index)
@@ -246,11 +271,19 @@ cdef class Rows:
         return None
 
     cpdef tuple before(self, bytes key):
-        cdef Entry entry, last
-        if not self.blocks:
-            return None
-        cdef bytes block = self.blocks[len(self.blocks) - 1 if key is None else self.block_for(key, False)]
-        last.key = last.row = last.end = _start(block)
-        while _parse(&entry, last.end, _end(block)) and (key is None or _compare(&entry, _start(key), _end(key)) < 0):
-            last = entry
-        return None if last.end == _start(block) else (_between(last.key, last.row), _between(last.row, last.end))
+        cdef Entry entry
+        cdef Py_ssize_t index = len(self.blocks), offset = 0
+        if key is not None:
+            self.find(key, &entry)
+            index, offset = self.last_block, self.last_start
+        if offset == 0:
+            if index == 0:
+                return None
+            index, offset = index - 1, len(self.blocks[index - 1])
+        cdef bytes block = self.blocks[index]
+        entry.end = _start(block)
+        while _parse(&entry, entry.end, _end(block)) and entry.end < _start(block) + offset:
+            pass
+        key = _between(entry.key, entry.row)
+        self.last_key, self.last_block, self.last_start = key, index, entry.start - _start(block)
+        return key, _between(entry.row, entry.end)

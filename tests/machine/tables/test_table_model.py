@@ -184,7 +184,7 @@ def test_tables_follow_their_model(seeds: range) -> None:
 def test_rows_follow_a_dict_and_their_copies_stay(seed: int) -> None:
     rng, rows, model, copies = random.Random(seed), Rows(), {}, []
     for step in range(4000):
-        key = rng.randbytes(rng.randrange(2)) * rng.choice([1, 1, 200])
+        key = rng.choice([b"", b"", bytes(7), b"same head"]) + rng.randbytes(rng.randrange(2)) * rng.choice([1, 1, 200])
         row = None if rng.random() < step / 4000 else rng.randbytes(rng.choice([1, 30, 30, 30, 30, 200, 5000]))
         assert rows.swap(key, row) == model.pop(key, None)
         model.update({} if row is None else {key: row})
@@ -198,3 +198,6 @@ def test_rows_follow_a_dict_and_their_copies_stay(seed: int) -> None:
         read = Rows(data[at : at + 777] for at in range(0, len(data), 777))
         assert (read.count, read.checksum) == (len(expected), copied.checksum)
         assert {key: read.get(key) for key in expected} == expected
+        while last := copied.before(None):
+            assert copied.swap(last[0], None) == expected.pop(last[0])
+        assert not expected
