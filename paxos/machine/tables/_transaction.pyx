@@ -307,8 +307,8 @@ cdef class RowStore:
     cpdef bytes encoded(self, key, bint is_bound=False, bint is_prefix=False):
         try:
             data = encode_bound(self.key_type, key, is_prefix) if is_bound else encode_key(self.key_type, key)
-            if self.has_datetimes and (first := self.rows.after(b"", True)) is not None:
-                check_zones(key, decode_key(self.key_type, first[0]))
+            if self.has_datetimes:
+                check_zones(self.key_type, key, data, self.rows)
         except (TypeError, ValueError) as error:
             raise type(error)(f"the keys of {self.name} are `{self.key_text}`, but {error}") from None
         return data
@@ -449,7 +449,7 @@ cdef class RowStore:
         cdef Rows pinned = index.rows.copy()    # so the loop meets no row twice, no matter when an entry moves
         cdef HeldRow held
         cdef bytes entry, key
-        cdef tuple found = pinned.before(high) if reverse else pinned.after(low, True)
+        cdef tuple found = index.rows.before(high) if reverse else index.rows.after(low, True)
         while found is not None:
             entry, key = found[0], row_key(found[0], found[1])
             if (entry < low) if reverse else (high is not None and entry >= high):
@@ -465,7 +465,8 @@ cdef class RowStore:
                         values = decode_key(index.key_type, entry)
                         shown = spec.key_of(values) if index.is_unique else (*values, decode_key(self.key_type, key))
                     yield (shown, row) if keys and rows else shown if keys else row
-            found = pinned.before(entry) if reverse else pinned.after(entry, False)
+            walked = index.rows if index.rows.blocks is pinned.blocks else pinned     # the first search in a copy is slow
+            found = walked.before(entry) if reverse else walked.after(entry, False)
 
     cdef bint lacks(self, Entries index, bytes entry, bytes key) except -1:
         row = self.fetch(key, None)

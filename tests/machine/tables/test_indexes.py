@@ -263,6 +263,14 @@ def test_a_conversion_reads_the_index_and_removes_the_duplicates() -> None:
     assert moved(filled(old, "aba"), new).digest() == filled(new, ["a", "c", "a2"]).digest()
 
 
+def test_an_enum_in_an_index_may_get_members_and_names() -> None:
+    for members, names in ("C = 0; B = 1; A = 2", ["A", "B"]), ("C = 1; A = 1; B = 2", ["B", "C"]):
+        style = f"class Name(enum.IntEnum): «A = 1; B = 2→{members}»\n{MUTABLE[0]}"
+        old, new = modules(source(style=style, fields="name: Name"))
+        machine = moved(filled(old["M"], old["Name"]), new["M"])
+        assert [machine.by_name[each].name.name for each in machine.by_name] == names
+
+
 def test_an_index_replaces_a_table_of_its_name() -> None:
     more = "«→\n    @paxos.conversion(drops=['by_name'])\n    def upgrade_from_1(self, old): pass\n    downgrade_to_1 = None»"
     old, new = releases(source(index=f"«by_name: paxos.Table[str, int]→{UNIQUE}»", more=more))
