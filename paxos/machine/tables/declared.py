@@ -305,3 +305,10 @@ def _mistakes_of_indexes(owner: type) -> Iterator[str]:
                 )
             elif key_type(fields[name]) is None:
                 yield f"{index.title} cannot sort by {name}: a key cannot be `{text_of(fields[name])}`. See help(paxos.Table)"
+            elif _stores_enum_values(row_hint(hints[index.table]), fields[name]):
+                yield f"{index.title} cannot sort by {name}, which holds no member of its enum. Remove use_enum_values"
+
+
+def _stores_enum_values(row: Any, field: Any) -> bool:
+    has_enum = any(isinstance(each, enum.EnumType) for each in _key_choices(field))
+    return has_enum and any(getattr(each, "model_config", {}).get("use_enum_values") for each in choices_of(row))

@@ -67,7 +67,8 @@ def test_the_keys_of_an_index(shop: Shop) -> None:
     assert [*shop.by_customer] == [("ada", None, 2), ("ada", None, 3), ("bob", NOON, 1)]
     assert [*reversed(shop.by_both)] == [((), "B-2"), ((), "A-1")]
     assert shop.by_customer["bob", NOON, 1] == shop.by_both[(), "A-1"] == shop.by_invoice["A-1"] == shop.orders[1]
-    assert [*shop.by_invoice.keys(prefix="B")] == ["B-2"] and shop.by_invoice.get("B") is None
+    assert [*shop.by_invoice.keys(prefix="B")] == ["B-2"]
+    assert shop.by_invoice.get("B") is None
     assert [each in shop.by_invoice.keys(after="A-1") for each in ("A-1", "B-2", None)] == [False, True, False]
     assert copy.deepcopy(shop).by_customer == shop.by_customer
     assert repr(shop.by_invoice).startswith("Index({'A-1': Order(")
@@ -211,6 +212,10 @@ def filled(kind: Any, names: Any) -> Any:
         ({"index": "a: Any = paxos.Index('orders', 'name')"}, "unannotated"),
         ({"fields": "name: list[str]"}, r"a key cannot be `list\[str\]`"),
         ({"fields": "name: paxos.Transient[str]"}, ": none"),
+        (
+            {"style": "class Order(pydantic.BaseModel, use_enum_values=True):", "fields": "name: http.HTTPMethod"},
+            "Remove use_",
+        ),
         *[({"row": each}, ": none") for each in ("int", "Any", "Order | None", "dict[str, str]", "Decimal")],
     ],
 )
@@ -231,7 +236,8 @@ def test_an_index_keeps_queries_out_of_the_checksum() -> None:
         def count(self) -> int:
             return len(self.orders.items())
 
-    assert "Shop.by_both" in (parts := source_of(Counting).parts) and "Shop.items" not in parts
+    assert "Shop.by_both" in (parts := source_of(Counting).parts)
+    assert "Shop.items" not in parts
 
 
 @pytest.mark.parametrize("style", [*MUTABLE, *FROZEN, "class Order(TypedDict):"])
@@ -240,7 +246,8 @@ def test_an_upgrade_builds_an_index_and_a_rollback_drops_it(style: str) -> None:
     assert differences(*(schema_of(state_in(each())) for each in (old, new))) == [
         "the index by_name is new in this code (orders by name, unique)"
     ]
-    assert not moves_in_place(filled(old, "ba"), new) and moves_in_place(filled(new, "ba"), old)
+    assert not moves_in_place(filled(old, "ba"), new)
+    assert moves_in_place(filled(new, "ba"), old)
     machine = moved(filled(old, "ba"), new)
     assert ([*machine.by_name], machine.digest()) == (["a", "b"], filled(new, "ba").digest())
     assert moved(machine, old).digest() == filled(old, "ba").digest()
@@ -293,7 +300,7 @@ def test_duplicates_refuse_an_upgrade_and_then_their_calls() -> None:
             error, result = await asyncio.gather(*map(caller.execute, calls), return_exceptions=True)
             assert (type(error), error.index, error.key, result) == (paxos.DuplicateKey, "by_invoice", "A", None)
         assert [*await node.read(Shop.items())] == ["0", "1", "2", "A", "B"]
-        assert not node.status().alarms
+        assert not (await node.status()).alarms
 
     with SimCluster(Plain) as cluster:
         cluster.run(story())
