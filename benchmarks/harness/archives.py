@@ -11,7 +11,7 @@ from typing import Any
 
 import paxos
 from paxos.native.log._log_tail import values_of_run
-from paxos.node.archive.archive_format import PACKS, Archive, ClusterArchive, Date, Index, Run, Volume
+from paxos.node.archive.archive_format import PACKS, Archive, ArchiveIndex, ClusterArchive, Date, Run, Volume
 from paxos.node.archive.stores import FolderStore
 from paxos.offline.backups.archive_catalog import Catalog
 from paxos.offline.stopped_node import silent
@@ -134,6 +134,6 @@ def spread(place: Path, rate: int) -> int:
     for second, run in enumerate(each for _, whole in catalog.runs(old) for each in _split(whole, rate)):
         if not second % PACKS:
             volume = Volume(0, Date(second * 1000, second * 1000))
-        archive.put(*volume.add([run], Index(catalog.signature, second * 1000, rows=catalog.rows)), [run])
+        archive.put(*volume.add([run], ArchiveIndex(catalog.signature, second * 1000, rows=catalog.rows)), [run])
     archive.delete(old)
     return second + 1

@@ -110,7 +110,7 @@ TABLES = (
     Mutant(
         "error-shows-the-releases",
         "77: nodes that release at other times answer with different errors",
-        "machine/tables/_transaction.pyx:_store_all",
+        "machine/tables/_transaction.pyx:_for_all",
         "rows.sort(key=_place)",
         "pass",
         hunt=_RELEASE + "the_commit_names_the_first_wrong_row",

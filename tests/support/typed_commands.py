@@ -94,3 +94,13 @@ def only_for_the_type_checker(client: paxos.SyncClient, node: paxos.Node) -> Non
     assert_type(node.propose(b"x").result(), Any)
     assert_type(node.read(("any", "object")).result(), Any)
     client.execute(b"x", kye="k")  # type: ignore[call-overload]
+
+
+class Journal(paxos.Replicated):
+    entries: paxos.Table[int, Entry]
+    by_account = paxos.Index[Entry]("entries", "account")
+
+    def use_index(self) -> None:
+        assert_type(list(self.by_account.values(prefix=("ada",), after=None)), list[Entry])
+        assert_type(self.by_account.get(("ada", 1)), Entry | None)
+        self.by_account["ada", 1] = Entry("ada", 1)  # type: ignore[index, assignment]

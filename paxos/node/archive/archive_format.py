@@ -99,7 +99,7 @@ def _bitmap(bits: int) -> bytes:
     return bits.to_bytes((bits.bit_length() + 7) // 8)
 
 
-class Index(msgspec.Struct, omit_defaults=True):
+class ArchiveIndex(msgspec.Struct, omit_defaults=True):
     """The head of a pack or a checkpoint. The keys are ids of groups."""
 
     signature: str = ""
@@ -113,7 +113,7 @@ class Index(msgspec.Struct, omit_defaults=True):
     reached: dict[int, int] = {}
     """Chosen watermarks of groups that the uploader does not hold. ``GONE``: the group is dropped."""
 
-    def add(self, later: Index) -> None:
+    def add(self, later: ArchiveIndex) -> None:
         """Adds the index of a later pack."""
         self.signature, self.steady = later.signature, later.steady
         self.copy |= later.copy
@@ -134,11 +134,11 @@ class Volume:
 
     def __init__(self, unique: int, begun: Date) -> None:
         self._name = f"{begun.wall:012x}-{unique:016x}"
-        self._index = Index()
+        self._index = ArchiveIndex()
         self.begun = begun
         self.packs = self.size = 0
 
-    def add(self, runs: Iterable[Run], head: Index) -> tuple[str, Index]:
+    def add(self, runs: Iterable[Run], head: ArchiveIndex) -> tuple[str, ArchiveIndex]:
         """Returns the name and the head of the next pack. The argument ``head`` is complete except for its spans."""
         self.packs += 1
         for run in runs:
@@ -406,14 +406,14 @@ class ClusterArchive:
 
         return BackupReader(read, f"{self.store.location}/{self.id}/checkpoints/{saved.name}", progress, saved.group)
 
-    def volumes(self, damage: list[str]) -> Iterator[tuple[str, Index]]:
+    def volumes(self, damage: list[str]) -> Iterator[tuple[str, ArchiveIndex]]:
         """Yields the name and the index of each volume."""
         names = self.names("values", "[0-9a-f]{12,}-[0-9a-f]{16}")
         return zip(names, in_parallel(self.store, lambda name: self._index(name, damage), names), strict=True)
 
-    def _index(self, volume: str, damage: list[str]) -> Index:
-        def head(number: int) -> Index | None:
-            return self.sound_head(pack_name(volume, number), Index, damage)
+    def _index(self, volume: str, damage: list[str]) -> ArchiveIndex:
+        def head(number: int) -> ArchiveIndex | None:
+            return self.sound_head(pack_name(volume, number), ArchiveIndex, damage)
 
         if (index := head(PACKS)) is not None:
             return index
@@ -423,7 +423,7 @@ class ClusterArchive:
                 later.append(number)
             elif number != PACKS:
                 index = head(number)
-        index = index or Index()
+        index = index or ArchiveIndex()
         for each in filter(None, in_parallel(self.store, head, reversed(later))):
             index.add(each)
         return index

@@ -18,7 +18,7 @@ from paxos.group.group import GroupRuntime
 from paxos.group.system.records import CheckAgain
 from paxos.group.system.skip_list import UNDECIDED
 from paxos.group.tasks.runner import Future, Task, Tasks
-from paxos.node.archive.archive_format import ClusterArchive, Index, Saved
+from paxos.node.archive.archive_format import ArchiveIndex, ClusterArchive, Saved
 from paxos.node.archive.backlog import Backlog, Tracked, read_ages
 from paxos.node.archive.store_requests import Requests
 from paxos.node.archive.uploaders import DECLINED, Uploaders
@@ -40,10 +40,10 @@ AT_ONCE: Final = 16
 CONFIRMED_WITHIN: Final = 120 * 10**9
 
 
-def index_of(groups: list[Tracked], steady: int) -> Index:
+def index_of(groups: list[Tracked], steady: int) -> ArchiveIndex:
     """Returns the head of an object with data of these groups."""
     signature = groups[0].group.engine.node.signature()
-    index = Index(signature, steady, copy=any(each.group.agreed.is_copy(signature) for each in groups))
+    index = ArchiveIndex(signature, steady, copy=any(each.group.agreed.is_copy(signature) for each in groups))
     for each in groups:
         if each.row is not None:
             index.rows[each.row.id] = each.row

@@ -15,7 +15,17 @@ from paxos.group.system.group_table import GroupRow
 from paxos.group.system.skip_list import SkipList
 from paxos.native.log._log_tail import values_of_run
 from paxos.native.protocol.signatures import made_at
-from paxos.node.archive.archive_format import GONE, Archive, ClusterArchive, Index, Notice, Run, Saved, Span, pack_name
+from paxos.node.archive.archive_format import (
+    GONE,
+    Archive,
+    ArchiveIndex,
+    ClusterArchive,
+    Notice,
+    Run,
+    Saved,
+    Span,
+    pack_name,
+)
 from paxos.node.archive.stores import in_parallel
 from paxos.offline.moments import time_text
 from paxos.offline.replay import known_name
@@ -142,7 +152,7 @@ class Catalog:
         self.damage: list[str] = []
         self.rows: dict[int, GroupRow] = {}
         self.skips: dict[int, SkipList] = defaultdict(SkipList)
-        #: See ``Index.reached``.
+        #: See ``ArchiveIndex.reached``.
         self.reached: dict[int, int] = defaultdict(int)
         #: Both are ordered by instance.
         self.spans: dict[int, list[Located]] = defaultdict(list)
@@ -173,12 +183,14 @@ class Catalog:
             located.sort(key=lambda each: each.span.first)
         idle = [id_ for id_ in self.checkpoints if id_ and id_ not in self.rows]
         unnamed = [f"checkpoints/{saved.name}" for id_ in idle for saved in self.checkpoints[id_]]
-        for head in in_parallel(archive.store, lambda name: archive.sound_head(name, Index, self.damage), unnamed):
-            self._note(head or Index())
+        for head in in_parallel(
+            archive.store, lambda name: archive.sound_head(name, ArchiveIndex, self.damage), unnamed
+        ):
+            self._note(head or ArchiveIndex())
         for saved in self.checkpoints[0][-1:]:  # the packs that marked the cluster as a copy may have expired
-            self.copy |= (archive.sound_head(f"checkpoints/{saved.name}", Index, []) or Index()).copy
+            self.copy |= (archive.sound_head(f"checkpoints/{saved.name}", ArchiveIndex, []) or ArchiveIndex()).copy
 
-    def _note(self, index: Index) -> None:
+    def _note(self, index: ArchiveIndex) -> None:
         self.copy |= index.copy
         self.signature = self.signature or index.signature
         self.rows |= {id_: row for id_, row in index.rows.items() if self._floors.get(id_) != GONE}

@@ -17,7 +17,7 @@ from campaign.runner import Outcome, Plan, run
 from campaign.workload import Registers
 from marks import nightly, proofs
 from paxos.group.system.records import Tombstone
-from paxos.node.archive.archive_format import ClusterArchive, Index, pack_name
+from paxos.node.archive.archive_format import ArchiveIndex, ClusterArchive, pack_name
 from paxos.node.archive.archiver import Archiver
 from paxos.offline import restore
 from paxos.offline.backups.archive_reader import ArchiveSource, group_in_archive
@@ -158,7 +158,7 @@ async def test_a_time_that_comes_again_behind_a_gap_needs_an_instance(
 async def test_the_judge_tells_a_lag_from_a_gap(sim: Archiving) -> None:
     judge = judge_of(sim)
     await sim.add(1, pause=3)
-    head = Index(reached={0: sim.listed().periods[0].last + 1})  # as from a node that does not hold the group
+    head = ArchiveIndex(reached={0: sim.listed().periods[0].last + 1})  # as from a node that does not hold the group
     ClusterArchive(sim.archive, *sim.archive.clusters()).put(pack_name(f"{0:012}-{0:016}", 1), head, [])
     lagging, before = judge.copy(), sim.names("values")
     with pytest.raises(Violation, match="a gap without an alarm"):  # the value has never arrived

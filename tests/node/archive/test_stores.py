@@ -19,7 +19,7 @@ from paxos.errors import ConfigError, DamagedBackup, StorageError
 from paxos.group.backups import backup_file
 from paxos.group.backups.backup_format import Framer
 from paxos.node.archive import archive_format
-from paxos.node.archive.archive_format import GONE, Archive, ClusterArchive, Date, Index, Notice, Run, Volume
+from paxos.node.archive.archive_format import GONE, Archive, ArchiveIndex, ClusterArchive, Date, Notice, Run, Volume
 from paxos.node.archive.pruning import prune
 from paxos.node.archive.stores import FolderStore
 from paxos.offline import restore
@@ -124,7 +124,7 @@ def test_a_folder_leaves_inodes_but_can_still_be_pruned(tmp_path: Path, monkeypa
 
 def test_pruning_leaves_foreign_files(tmp_path: Path) -> None:
     archive, runs = opened(tmp_path), [Run(0, 0, 1, 0, 0, 0, 0, b"")]
-    name, head = Volume(1, Date()).add(runs, Index())
+    name, head = Volume(1, Date()).add(runs, ArchiveIndex())
     archive.put(name, head, runs)
     archive.put("expired/0000", Notice(floors={0: GONE}))
     for folder in [tmp_path, *filter(Path.is_dir, tmp_path.rglob("*"))]:
