@@ -103,4 +103,4 @@ class Journal(paxos.Replicated):
     def use_index(self) -> None:
         assert_type(list(self.by_account.values(prefix=("ada",), after=None)), list[Entry])
         assert_type(self.by_account.get(("ada", 1)), Entry | None)
-        self.by_account["ada", 1] = Entry("ada", 1)  # type: ignore[index, assignment]
+        self.by_account["ada", 1] = Entry("ada", 1)  # type: ignore[arg-type]

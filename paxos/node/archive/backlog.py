@@ -169,7 +169,7 @@ class Backlog:
             self._reached[id_] = max(self._reached.get(id_, 0), chosen)
 
     def reached(self) -> dict[int, int]:
-        """Returns ``ArchiveIndex.reached``. Without it, a restore could not tell whether a group is idle or its uploads stopped."""
+        """Returns ``ArchiveIndex.reached``. It tells a restore whether a group is idle, or its uploads have stopped."""
         lacking = {id_: end for id_, end in self._reached.items() if end > self.of(id_).end}
         return lacking | dict.fromkeys(filter(self._table.was_dropped, self._coverage.keys() - self._table.rows), GONE)
 
