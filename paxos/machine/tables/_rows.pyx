@@ -25,7 +25,6 @@ cdef enum:
 
 #: Stands for the block of a table without rows.
 cdef bytes EMPTY = b""
-cdef bytes NO_RANK = bytes(8)
 
 
 cdef inline const uint8_t *_start(bytes data) noexcept:
@@ -153,7 +152,7 @@ cdef class Rows:
         yield b"".join(waiting)
 
     cdef Py_ssize_t block_for(self, bytes key, uint64_t rank) except -1:
-        """Returns the index of the last block that begins at `key` or before it, or else 0."""
+        """Returns the index of the block for a key. The rank of a deleted first key still separates two blocks."""
         cdef Py_ssize_t low = 0, high = len(self.blocks), middle
         cdef PyObject *block
         cdef Entry first
@@ -232,8 +231,6 @@ cdef class Rows:
             del self.blocks[index], self.ranks[8 * index:8 * index + 8]
         elif changed is not block:
             self.blocks[index] = changed
-            if offset == 0:
-                self.ranks[8 * index:8 * index + 8] = NO_RANK
             self.split(index)
         return old
 
@@ -250,7 +247,7 @@ cdef class Rows:
         cdef const uint8_t *cut = entry.start if entry.start > _start(block) else entry.end
         if _start(block) < cut < _end(block):
             self.blocks[index:index + 1] = _between(_start(block), cut), _between(cut, _end(block))
-            self.ranks[8 * index + 8:8 * index + 8] = NO_RANK
+            self.ranks[8 * index + 8:8 * index + 8] = bytes(8)
             self.last_key = None
             self.split(index + 1)
             self.split(index)

@@ -14,7 +14,8 @@ import pytest
 
 import paxos
 from paxos.machine.tables.stored import Stored, checksums_in
-from two_releases import moved, releases
+from paxos.testing import SimCluster
+from two_releases import modules, moved, releases
 
 
 class Size(enum.IntEnum):
@@ -195,3 +196,31 @@ class M(paxos.Replicated):
  def upgrade_from_1(self, old): ...
  def downgrade_to_1(self, old): ...»""")
     assert moved(moved(old(), new), old).rows == old().rows
+
+
+@pytest.mark.proof
+def test_a_frozen_copy_takes_the_members_of_the_new_code() -> None:
+    old, new = modules(f"""
+class Size(enum.Enum): «A→Z» = 1; B = 2
+class M(paxos.Replicated):
+ rows: paxos.Table[tuple[Size, int], int]
+ @paxos.command
+ def put(self, size: Size) -> None: self.rows[size, 1] = 0
+ @paxos.query
+ def since(self, size: Size) -> list[Size]: return [key[0] for key in self.rows.keys(start=(size,))]
+«→{RENAME}»""")
+
+    async def restart_and_read() -> Any:
+        await cluster.node(1).admin.checkpoint()
+        node = await cluster.deploy(1, new["M"])
+        await node.execute(new["M"].put(new["Size"].B))
+        return await node.read(new["M"].since(new["Size"].B))
+
+    async def main() -> None:
+        await cluster.node(1).execute(old["M"].put(old["Size"].A))
+        assert await restart_and_read() == [new["Size"].B]
+        await cluster.node(1).admin.upgrade()
+        assert await restart_and_read() == [new["Size"].B, new["Size"].Z]
+
+    with SimCluster(old["M"], nodes=1, seed=1) as cluster:
+        cluster.run(main())
