@@ -24,7 +24,7 @@ from paxos.machine.replicated import Replicated, serving
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables._keys import CODES, DOTS, OR_NONE
 from paxos.machine.tables._transaction import store_of
-from paxos.machine.tables.enum_keys import Members
+from paxos.machine.tables.enum_keys import KeyEnum
 from paxos.machine.tables.stored import tables_in
 from paxos.machine.tables.table import Table
 
@@ -168,7 +168,7 @@ def _row(table: Table[Any, Any], step: str, problem: str) -> object:
 def _parsed_key(key_type: Any, shown: object) -> object:
     """Reverses :func:`_key`, to avoid a slow search among millions of keys."""
     text = _key(shown)
-    if isinstance(key_type, Members):
+    if isinstance(key_type, KeyEnum):
         return {each.name: each for each in key_type.by_name.values()}[text]
     if not isinstance(key_type, int):
         if key_type[-1] == OR_NONE:

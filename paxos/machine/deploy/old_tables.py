@@ -22,7 +22,7 @@ from paxos.machine.tables._keys import decode_key
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, TableTransaction, store_of
 from paxos.machine.tables.declared import key_hint, text_of
-from paxos.machine.tables.enum_keys import Members, with_enums
+from paxos.machine.tables.enum_keys import KeyEnum, with_enums
 from paxos.machine.tables.stored import Stored, check_count, stores_in, tables_in
 from paxos.machine.tables.table import Table
 
@@ -175,4 +175,4 @@ class Drafts:
 
 
 def _open(key_type: Any) -> Any:
-    return with_enums(key_type, lambda each: Members(each.name, {}, is_open=True))
+    return with_enums(key_type, lambda each: KeyEnum(each.name, {}, is_open=True))

@@ -4,7 +4,7 @@ from typing import Any, Final
 
 from paxos.machine.tables._rows import Rows
 
-#: The code of each class of keys. A *key type* is such a code, the ``Members`` of an enum, or a list of key types for a tuple.
+#: The code of each class of keys. A *key type* is such a code, the ``KeyEnum`` of an enum, or a list of key types for a tuple.
 CODES: Final[dict[type, int]]
 #: Stands for the dots in ``tuple[int, ...]``.
 DOTS: Final[int]

@@ -70,7 +70,7 @@ def encode_bound(key_type, key, bint is_prefix):
 cdef bytes _encode(object key_type, object key, Role role):
     if type(key) is str and _code(key_type) == STR:
         return _utf8(key)
-    cdef Writer writer = Writer.__new__(Writer)
+    cdef KeyWriter writer = KeyWriter.__new__(KeyWriter)
     writer.key(key_type, key, role)
     data = writer.buffer[:writer.size]
     return data if writer.earlier is None else b"".join([*writer.earlier, data])
@@ -83,7 +83,7 @@ cdef inline bytes _utf8(str text):
 @cython.final
 @cython.internal
 @cython.no_gc
-cdef class Writer:
+cdef class KeyWriter:
     cdef uint8_t buffer[BUFFER]
     cdef Py_ssize_t size
     cdef list earlier       # the pieces that did not fit into the buffer, or None

@@ -36,7 +36,7 @@ from paxos.machine.inspection import of_library
 from paxos.machine.methods import Declaration
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables._keys import CODES, DOTS, OR_NONE
-from paxos.machine.tables.enum_keys import Members
+from paxos.machine.tables.enum_keys import KeyEnum
 from paxos.machine.tables.index import Index, IndexSpec, declared_indexes
 
 _OWN_STORAGE: Final = "snapshot", "restore", "open_files", "last_applied"
@@ -87,8 +87,8 @@ def _plain_key_type(hint: Any) -> Any:
     if get_origin(hint) is tuple:
         parts = [DOTS if each is ... else key_type(each) for each in get_args(hint)]
         return parts if parts and None not in parts else None
-    if isinstance(hint, enum.EnumType) and not issubclass(hint, enum.Flag) and len(hint):
-        return Members(type_name(hint), {name_of_member(each): each for each in list[enum.Enum](hint)})
+    if isinstance(hint, type) and issubclass(hint, enum.Enum) and not issubclass(hint, enum.Flag) and len(hint):
+        return KeyEnum(type_name(hint), {name_of_member(each): each for each in hint})
     return CODES.get(hint)
 
 

@@ -15,7 +15,7 @@ from paxos.machine.codec.texts import brief
 
 
 @dataclass(slots=True)
-class Members:
+class KeyEnum:
     """The key type of the enum ``name``. In a key type from a checkpoint, each member is None."""
 
     name: str
@@ -32,24 +32,24 @@ class Members:
                 return name
         raise TypeError(f"{brief(key)} is not a member of {self.name}")
 
-    def read_by(self, classes: ClassCodec) -> Members:
+    def read_by(self, classes: ClassCodec) -> KeyEnum:
         """Returns an open key type, with the members that these names have for a reader."""
         found = {}
         for name in self.by_name:
             with contextlib.suppress(Unknown):  # this matters only if a key has the name, and then decoding fails
                 found[name] = classes.member_named(self.name.encode(), name.encode())
-        return Members(self.name, found, is_open=True)
+        return KeyEnum(self.name, found, is_open=True)
 
 
-def with_enums(key_type: Any, change: Callable[[Members], object]) -> Any:
+def with_enums(key_type: Any, change: Callable[[KeyEnum], object]) -> Any:
     """Returns a key type in which ``change`` has replaced each enum."""
     if isinstance(key_type, list):
         return [with_enums(each, change) for each in key_type]
-    return change(key_type) if isinstance(key_type, Members) else key_type
+    return change(key_type) if isinstance(key_type, KeyEnum) else key_type
 
 
 def keeps_keys(old: Any, new: Any) -> bool:
     """Whether each key of one key type has the same bytes in another. A member may have gone, or have become an alias."""
-    if old == new and isinstance(old, Members):
+    if old == new and isinstance(old, KeyEnum):
         return all(name in new.by_name and name_of_member(new.by_name[name]) == name for name in old.by_name)
     return old == new and (isinstance(old, int) or all(map(keeps_keys, old, new)))

@@ -14,7 +14,7 @@ from paxos.machine.tables._entries import Entries
 from paxos.machine.tables._keys import CODES, DOTS, OR_NONE, decode_key, encode_key
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, store_of
-from paxos.machine.tables.enum_keys import Members, keeps_keys, with_enums
+from paxos.machine.tables.enum_keys import KeyEnum, keeps_keys, with_enums
 from paxos.machine.tables.index import IndexSpec
 from paxos.machine.tables.table import Table
 
@@ -168,7 +168,7 @@ def _key_type(written: object) -> Any:
         case [*parts] if parts:
             return [*map(_key_type, parts)]
         case {"enum": str(name), "members": [*names]} if all(type(each) is str for each in names):
-            return Members(name, dict.fromkeys(names))
+            return KeyEnum(name, dict.fromkeys(names))
     if type(written) is not int or written not in CODES.values():
         raise ValueError("a table in the checkpoint has an unknown type of keys")
     return written
