@@ -18,7 +18,6 @@ from paxos.machine.codec.texts import path_to
 from paxos.machine.declarations import rules_of
 from paxos.machine.deploy.old_state import OldReader, Unset
 from paxos.machine.deploy.schema_changes import Changes
-from paxos.machine.tables._keys import decode_key
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, TableTransaction, store_of
 from paxos.machine.tables.declared import key_hint, text_of
