@@ -34,7 +34,7 @@ _ALLOWED: Final[dict[type, tuple[type, ...]]] = {
     FrozenOrderedSet: _SETS,
 }  # fmt: skip
 #: Annotations of pydantic that are classes, although their values have another class.
-_STANDS_FOR: Final = {
+STANDS_FOR: Final = {
     "pydantic.EmailStr": str, "pydantic.PastDate": datetime.date, "pydantic.FutureDate": datetime.date,
     **dict.fromkeys([f"pydantic.{each}Datetime" for each in ("Aware", "Naive", "Past", "Future")], datetime.datetime),
 }  # fmt: skip
@@ -168,7 +168,7 @@ class Annotations:
             return self._alias(kind, arguments, site)
         if not isinstance(kind, type) or kind in (Any, object):  # also Self, and the inner name of a recursive alias
             return Shape("Any")
-        return self._of_class(_STANDS_FOR.get(type_name(kind), kind), arguments, site)
+        return self._of_class(STANDS_FOR.get(type_name(kind), kind), arguments, site)
 
     @staticmethod
     def _limited(inner: Shape, limits: list[tuple[str, Any]]) -> Shape:

@@ -14,7 +14,7 @@ from typing import Annotated, Any, Final, Literal, get_args, get_origin
 import typing_extensions
 
 from paxos.machine.codec._shapes import Shape
-from paxos.machine.codec.annotations import Annotations, AnnotationSite
+from paxos.machine.codec.annotations import STANDS_FOR, Annotations, AnnotationSite
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import (
     MISPLACED_TABLE,
@@ -89,7 +89,7 @@ def _plain_key_type(hint: Any) -> Any:
         return parts if parts and None not in parts else None
     if isinstance(hint, type) and issubclass(hint, enum.Enum) and not issubclass(hint, enum.Flag) and len(hint):
         return KeyEnum(type_name(hint), {name_of_member(each): each for each in hint})
-    return CODES.get(hint)
+    return CODES.get(STANDS_FOR.get(type_name(hint), hint)) if isinstance(hint, type) else None
 
 
 def of_recipes(owner: type) -> frozenset[str]:

@@ -224,6 +224,11 @@ def test_a_wrong_declaration_is_refused_at_once(parts: dict[str, str], error: st
         releases(source(**parts))
 
 
+def test_a_checked_type_of_pydantic_is_a_key() -> None:
+    kind, _ = releases(source(style="class Order(pydantic.BaseModel):", fields="name: pydantic.AwareDatetime | None"))
+    assert [*filled(kind, [NOON, None]).by_name] == [NOON]
+
+
 def test_no_key_follows_the_largest_one() -> None:
     names = modules(source(fields="name: uuid.UUID"))[0]
     last = names["uuid"].UUID("f" * 32)
