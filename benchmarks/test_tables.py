@@ -10,14 +10,19 @@ import shutil
 import statistics
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
+from random import Random
+from typing import Any
 
+import msgspec
 import pytest
 
 from harness import probes, shops
 from harness.nodes import LIMIT, Nodes
 from harness.report import Report
+from harness.rows import PER_CALL, STYLES, VALUES, filled_store, row_class
 
 pytestmark = pytest.mark.long
 
@@ -54,6 +59,35 @@ def test_calls(report: Report, start_nodes: Callable[..., Nodes], tiny: bool, co
         return {"calls_per_s": found["calls"] / found["seconds"], "p50_ms": found["p50_ms"], "cpu_s": cost}
 
     compare(report, "cpu_s", [[*map(measure, clusters)] for _ in range(rounds)])
+
+
+@pytest.mark.parametrize("style", STYLES)
+def test_row(report: Report, tiny: bool, style: str) -> None:
+    """The time for one row, without a node. Goal: a change of a dataclass takes 2.5 times what msgspec needs both ways.
+
+    msgspec cannot encode a model of pydantic, so it gets the dataclass instead.
+    """
+    rows, calls, rounds = (100, 5, 1) if tiny else (20_000, 100, 25)
+    store, dice = filled_store(row_class(style), rows), Random(1)
+    plain = row_class("dataclass" if style == "pydantic" else style)
+    encode, decode = msgspec.msgpack.Encoder(uuid_format="bytes").encode, msgspec.msgpack.Decoder(plain).decode
+    objects = [plain(**VALUES) for _ in range(calls * PER_CALL)]
+
+    def seconds(call: Callable[[Any], object], inputs: Sequence[object]) -> float:
+        begun = time.thread_time()
+        for each in inputs:
+            call(each)
+        return (time.thread_time() - begun) / len(objects)
+
+    def measure() -> tuple[float, float, float]:
+        keys = [[divmod(each, PER_CALL) for each in dice.sample(range(rows), PER_CALL)] for _ in range(calls)]
+        both_ways = seconds(encode, objects) + seconds(decode, [*map(encode, objects)])
+        return seconds(store.change, keys), seconds(store.scan, range(calls)), both_ways
+
+    columns = [*zip(*[measure() for _ in range(rounds)], strict=True)]
+    change, scan, limit = (statistics.median(each) * 1e6 for each in columns)
+    figures = {"change_cpu_us": change, "scan_cpu_us": scan, "msgspec_cpu_us": limit, "ratio": change / limit}
+    report.times("rows", columns[0], figures)
 
 
 def test_million_rows(report: Report, tmp_path: Path, tiny: bool) -> None:

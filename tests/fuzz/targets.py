@@ -29,7 +29,7 @@ class Target:
 
 CODEC = ("native/protocol/_codec", "native/protocol/_membership")
 CORE = ("native/protocol/*", "_core")
-VALUES = ("machine/codec/_values", "machine/codec/class_codec", "machine/codec/leaves", "machine/codec/containers")
+VALUES = tuple(f"machine/codec/{each}" for each in ("_values", "_leaves", "class_codec", "leaves", "containers"))
 ROWS = ("machine/tables/_rows", "machine/tables/_keys", "machine/tables/stored", "machine/codec/row_codec")
 CALLS = ("machine/_calls", "machine/codec/call_codec", "machine/codec/_shapes", "machine/codec/_checksum")
 SYSTEM = ("group/system/_callers", "group/system/_keystore")

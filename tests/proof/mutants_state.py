@@ -52,9 +52,9 @@ STATE: Final = (
     Mutant(
         "zone-not-stored",
         "46: a time comes back without its zone",
-        "machine/codec/leaves.py:_datetime_bytes",
-        " + _zone_bytes(at)",
-        "",
+        "machine/codec/leaves.py:zone_bytes",
+        "if value.tzinfo is None:",
+        "if True:",
         hunt=_WORKS,
     ),
     Mutant(

@@ -7,6 +7,7 @@ from cpython.object cimport PyObject
 from cpython.unicode cimport PyUnicode_DATA, PyUnicode_KIND
 from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memcpy
+from paxos.machine.codec._leaves cimport encode_leaf
 from paxos.machine.codec._objects cimport ContentAccess, access_of, int_bytes
 
 import array
@@ -15,14 +16,12 @@ from decimal import Decimal
 from fractions import Fraction
 from functools import partial
 
-from paxos.machine.codec import leaves
 from paxos.machine.codec.classes import OLD_MEMBER_NAMES, is_foreign, is_immutable, name_of_member, type_name
 from paxos.machine.codec.errors import Unstorable
 
 cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)
 
-cdef tuple LEAVES = leaves.LEAVES
 cdef dict RENAMED = OLD_MEMBER_NAMES
 
 cdef enum:
@@ -151,7 +150,7 @@ cdef class Checksum:
         if access.leaf >= 0:
             if type(value) is complex:
                 return self.visit_all((value.real, value.imag), depth)
-            self.mix_blob(16, LEAVES[access.leaf].encode(value))
+            self.mix_blob(16, encode_leaf(access.leaf, value))
             return 0
         if access.is_enum:
             if access.is_flag:

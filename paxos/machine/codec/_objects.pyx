@@ -2,8 +2,8 @@
 """Reads the attributes of any object. It runs no code of the object's class."""
 import enum
 
-from cpython.dict cimport PyDict_GetItem
-from cpython.object cimport Py_TYPE, PyObject
+from cpython.object cimport Py_TYPE
+from paxos.machine.codec._cache cimport Cache
 
 from paxos.machine.codec.classes import describe, is_value, name_in_checksums
 from paxos.machine.codec.errors import Unstorable
@@ -13,6 +13,7 @@ cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)
 
 cdef dict _known = {}
+cdef Cache _recent = Cache()
 
 
 cdef class ContentAccess:
@@ -28,7 +29,7 @@ cdef class ContentAccess:
             return
         description = describe(kind)
         self.container = description.container
-        self.skipped = description.skipped
+        self.skipped, self.usual = description.skipped, ()
         self.slots = tuple([slot for slot in description.slots.items() if slot[0] not in self.skipped])
         self.has_dict = kind.__dictoffset__ != 0
         self.is_set = issubclass(kind, (set, frozenset))
@@ -38,44 +39,47 @@ cdef class ContentAccess:
         """Appends the stored attributes of an object to `values`, and returns their names."""
         cdef tuple usual = self.usual
         cdef Py_ssize_t count = 0
-        if usual and not self.slots:        # most objects of a class have the same names
-            for name, each in (<dict>PyObject_GenericGetDict(value, NULL)).items():
-                if count == len(usual) or name is not usual[count]:
-                    break
-                values.append(each)
-                count += 1
-            else:
-                return usual if count == len(usual) else usual[:count]
-            del values[len(values) - count:]
-        cdef list names = []
+        cdef list names = None      # as long as they are the usual ones, which most objects of a class have
         for name, descriptor in self.slots:
             try:
                 values.append(Py_TYPE(descriptor).tp_descr_get(descriptor, value, type(value)))
             except AttributeError:
                 continue                    # the slot has no value
-            names.append(name)
+            names = _with_name(names, usual, count, name)
+            count += 1
         if self.has_dict:
             for name, each in (<dict>PyObject_GenericGetDict(value, NULL)).items():
-                if name not in self.skipped:
-                    names.append(name)
+                if (count < len(usual) and name is usual[count]) or name not in self.skipped:
                     values.append(each)
-        self.usual = usual = tuple(names)
+                    names = _with_name(names, usual, count, name)
+                    count += 1
+        if names is not None or count < len(usual):
+            self.usual = usual = usual[:count] if names is None else tuple(names)
         return usual
+
+
+cdef inline list _with_name(list names, tuple usual, Py_ssize_t count, object name):
+    """Adds a name to `count` others. None stands for the beginning of `usual`."""
+    if names is None:
+        if count < len(usual) and name is usual[count]:
+            return None
+        names = list(usual[:count])
+    names.append(name)
+    return names
 
 
 cdef ContentAccess access_of(object value):
     """Raises Unstorable if no object of the value's class can be stored."""
     kind = type(value)
-    cdef PyObject *found = PyDict_GetItem(_known, kind)
-    if found != NULL:
-        return <ContentAccess>found
+    if (access := _recent.get(kind)) is not None:
+        return <ContentAccess>access
     try:
-        access = _known[kind] = ContentAccess(kind)
+        access = _known[kind] = _known.get(kind) or ContentAccess(kind)
     except Unstorable as error:
         raise Unstorable(value, str(error)) from None
     except TypeError as error:
         raise Unstorable(value, f"cannot be stored: {error}") from None
-    return access
+    return _recent.add(kind, access)
 
 
 cdef bytes int_bytes(object number):

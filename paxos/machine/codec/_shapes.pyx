@@ -4,7 +4,10 @@ cimport cython
 from cpython.object cimport Py_TYPE, PyObject
 from paxos.machine.codec._objects cimport ContentAccess, access_of
 
+from enum import EnumType
+
 from paxos.machine.codec.classes import is_foreign
+from paxos.machine.codec.leaves import leaf_of
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 
 cdef extern from "Python.h":
@@ -55,6 +58,7 @@ cdef class Shape:
     cdef Sort sort
     cdef readonly str text
     cdef object classes, parts, more, first_class
+    cdef bint is_leaf       # whether `first_class` is a leaf or an enum, so that it has no fields
     cdef tuple further
     cdef dict guides
 
@@ -67,6 +71,7 @@ cdef class Shape:
         return self
 
     def instance(self, tuple classes not None, dict fields not None):
+        self.is_leaf = bool(classes) and (isinstance(classes[0], EnumType) or leaf_of(classes[0]) is not None)
         return self.become(INSTANCE, classes, None, fields)
 
     def union(self, tuple choices not None):
@@ -131,6 +136,9 @@ cdef class Shape:
             walk.left -= 1
             return None
         if walk.seen == NULL:
+            if type(value) is self.first_class and self.is_leaf and walk.left > 0 and depth < DEEPEST:
+                walk.left -= 1
+                return None
             return self.check_anew(value, depth, walk)
         pair = self, <size_t><PyObject *>value
         if pair in <dict>walk.seen:

@@ -1,5 +1,6 @@
 cimport cython
 from cpython.object cimport PyObject
+from paxos.machine.codec._cache cimport Cache
 
 # The stub _values.pyi explains the classes.
 @cython.final
@@ -11,10 +12,10 @@ cdef class Layout:
     cdef bint rebuilds, is_struct, is_value
 
 cdef class Codec:
-    cdef dict _written, _read
+    cdef dict _written
+    cdef Cache _read, _members
 
     cdef Layout written(self, object value, tuple names)
-    cdef Layout read(self, bytes text)
     cdef bytes write_row(self, PyObject *row, list shared)
     cdef object read_row(self, bytes data)
     cdef list mutable_parts(self, object value)

@@ -10,17 +10,20 @@ from cpython.dict cimport PyDict_GetItem, PyDict_Next
 from cpython.list cimport PyList_GET_ITEM, PyList_SetItem
 from cpython.long cimport PyLong_AsLongLongAndOverflow
 from cpython.mem cimport PyMem_Free, PyMem_Realloc
-from cpython.object cimport PyObject, PyObject_GenericGetAttr, PyObject_GenericSetAttr, PyTypeObject
+from cpython.object cimport Py_TYPE, PyObject, PyObject_GenericGetAttr, PyObject_GenericSetAttr, PyTypeObject
 from cpython.ref cimport Py_INCREF, Py_XDECREF
 from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_New, PyTuple_SET_ITEM
 from cpython.unicode cimport PyUnicode_DATA, PyUnicode_DecodeUTF8
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcmp, memcpy, memmove
+from paxos.machine.codec._cache cimport Cache
+from paxos.machine.codec._leaves cimport decode_leaf, encode_leaf
 from paxos.machine.codec._objects cimport ContentAccess, access_of, int_bytes
 
 import json
 from collections import defaultdict, deque
 from decimal import Decimal
+from enum import Enum
 from fractions import Fraction
 
 import msgspec
@@ -32,6 +35,7 @@ from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet, in_ord
 
 cdef extern from "Python.h":
     object PyType_GenericAlloc(PyTypeObject *kind, Py_ssize_t items)
+    PyTypeObject PyBaseObject_Type
     bint PyUnicode_IS_ASCII(object text)
     Py_ssize_t references "Py_REFCNT"(PyObject *value)
     object PyObject_GenericGetDict(object value, void *context)
@@ -77,11 +81,12 @@ cdef tuple OF_ONE_BYTE = (*range(<int>NONE), None, False, True)
 cdef tuple ONE_BYTE = tuple([bytes([byte]) for byte in range(len(OF_ONE_BYTE))])
 #: The canonical NaN. It is needed because the bits of a computed NaN depend on the processor.
 cdef bytes ONE_NAN = bytes.fromhex("000000000000f87f")
+cdef tuple NO_ARGUMENTS = ()
 cdef object BY_ADDRESS = object.__hash__
 cdef object DICTS = containers.CONTAINERS[dict], DEFAULT_DICTS = containers.CONTAINERS[defaultdict]
 cdef object TOO_LARGE = pow(<object>10, <object>DIGITS)
-cdef tuple LEAVES = leaves.LEAVES
-cdef int URL = leaves.URLS[0], MULTI_HOST_URL = leaves.URLS[1]
+cdef object FROZEN_SET = FrozenOrderedSet
+cdef int LEAVES = len(leaves.LEAVES), URL = leaves.URLS[0], MULTI_HOST_URL = leaves.URLS[1]
 cdef str FIELDS_SET = classes.FIELDS_SET
 cdef object TOO_DEEP = f"is nested more than {DEEPEST} levels deep, or contains itself"
 cdef object HAS_CLASS = "has a class as a value, which a call cannot carry. Pass a name, or a member of an enum"
@@ -118,8 +123,10 @@ cdef inline int _set(object target, object name, object setter, object value) ex
         PyObject_GenericSetAttr(target, name, value)        # makes no dict, so the object stays small
     elif setter is True:
         PyObject_GenericGetDict(target, NULL)[name] = value
+    elif Py_TYPE(setter).tp_descr_set == NULL:
+        raise TypeError(f"the setter of {name} is no descriptor")
     else:
-        setter.__set__(target, value)
+        Py_TYPE(setter).tp_descr_set(setter, target, value)
     return 0
 
 
@@ -136,25 +143,19 @@ cdef class Codec:
     """See the stub _values.pyi."""
 
     def __cinit__(self):
-        self._written, self._read = {}, {}
+        self._written, self._read, self._members = {}, Cache(), Cache()
 
     cdef Layout written(self, object value, tuple names):
+        cdef tuple last = self._written.get(type(value))
+        if last is not None and last[0] is names:       # saves the time to hash the names
+            return <Layout>last[1]
         key = type(value), names
         layout = self._written.get(key)
         if layout is None:
             if len(self._written) >= CACHED:
                 self._written.clear()
             layout = self._written[key] = <Layout?>self.layout_to_write(value, names)
-        return <Layout>layout
-
-    cdef Layout read(self, bytes text):
-        layout = self._read.get(text)
-        if layout is None:
-            if len(self._read) >= CACHED:
-                self._read.clear()
-            layout = <Layout?>self.layout_to_read(text)
-            if len(text) <= LONGEST_CACHED:
-                self._read[text] = layout
+        self._written[type(value)] = names, layout
         return <Layout>layout
 
     def encode_arguments(self, bytes head not None, tuple values not None, tuple defaults):
@@ -264,8 +265,8 @@ cdef object _small(object value):
     return value
 
 
-cdef inline int _check_leaf(bytes data) except -1:
-    if len(data) > LONGEST_LEAF:
+cdef inline int _check_leaf(Py_ssize_t size) except -1:
+    if size > LONGEST_LEAF:
         raise Unstorable(None, f"has a number, a path, a URL or the like of more than {LONGEST_LEAF} bytes. Pass it as a str")
     return 0
 
@@ -370,7 +371,7 @@ cdef class Writer:
         self.size += 1
         return 0
 
-    cdef int put_number(self, uint64_t number) except -1:
+    cdef inline int put_number(self, uint64_t number) except -1:
         while number >= 0x80:
             self.put_byte(<int>(number & 0x7F) | 0x80)
             number >>= 7
@@ -521,19 +522,22 @@ cdef class Writer:
         if self.mode == CALL and (access.leaf >= 0 or access.is_enum):
             _small(value)
         if access.leaf >= 0:
-            self.has_nan |= type(value) is complex and value != value
+            self.has_nan |= type(value) is complex and <bint>(value != value)
             self.put_byte(LEAF)
             self.put_byte(access.leaf)
-            data = LEAVES[access.leaf].encode(value)
+            data = encode_leaf(access.leaf, value)
             if access.leaf == URL or access.leaf == MULTI_HOST_URL:
                 data = self.codec.url_prefix(value) + data
             if self.mode == CALL:
-                _check_leaf(data)
+                _check_leaf(len(data))
             return self.put_sized(data)
         if access.is_enum:
+            names = self.codec._members.get(value)
+            if names is None:
+                names = self.codec._members.add(value, (self.codec.name_of(type(value), value), self.codec.member_name(value)))
             self.put_byte(MEMBER)
-            self.put_sized(self.codec.name_of(type(value), value))
-            return self.put_sized(self.codec.member_name(value))
+            self.put_sized((<tuple>names)[0])
+            return self.put_sized((<tuple>names)[1])
         self.mutables += 1
         if may_repeat and access.is_value and self.mode == ROW:
             return self.repeated_value(value, access, depth)
@@ -617,7 +621,7 @@ cdef class Writer:
                 self.put_all(layout.tags[index])
             if index == layout.fields_set:
                 self.put_sized(_names_text(written ^ parts[first + index]))
-            elif layout.kind is FrozenOrderedSet:
+            elif layout.kind is FROZEN_SET:
                 self.frozen_items(parts[first + index], depth)
             else:
                 self.value(PyList_GET_ITEM(parts, first + index), owners, depth)
@@ -811,6 +815,8 @@ cdef class Reader:
         raise Malformed("a number is too long")
 
     cdef inline Py_ssize_t length(self) except -1:
+        if self.at < self.end and self.at[0] < min(0x80, self.end - self.at):       # the usual case
+            return self.byte()
         cdef uint64_t size = self.number()
         self.need(size)
         return <Py_ssize_t>size
@@ -1014,17 +1020,15 @@ cdef class Reader:
             return self.instance(index, depth)
         if tag == LEAF:
             tag = self.byte()
-            if tag >= len(LEAVES):
+            if tag >= LEAVES:
                 raise Malformed(f"there is no leaf {tag}")
-            data = self.sized()
+            size = self.length()
+            self.at += size
             if self.mode == CALL:
-                _check_leaf(data)
-            value = LEAVES[tag].decode(data)
+                _check_leaf(size)
+            value = decode_leaf(tag, self.at - size, size)
         elif tag == MEMBER:
-            name, data = self.sized(), self.sized()
-            if self.mode == CALL:
-                _check_leaf(data)
-            value = self.codec.member_named(name, data)
+            value = self.member()
         elif tag == BIG_INT:
             value = int.from_bytes(self.sized(), "little", signed=True)
         elif tag != CLASS:
@@ -1035,14 +1039,39 @@ cdef class Reader:
             value = self.codec.class_named(self.sized())
         return self.made(index, _small(value) if self.mode == CALL else value)
 
+    cdef object member(self):
+        cdef Py_ssize_t size = 0, there = self.end - self.at
+        for _ in range(2):      # the two names are the key in the cache, if they are short and have arrived
+            size += 1 + (self.at[size] if size < there and self.at[size] < 0x80 else there)
+        if size <= there and (value := self.codec._members.get_bytes(self.at, size)) is not None:
+            self.at += size
+            return value
+        name, data = self.sized(), self.sized()
+        if self.mode == CALL:
+            _check_leaf(len(data))
+        value = self.codec.member_named(name, data)
+        if size <= there and isinstance(value, Enum):       # a stand-in must be new each time
+            self.codec._members.add((self.at - size)[:size], value)
+        return value
+
+    cdef Layout named_layout(self):
+        cdef Py_ssize_t size = self.length()
+        layout = self.codec._read.get_bytes(self.at, size)
+        if layout is None:
+            layout = <Layout?>self.codec.layout_to_read(text := <bytes>self.at[:size])
+            if size <= LONGEST_CACHED:
+                self.codec._read.add(text, layout)
+        self.at += size
+        return <Layout>layout
+
     cdef Layout layout(self):
         if self.mode == ROW:
-            return self.codec.read(self.sized())
+            return self.named_layout()
         cdef uint64_t number = self.number()
         if self.layouts is None:
             self.layouts = []
         if number == <uint64_t>len(self.layouts):
-            self.layouts.append(self.codec.read(self.sized()))
+            self.layouts.append(self.named_layout())
         elif number > <uint64_t>len(self.layouts):
             raise Malformed("an object names no layout")
         return <Layout>self.layouts[number]
@@ -1059,6 +1088,8 @@ cdef class Reader:
             target = self.root
         elif layout.is_struct:              # a Struct has no __new__ that skips defaults and __post_init__
             target = PyType_GenericAlloc(<PyTypeObject *>layout.kind, 0)
+        elif container is None and (<PyTypeObject *>layout.kind).tp_new == PyBaseObject_Type.tp_new:
+            target = PyBaseObject_Type.tp_new(<type>layout.kind, <PyObject *>NO_ARGUMENTS, NULL)        # the next case, but faster
         elif container is None:
             target = object.__new__(layout.kind)
         else:
@@ -1195,7 +1226,7 @@ cdef class Reader:
             self.at += TAG
         if index == layout.fields_set:
             text = self.sized()
-            return written.symmetric_difference(json.loads(text) if text else ())
+            return written.symmetric_difference(json.loads(text)) if text else set(written)
         if written is not None:
             _note_field(written, layout.names[index])
         return self.value(depth + 1)
@@ -1226,7 +1257,9 @@ cdef class Reader:
             PyObject_GenericSetDict(target, dict(PyObject_GenericGetDict(target, NULL).items()), NULL)
         if layout.adapt is None:
             for index in range(len(layout.names)):
-                _set(target, layout.names[index], layout.setters[index], self.attribute(layout, index, depth, written, guide))
+                is_plain = self.mode == ROW and written is None and layout.defaults[index] is None
+                value = self.value(depth + 1) if is_plain else self.attribute(layout, index, depth, written, guide)
+                _set(target, layout.names[index], layout.setters[index], value)
         else:
             values = {}
             for index in range(len(layout.names)):

@@ -7,6 +7,7 @@ import collections
 import enum
 import functools
 import random
+import sys
 import types
 import zlib
 from collections.abc import Collection, Iterable, Mapping
@@ -191,7 +192,8 @@ class ClassCodec(Codec):
         if not self.has_layout(kind):
             raise Unknown(f"{kind.__name__} has no fields")
         description, own = describe(kind), self._types(kind)
-        names = (*theirs,) if names is None else names
+        # Python finds interned names faster. It may never free them, so the bytes must not choose them.
+        names = tuple(sys.intern(each) if each in own else each for each in (theirs if names is None else names))
         if description.container is not None and description.container.kind is tuple:
             if (*theirs,) != getattr(kind, "_fields", ()):
                 if kind in tolerant and own and own.keys() < theirs.keys() and not names:

@@ -21,22 +21,19 @@ import msgspec
 from paxos.machine.codec.errors import Malformed, MissingResource, Unstorable
 from paxos.machine.codec.urls import core_name, stand_ins, url_classes
 
-_DATE: Final = struct.Struct("<HBB")
 _TIME: Final = struct.Struct("<BBBIB")  # the last byte is the fold
-_DATETIME: Final = struct.Struct("<HBBBBBIB")
 _TIMEDELTA: Final = struct.Struct("<iII")
 _COMPLEX: Final = struct.Struct("<dd")
 _LONGEST_ZONE: Final = 100  # bytes of a name
-_SAFETY: Final = (uuid.SafeUUID.unknown, uuid.SafeUUID.safe, uuid.SafeUUID.unsafe)
 
 
 class Leaf(NamedTuple):
-    """How the values of one class are stored."""
+    """How the values of one class are stored. A leaf without functions is compiled in _leaves.pyx."""
 
     kind: type | str
     """The class, or the name of a class of ``pydantic_core``, which is optional."""
-    encode: Callable[[Any], bytes]
-    decode: Callable[[bytes], object]
+    encode: Callable[[Any], bytes] = NotImplemented
+    decode: Callable[[bytes], object] = NotImplemented
 
 
 def _text(value: object) -> bytes:
@@ -129,7 +126,7 @@ def _named_zone(data: bytes) -> zoneinfo.ZoneInfo:
         ) from error
 
 
-def _zone_bytes(value: datetime | time) -> bytes:
+def zone_bytes(value: datetime | time) -> bytes:
     if value.tzinfo is None:
         return b""
     if (code := leaf_of(type(value.tzinfo))) is None:
@@ -142,7 +139,7 @@ def _zone_bytes(value: datetime | time) -> bytes:
 
 
 @functools.lru_cache(maxsize=1024)  # lets many dates share one zone object
-def _zone(data: bytes) -> tzinfo | None:
+def zone_from(data: bytes) -> tzinfo | None:
     if not data:
         return None
     leaf = LEAVES[data[0]]
@@ -152,36 +149,18 @@ def _zone(data: bytes) -> tzinfo | None:
     return zone
 
 
-def _datetime_bytes(at: datetime) -> bytes:
-    fields = _DATETIME.pack(at.year, at.month, at.day, at.hour, at.minute, at.second, at.microsecond, at.fold)
-    return fields + _zone_bytes(at)
-
-
-def _datetime(data: bytes) -> datetime:
-    year, month, day, hour, minute, second, microsecond, fold = _DATETIME.unpack_from(data)
-    return datetime(year, month, day, hour, minute, second, microsecond, _zone(data[_DATETIME.size :]), fold=fold)
-
-
 def _time_bytes(at: time) -> bytes:
-    return _TIME.pack(at.hour, at.minute, at.second, at.microsecond, at.fold) + _zone_bytes(at)
+    return _TIME.pack(at.hour, at.minute, at.second, at.microsecond, at.fold) + zone_bytes(at)
 
 
 def _time(data: bytes) -> time:
     hour, minute, second, microsecond, fold = _TIME.unpack_from(data)
-    return time(hour, minute, second, microsecond, _zone(data[_TIME.size :]), fold=fold)
+    return time(hour, minute, second, microsecond, zone_from(data[_TIME.size :]), fold=fold)
 
 
 #: An entry's index is its code in the encoding, so add new entries only at the end.
 LEAVES: Final = (
-    # Normalize the case, because the thread's decimal context chooses between "1E+3" and "1e+3".
-    Leaf(Decimal, lambda value: _text(value).upper(), lambda data: Decimal(data.decode())),
-    Leaf(
-        uuid.UUID,
-        lambda value: value.bytes + bytes([_SAFETY.index(value.is_safe)]),
-        lambda data: uuid.UUID(bytes=data[:-1], is_safe=_SAFETY[data[-1]]),
-    ),
-    Leaf(datetime, _datetime_bytes, _datetime),
-    Leaf(date, lambda day: _DATE.pack(day.year, day.month, day.day), lambda data: date(*_DATE.unpack(data))),
+    *map(Leaf, (Decimal, uuid.UUID, datetime, date)),
     Leaf(time, _time_bytes, _time),
     Leaf(timedelta, _timedelta_bytes, lambda data: timedelta(*_TIMEDELTA.unpack(data))),
     Leaf(timezone, _timezone_bytes, _timezone),

@@ -11,10 +11,11 @@ from collections import Counter, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
+from paxos.machine.codec._leaves import encode_leaf
 from paxos.machine.codec._objects import attributes
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import FIELDS_SET, describe, type_name
-from paxos.machine.codec.leaves import LEAVES, leaf_of
+from paxos.machine.codec.leaves import leaf_of
 from paxos.machine.codec.texts import exact
 from paxos.machine.deploy.old_state import is_users
 from paxos.machine.deploy.schema_changes import Changes, defaults_of
@@ -64,7 +65,7 @@ def _is_same_atom(old: Any, new: Any) -> bool:
     if type(old) is not type(new):
         return (type(old), type(new)) == (int, float) and old == new  # pydantic makes a float of an int
     if type(old) not in _SCALARS and (leaf := leaf_of(type(old))) is not None:
-        return LEAVES[leaf].encode(old) == LEAVES[leaf].encode(new)  # equal moments may differ in their zones
+        return encode_leaf(leaf, old) == encode_leaf(leaf, new)  # equal moments may differ in their zones
     return bool(old == new or (old != old and new != new))
 
 

@@ -1,0 +1,88 @@
+# cython: language_level=3, boundscheck=True
+"""Encodes and decodes leaves. Those that many rows have are compiled here, and the others are in leaves.py."""
+from cpython cimport datetime as dt
+from cpython.bytes cimport PyBytes_FromStringAndSize
+from cpython.long cimport PyLong_AsUnsignedLongLongMask
+from cpython.object cimport PyObject_GenericSetAttr, PyTypeObject
+from libc.stdint cimport uint8_t, uint64_t
+from libc.string cimport memcpy
+from paxos.machine.codec._cache cimport Cache
+
+import decimal
+import struct
+import uuid
+
+from paxos.machine.codec.leaves import LEAVES, zone_bytes, zone_from
+
+cdef extern from "Python.h":
+    object PyType_GenericAlloc(PyTypeObject *kind, Py_ssize_t items)
+
+cdef enum:
+    DECIMAL, ID, DATETIME, DATE     # the first codes of LEAVES
+    ID_BYTES = 16                   # without `is_safe`
+    DATETIME_BYTES = 12             # without the zone
+    DATE_BYTES = 4
+
+dt.import_datetime()
+cdef object Decimal = decimal.Decimal, UUID = uuid.UUID, int_from_bytes = int.from_bytes
+cdef tuple SAFETY = (uuid.SafeUUID.unknown, uuid.SafeUUID.safe, uuid.SafeUUID.unsafe)
+cdef Cache zones = Cache()          # the bytes of each zone, and the reverse
+
+
+cpdef bytes encode_leaf(int code, object value):
+    cdef uint8_t[ID_BYTES + 1] head
+    cdef uint64_t high, low
+    cdef int index
+    cdef bytes data, tail
+    if code == DECIMAL:
+        data = str(value).encode("ascii")
+        for letter in data:
+            if letter >= c"a":      # the thread's decimal context chooses between "1E+3" and "1e+3"
+                return data.upper()
+        return data
+    if code == ID:
+        number, safety = value.int, value.is_safe
+        high, low = number >> 64, PyLong_AsUnsignedLongLongMask(number)
+        for index in range(8):
+            head[7 - index], head[15 - index] = <uint8_t>(high >> 8 * index), <uint8_t>(low >> 8 * index)
+        head[ID_BYTES] = 0 if safety is SAFETY[0] else SAFETY.index(safety)
+        return PyBytes_FromStringAndSize(<char *>head, sizeof(head))
+    if code > DATE:
+        return LEAVES[code].encode(value)
+    day = <dt.date?>value
+    head[0], head[1], head[2], head[3] = day.year & 0xFF, day.year >> 8, day.month, day.day
+    if code == DATE:
+        return PyBytes_FromStringAndSize(<char *>head, DATE_BYTES)
+    at = <dt.datetime?>value
+    head[4], head[5], head[6], head[11] = at.hour, at.minute, at.second, at.fold
+    for index in range(4):
+        head[7 + index] = <uint8_t>(at.microsecond >> 8 * index)
+    tail = b"" if at.tzinfo is None else zones.get(at.tzinfo) or zones.add(at.tzinfo, zone_bytes(at))
+    data = PyBytes_FromStringAndSize(NULL, DATETIME_BYTES + len(tail))
+    memcpy(<char *>data, head, DATETIME_BYTES)
+    memcpy(<char *>data + DATETIME_BYTES, <char *>tail, <size_t>len(tail))
+    return data
+
+
+cdef object decode_leaf(int code, const uint8_t *at, Py_ssize_t size):
+    if code == DECIMAL:
+        return Decimal((<const char *>at)[:size].decode("utf-8"))
+    if code == ID:
+        if size != ID_BYTES + 1:
+            return UUID(bytes=b"", is_safe=SAFETY[(<bytes>at[:size]).__getitem__(-1)])      # raises the error
+        value = PyType_GenericAlloc(<PyTypeObject *>UUID, 0)
+        PyObject_GenericSetAttr(value, "int", int_from_bytes(at[:ID_BYTES]))
+        PyObject_GenericSetAttr(value, "is_safe", SAFETY[at[ID_BYTES]])
+        return value
+    if code == DATE:
+        if size != DATE_BYTES:
+            return struct.unpack("<HBB", at[:size])         # raises the error
+        return dt.date_new(at[0] | at[1] << 8, at[2], at[3])
+    if code > DATE:
+        return LEAVES[code].decode(at[:size])
+    zone = None
+    if size > DATETIME_BYTES and (zone := zones.get_bytes(at + DATETIME_BYTES, size - DATETIME_BYTES)) is None:
+        zone = zones.add(at[DATETIME_BYTES:size], zone_from(at[DATETIME_BYTES:size]))
+    if size < DATETIME_BYTES or at[10]:
+        return dt.datetime(*struct.unpack_from("<HBBBBBIx", at[:size]))     # raises the error
+    return dt.datetime_new(at[0] | at[1] << 8, at[2], at[3], at[4], at[5], at[6], at[7] | at[8] << 8 | at[9] << 16, zone, at[11])
