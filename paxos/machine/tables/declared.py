@@ -11,8 +11,11 @@ import typing
 from collections.abc import Collection, Iterator, Mapping
 from typing import Annotated, Any, Final, Literal, get_args, get_origin
 
+import typing_extensions
+
 from paxos.machine.codec._shapes import Shape
 from paxos.machine.codec.annotations import Annotations, AnnotationSite
+from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import (
     MISPLACED_TABLE,
     TABLE,
@@ -20,16 +23,21 @@ from paxos.machine.codec.classes import (
     is_table,
     is_transient,
     is_value,
+    name_of_member,
     object_annotations,
     own_classes,
+    type_name,
 )
-from paxos.machine.codec.hints import alias_value, annotated_names, choices_of, is_alias
+from paxos.machine.codec.errors import Unstorable
+from paxos.machine.codec.hints import alias_value, annotated_names, annotations_of, choices_of, is_alias
 from paxos.machine.codec.ordered_set import FrozenOrderedSet
 from paxos.machine.deploy.bytecode import uses_of_self
 from paxos.machine.inspection import of_library
 from paxos.machine.methods import Declaration
 from paxos.machine.statemachine import StateMachine
-from paxos.machine.tables._keys import CODES, DOTS
+from paxos.machine.tables._keys import CODES, DOTS, OR_NONE
+from paxos.machine.tables.enum_keys import Members
+from paxos.machine.tables.index import Index, IndexSpec, declared_indexes
 
 _OWN_STORAGE: Final = "snapshot", "restore", "open_files", "last_applied"
 
@@ -61,12 +69,27 @@ def row_hint(table: Any) -> Any:
 
 def key_type(hint: Any) -> Any:
     """Returns the key type for an annotation, or None if a table cannot have such keys."""
-    hint = _bare(hint)
+    choices = _key_choices(hint)
+    found = [_plain_key_type(each) for each in choices if each is not type(None)]
+    if not found or None in found or any(each != found[0] for each in found):
+        return None
+    return [found[0], OR_NONE] if type(None) in choices else found[0]
+
+
+def _key_choices(hint: Any) -> list[Any]:
+    if get_origin(hint := _bare(hint)) is Literal:
+        return [*map(type, get_args(hint))]
+    choices = choices_of(hint)
+    return [each for choice in choices for each in _key_choices(choice)] if len(choices) > 1 else [hint]
+
+
+def _plain_key_type(hint: Any) -> Any:
     if get_origin(hint) is tuple:
         parts = [DOTS if each is ... else key_type(each) for each in get_args(hint)]
         return parts if parts and None not in parts else None
-    classes = {*map(type, get_args(hint))} if get_origin(hint) is Literal else {hint}
-    return CODES.get(classes.pop()) if len(classes) == 1 else None
+    if isinstance(hint, enum.EnumType) and not issubclass(hint, enum.Flag) and len(hint):
+        return Members(type_name(hint), {name_of_member(each): each for each in list[enum.Enum](hint)})
+    return CODES.get(hint)
 
 
 def of_recipes(owner: type) -> frozenset[str]:
@@ -90,6 +113,7 @@ def check_tables(owner: type) -> None:
     with contextlib.suppress(TypeError):
         if tables := [name for name, hint in object_annotations(owner).items() if is_table(hint)]:
             mistake = next(_mistakes_in(owner, f"{owner.__name__} has the table {tables[0]}"), None)
+        mistake = next(_mistakes_of_indexes(owner), mistake)
     if mistake is not None:
         raise TypeError(mistake)
 
@@ -167,8 +191,8 @@ def _mistakes_of_attribute(owner: type, name: str, hint: Any) -> Iterator[str]:
         if key_type(key_hint(hint)) is None:
             yield (
                 f"{where} cannot have the keys `{text_of(key_hint(hint))}`. Write `paxos.Table[KEY, ROW]`, where KEY is one of "
-                f"{', '.join(each.__name__ for each in CODES)}, or a tuple such as tuple[str, int]. For an enum, use the "
-                "class of its values, and give the `.value` of a member"
+                f"{', '.join(each.__name__ for each in CODES)}, an enum with members, `KEY | None`, or a tuple such as "
+                "tuple[str, int]. For a Flag, use int, and give its `.value`"
             )
         if _names_table(get_args(_bare(hint))):
             yield f"a row of {where} {MISPLACED_TABLE}"
@@ -232,3 +256,52 @@ def _instead(name: str, hint: Any) -> str:
     return (
         f"use a frozen class with immutable fields, or store it as a row: `{name}: paxos.Table[str, {text_of(hint)}]`"
     )
+
+
+# -- indexes
+
+
+@cached
+def indexes_of(owner: type) -> list[IndexSpec]:
+    """Returns the indexes of a class that has passed :func:`check_tables`."""
+    return [
+        index._replace(key_type=[key_type(_fields(owner, index)[name]) for name in index.fields])
+        for index in declared_indexes(owner)
+    ]
+
+
+def _fields(owner: type, index: IndexSpec) -> dict[str, Any]:
+    """Returns the annotations of the stored fields that all classes of the rows have in common."""
+    first, *others = map(_fields_of, choices_of(_bare(row_hint(object_annotations(owner)[index.table]))))
+    return {name: hint for name, hint in first.items() if all(each.get(name) == hint for each in others)}
+
+
+def _fields_of(hint: Any) -> Mapping[str, Any]:
+    kind = get_origin(_bare(hint)) or _bare(hint)
+    if typing_extensions.is_typeddict(kind):
+        return annotations_of(kind, kind)
+    with contextlib.suppress(Unstorable):
+        if isinstance(kind, type) and not issubclass(kind, enum.Enum):
+            return describe(kind).fields
+    return {}
+
+
+def _mistakes_of_indexes(owner: type) -> Iterator[str]:
+    hints, indexes = object_annotations(owner), {each.name: each for each in declared_indexes(owner)}
+    for name, hint in hints.items():
+        if name in indexes or (get_origin(hint) or hint) is Index:
+            yield f'{owner.__name__}.{name} is an index. Write `{name} = paxos.Index[ROW]("TABLE", "FIELD")`, unannotated'
+    tables = [name for name, hint in hints.items() if is_table(hint) and key_hint(hint) is not Any]
+    for index in indexes.values():
+        if index.table not in tables:
+            yield f"{index.title} needs the table {index.table!r}, but the class has {', '.join(tables) or 'none'}"
+            continue
+        fields = _fields(owner, index)
+        for name in index.fields:
+            if name not in fields:
+                yield (
+                    f"{index.title} needs the field {name!r}, but the rows of {index.table} have only these in common: "
+                    f"{', '.join(fields) or 'none'}. To sort by another value, store it in an annotated field of the row"
+                )
+            elif key_type(fields[name]) is None:
+                yield f"{index.title} cannot sort by {name}: a key cannot be `{text_of(fields[name])}`. See help(paxos.Table)"

@@ -147,6 +147,7 @@ KEYS = [
     (bytes, st.binary(max_size=2)),
     (int, INTEGERS),
     (float, st.floats(allow_nan=False) | st.integers(-2, 2)),
+    (Decimal, st.decimals(allow_nan=False)),
     (date, st.dates()),
     (time, st.times()),
     (datetime, st.datetimes()),
@@ -201,6 +202,13 @@ def test_equal_keys_name_one_row() -> None:
     [
         (int, 1, True),
         (int, 1, 1.0),
+        (bool, True, 1),
+        (Decimal, 1, 1.0),
+        (Decimal, 1, Decimal("NaN")),
+        (Decimal, 1, Decimal("-sNaN")),
+        (Color, Color.RED, "red"),
+        (Color, Color.RED, None),
+        (Color, Color.RED, enum.StrEnum("Color", "RED").RED),
         (str, "a", None),
         (float, 1.0, math.nan),
         (float, 1.0, 2**53 + 1),
@@ -291,7 +299,7 @@ def test_the_bytes_and_the_checksums_of_rows_stay() -> None:
     table = keyed(tuple[str, int, int, float, date, time, datetime, tuple[bytes, ...]])().rows
     key = "\0", -300, 2**64, 1.5, date(2030, 1, 2), time(3), datetime(2030, 1, 2, tzinfo=UTC), (b"a",)
     assert (
-        store_of(table).bound(key, False).hex()
+        store_of(table).encoded(key).hex()
         == "000100007dfed4ff8109010000000000000000bff8000000000000830b4ed780850283baec0081018706ba2ab21e80000161000000"
     )
 
@@ -457,7 +465,9 @@ def test_an_effect_waits_for_the_commit() -> None:
         (paxos.Transient[dict[str, int]], "only a callback"),
         (paxos.Table[str, paxos.Table[str, int]], "a key of two parts"),
         (paxos.Table[str, int] | None, "only be an attribute"),
-        (paxos.Table[Decimal, int], "cannot have the keys `Decimal`"),
+        (paxos.Table[enum.IntFlag("Rights", "READ"), int], "cannot have the keys `Rights`.*For a Flag"),
+        (paxos.Table[int | str | None, int], "cannot have the keys"),
+        (paxos.Table[enum.Enum, int], "cannot have the keys"),
         (paxos.Table, "cannot have the keys"),
     ],
 )
