@@ -1,22 +1,31 @@
-"""The time that a client in another process adds to one call, compared with a bare echo over the same kind of socket.
+"""The cost of calls from other processes. All calls take turns, so that other work on the machine affects each of them.
 
-The client runs in the event loop of the node. So the figures contain the work of both sides. All calls take turns, so that
-other work on the machine affects each of them.
+The first two benchmarks run the client in the process of a single node. The others have a process for each node and client.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 import statistics
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
+import pytest
+from cryptography import x509
+
 import paxos
+from harness import load
+from harness.nodes import NODES, Member, Nodes
 from harness.report import Report
+from harness.store import Store
 from nodes import DEADLINE, book
+from paxos.offline.authority import Authority
+from ports import free_ports
 
 VALUE = b"v" * 100
 
@@ -76,7 +85,7 @@ async def measure(path: Path, rounds: int) -> dict[str, list[float]]:
 
 
 def test_one_call_of_a_client(report: Report, tmp_path: Path, tiny: bool) -> None:
-    """The reported time is that of one proposal of the client."""
+    """The reported time is that of one proposal of the client. A bare echo uses the same kind of socket."""
     times = asyncio.run(measure(tmp_path, 20 if tiny else 800))
     found = {f"{name}_us": 1e6 * statistics.median(each) for name, each in times.items()}
     added = found["propose_by_client_us"] - found["propose_here_us"]
@@ -106,3 +115,58 @@ def test_one_call_of_a_thread(report: Report, tmp_path: Path, tiny: bool) -> Non
     asyncio.run(main())
     found = {f"{name}_us": 1e6 * statistics.median(each) for name, each in times.items()}
     report.times("other processes", times["execute_direct"], found)
+
+
+@contextlib.contextmanager
+def production(path: Path) -> Iterator[dict[str, Member]]:
+    """Yields the leader and its clients. As in docs/how-to/run.md, the nodes have uvloop, TLS and a password."""
+    authority, each = Authority(path / "certs"), {}
+    (password := path / "password").touch(0o600)
+    password.write_text(secret := "s" * 64)
+    for node, port in enumerate(free_ports(NODES), 1):
+        tls = str(authority.issue(node, 1, [x509.IPAddress(ip_address("127.0.0.1"))]))
+        access = paxos.Access(password_file=str(password), tls=tls)
+        each[node] = {"tls": tls, "access": access, "serve": f"127.0.0.1:{port}"}
+    with Nodes(path, Store, each=each, loop="uvloop", election_timeout=1.5) as nodes, contextlib.ExitStack() as stack:
+        callers = {"node": (leader := nodes.members[nodes.leader()])}
+        login = {"password": secret, "tls_ca": str(path / "certs" / "ca.crt")}
+        for name, threads in ("connect_sync", True), ("connect", False):
+            callers[name] = leader.client(each[leader.node_id]["serve"], threads=threads, **login)
+            stack.callback(callers[name].kill)
+        yield callers
+
+
+@pytest.fixture(scope="module")
+def callers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Member]]:
+    with production(tmp_path_factory.mktemp("production")) as started:
+        yield started
+
+
+def window(caller: Member, call: str, clients: int, tiny: bool) -> dict[str, Any]:
+    found = caller.call(load.run, call=call, clients=clients, seconds=0.01 if tiny else 0.3, warmup=0 if tiny else 0.1)
+    assert not found["errors"]
+    return found
+
+
+@pytest.mark.long
+def test_one_caller_in_production(report: Report, callers: dict[str, Member], tiny: bool) -> None:
+    """The reported time is that of one ``execute`` of a ``SyncClient``."""
+    turns = [
+        {name: window(caller, "execute(command)", 1, tiny)["p50_ms"] for name, caller in callers.items()}
+        for _ in range(1 if tiny else 15)
+    ]
+    figures = {f"{name}: p50_ms": statistics.median(turn[name] for turn in turns) for name in callers}
+    for name in "connect_sync", "connect":
+        figures[f"{name} / node"] = statistics.median(turn[name] / turn["node"] for turn in turns)
+    report.times("other processes", (turn["connect_sync"] / 1000 for turn in turns), figures)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("call", ["execute(command)", "read(query)"])
+def test_timeouts_that_differ(report: Report, callers: dict[str, Member], tiny: bool, call: str) -> None:
+    """The cost of a call if each of 100 callers has a timeout of its own, against the cost with equal timeouts."""
+    figures, calls = {}, (call, call.replace(")", ", deadline)"))
+    for name, caller in callers.items():
+        turns = [[window(caller, each, 100, tiny)["values_per_s"] for each in calls] for _ in range(1 if tiny else 5)]
+        figures[f"{name}: cost ratio"] = statistics.median(equal / own for equal, own in turns)
+    report.times("other processes", (1 / own for _, own in turns), figures)

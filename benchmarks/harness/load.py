@@ -69,6 +69,8 @@ def caller(
         "1 % fail": lambda: method(put(n), **options) if (n := next(numbers)) % 100 else failing(),
         "command": lambda: method(put(next(numbers)), **options),
         "command, key": lambda: method(put(n := next(numbers)), key=f"{prefix}{n}", **options),
+        "command, deadline": lambda: method(put(next(numbers)), timeout=5 + 25 * random.random()),
+        "query, deadline": lambda: method(Store.get(next(numbers) % keys), timeout=5 + 25 * random.random()),
         "query": lambda: method(Store.get(next(numbers) % keys), **options),
     }[argument]
 
@@ -163,7 +165,7 @@ async def run(
     used = [node.group(name) for name in await led_first(node, groups)] if groups else [node]
     calls = [caller(group, call, size, batch, options, len(used)) for group in used]
     load = Clients([calls[number % len(calls)] for number in range(clients)])
-    if isinstance(node, paxos.SyncNode):
+    if isinstance(node, paxos.SyncNode | paxos.SyncClient):
         with ThreadPoolExecutor(clients) as pool:
             # Busy threads would hold up the start of the other threads.
             started = threading.Event()

@@ -54,9 +54,9 @@ async def resolved(result: Any) -> Any:
     return await result if inspect.isawaitable(result) else result
 
 
-def client_settings(address: str) -> str:
+def client_settings(address: str, threads: bool = False, **login: str) -> str:
     """Returns the argument of a program that has a client of the node at ``address``, in place of a node."""
-    return json.dumps({"connect": address, "loop": "asyncio"})
+    return json.dumps({"connect": address, "threads": threads, "login": login, "loop": "asyncio"})
 
 
 async def open_node(given: dict[str, Any]) -> Any:
@@ -81,7 +81,8 @@ async def open_node(given: dict[str, Any]) -> Any:
 async def serve(given: dict[str, Any]) -> None:
     requests = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(requests), sys.stdin)
-    node = await (paxos.connect(given["connect"]) if "connect" in given else open_node(given))
+    connect = paxos.connect_sync if given["threads"] else paxos.connect
+    node = await resolved(connect(given["connect"], **given["login"]) if "connect" in given else open_node(given))
     try:
         print("null", flush=True)
         while line := await requests.readline():

@@ -26,6 +26,7 @@ class FastSender:
     - ``resume(batch, ticket, lifetime_start, expiry, proposed_at)`` returns the completion for a first attempt that did not
       return all results. A batch with keys has no ticket.
     - ``fail(batch, error)`` ends the calls of a batch.
+    - ``watch(batch, first, last)`` is that of :class:`paxos.group.calls.deadlines.Deadlines`.
     """
 
     def __init__(
@@ -58,6 +59,8 @@ class Together:
         """The key and the value of each call. Only a batch with keys has requests."""
     @property
     def timeout(self) -> float: ...
+    @property
+    def deadlines(self) -> list[float]: ...
     @property
     def machine(self) -> int: ...
     def done(self) -> bool: ...

@@ -18,7 +18,7 @@ import asyncio
 from threading import current_thread, main_thread
 from time import sleep
 
-from paxos.errors import PaxosError
+from paxos.errors import PaxosError, Refused
 from paxos.machine import commands
 from paxos.group.system import answers
 from paxos.group.tasks.completion import nanoseconds
@@ -51,7 +51,7 @@ cdef class FastSender:
     cdef Callers proposals
     cdef Numbers numbers
     cdef Timeline times
-    cdef object now, submit, state, agreed, group_id
+    cdef object now, submit, state, agreed, group_id, leadership
     cdef dict bounds, owners
     cdef Py_ssize_t most_bytes, best_bytes, most_values, largest, each
     cdef int64_t margin, longest
@@ -61,7 +61,7 @@ cdef class FastSender:
         self.proposals, self.numbers, self.times = group.proposals, group.proposals.numbers, group.agreed.times
         self.now, self.submit = group.engine.node.now, group.engine.submit
         self.state, self.agreed, self.group_id = group.state, group.agreed, group.id
-        self.bounds, self.owners = bounds, owners
+        self.bounds, self.owners, self.leadership = bounds, owners, group.leadership
         self.most_bytes, self.most_values, self.largest, self.each = sizes
         self.most_values = min(self.most_values, <Py_ssize_t>MOST_CALLS)
         self.best_bytes = min(self.most_bytes, <Py_ssize_t>SHORT)
@@ -72,6 +72,8 @@ cdef class FastSender:
         cdef Callers proposals = self.proposals
         offset = self.bounds.get(self.group_id)
         if offset is None or batch.timeout < 0 or batch.size + <Py_ssize_t>sizeof(CallHead) > proposals.batch_limit:
+            return False
+        if batch.shortest < batch.timeout and not self.leadership.leader_id:
             return False
         # The same times as in `Proposing.choose_expiry`.
         cdef int64_t now = self.now(), seen = self.times.steady, length = <int64_t>(batch.timeout * 1e9)
@@ -89,6 +91,9 @@ cdef class FastSender:
         else:
             attempt.expiry = min(attempt.lifetime_start + length + self.margin, seen + lifetime)
         try:
+            if batch.shortest < batch.timeout:
+                batch.sent_at = now / 1e9
+                self.watch(batch, batch.sent_at + batch.shortest, batch.sent_at + batch.timeout)
             if not self.hand_over(attempt):
                 if attempt.ticket is not None:
                     self.numbers.close(attempt.ticket)
@@ -166,7 +171,14 @@ cdef class _Attempt:
         self.batch.set_result(results)
 
     def set_exception(self, error, /):
-        self.resumed().set_exception(error)
+        cdef Together batch = self.batch
+        cdef int64_t now = batch.sender.now()
+        if batch.shortest < batch.timeout and isinstance(error, Refused) and now < self.until:
+            if self.ticket is not None:
+                batch.sender.numbers.close(self.ticket)
+            batch.send_apart((now - self.proposed_at) / 1e9)
+        else:
+            self.resumed().set_exception(error)
 
 
 @cython.final
@@ -176,15 +188,34 @@ cdef class Together:
     cdef CallCollector collector
     cdef FastSender sender
     cdef readonly list values, completions, forms, requests
-    cdef readonly double timeout
+    cdef list timeouts
+    cdef readonly double timeout    # the longest of `timeouts`
+    cdef double shortest, sent_at   # in seconds
     cdef readonly Py_ssize_t machine
     cdef Py_ssize_t size            # bytes that the calls occupy in a chunk
     cdef object opened              # time of the first call; None: it has not waited for others
     cdef bint of_threads
 
+    @property
+    def deadlines(self):
+        return [self.sent_at + timeout for timeout in self.timeouts]
+
     cdef int send(self) except -1:
         if not self.done() and not self.sender.attempt(self):
+            if self.shortest < self.timeout:
+                return self.send_apart(0)
             self.sender.send(self)
+        return 0
+
+    cdef int send_apart(self, double seconds_gone) except -1:
+        """Collects the calls of a mixed batch that was not executed again, by timeout. So a call can still be refused."""
+        completions, self.completions, collectors = self.completions, [], {}
+        for at, timeout in enumerate(self.timeouts):
+            request = None if self.requests is None else self.requests[at]
+            collectors.setdefault(timeout, CallCollector(False)).add_checked(
+                self.sender, completions[at], self.values[at], self.forms[at], request, timeout - seconds_gone, self.machine)
+        for collector in collectors.values():
+            collector.send()
         return 0
 
     cpdef bint done(self) except -1:
@@ -257,12 +288,14 @@ cdef class CallCollector:
         if batch is None:
             return False
         cdef Py_ssize_t size = 4 + len(value) + batch.sender.each
-        if (timeout != batch.timeout or machine != batch.machine or len(batch.values) >= batch.sender.most_values
+        if (machine != batch.machine or len(batch.values) >= batch.sender.most_values
                 or batch.size + size > batch.sender.best_bytes):
             return False
         batch.values.append(value)
         batch.completions.append(completion)
         batch.forms.append(form)
+        batch.timeouts.append(timeout)
+        batch.shortest, batch.timeout = min(batch.shortest, timeout), max(batch.timeout, timeout)
         if request is not None:
             batch.requests.append(request)
         batch.size += size
@@ -276,6 +309,7 @@ cdef class CallCollector:
         cdef Together earlier, batch = Together.__new__(Together)
         batch.collector, batch.sender, batch.timeout, batch.machine = self, sender, timeout, machine
         batch.values, batch.completions, batch.forms = [value], [completion], [form]
+        batch.timeouts, batch.shortest = [timeout], timeout
         batch.requests, batch.size = None if request is None else [request], 4 + len(value) + sender.each
         if type(completion) is not Future and not hasattr(completion, "get_loop"):
             return self.begin_on_thread(batch)

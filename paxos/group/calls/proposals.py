@@ -85,7 +85,6 @@ class Proposals(Callers):
     # A node may have thousands of groups. Slots pack the attributes into few cache lines.
     __slots__ = (
         "_agreed",
-        "_background",
         "_engine",
         "_held",
         "_late_at",
@@ -95,6 +94,7 @@ class Proposals(Callers):
         "_rider",
         "_state",
         "_validating",
+        "background",
         "choice",
         "collector",
         "keyed",
@@ -120,7 +120,7 @@ class Proposals(Callers):
         self.slow, self._agreed = slow, agreed
         self._engine = engine
         self._state = state
-        self._background = background
+        self.background = background
         self.machines, self.choice = machines, Choice(machines)
         self._options = options
         self._held: _Held | None = None
@@ -284,7 +284,7 @@ class Proposals(Callers):
             with contextlib.suppress(PaxosError):  # the record then waits for another proposal
                 self.waiting[self._engine.submit(SYSTEM, (record,), deadline)] = completion, deadline, None
                 self._rider = None
-                self._background.soon(self.follow_state)
+                self.background.soon(self.follow_state)
         finally:
             self.gather(False)
         return seq
@@ -322,7 +322,7 @@ class Proposals(Callers):
         held.proposals[name] = proposal
         held.size += size
         left = max(proposal.deadline - self._engine.now(), 0) / 1e9
-        self._background.soon(partial(self._background.later, left, partial(self._end_held, [name], self._too_late)))
+        self.background.soon(partial(self.background.later, left, partial(self._end_held, [name], self._too_late)))
 
     def _too_late(self) -> PaxosError:
         kind, text = SETTLED[1]

@@ -10,7 +10,7 @@ from paxos.errors import Applied, DiskFull, Fenced, KeyReused, NotAvailable, Out
 FIRST_PAUSE: Final = 0.005
 LONGEST_PAUSE: Final = 0.25
 
-_TRANSIENT: Final = NotAvailable, Overloaded, DiskFull, OutcomeUnknown
+TRANSIENT: Final = NotAvailable, Overloaded, DiskFull, OutcomeUnknown
 
 
 class Retry:
@@ -31,7 +31,7 @@ class Retry:
         """Returns the seconds until the next attempt, or raises the caller's error. ``final``: no attempt can succeed."""
         self.doubt |= isinstance(error, OutcomeUnknown)
         pause, self._pause = self._pause, min(2 * self._pause, LONGEST_PAUSE)
-        if final or not isinstance(error, _TRANSIENT) or now + pause >= self.until:
+        if final or not isinstance(error, TRANSIENT) or now + pause >= self.until:
             raise self.for_caller(error)
         error.__traceback__ = None  # break the reference cycle that keeps the attempt's values in memory
         return pause

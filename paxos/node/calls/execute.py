@@ -24,6 +24,7 @@ from paxos.errors import (
 from paxos.group.calls._batches import FastSender, Together
 from paxos.group.calls._caller import deliver
 from paxos.group.calls.caller_numbers import LONGEST, MARGIN, MOST_BYTES, MOST_VALUES, Ticket
+from paxos.group.calls.deadlines import Deadlines
 from paxos.group.group import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.callers import NODES
@@ -147,11 +148,12 @@ async def _send_numbered(
 class Sender(FastSender):
     """Sends the batches of ``execute`` in one group. The base class describes the methods, and ``sizes``."""
 
-    __slots__ = ("_group", "_node")
+    __slots__ = ("_group", "_node", "watch")
 
     def __init__(self, node: NodeRuntime, group: GroupRuntime, sizes: tuple[int, int, int, int]) -> None:
         self._node, self._group = node, group
         proposals = group.proposals
+        self.watch = Deadlines(lambda: group.engine.now() / 1e9, proposals.background.later).watch
         owners = {id_: each.commands_of for id_, each in proposals.machines.items() if not proposals.validates(id_)}
         super().__init__(group, node.cluster.versions.timestamps.bounds, owners, sizes, MARGIN, LONGEST)
 

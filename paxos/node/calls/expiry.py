@@ -28,17 +28,19 @@ class Proposing:
 
     The coroutines raise the error for the caller if the call has failed. ``proposed_at`` is the time of a first attempt that
     compiled code has made. If the group has a leader, the call may take ``more`` seconds after the deadline. Without this
-    extension, the client would resend a value that is merely delayed by a slow link.
+    extension, the client would resend a value that is merely delayed by a slow link. A ``mixed`` batch gets no
+    extension to wait for room, because its client can then still refuse the calls that are due first.
     """
 
-    __slots__ = ("_more", "_proposed_at", "group", "node", "retry")
+    __slots__ = ("_mixed", "_more", "_proposed_at", "group", "node", "retry")
 
     def __init__(
-        self, node: NodeRuntime, group: GroupRuntime, deadline: int, proposed_at: int = 0, more: float = 0
-    ) -> None:
+        self, node: NodeRuntime, group: GroupRuntime, deadline: int, proposed_at: int = 0, more: float = 0,
+        mixed: bool = False,
+    ) -> None:  # fmt: skip
         self.node, self.group = node, group
         self.retry = Retry(deadline / 1e9)
-        self._proposed_at, self._more = proposed_at, more
+        self._proposed_at, self._more, self._mixed = proposed_at, more, mixed
 
     def _extension(self) -> float:
         return self._more if self.group.leadership.leader_id else 0
@@ -95,7 +97,8 @@ class Proposing:
             error = self.group.state.refusal(None) or NotAvailable(_NO_MAJORITY)
         group, tasks = self.group, self.node.tasks
         # Only these errors extend the deadline. After any other error, the client should try another node.
-        more = self._extension() if isinstance(error, Overloaded | OutcomeUnknown) else 0
+        extends = isinstance(error, OutcomeUnknown) or (isinstance(error, Overloaded) and not self._mixed)
+        more = self._extension() if extends else 0
         pause = self.retry.after(error, group.engine.now() / 1e9 - more, final=group.state.refusal(None) is not None)
         over: Future[None] = Future()
         tasks.start(tasks.sleep(pause), over)

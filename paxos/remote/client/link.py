@@ -33,6 +33,7 @@ from paxos.errors import (
     UnknownGroup,
 )
 from paxos.group.calls.caller_numbers import Numbers
+from paxos.group.calls.deadlines import Deadlines
 from paxos.group.tasks._pending import is_foreign
 from paxos.group.tasks.completion import Completion, complete, complete_raised, complete_with
 from paxos.group.tasks.runner import Future
@@ -175,6 +176,7 @@ class Call:
     hold: float = 0.0  # seconds for which a node may keep the call after its time limit
     # Seconds by which a write attempt may exceed its timeout, as long as the node keeps sending bytes.
     more: float = 0.0
+    mixed: bool = False  # whether the node must refuse the write at once if it has no leader or no room
     watches: bool = False  # whether the call waits for a change; such a call does not keep a dropped client alive
     refused: bool = False  # whether the last node has answered that it cannot serve the call
     follows: Call | None = None  # an earlier call; this call must use the same connection
@@ -183,6 +185,8 @@ class Call:
     def packed(self, number: int, timeout: float) -> bytes:
         """Returns the request. Raises TypeError."""
         limit = b"%.3f %.3f" % (timeout, self.more) if self.more else timeout
+        if self.mixed:
+            limit = b"0 %.3f" % (timeout + self.more)
         args: Any = "CALL", number, self.group.wire_name, self.name, limit, *self.arguments
         data: bytes = hiredis.pack_command(args)
         return data
@@ -227,10 +231,13 @@ class ClientLink:
         #: The numbers of the batches of ``execute``; see :mod:`paxos.remote.client.writes`.
         self.numbers = Numbers()
         self.known = KnownGroups()
+        self.deadlines = Deadlines(self.loop.time, self.loop.call_later)
         #: A function like ``os.urandom``. In a simulated loop, its bytes are derived from the seed.
         self.random_bytes: Callable[[int], bytes] = getattr(self.loop, "random_bytes", os.urandom)
         #: The calls that will share a request, keyed by their common group and options; see :meth:`collect`.
         self.collected: dict[object, Any] = {}
+        #: The deadlines of these calls by their timeouts, so that equal timeouts make no mixed batch.
+        self.untils: dict[float, float] = {}
         #: The channels of :mod:`paxos.remote.client.events` by their groups, and the numbers for new ones.
         self.channels: dict[tuple[str, int], Any] = {}
         self.channel_ids = itertools.count()
@@ -314,7 +321,7 @@ class ClientLink:
         self._senders.append((calls, send))
 
     def _send_collected(self) -> None:
-        senders, self._senders, self.collected = self._senders, [], {}
+        senders, self._senders, self.collected, self.untils = self._senders, [], {}, {}
         for calls, send in senders:
             try:
                 send()
@@ -436,7 +443,7 @@ class ClientLink:
         if call.follows is not None and type(result) is bytes:
             wire.heard_at = self.loop.time()
         # After these errors, the call was not executed, so another node may try. Most results are lists.
-        if type(result) is not list and isinstance(result, DiskFull | NodeClosed | NotAvailable):
+        if type(result) is not list and isinstance(result, DiskFull | NodeClosed | NotAvailable) and not call.mixed:
             closed = isinstance(result, NodeClosed)
             if closed or len(self.addresses) > 1:
                 self._leave(wire)

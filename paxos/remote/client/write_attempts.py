@@ -14,7 +14,7 @@ from collections.abc import Container, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, ValueTooLarge, error_repr
+from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, Refused, ValueTooLarge, error_repr
 from paxos.group.calls.caller_numbers import LONGEST, MARGIN, Ticket
 from paxos.group.tasks.completion import BatchRefused, Completion
 from paxos.group.tasks.retry import Retry
@@ -43,6 +43,8 @@ class Attempts:
         self.retry = Retry(until)
         #: None: no attempt can have an effect, and the next one needs ``choose_expiry``.
         self.expiry: int | None = None
+        #: Whether the calls have different deadlines, and no attempt is in doubt. Each refusal is then raised at once.
+        self.mixed = False
         self._ticket: Ticket | None = None
         self._renewed = False  # whether the write has discarded its first expiry for a new one
         self._length = FIRST
@@ -50,7 +52,7 @@ class Attempts:
         self._made: tuple[Call, Sent] | None = None
 
     def for_part(self) -> Attempts:
-        """Returns the attempts for one part of this write, which was split just after its expiry was chosen."""
+        """Returns the attempts for one part of this write, which was split while no attempt could have an effect."""
         part = Attempts(self.link, self.group, self.retry.until, self._keyed, self.moves)
         part.expiry, part._renewed = self.expiry, self._renewed
         return part
@@ -129,7 +131,8 @@ class Attempts:
         self._begun = self.link.loop.time()
         left = max(self.retry.until - self._begun, 0)
         timeout = min(left, self._length)
-        return Call(reply, self.group, name, timeout, args, changes, moves=self.moves, more=left - timeout)
+        more, mixed = left - timeout, self.mixed and changes
+        return Call(reply, self.group, name, timeout, args, changes, moves=self.moves, more=more, mixed=mixed)
 
     def ends_with(self, reply: Any) -> bool:
         """If the reply has the result of this single-value write, closes the write and returns True."""
@@ -157,6 +160,9 @@ class Attempts:
 
     async def failed(self, error: BaseException) -> None:
         """Handles the error of an attempt, and waits until the next attempt is due."""
+        if self.mixed and isinstance(error, Refused):
+            raise error
+        self.mixed = False
         now = self.link.loop.time()
         late = now >= self._begun + self._length / 2
         self._length *= 2 if late else 1

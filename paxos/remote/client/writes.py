@@ -1,7 +1,8 @@
 """Calls of ``execute``, ``execute_many`` and ``abandon`` at a client, and its typed reads.
 
-Calls that begin in the same iteration of the event loop share a request, if they have the same group, class and options. The
-client, not its node, is the caller in :mod:`paxos.group.system.callers`. So a batch keeps its name after a failover.
+Calls that begin in the same iteration of the event loop share a request, if they have the same group, class and options. Their
+timeouts may differ; see :mod:`paxos.group.calls.deadlines`. The client, not its node, is the caller in
+:mod:`paxos.group.system.callers`. So a batch keeps its name after a failover.
 
 Handles share requests, too. A new handle has only a name. It is bound to a group when its call gets a result (rule 41).
 
@@ -12,13 +13,14 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from itertools import pairwise
+from itertools import accumulate, groupby, pairwise
 from operator import methodcaller
 from typing import Any, Final
 
 from paxos.errors import NotAvailable, OutcomeUnknown, PartialOutcome, Refused, UnknownGroup, ValueTooLarge
 from paxos.group.calls._caller import deliver
 from paxos.group.calls.caller_numbers import MOST_BYTES
+from paxos.group.calls.deadlines import under_way
 from paxos.group.system.outcome import Outcome
 from paxos.group.tasks.completion import (
     BatchRefused,
@@ -30,7 +32,7 @@ from paxos.group.tasks.completion import (
     in_batches,
     nanoseconds,
 )
-from paxos.group.tasks.retry import Retry, in_doubt
+from paxos.group.tasks.retry import TRANSIENT, Retry, in_doubt
 from paxos.group.tasks.runner import Future, run_call
 from paxos.machine.codec.classes import type_name
 from paxos.remote.client.link import Arg, Call, ClientLink, TargetGroup
@@ -50,6 +52,10 @@ def _until(link: ClientLink, timeout: float) -> float:
     return link.loop.time() + nanoseconds(timeout) / 1e9
 
 
+def _unanswered() -> NotAvailable:
+    return NotAvailable("no node has answered in time, and the call was not executed: try again")
+
+
 def _has_errors(outcomes: list[Any]) -> bool:
     return any(issubclass(kind, BaseException) for kind in set(map(type, outcomes)))
 
@@ -62,12 +68,13 @@ class _Callers:
     This object is also the completion of its remaining calls. So a coroutine returns results only for these calls.
     """
 
-    __slots__ = ("completions", "forms", "group", "handles", "keys", "name", "values")
+    __slots__ = ("completions", "deadlines", "forms", "group", "handles", "keys", "name", "values")
 
     def __init__(self, group: TargetGroup, name: str) -> None:
         self.group, self.name = group, name
         self.handles: list[TargetGroup] = []
         self.completions: list[Completion] = []
+        self.deadlines: list[float] = []
         self.forms: list[_Form] = []
         self.values: list[bytes] = []
         self.keys: list[bytes] = []
@@ -75,6 +82,7 @@ class _Callers:
     def keep(self, indexes: Sequence[int]) -> None:
         """Forgets all calls but those at ``indexes``."""
         self.completions = [self.completions[index] for index in indexes]
+        self.deadlines = [self.deadlines[index] for index in indexes]
         self.forms = [self.forms[index] for index in indexes]
         self.values = [self.values[index] for index in indexes]
         self.keys = self.keys and [self.keys[index] for index in indexes]
@@ -107,7 +115,7 @@ class _Callers:
 
     def part(self, start: int, end: int) -> _Callers:
         part = _Callers(self.group, self.name)
-        part.handles = self.handles[start:end]
+        part.handles, part.deadlines = self.handles[start:end], self.deadlines[start:end]
         part.completions, part.forms = self.completions[start:end], self.forms[start:end]
         part.values, part.keys = self.values[start:end], self.keys[start:end]
         return part
@@ -149,7 +157,8 @@ def execute(
     owner: type | None, timeout: float, machine: Arg,
 ) -> None:  # fmt: skip
     """Begins a call of ``execute``. ``owner`` is the class of the command, or None for bytes."""
-    kind = group.wire_name, group.moves, owner, timeout, machine, key is None
+    until = link.untils.get(timeout) or link.untils.setdefault(timeout, _until(link, timeout))
+    kind = group.wire_name, group.moves, owner, machine, key is None
     callers: _Callers | None = link.collected.get(kind)
     if callers is None:
         if group.wire_name and not group.bound:
@@ -157,11 +166,12 @@ def execute(
         else:
             callers = _Callers(group if group.heard else link.known.of_handle(group), "")
         args = machine, type_name(owner) if owner else ""
-        attempts = Attempts(link, callers.group, _until(link, timeout), keyed=key is not None)
+        attempts = Attempts(link, callers.group, until, keyed=key is not None)
         link.collect(kind, callers, partial(_send_batch, attempts, callers, args))
     if callers.name:
         callers.handles.append(group)
     callers.completions.append(completion)
+    callers.deadlines.append(until)
     callers.forms.append(form)
     callers.values.append(value)
     if key is not None:
@@ -174,14 +184,36 @@ def resume(
     """Continues a call of ``execute`` after :mod:`paxos.remote.client.direct` has made the first attempt."""
     callers = _Callers(attempts.group, "")
     callers.completions, callers.forms, callers.values = [completion], [form], [value]
-    callers.keys = [] if key is None else [key]
+    callers.keys, callers.deadlines = [] if key is None else [key], [attempts.retry.until]
     _send_batch(attempts, callers, args)
 
 
 def _send_batch(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) -> None:
     """Begins calls of ``execute``. ``args`` name the state machine and the class."""
     call = (_execute_keyed if callers.keys else _execute)(attempts, callers, args)
+    first, last = min(callers.deadlines), max(callers.deadlines)
+    attempts.retry.until, attempts.mixed = last, first < last
+    if attempts.mixed:
+        # Without an expiry nothing is under way, and `_prepare` will leave out the calls that have ended.
+        attempts.link.deadlines.watch(callers, first, last, lambda: under_way() if attempts.expiry else _unanswered())
+        call = _apart_if_refused(call, attempts, callers, args)
     run_call(_follow_name(call, attempts, callers, args) if callers.name else call, callers)
+
+
+async def _apart_if_refused(
+    call: Awaitable[list[object]], attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]
+) -> list[object]:
+    """Replaces a mixed batch that was not executed by one batch for each deadline. So a call can still be refused."""
+    try:
+        return await call
+    except Refused:
+        if not attempts.mixed or attempts.link.loop.time() >= attempts.retry.until:
+            raise
+    attempts.expiry = None
+    callers.keep(sorted(range(len(callers.values)), key=callers.deadlines.__getitem__))
+    for part in callers.split([*accumulate(len([*equal]) for _, equal in groupby(callers.deadlines))]):
+        _send_batch(attempts.for_part(), part, args)
+    return []
 
 
 async def _follow_name(
@@ -261,21 +293,21 @@ async def _execute_keyed(attempts: Attempts, callers: _Callers, args: tuple[Arg,
         if outcomes is not None:
             if not _has_errors(outcomes):
                 return outcomes
-            if (error := _settle(callers, outcomes, attempts.retry)) is not None:
+            if (error := _settle(callers, outcomes, attempts)) is not None:
                 await attempts.failed(error)
         callers.forget_cancelled()  # the callers of cancelled calls may have abandoned their keys
 
 
-def _settle(callers: _Callers, outcomes: list[Any], retry: Retry) -> BaseException | None:
+def _settle(callers: _Callers, outcomes: list[Any], attempts: Attempts) -> BaseException | None:
     """Ends the calls with keys whose outcome is final, and forgets them. Returns the error of the others, if any remain."""
     doubt = any(isinstance(each, OutcomeUnknown) for each in outcomes)
-    transient = OutcomeUnknown if doubt else (NotAvailable, UnknownGroup)
+    transient = OutcomeUnknown if doubt else (NotAvailable, UnknownGroup, *(TRANSIENT if attempts.mixed else ()))
     again = []
     for index, outcome in enumerate(outcomes):
         if isinstance(outcome, transient):
             again.append(index)
         elif isinstance(outcome, BaseException):
-            complete_with(callers.completions[index], retry.for_caller(outcome))
+            complete_with(callers.completions[index], attempts.retry.for_caller(outcome))
         else:
             callers.part(index, index + 1).set_result([outcome])
     callers.keep(again)
@@ -348,29 +380,31 @@ def read(
     staleness: Arg, timeout: float, machine: Arg,
 ) -> None:  # fmt: skip
     """Begins the read of a query of the class ``owner``."""
-    kind = group.wire_name, group.moves, owner, timeout, machine, consistency, staleness
+    until = link.untils.get(timeout) or link.untils.setdefault(timeout, _until(link, timeout))
+    kind = group.wire_name, group.moves, owner, machine, consistency, staleness
     callers: _Callers | None = link.collected.get(kind)
     if callers is None:
         callers = _Callers(group, "" if group.bound else group.wire_name)
         args = machine, type_name(owner), consistency, staleness
-        link.collect(kind, callers, partial(_send_reads, link, callers, _until(link, timeout), args))
+        link.collect(kind, callers, partial(_send_reads, link, callers, args))
     if callers.name:
         callers.handles.append(group)
     callers.completions.append(completion)
+    callers.deadlines.append(until)
     callers.forms.append(form)
     callers.values.append(query)
 
 
-def _send_reads(link: ClientLink, callers: _Callers, until: float, args: tuple[Arg, ...]) -> None:
+def _send_reads(link: ClientLink, callers: _Callers, args: tuple[Arg, ...]) -> None:
     for part in callers.parts(MOST_BYTES, _MOST_QUERIES):
-        run_call(_read(link, part, until, args), part)
+        run_call(_read(link, part, args), part)
 
 
-async def _read(
-    link: ClientLink, callers: _Callers, until: float, args: tuple[Arg, ...], moves: int | None = None
-) -> list[object]:
+async def _read(link: ClientLink, callers: _Callers, args: tuple[Arg, ...], moves: int | None = None) -> list[object]:
     """Sends queries in one request. Sends them singly if one may have caused a failure, or now belongs to another group."""
     reply: Future[object] = Future()
+    until = max(callers.deadlines)
+    link.deadlines.watch(callers, min(callers.deadlines), until, _unanswered)
     left = max(until - link.loop.time(), 0)
     if callers.name:
         callers.group = TargetGroup(callers.name)  # a read needs no cached limits, so let the node resolve the name
@@ -387,5 +421,5 @@ async def _read(
         if not callers.handles or callers.group.fits(callers.handles):
             return answers
     for part in callers.each_alone():
-        run_call(_read(link, part, until, args, link.cluster_identity.moves), part)
+        run_call(_read(link, part, args, link.cluster_identity.moves), part)
     return []

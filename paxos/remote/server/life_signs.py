@@ -20,6 +20,7 @@ from paxos.node.runtime import NodeRuntime
 
 #: Seconds between two signs of life.
 EVERY: Final = 0.25
+_MIXED: Final = 2.0  # a mixed batch comes with the timeout 0, and has stalled after this many seconds
 
 
 class _Attempt(Struct, gc=False):
@@ -54,7 +55,7 @@ class LifeSigns:
         if not self._attempts:
             self._received = None
             self._loop.call_later(EVERY, self._tick)
-        self._attempts[reply] = _Attempt(number, timeout, more, self._loop.time())
+        self._attempts[reply] = _Attempt(number, timeout or _MIXED, more, self._loop.time())
 
     def begin(self, reply: Completion, group: GroupRuntime) -> float:
         """Records the group of an attempt, on any thread. Returns the seconds by which the attempt may exceed its timeout."""

@@ -705,7 +705,7 @@ def _propose_many(
 
 def _proposing(client: _Connection, group: GroupRuntime, reply: Completion, timeout: float) -> Proposing:
     deadline = group.engine.now() + nanoseconds(timeout)
-    return Proposing(client.server.runtime, group, deadline, 0, client.signs.begin(reply, group))
+    return Proposing(client.server.runtime, group, deadline, 0, client.signs.begin(reply, group), not timeout)
 
 
 def _limits(client: _Connection, group: GroupRuntime, reply: Completion, timeout: float) -> None:

@@ -217,9 +217,9 @@ def test_a_cancelled_call_or_another_timeout_leaves_the_others_alone(
                 await client.execute(b"x", timeout="1")
             with pytest.raises((paxos.OutcomeUnknown, paxos.NotAvailable)):
                 await hasty
-            await until(lambda: any(args[-2:] == [b"first", b"last"] for args in requests), "the batch")
+            await until(lambda: any(b"first" in args and b"last" in args for args in requests), "the batch")
             first.cancel()
-            node.answer = lambda args: told(*[each for each in args if each in (b"first", b"last")])
+            node.answer = lambda args: told(*[each for each in args if each in (b"first", b"last", b"hasty")])
             for transport in node.transports:
                 transport.abort()
             assert await last == b"last"
@@ -310,9 +310,9 @@ def test_a_write_between_two_attempts_keeps_its_client_busy_and_its_doubt(
     async def body() -> None:
         async with faked(tmp_path, lambda args: encode(paxos.OutcomeUnknown())) as (client, _):
             call = asyncio.ensure_future(client.execute(b"a", key="k" if keys else None, timeout=math.inf))
+            await until(lambda: client._link._pausing, "the pause")
             with pytest.raises(paxos.OutcomeUnknown):  # a call without time for the pause does not end the other one
                 await client.execute(b"b", timeout=DEADLINE)
-            await until(lambda: client._link._pausing, "the pause")
             idle = asyncio.Event()
             client._link.when_idle(idle.set)
             assert not idle.is_set()

@@ -69,7 +69,7 @@ def group(net: Net) -> RemoteGroup:
 def test_each_difference_keeps_calls_apart(net: Net) -> None:
     link, usual = net.connect(), {"group": TargetGroup("g"), "form": None, "owner": Echo, "timeout": 1.0, "machine": ""}
     others = [{"group": TargetGroup(word)} for word in ("h", "g\x001", "g\x002")]
-    others += [{"owner": paxos.Replicated}, {"timeout": 1.5}, {"machine": 0}]
+    others += [{"owner": paxos.Replicated}, {"machine": 0}]
     for begin, own, more in (
         (writes.execute, {"value": b"v", "key": None}, [{"key": b"k"}, {"owner": None}]),
         (
@@ -82,7 +82,7 @@ def test_each_difference_keeps_calls_apart(net: Net) -> None:
             begin(link, Future(), **usual | own | difference)
         for sent in net.requests() if begin is writes.execute else ():
             sent.answer([limits()])
-        assert [sent.args.count(b"v") for sent in net.requests()] == [2] * 9
+        assert [sent.args.count(b"v") for sent in net.requests()] == [2] * 8
 
 
 @pytest.mark.parametrize(
@@ -127,7 +127,9 @@ def test_keys_take_room_in_a_batch(net: Net, group: RemoteGroup, size: int, requ
 def test_a_patient_call_outlives_a_hasty_one_in_the_same_fault(
     net: Net, group: RemoteGroup, keys: bool, fault: type
 ) -> None:
-    (hasty,), (patient,) = execute(group, b"a", keys=keys, timeout=1), execute(group, b"b", keys=keys, timeout=12)
+    (hasty,) = execute(group, b"a", keys=keys, timeout=1)
+    net.advance()
+    (patient,) = execute(group, b"b", keys=keys, timeout=12)
     for sent in net.requests():
         sent.answer([limits()])
     short, long = net.requests(1.001)
@@ -293,6 +295,7 @@ def test_new_handles_look_for_the_next_group_within_their_own_time(net: Net) -> 
     handles = [TargetGroup("g") for _ in range(4)]
     calls = [execute(net.group(each), b"a", timeout=time)[0] for each, time in zip(handles, (1, 8, 8, 9), strict=True)]
     calls.pop(1).cancel()
+    net.request().answer(paxos.Overloaded("so each timeout gets its own request"))
     hasty, patient, last = net.requests(1)
     for sent in (hasty, patient):
         sent.answer(paxos.UnknownGroup("dropped"))
@@ -373,3 +376,53 @@ def test_bad_options_are_refused_before_anything_is_sent(net: Net) -> None:
     for timeout in (None, 3.0):
         paxos.Group(node, ThreadWaiter(Mock())).wait_ready(timeout).send(None)  # runs until the call waits
     assert [sent.timeout for sent in net.requests()] == [math.inf, 3]
+
+
+@KEYS
+def test_a_call_that_is_due_before_its_mixed_batch_is_sent_is_refused(net: Net, group: RemoteGroup, keys: bool) -> None:
+    calls = [execute(group, b"%d" % time, keys=keys, timeout=time)[0] for time in (5, 1, 9)]
+    (asked,) = net.requests(1.05)
+    assert [*map(outcome, calls)] == ["waits", NotAvailable, "waits"]
+    asked.answer([limits()])
+    sent = net.request()
+    assert values_in(sent) == [b"5", b"9"]
+    assert int(sent.args[0]) == pytest.approx(1019 * SECOND)
+    echo(sent)
+    net.advance(0.1)
+    assert [*map(outcome, calls)] == [b"5", NotAvailable, b"9"]
+    assert net.idle()
+
+
+@KEYS
+def test_a_mixed_batch_in_doubt_stays_whole(net: Net, group: RemoteGroup, keys: bool) -> None:
+    calls = [execute(group, b"%d" % time, keys=keys, timeout=time)[0] for time in (1, 9)]
+    tell_limits(net)
+    (first := net.request()).socket.abort()
+    (second,) = net.requests(1.1)
+    assert second.args == first.args
+    second.answer(paxos.Overloaded("full"))
+    (third,) = net.requests(0.1)
+    assert values_in(third) == [b"9"] if keys else third.args == first.args
+    echo(third)
+    assert [*map(outcome, calls)] == [OutcomeUnknown, b"9"]
+
+
+def test_keys_of_a_mixed_batch_wait_for_room_beside_a_bad_value(net: Net, group: RemoteGroup) -> None:
+    calls = [execute(group, b"%d" % time, keys=True, timeout=time)[0] for time in (1, 9)]
+    tell_limits(net)
+    net.request().answer([limits(), InvalidValue("bad"), paxos.Overloaded("full")])
+    echo(net.request())
+    assert [*map(outcome, calls)] == [InvalidValue, b"9"]
+
+
+@pytest.mark.parametrize("times", [(1, 9), (9, 1)])
+def test_queries_with_different_timeouts_share_a_request(net: Net, times: tuple[int, int]) -> None:
+    link, calls = net.connect(), {time: Future[Any]() for time in times}
+    for time, done in calls.items():
+        writes.read(link, done, TargetGroup(), b"q", None, Echo, "lease", "", time, "")
+    (sent,) = net.requests(0.99)
+    assert (sent.timeout, outcome(calls[1])) == (9, "waits")
+    net.advance(0.06)
+    assert outcome(calls[1]) is NotAvailable
+    sent.answer(list(times))
+    assert outcome(calls[9]) == 9

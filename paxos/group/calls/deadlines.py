@@ -1,0 +1,50 @@
+"""Lets calls with different timeouts share a batch, at a node or at a client (rule 39).
+
+Such a *mixed* batch lasts until its last deadline, so no call fails another one. This module ends the other calls on time.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Any, Final
+
+from paxos.errors import OutcomeUnknown, PaxosError
+from paxos.group.tasks.completion import complete_with
+
+#: Seconds between two looks at the batches. A timer for each batch would cost more than a small batch saves.
+PERIOD: Final = 0.02
+
+
+def under_way() -> PaxosError:
+    """Returns the error of a write whose batch goes on without it."""
+    return OutcomeUnknown("the time limit passed during the call; it may have been applied, or may be applied later")
+
+
+class Deadlines:
+    """Watches mixed batches. A batch has ``done()``, ``completions``, and ``deadlines`` in seconds of ``now()``."""
+
+    def __init__(self, now: Callable[[], float], later: Callable[[float, Callable[[], None]], object]) -> None:
+        self._now, self._later, self._looking = now, later, False
+        self._batches: deque[tuple[Any, float, float, Callable[[], PaxosError]]] = deque()
+
+    def watch(self, batch: Any, first: float, last: float, error: Callable[[], PaxosError] = under_way) -> None:
+        """Ends the calls that are due from ``first`` on, and before ``last``. May be called on any thread."""
+        if first < last:
+            self._batches.append((batch, first, last, error))
+            if not self._looking:
+                self._looking = True
+                self._later(PERIOD, self._look)
+
+    def _look(self) -> None:
+        self._looking = False  # first, so that no batch of another thread is left without a timer
+        now = self._now() - PERIOD  # even a call with timeout=0 has a moment for its answer, as it has alone
+        for _ in range(len(self._batches)):
+            batch, first, last, error = self._batches.popleft()
+            if first <= now:
+                for completion, deadline in zip(batch.completions, batch.deadlines, strict=False):
+                    if first <= deadline <= now and deadline < last:
+                        complete_with(completion, error())
+                first = min([deadline for deadline in batch.deadlines if deadline > now], default=last)
+            if not batch.done():
+                self.watch(batch, first, last, error)
