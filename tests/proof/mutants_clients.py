@@ -18,6 +18,14 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         hunt="test remote/client/test_direct.py::test_a_lost_attempt_leaves_doubt_and_a_refusal_leaves_none",
     ),
     Mutant(
+        "mixed-batch-divided-in-doubt",
+        "39: a client divides a mixed batch that may have been executed",
+        "remote/client/write_attempts.py:failed",
+        "self.mixed = False",
+        "pass",
+        hunt="test remote/client/test_writes.py::test_a_mixed_batch_in_doubt_stays_whole",
+    ),
+    Mutant(
         "line-renames-a-batch",
         "39: the link repeats a batch of the direct connection under a new number",
         "remote/client/write_attempts.py:go_on_after",

@@ -232,12 +232,8 @@ class ClientLink:
         self.numbers = Numbers()
         self.known = KnownGroups()
         self.deadlines = Deadlines(self.loop.time, self.loop.call_later)
-        #: A function like ``os.urandom``. In a simulated loop, its bytes are derived from the seed.
-        self.random_bytes: Callable[[int], bytes] = getattr(self.loop, "random_bytes", os.urandom)
         #: The calls that will share a request, keyed by their common group and options; see :meth:`collect`.
         self.collected: dict[object, Any] = {}
-        #: The deadlines of these calls by their timeouts, so that equal timeouts make no mixed batch.
-        self.untils: dict[float, float] = {}
         #: The channels of :mod:`paxos.remote.client.events` by their groups, and the numbers for new ones.
         self.channels: dict[tuple[str, int], Any] = {}
         self.channel_ids = itertools.count()
@@ -321,7 +317,7 @@ class ClientLink:
         self._senders.append((calls, send))
 
     def _send_collected(self) -> None:
-        senders, self._senders, self.collected, self.untils = self._senders, [], {}, {}
+        senders, self._senders, self.collected = self._senders, [], {}
         for calls, send in senders:
             try:
                 send()

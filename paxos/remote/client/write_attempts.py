@@ -9,6 +9,7 @@ such a refusal, the client asks for the time.
 
 from __future__ import annotations
 
+import os
 import struct
 from collections.abc import Container, Sequence
 from dataclasses import replace
@@ -51,8 +52,12 @@ class Attempts:
         self._begun = 0.0
         self._made: tuple[Call, Sent] | None = None
 
+    def span(self, first: float, last: float) -> None:
+        """Sets the first and the last deadline of the calls that share this write."""
+        self.retry.until, self.mixed = last, first < last
+
     def for_part(self) -> Attempts:
-        """Returns the attempts for one part of this write, which was split while no attempt could have an effect."""
+        """Returns the attempts for one part of this write, which was split just after its expiry was chosen."""
         part = Attempts(self.link, self.group, self.retry.until, self._keyed, self.moves)
         part.expiry, part._renewed = self.expiry, self._renewed
         return part
@@ -186,7 +191,8 @@ class Attempts:
         """Returns the name of a batch without keys, with the present watermark. The batch then needs ``close``."""
         link = self.link
         if self._ticket is None:
-            self._ticket = link.numbers.open(lambda: link.random_bytes(16))
+            # A simulated loop derives its bytes from the seed.
+            self._ticket = link.numbers.open(lambda: getattr(link.loop, "random_bytes", os.urandom)(16))
         return NAME.pack(*link.numbers.name(self._ticket))
 
     def close(self) -> None:

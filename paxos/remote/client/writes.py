@@ -68,13 +68,14 @@ class _Callers:
     This object is also the completion of its remaining calls. So a coroutine returns results only for these calls.
     """
 
-    __slots__ = ("completions", "deadlines", "forms", "group", "handles", "keys", "name", "values")
+    __slots__ = ("completions", "deadlines", "forms", "group", "handles", "keys", "name", "untils", "values")
 
     def __init__(self, group: TargetGroup, name: str) -> None:
         self.group, self.name = group, name
         self.handles: list[TargetGroup] = []
         self.completions: list[Completion] = []
         self.deadlines: list[float] = []
+        self.untils: dict[float, float] = {}  # the deadlines by timeout, so that equal timeouts make no mixed batch
         self.forms: list[_Form] = []
         self.values: list[bytes] = []
         self.keys: list[bytes] = []
@@ -157,9 +158,9 @@ def execute(
     owner: type | None, timeout: float, machine: Arg,
 ) -> None:  # fmt: skip
     """Begins a call of ``execute``. ``owner`` is the class of the command, or None for bytes."""
-    until = link.untils.get(timeout) or link.untils.setdefault(timeout, _until(link, timeout))
     kind = group.wire_name, group.moves, owner, machine, key is None
     callers: _Callers | None = link.collected.get(kind)
+    until = (callers.untils.get(timeout) if callers else None) or _until(link, timeout)
     if callers is None:
         if group.wire_name and not group.bound:
             callers = _Callers(link.known.of_name(group.wire_name), group.wire_name)
@@ -171,7 +172,7 @@ def execute(
     if callers.name:
         callers.handles.append(group)
     callers.completions.append(completion)
-    callers.deadlines.append(until)
+    callers.deadlines.append(callers.untils.setdefault(timeout, until))
     callers.forms.append(form)
     callers.values.append(value)
     if key is not None:
@@ -192,7 +193,7 @@ def _send_batch(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) ->
     """Begins calls of ``execute``. ``args`` name the state machine and the class."""
     call = (_execute_keyed if callers.keys else _execute)(attempts, callers, args)
     first, last = min(callers.deadlines), max(callers.deadlines)
-    attempts.retry.until, attempts.mixed = last, first < last
+    attempts.span(first, last)
     if attempts.mixed:
         # Without an expiry nothing is under way, and `_prepare` will leave out the calls that have ended.
         attempts.link.deadlines.watch(callers, first, last, lambda: under_way() if attempts.expiry else _unanswered())
@@ -209,10 +210,9 @@ async def _apart_if_refused(
     except Refused:
         if not attempts.mixed or attempts.link.loop.time() >= attempts.retry.until:
             raise
-    attempts.expiry = None
     callers.keep(sorted(range(len(callers.values)), key=callers.deadlines.__getitem__))
     for part in callers.split([*accumulate(len([*equal]) for _, equal in groupby(callers.deadlines))]):
-        _send_batch(attempts.for_part(), part, args)
+        _send_batch(Attempts(attempts.link, part.group, part.deadlines[0], bool(part.keys), attempts.moves), part, args)
     return []
 
 
@@ -380,9 +380,9 @@ def read(
     staleness: Arg, timeout: float, machine: Arg,
 ) -> None:  # fmt: skip
     """Begins the read of a query of the class ``owner``."""
-    until = link.untils.get(timeout) or link.untils.setdefault(timeout, _until(link, timeout))
     kind = group.wire_name, group.moves, owner, machine, consistency, staleness
     callers: _Callers | None = link.collected.get(kind)
+    until = (callers.untils.get(timeout) if callers else None) or _until(link, timeout)
     if callers is None:
         callers = _Callers(group, "" if group.bound else group.wire_name)
         args = machine, type_name(owner), consistency, staleness
@@ -390,7 +390,7 @@ def read(
     if callers.name:
         callers.handles.append(group)
     callers.completions.append(completion)
-    callers.deadlines.append(until)
+    callers.deadlines.append(callers.untils.setdefault(timeout, until))
     callers.forms.append(form)
     callers.values.append(query)
 

@@ -14,6 +14,8 @@ import pytest
 import paxos
 from nodes import DEADLINE, PATIENT, Journal, book
 
+TOO_LONG = bytes(1 << 15)  # for a batch that has another value
+
 
 class Crowd:
     """Makes calls with or without keys at a node."""
@@ -66,8 +68,8 @@ def crowd(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mo
 
 
 def test_calls_join_the_batch_of_a_pausing_thread(crowd: Crowd) -> None:
-    calls = [crowd.open_batch(), *(crowd.begin(b"%d" % i) for i in range(5))]
-    other = crowd.begin(b"another timeout", DEADLINE + 1)
+    calls = [crowd.open_batch(), *(crowd.begin(b"%d" % i, DEADLINE + i) for i in range(5))]
+    other = crowd.begin(TOO_LONG)
     assert other.result(DEADLINE) == 20, "a call that does not fit neither waits for the batch, nor sends it"
     crowd.resume.set()
     assert [call.result(DEADLINE) for call in calls] == list(range(21, 27))
@@ -75,7 +77,7 @@ def test_calls_join_the_batch_of_a_pausing_thread(crowd: Crowd) -> None:
 
 def test_a_thread_that_fills_a_batch_sends_it(crowd: Crowd) -> None:
     first, joined = crowd.open_batch(), [crowd.begin(b"%d" % i) for i in range(40)]
-    assert crowd.begin(b"another timeout", DEADLINE + 1).result(DEADLINE) == 20, "the main thread has not sent it"
+    assert crowd.begin(TOO_LONG).result(DEADLINE) == 20, "the main thread has not sent it"
     with ThreadPoolExecutor(1) as pool:
         assert pool.submit(crowd.execute, b"last").result(DEADLINE) == 62
     crowd.resume.set()
