@@ -53,8 +53,8 @@ class Attempts:
         self._made: tuple[Call, Sent] | None = None
 
     def span(self, first: float, last: float) -> None:
-        """Sets the first and the last deadline of the calls that share this write."""
-        self.retry.until, self.mixed = last, first < last
+        """Sets the first and the last deadline of the calls that share this write. Call this before ``send``."""
+        self.retry, self.mixed = Retry(last), first < last
 
     def for_part(self) -> Attempts:
         """Returns the attempts for one part of this write, which was split just after its expiry was chosen."""

@@ -35,7 +35,7 @@ class Crowd:
 
     def begin(self, value: bytes, timeout: float = DEADLINE) -> Future[Any]:
         done: Future[Any] = Future()
-        self.node._calls.execute(done, value, value if self.keyed else None, timeout, None)
+        self.node._calls.execute(done, value, value[:99] if self.keyed else None, timeout, None)
         return done
 
     def answer_many(self) -> None:
