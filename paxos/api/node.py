@@ -93,7 +93,8 @@ class Node(FirstGroup, AnyNode):
         """Runs the node's periodic work once a second."""
         if not self._forked and not self._runtime.first.closed:
             self._loop.call_later(1, self._every_second)
-            self._runtime.drain()
+            if self._runtime.yielded_at is None:  # else `_drain` has its turn anyway
+                self._runtime.drain()
             self._runtime.do_regular_work()
 
     def _drain(self) -> None:

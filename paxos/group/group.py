@@ -6,6 +6,7 @@ Most chosen values never reach this module: they take the fast path in ``native/
 from __future__ import annotations
 
 import logging
+import sys
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -13,7 +14,7 @@ from functools import partial
 
 from paxos.alarm import Alarms
 from paxos.errors import Diverged, OutcomeUnknown, PaxosError
-from paxos.group.applying.applier import Applier
+from paxos.group.applying.applier import TURN, Applier
 from paxos.group.applying.fetcher import Fetcher
 from paxos.group.applying.recovery import GroupRecovery
 from paxos.group.calls.proposals import Proposals
@@ -97,6 +98,8 @@ class GroupRuntime:
     recovery: GroupRecovery
     publisher: Publisher
     verdicts: Verdicts
+    #: Whether the last call of ``handle`` has run out of time, and has left instances for the next one.
+    unfinished: bool = field(default=False, init=False)
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[EngineEvent] = field(default_factory=deque, init=False)
     #: Notified when a leader has taken over, or the group has failed.
@@ -154,14 +157,15 @@ class GroupRuntime:
         """Restores a checkpoint if the log lacks needed instances. Then calls ``recovered``, and starts the engine.
 
         A group with ``own_thread`` restores and applies after this method has returned, because its methods may hang. A
-        state on disk restores later, too. The first group always restores at once: the node needs its table of groups.
+        state on disk or in large tables restores later, too. The first group always restores at once, on the thread that opens
+        the node: the node needs its table of groups.
         """
         self.recovery.open_files()
         log = self.engine.recovered()
         self.applier.begin_replay(log.chosen)
         at_once = self.id == 0 or not self.applier.restores_apart
         manifest = self.recovery.open_checkpoints(restore=at_once)
-        if manifest is None or (at_once and not self.recovery.awaited):
+        if manifest is None or ((at_once or self.applier.restores_here(manifest)) and not self.recovery.awaited):
             self._recover_then_start(manifest, log.first_instance, recovered)
         else:
             self._start_then_recover(manifest, log.first_instance, recovered)
@@ -178,11 +182,12 @@ class GroupRuntime:
         applier = self.applier
         if restored is not None:
             applier.restored(restored)
-        if applier.applied + 1 < first_logged and not applier.own_thread:
-            while not applier.suspended and self.recovery.apply_piece(self._read_records):
-                pass
+        later, until = applier.own_thread, self.engine.now() + TURN if self.id else sys.maxsize
+        if applier.applied + 1 < first_logged:
+            while not (later or applier.suspended) and self.recovery.apply_piece(self._read_records, until):
+                later = self.engine.now() >= until
         first = max(applier.applied + 1, 0 if restored is None else restored.instance)
-        from_files = (applier.own_thread or applier.suspended) and self._files_fill_gap(first, first_logged)
+        from_files = (later or applier.suspended) and self._files_fill_gap(first, first_logged)
         self.state.change(StateChange.RECOVER if first >= first_logged or from_files else StateChange.LOSE_STATE)
         self._start_engine(first, first_logged, recovered, from_files=from_files)
 
@@ -221,18 +226,19 @@ class GroupRuntime:
 
     # -- events of the engine
 
-    def handle(self, new: Sequence[EngineEvent], notify: Notify) -> None:
+    def handle(self, new: Sequence[EngineEvent], notify: Notify, until: int = sys.maxsize) -> None:
         """Applies values, and completes proposals and reads. Without events, does only the work that is due.
 
-        Calls ``notify`` between two instances, after the events were handled.
+        Calls ``notify`` between two instances, after the events were handled. If an instance ends at the time ``until`` or
+        later, the remaining events wait for the next call.
         """
         applier = self.applier
         applier.close_fast_path()  # until all these events are handled
         try:
-            queued = self._queue(applier.admit(self._take_values(new)))
-            only_values = self._handle_events() and queued and not applier.suspended
+            queued = bool(new or not self.unfinished) and self._queue(applier.admit(self._take_values(new)))
+            only_values = self._handle_events(until) and queued and not applier.suspended
             if applier.suspended and not applier.applying:
-                self.recovery.advance(self._read_records)
+                self.recovery.advance(self._read_records, until)
                 if not (applier.suspended or applier.applying):  # the next instance may pause the group again
                     self.guard(self.publisher.go_on)
                     self.guard(self.checkpoints.start_postponed)
@@ -333,16 +339,17 @@ class GroupRuntime:
         self._do_due_work()
         self.guard(notify, self)
         self.guard(self.checkpoints.start_postponed)
-        self.handle((), notify)
+        self.handle((), notify, self.engine.now() + TURN)
 
     def out_of_memory(self, error: MemoryError) -> None:
         """Fails the group after a MemoryError. Events may have been lost, so the group must not apply later instances."""
         if self.state.error is None:
             self.applier.fail(error)
 
-    def _handle_events(self) -> bool:
+    def _handle_events(self, until: int) -> bool:
         """Handles the queued events. Returns whether all of them were chosen values or failed chunks."""
         events, applier, verdicts, only_values = self._events, self.applier, self.verdicts, True
+        self.unfinished = False
         # Take one event at a time. If an exception such as Ctrl-C ends this method, later events must not be lost.
         # `apply` may still run on its own thread.
         while (events or verdicts.busy) and not applier.applying:
@@ -353,6 +360,11 @@ class GroupRuntime:
                     applier.pass_over(event.instance, event.settled)
                 elif not self.state.stopped:
                     applier.apply(event.instance, event.chain, event.runs, event.settled)
+                    goes_on = (events or verdicts.busy) and not (applier.applying or applier.suspended)
+                    if goes_on and self.engine.now() >= until:
+                        self.unfinished = True
+                        self.engine.poke()
+                        break
                 else:
                     applier.apply_cluster_records(event.instance, event.runs, event.settled)
             elif type(event) is ChunkFailed:

@@ -193,7 +193,7 @@ class Replicated(StateMachine):
         """Sets the :data:`Transient` attributes again, for example an index. Override it if you have such attributes.
 
         The node calls this method after a checkpoint or an upgrade has replaced the state. At that point, transient attributes
-        still have their old values. The method must not change the state.
+        still have their old values. The method must not change the state. It may run on another thread than the commands.
         """
 
     def _paxos_check(self) -> None:
@@ -259,6 +259,7 @@ class Replicated(StateMachine):
             TRANSACTIONS[id(self)].take_written()  # of an instance that has stopped half way
         _running_of(self).state.read(self, _after_head(reader, type(self)))
         if tables_in(self):
+            free_rows(self)  # first, so that the old and the new rows need no memory at the same time
             restore_tables(self, read_tables(partial(next_piece, reader, type(self).__name__)))
         self.after_restore()
 
@@ -691,7 +692,11 @@ def _adopt(root: Replicated, machine: Replicated, move: Callable[[], None] | Non
 def free_rows(machine: StateMachine) -> None:
     """Empties the tables of an object that does not hold the state. The program may keep that object for ever."""
     for table in stores_in(machine).values():
+        # Freeing a gigabyte in one step would keep the GIL from the event loop. Loops in Python let other threads run.
+        shares = [each for each in table.rows.shares()]
         table.load(Rows())
+        while shares:
+            shares.pop()
 
 
 def prepare_state(root: StateMachine, kind: type, schema: Schema, steps: Steps) -> Actions:

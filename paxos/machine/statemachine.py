@@ -382,8 +382,8 @@ class StateMachine:
         :meth:`last_applied`, that method must then return the last instance of the checkpoint. If the data cannot be read,
         raise an exception. The node then stops using this object.
 
-        If the state machine stores its own state, the node restores it on another thread, even without :attr:`own_thread`. No
-        other method runs meanwhile. ``reader.read`` raises if the node closes.
+        If the state machine stores its own state, or has large tables, the node restores it on another thread, even without
+        :attr:`own_thread`. No other method runs meanwhile. ``reader.read`` raises if the node closes.
         """
         raise NotImplementedError(f"{type(self).__name__} has no restore()")
 

@@ -43,7 +43,7 @@ from paxos.group.tasks.background import Guard, Shared
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Tasks
 from paxos.machine.replicated import limit_calls
-from paxos.machine.statemachine import StateMachineFactory, has_marks, stores_state, unwrapped
+from paxos.machine.statemachine import StateMachineFactory, has_marks, unwrapped
 from paxos.node.archive.archiver import Archiver
 from paxos.node.archive.backlog import Backlog
 from paxos.node.archive.checkpoint_uploads import CheckpointUploads
@@ -236,7 +236,7 @@ class _GroupBuilder:
         parts = engine, state, machines, last, proposals, alarms
         if any([machine.own_thread for machine in own.values()]):
             applier: Applier = ThreadApplier(*parts, platform.workers, guard, options.stuck_limit)
-        elif any([stores_state(machine) for machine in own.values()]):
+        elif machines.large():
             applier = StoringApplier(*parts, platform.workers, guard, options.stuck_limit)
         else:
             applier = Applier(*parts)

@@ -15,7 +15,7 @@ from typing import Final
 from weakref import WeakKeyDictionary, ref
 
 from paxos.errors import IF_MAJORITY_LOST, NodeClosed, error_repr
-from paxos.group.applying.applier import LEFT_BEHIND
+from paxos.group.applying.applier import LEFT_BEHIND, TURN
 from paxos.group.calls.slow import SlowCalls
 from paxos.group.checkpoints.scrub import Scrub
 from paxos.group.group import GroupRuntime
@@ -30,7 +30,7 @@ from paxos.node.checks.comparisons import Comparisons
 from paxos.node.checks.shutdown_checksums import ShutdownChecksums
 from paxos.node.cluster.balancing import Balancer
 from paxos.node.cluster.cluster import ClusterRuntime
-from paxos.node.cluster.groups import SLICE, Groups
+from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.lookups import Lookups
 from paxos.node.hangs import Hangs
 from paxos.node.platform import Platform
@@ -40,11 +40,13 @@ from paxos.node.status.survey import Survey
 from paxos.node.upkeep import Upkeep
 from paxos.status import NodeStatus
 
-#: The largest number of values that a single group applies before the event loop can run other tasks.
+#: The largest number of values that a single group applies in one turn of the event loop. ``TURN`` limits the time.
 VALUES_OF_ONE: Final = 2048
 #: The same limit on a node with several groups. With more values, a group's state would be evicted from the CPU caches before its
 #: callers resume.
 VALUES_OF_MANY: Final = 256
+#: While the node is behind, its turn lasts as long as that of its host, up to this many ns. Else a busy host would starve it.
+LONGEST_TURN: Final = 100_000_000
 #: The largest number of events of one group that are handled at once. Each event of the first group may make groups.
 PIECE: Final = 64
 #: ns between two checks for a group that should make a checkpoint.
@@ -133,6 +135,8 @@ class NodeRuntime:
         self._active: dict[int, None] = {}  # groups with events in this second, except on the fast path
         self._written: dict[int, None] = {}  # groups that have applied values on the fast path in this second
         self._check_at = 0
+        #: When the last turn ran out of time. None: that turn has finished its work.
+        self.yielded_at: int | None = None
         self._ended = False  # True: nobody waits for the applying thread any more, so that thread must handle no events
 
     def start(self) -> None:
@@ -156,11 +160,15 @@ class NodeRuntime:
         """
         engine, appliers = self.engine, self.groups.appliers
         applied: dict[int, None] = {}
+        now, turn = engine.now(), TURN
+        if self.yielded_at is not None:
+            turn, self.yielded_at = min(max(now - self.yielded_at, TURN), LONGEST_TURN), None
+        until = now + turn
         if not self._unhandled:
             events: dict[int, list[EngineEvent]] = {}
             limit = VALUES_OF_ONE if len(appliers) == 1 else VALUES_OF_MANY
             try:
-                engine.drain_groups(limit, events, appliers, applied)
+                engine.drain_groups(limit, events, appliers, applied, until)
             except MemoryError as error:
                 for group in self.groups.running.values():
                     group.out_of_memory(error)
@@ -180,16 +188,23 @@ class NodeRuntime:
                         timed.guard(self.cluster.versions.notice, timed)
             if len(self._unhandled) == 1 and not poked:
                 self._answer_lone_read()
-        if len(self._unhandled) > 1:
-            self._in_burst(self._handle_events)
+        if applied and self._unhandled and engine.now() >= until:
+            self._yield()
+        elif len(self._unhandled) > 1:
+            self._in_burst(partial(self._handle_events, until))
         elif self._unhandled:
-            self._handle_events()
-        if (now := engine.now()) >= self._check_at and not self.first.closed:
+            self._handle_events(until)
+        if now >= self._check_at and not self.first.closed:
             self._check_at = now + CHECK_EVERY
             self.first.guard(self._scheduler.start_if_due)
             if self.survey.room.has_states and not self.first.applier.applying:
                 self.first.guard(self._limits.check, self.first)  # a bulk import can fill a small volume within seconds
         return len(applied)
+
+    def _yield(self) -> None:
+        """Ends a turn that has run out of time. The next call of ``drain`` handles the remaining events."""
+        self.yielded_at = self.engine.now()
+        self.engine.group(0).poke()
 
     def _in_burst(self, work: Callable[[], None]) -> None:
         """Does work for several groups. Their messages then share packets, and their records share log writes."""
@@ -221,10 +236,9 @@ class NodeRuntime:
                 self._active[id_] = None
                 group.answer_reads(event)
 
-    def _handle_events(self) -> None:
-        """Hands the queued events to their groups. Then runs the callbacks and tasks that are due."""
+    def _handle_events(self, until: int) -> None:
+        """Hands the queued events to their groups, up to the time ``until``. Then runs the callbacks and tasks that are due."""
         engine, running, first = self.engine, self.groups.running, self.first
-        until = engine.now() + SLICE
         self.groups.claim_thread()
         while self._unhandled and not self._ended:
             # Take one group at a time. If an exception such as Ctrl-C ends this method, the next call handles the rest.
@@ -235,7 +249,9 @@ class NodeRuntime:
                     self._unhandled.appendleft((id_, events[PIECE:]))
                     events = events[:PIECE]
             if (group := running.get(id_)) is not None:  # else it was dropped, or could not be made
-                group.handle(events or (), self.cluster.versions.notice if id_ else self.cluster.notice)
+                group.handle(events or (), self.cluster.versions.notice if id_ else self.cluster.notice, until)
+                if group.unfinished:  # new events stay with the engine meanwhile, which limits their memory
+                    self._unhandled.appendleft((id_, []))
                 noted = self._shutdown_checksums.watched.get(id_)
                 if noted is not None and (noted != group.applier.applied or group.applier.applying):
                     self._shutdown_checksums.notice(group)
@@ -244,7 +260,7 @@ class NodeRuntime:
             if self._unhandled:
                 engine.report_alive()
                 if engine.now() >= until:
-                    engine.group(0).poke()  # the next call handles the rest
+                    self._yield()
                     break
         first.guard(self._platform.background.deliver)
         first.guard(self._scheduler.start_waiting)
@@ -271,7 +287,8 @@ class NodeRuntime:
         ]
         if not any([events is None for _, events in self._unhandled]):
             self._unhandled += late or [(0, None)]
-        self._handle_events()
+        if self.yielded_at is None:
+            self._handle_events(self.engine.now() + TURN)
         if not self.first.closed:
             for group in [group for group in self.groups.running.values() if group.publisher.feeds]:
                 group.guard(group.publisher.check)

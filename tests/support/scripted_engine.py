@@ -53,7 +53,7 @@ class Script(StubEngine):
     def drain(self, max_values: int) -> list[Any]:
         return self.events.pop(0) if self.events else []
 
-    def drain_groups(self, max_values: int, parts: dict[int, list[Any]], receivers: object, applied: object) -> None:
+    def drain_groups(self, max_values: int, parts: dict[int, list[Any]], *others: object) -> None:
         for event in self.drain(max_values):
             parts.setdefault(getattr(event, "group", 0), []).append(event)
 

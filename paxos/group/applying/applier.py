@@ -32,6 +32,8 @@ from paxos.native.engine.engine_events import UNKNOWN, EngineEvent, Settled
 
 T = TypeVar("T")
 
+#: After this many ns of applying, the event loop gets its turn, between two instances. A simulated clock stands still meanwhile.
+TURN: Final = 10_000_000
 #: Sample the state for a mirror only if that costs less than this many ns: the purpose of a mirror is to avoid pauses.
 QUICK_SAMPLE: Final = 25_000_000
 
@@ -115,6 +117,10 @@ class Applier(Receiver):
     ) -> None:
         """Like ``run``, for work that replaces the whole state. It does not count as hung while ``progress()`` keeps changing."""
         self.run(work, done)
+
+    def restores_here(self, manifest: Manifest) -> bool:
+        """Whether this checkpoint is restored without ``run_apart``, on the thread that asks for it."""
+        return not self.restores_apart
 
     def when_idle(self, call: Callable[[], object]) -> None:
         """Runs ``call`` as soon as no method of the state machines runs. This kind of applier runs it now."""

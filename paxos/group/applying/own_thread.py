@@ -11,7 +11,7 @@ After ``stuck_limit``, the method *hangs*. The group then behaves like a failed 
 last resort, follows changes of the members, and lets the log be trimmed. See :mod:`paxos.group.applying.recovery` for how it
 resumes. A restore counts as hung only after ``stuck_limit`` without progress.
 
-A state on disk may take minutes to restore. So its restores run on these threads even without ``own_thread``.
+A state on disk or in large tables may take minutes to restore. So its restores run on these threads even without ``own_thread``.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from paxos.alarm import Alarms
 from paxos.errors import group_title
 from paxos.group.applying.applier import Applier
 from paxos.group.calls.proposals import Proposals
+from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.life_cycle.state import GroupState
 from paxos.group.system.answers import Runs
 from paxos.group.system.machines import Machines
@@ -50,6 +51,8 @@ DEFERRED_BYTES: Final = 16 << 20
 EVENT_BYTES: Final = 4096
 #: After a restore, the applying thread handles this number of waiting events before it does other work.
 AFTER_RESTORE = 256
+#: Tables are restored on the applying thread from a checkpoint of up to this many bytes, which takes less than a turn.
+SMALL_TABLES = 1 << 20
 #: Within ``stuck_limit``, the progress of a restore is measured at most this many times.
 LOOKS: Final = 10
 
@@ -226,6 +229,7 @@ class ThreadApplier(Applier):
             if self.state.closed:
                 # The checksum may include an instance that `applied` will never reach, so no replay could reproduce it.
                 self.machines.results.void()
+                self.suspended |= self.state.needs_checkpoint  # no last checkpoint may store a half restored state
                 return
             try:
                 done(result, error)
@@ -339,12 +343,15 @@ class ThreadApplier(Applier):
 
 
 class StoringApplier(ThreadApplier):
-    """The applier of a state on disk without ``own_thread``. Only its restores run on a worker thread."""
+    """The applier of a state on disk or in tables, without ``own_thread``. Only its restores run on a worker thread."""
 
     own_thread = False
     run = Applier.run
     apply = Applier.apply
     _behind = False  # whether `admit` is working off a backlog of events in batches
+
+    def restores_here(self, manifest: Manifest) -> bool:
+        return manifest.raw_size <= SMALL_TABLES and not self.machines.stored()
 
     def admit(self, events: Sequence[EngineEvent]) -> Sequence[EngineEvent]:
         """Returns the buffered events in batches. Applying the whole backlog of a long restore would block the node."""

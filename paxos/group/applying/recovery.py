@@ -113,7 +113,8 @@ class GroupRecovery:
     def open_checkpoints(self, *, restore: bool) -> Manifest | None:
         """Restores the newest undamaged checkpoint if this is necessary or saves time. Returns its manifest, or None.
 
-        Without ``restore``, or if the group now waits for a schema, the caller must then call ``restore_newest``.
+        Without ``restore``, a restore that needs another thread is left out. Then, or if the group now waits for a schema, the
+        caller must call ``restore_newest``.
         """
         log, last = self._engine.recovered(), self._applier.last()
         first_instance = self._checkpoints.open(last, restore)
@@ -135,7 +136,7 @@ class GroupRecovery:
             and (not older or (any(last[id_] >= 0 for id_ in older if id_ != SYSTEM) and self._machines.reach_back()))
         ):
             return None
-        if restore:
+        if restore or self._applier.restores_here(chosen):
             try:
                 self._checkpoints.restore(chosen, older)
             except SchemaPending as pending:
@@ -188,7 +189,7 @@ class GroupRecovery:
     def restore(self, manifest: Manifest, then: Callable[[BaseException | None], object]) -> None:
         """Restores the state machines. Afterwards, calls ``then`` with the error or with None."""
         older = self.older(manifest)
-        unread = manifest in self._retention.unverified and not self._machines.stored().isdisjoint(older)
+        unread = manifest in self._retention.unverified and not self._machines.large().isdisjoint(older)
         folders = FolderWatch(self._background)
 
         def progress() -> int:
@@ -227,9 +228,11 @@ class GroupRecovery:
             if error is not None and ends_process(error):
                 raise error
 
-        if self._applier.restores_apart:  # the restore may take minutes, so another node should lead
+        if self._applier.restores_here(manifest):
+            self._applier.run(work, done)
+        else:  # the restore may take minutes, so another node should lead
             self._state.change(StateChange.LOSE_STATE)
-        self._applier.run_apart(work, done, progress)
+            self._applier.run_apart(work, done, progress)
 
     def _restore_another(self, damaged: Manifest, why: str) -> None:
         """Rejects a damaged checkpoint. The replay falls back on an older one, on the log, or on another node's checkpoint."""
@@ -274,7 +277,7 @@ class GroupRecovery:
 
     # -- a suspension
 
-    def advance(self, read_records: ReadRecords) -> None:
+    def advance(self, read_records: ReadRecords, until: int) -> None:
         """Runs the next recovery step of a suspended group. Call this only while its state machines are idle."""
         applier = self._applier
         if self.awaits_schema():
@@ -292,7 +295,7 @@ class GroupRecovery:
             if not self._checkpoints.release(self._wake):
                 return
             self.restore_newest()
-        elif not self.apply_piece(read_records):
+        elif not self.apply_piece(read_records, until):
             # A file that is being verified or fetched will replace a part of the log. Stay suspended until it is done.
             if self._checkpoints.unapplied.stop_copying():
                 self._end()
@@ -304,8 +307,8 @@ class GroupRecovery:
         if not self._state.closed:
             self._engine.poke()
 
-    def apply_piece(self, read_records: ReadRecords) -> bool:
-        """Applies some instances from the files of unapplied values. Returns False if those files lack the next instance."""
+    def apply_piece(self, read_records: ReadRecords, until: int) -> bool:
+        """Applies instances from the files of unapplied values, up to the time ``until``. False: the files lack the next instance."""
         applier, first = self._applier, self._wanted()
         if not self._values or self._values[0][0] != first:
             self._values = deque(self._checkpoints.unapplied.values(first))
@@ -326,6 +329,8 @@ class GroupRecovery:
                 applier.apply(instance, chain, runs, ())
             else:
                 applier.apply_cluster_records(instance, runs, ())
+            if self._engine.now() >= until:
+                break
         return True
 
     def _copied(self, first: int) -> Iterator[Runs]:

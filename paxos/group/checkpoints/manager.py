@@ -216,13 +216,14 @@ class CheckpointManager:
         log = self._engine.recovered()
         first_instance = self.unapplied.open(log.first_instance)
         stored = self._state.machines.stored()
+        large = stored if restore else self._state.machines.large()
 
         def unneeded(manifest: Manifest) -> set[int]:
             if not log.formed or manifest.instance > log.chosen:
                 return set()  # the log will continue after this checkpoint
-            return {id_ for id_ in stored if not restore or last[id_] >= manifest.instance - 1}
+            return {id_ for id_ in large if not restore or last[id_] >= manifest.instance - 1}
 
-        self.retention.open(log.signature if log.formed else None, unneeded if stored else None)
+        self.retention.open(log.signature if log.formed else None, unneeded if large else None)
         if self.retention.unverified:
             self._tasks.start(self.retention.verify_rest(self._found_damaged))
         if stored and self.newest < (lost := max([first_instance, *self.retention.damaged])):

@@ -23,7 +23,8 @@ from paxos.group.system.storage import Storage
 from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.failed_calls import CallUndone, Decided, Unlimited
 from paxos.machine.outcomes import refused
-from paxos.machine.statemachine import StateMachine, stores_state
+from paxos.machine.statemachine import StateMachine, stores_state, unwrapped
+from paxos.machine.tables.stored import tables_in
 from paxos.native.engine._running import TrackedValues
 from paxos.native.protocol._codec import checksum
 
@@ -118,6 +119,10 @@ class Machines(Storage):
     def stored(self) -> set[int]:
         """Returns the ids of the state machines that keep their state on disk."""
         return {id_ for id_, machine in self._machines.items() if stores_state(machine)}
+
+    def large(self) -> set[int]:
+        """Returns the ids of the state machines that are made for gigabytes: those on disk, and those with tables."""
+        return self.stored() | {id_ for id_, machine in self._machines.items() if tables_in(unwrapped(machine))}
 
     def apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         """Applies all values of an instance. Returns the results for each entry of ``runs``.

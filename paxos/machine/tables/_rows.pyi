@@ -28,5 +28,8 @@ class Rows:
     def copy(self) -> Rows:
         """Returns a copy in constant time. Both objects share each block until one of them changes it."""
 
+    def shares(self) -> Iterator[object]:
+        """Yields objects that each keep a small part of the memory alive."""
+
     def pieces(self) -> Iterator[bytes]:
         """Yields all bytes. Raises ValueError, at the latest after the last piece, if they do not match ``checksum``."""

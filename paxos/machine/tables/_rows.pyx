@@ -119,6 +119,10 @@ cdef class Rows:
         other.blocks, other.count, other.checksum = self.blocks, self.count, self.checksum
         return other
 
+    def shares(self):
+        for start in range(0, len(self.blocks), PIECE // BLOCK):
+            yield self.blocks[start:start + PIECE // BLOCK]
+
     def pieces(self):
         cdef uint64_t total = 0, expected = self.checksum
         cdef Py_ssize_t size = 0

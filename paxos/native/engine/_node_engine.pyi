@@ -71,12 +71,14 @@ class NodeEngine:
         parts: dict[int, list[EngineEvent]],
         receivers: Mapping[int, Receiver],
         applied: dict[int, None],
+        until: int,
     ) -> None:
         """Like ``drain``, for the events of all groups.
 
         If the group of a chosen value is in ``receivers`` and its fast path is open, applies the value. Appends all other
         events to ``parts``, which has a list for each group. Events of the whole node belong to the first group. If ``parts``
         already has a list for a group, all events of the group go there. Adds the groups that have applied values to ``applied``.
+        Once an instance ends at the time ``until`` or later, the remaining instances go to ``parts``, too.
 
         If this method raises an error other than MemoryError, ``parts`` has all events that are left.
         """

@@ -421,9 +421,10 @@ cdef class NodeEngine:
     def drain(self, Py_ssize_t max_values):
         return proposals_drain(&self.host.queues, max_values) if self.drains() else []
 
-    def drain_groups(self, Py_ssize_t max_values, dict parts not None, dict receivers not None, dict applied not None):
+    def drain_groups(self, Py_ssize_t max_values, dict parts not None, dict receivers not None, dict applied not None,
+                     int64_t until):
         if self.drains():
-            receive_events(&self.host.queues, max_values, parts, receivers, applied)
+            receive_events(&self.host.queues, max_values, parts, receivers, applied, until)
 
     def gather(self, bint begin):
         if not self.stopped:            # a task may fork during a burst, and the child may inherit a locked mutex

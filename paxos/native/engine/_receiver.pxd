@@ -50,4 +50,4 @@ cdef class Receiver:
 
 # Takes events from the queue. Gives chosen values to the receivers whose fast path is open. Appends all other events
 # to `parts`, which has a list for each group.
-cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict receivers, dict applied) except -1
+cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict receivers, dict applied, int64_t until) except -1

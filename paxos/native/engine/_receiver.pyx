@@ -480,12 +480,13 @@ cdef int _note_moment(Queues *d, const Event *e, item, Receiver receiver) except
     return 0
 
 
-cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict receivers, dict applied) except -1:
+cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict receivers, dict applied, int64_t until) except -1:
     cdef Event *events
     cdef Event *e
     cdef size_t count, i
     cdef Receiver receiver
     cdef list part
+    cdef bint has_time = True
     problem = None
     if max_values < 1:
         raise ValueError("max_values must be at least 1")
@@ -501,7 +502,7 @@ cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict recei
                 _events_ahead(d, e, receivers)
             group = 0 if e.type == EVENT_LOG or e.type == EVENT_FORMED else e.group
             part = parts.get(group)
-            if part is None and problem is None and e.type == EVENT_CHOSEN:
+            if part is None and has_time and problem is None and e.type == EVENT_CHOSEN:
                 receiver = receivers.get(group)
                 if receiver is not None and receiver.takes(e):
                     applied[group] = None
@@ -509,6 +510,7 @@ cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict recei
                         receiver.take(d, e)
                     except BaseException as error:
                         problem = error     # for example Ctrl-C: the next call handles the other events
+                    has_time = i + 1 < count and clock_now(&d.clock) < until
                     continue
             item = to_python(d, e)
             if item is None:

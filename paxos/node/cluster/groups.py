@@ -9,11 +9,11 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Final, Protocol
+from typing import Protocol
 
 from paxos.alarm import ends_process
 from paxos.errors import NotAvailable, PaxosError, SchemaDiffers, UnknownGroup, error_repr
-from paxos.group.applying.applier import Applier
+from paxos.group.applying.applier import TURN, Applier
 from paxos.group.group import GroupRuntime
 from paxos.group.life_cycle.state import StateChange, dropped
 from paxos.group.members.group_members import staying_voters, wanted_everywhere
@@ -23,9 +23,6 @@ from paxos.native.engine._node_engine import NodeEngine
 from paxos.node.cluster.deploy.versions import Versions
 from paxos.node.cluster.dropped_files import DroppedFiles
 from paxos.status import GroupInfo
-
-#: After this many ns of work, other tasks of the event loop get their turn.
-SLICE: Final = 20_000_000
 
 
 class TableChanges:
@@ -97,7 +94,7 @@ class Groups:
 
     # -- following the table
 
-    def follow_table(self, limit: int = SLICE) -> None:
+    def follow_table(self, limit: int = TURN) -> None:
         """Starts and drops groups after the table has changed. The first group must not be applying.
 
         A checkpoint may bring thousands of groups. After ``limit`` ns, leaves the rest of them to the next call.

@@ -36,9 +36,9 @@ class First(Script):
         super().poke()
         self.pokes += 1
 
-    def drain_groups(self, max_values: int, parts: dict[int, list[Any]], receivers: object, applied: object) -> None:
+    def drain_groups(self, max_values: int, parts: dict[int, list[Any]], *others: object) -> None:
         self.first.applier.applied += self.instances
-        super().drain_groups(max_values, parts, receivers, applied)
+        super().drain_groups(max_values, parts, *others)
         self.meanwhile()
 
     def goes_on(self) -> bool:

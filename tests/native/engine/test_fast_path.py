@@ -78,10 +78,10 @@ class Sides:
             lambda: all(view.status().delivered > self.groups[id_].applied + 1 for id_, view in views.items()), [1]
         )
 
-    def take(self, **left: list[Any]) -> dict[int, list[Any]]:
+    def take(self, until: int = 1 << 62, **left: list[Any]) -> dict[int, list[Any]]:
         """Takes the events of the engine. Returns those that did not take the fast path."""
         self.left: dict[int, list[Any]] = {0: []} | {int(id_[1:]): events for id_, events in left.items()}
-        self.engine.drain_groups(1000, self.left, {id_: side.applier for id_, side in self.groups.items()}, {})
+        self.engine.drain_groups(1000, self.left, {id_: side.applier for id_, side in self.groups.items()}, {}, until)
         return self.left
 
 
@@ -92,6 +92,18 @@ def test_usual_values_are_applied_without_events(make_engines: MakeEngines) -> N
     assert s.take().keys() == {0}, "the first group has events of its own"
     assert (one.result(0), many.result(0)) == ([1], [1, 2])
     assert [side.applied + 1 for side in s.groups.values()] == [s.engine.group(id_).status().chosen for id_ in (1, 2)]
+
+
+def test_the_fast_path_applies_one_instance_when_the_turn_is_over(make_engines: MakeEngines) -> None:
+    s = Sides(make_engines)
+    first = s.propose(1, b"a")
+    s.wait(1)
+    second = s.propose(2, b"b")
+    s.wait(2)
+    left = s.take(until=0)
+    assert (first.done(), second.done()) == (True, False)
+    s.groups[2].handle(left[2], Mock(), 0)
+    assert second.result(0) == [1]
 
 
 def test_values_wait_behind_other_events_of_their_group(make_engines: MakeEngines) -> None:
@@ -249,7 +261,7 @@ def test_a_group_applies_nothing_ahead_of_a_skip(make_engines: MakeEngines, mach
     engine.submit(machine, [b"b"], engine.now() + HOUR)
     c.until(lambda: engine.status().delivered == before + 3, [1])
     parts: dict[int, list[Any]] = {}
-    c.running[1].drain_groups(1000, parts, {id_: side.applier}, {})
+    c.running[1].drain_groups(1000, parts, {id_: side.applier}, {}, 1 << 62)
     assert len(parts.get(id_, ())) == left
     assert side.applied == before + 2 - left
 
