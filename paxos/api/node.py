@@ -93,7 +93,7 @@ class Node(FirstGroup, AnyNode):
         """Runs the node's periodic work once a second."""
         if not self._forked and not self._runtime.first.closed:
             self._loop.call_later(1, self._every_second)
-            if self._runtime.yielded_at is None:  # else `_drain` has its turn anyway
+            if not self._runtime.behind:  # else `_drain` has its turn anyway
                 self._runtime.drain()
             self._runtime.do_regular_work()
 

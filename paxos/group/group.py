@@ -61,6 +61,8 @@ from paxos.native.engine.engine_events import (
 
 #: A checkpoint of a new group waits this many ns for the first instance.
 FIRST_STATE = 5 * 10**9
+#: Lets ``handle`` continue with the events that it has left, without those that have waited for a restore.
+REST: list[EngineEvent] = []
 
 #: Tells the owner of a group that the group has handled events. The owner may then read the state machines.
 Notify = Callable[["GroupRuntime"], object]
@@ -98,8 +100,6 @@ class GroupRuntime:
     recovery: GroupRecovery
     publisher: Publisher
     verdicts: Verdicts
-    #: Whether the last call of ``handle`` has run out of time, and has left instances for the next one.
-    unfinished: bool = field(default=False, init=False)
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[EngineEvent] = field(default_factory=deque, init=False)
     #: Notified when a leader has taken over, or the group has failed.
@@ -226,17 +226,18 @@ class GroupRuntime:
 
     # -- events of the engine
 
-    def handle(self, new: Sequence[EngineEvent], notify: Notify, until: int = sys.maxsize) -> None:
+    def handle(self, new: Sequence[EngineEvent], notify: Notify, until: int = sys.maxsize) -> bool:
         """Applies values, and completes proposals and reads. Without events, does only the work that is due.
 
         Calls ``notify`` between two instances, after the events were handled. If an instance ends at the time ``until`` or
-        later, the remaining events wait for the next call.
+        later, the remaining events wait for the next call, and the result is True.
         """
-        applier = self.applier
+        applier, unfinished = self.applier, False
         applier.close_fast_path()  # until all these events are handled
         try:
-            queued = bool(new or not self.unfinished) and self._queue(applier.admit(self._take_values(new)))
-            only_values = self._handle_events(until) and queued and not applier.suspended
+            queued = new is not REST and self._queue(applier.admit(self._take_values(new)))
+            only_values, unfinished = self._handle_events(until)
+            only_values = only_values and queued and not applier.suspended
             if applier.suspended and not applier.applying:
                 self.recovery.advance(self._read_records, until)
                 if not (applier.suspended or applier.applying):  # the next instance may pause the group again
@@ -251,6 +252,7 @@ class GroupRuntime:
         except BaseException:
             self.engine.poke()  # so that a later call handles the remaining events
             raise
+        return unfinished
 
     def answer_reads(self, event: ReadAnswer) -> None:
         """A shortcut for ``handle`` if the only event is a read index and the fast path is open. No other work is due then."""
@@ -346,10 +348,9 @@ class GroupRuntime:
         if self.state.error is None:
             self.applier.fail(error)
 
-    def _handle_events(self, until: int) -> bool:
-        """Handles the queued events. Returns whether all of them were chosen values or failed chunks."""
+    def _handle_events(self, until: int) -> tuple[bool, bool]:
+        """Handles the queued events. Returns whether all were chosen values or failed chunks, and whether time ran out."""
         events, applier, verdicts, only_values = self._events, self.applier, self.verdicts, True
-        self.unfinished = False
         # Take one event at a time. If an exception such as Ctrl-C ends this method, later events must not be lost.
         # `apply` may still run on its own thread.
         while (events or verdicts.busy) and not applier.applying:
@@ -362,9 +363,8 @@ class GroupRuntime:
                     applier.apply(event.instance, event.chain, event.runs, event.settled)
                     goes_on = (events or verdicts.busy) and not (applier.applying or applier.suspended)
                     if goes_on and self.engine.now() >= until:
-                        self.unfinished = True
                         self.engine.poke()
-                        break
+                        return only_values, True
                 else:
                     applier.apply_cluster_records(event.instance, event.runs, event.settled)
             elif type(event) is ChunkFailed:
@@ -372,7 +372,7 @@ class GroupRuntime:
             else:
                 only_values = False
                 self._handle_event(event)
-        return only_values
+        return only_values, False
 
     def _handle_event(self, event: EngineEvent) -> None:
         if type(event) is ReadAnswer:

@@ -18,7 +18,7 @@ from paxos.errors import IF_MAJORITY_LOST, NodeClosed, error_repr
 from paxos.group.applying.applier import LEFT_BEHIND, TURN
 from paxos.group.calls.slow import SlowCalls
 from paxos.group.checkpoints.scrub import Scrub
-from paxos.group.group import GroupRuntime
+from paxos.group.group import REST, GroupRuntime
 from paxos.group.life_cycle.state import node_closed
 from paxos.group.tasks.runner import Tasks
 from paxos.native.engine.engine_events import EngineEvent, ReadAnswer
@@ -84,6 +84,21 @@ class _Registry:
 RUNTIMES: Final = _Registry()
 
 
+class _Unhandled(deque[tuple[int, list[EngineEvent] | None]]):
+    """The events that their groups have not handled yet. None: the group has no event, but must check its timeouts."""
+
+    #: When the last turn ran out of time. None: that turn has finished its work.
+    left_at: int | None = None
+
+    def leave(self, now: int) -> None:
+        self.left_at = now
+
+    def resume(self, now: int) -> int:
+        """Returns the ns that the turn after ``leave`` may take."""
+        host, self.left_at = now - (self.left_at or now), None
+        return min(max(host, TURN), LONGEST_TURN)
+
+
 class NodeRuntime:
     """The parts that exist once in a node. Use it on the applying thread only, except where a method says otherwise.
 
@@ -129,14 +144,11 @@ class NodeRuntime:
         self._comparisons = comparisons
         self._limits = LimitWatcher(groups, survey.room, None if platform.simulated else platform.directory)
         self.reports = Reports(upkeep)
-        # The events that their groups have not handled yet. None: the group has no event, but must check its timeouts.
-        self._unhandled: deque[tuple[int, list[EngineEvent] | None]] = deque()
+        self._unhandled = _Unhandled()
         # These have the ids of groups as keys. An idle group is in neither of them, so the regular work costs nothing for it.
         self._active: dict[int, None] = {}  # groups with events in this second, except on the fast path
         self._written: dict[int, None] = {}  # groups that have applied values on the fast path in this second
         self._check_at = 0
-        #: When the last turn ran out of time. None: that turn has finished its work.
-        self.yielded_at: int | None = None
         self._ended = False  # True: nobody waits for the applying thread any more, so that thread must handle no events
 
     def start(self) -> None:
@@ -160,10 +172,8 @@ class NodeRuntime:
         """
         engine, appliers = self.engine, self.groups.appliers
         applied: dict[int, None] = {}
-        now, turn = engine.now(), TURN
-        if self.yielded_at is not None:
-            turn, self.yielded_at = min(max(now - self.yielded_at, TURN), LONGEST_TURN), None
-        until = now + turn
+        now = engine.now()
+        until = now + (TURN if self._unhandled.left_at is None else self._unhandled.resume(now))
         if not self._unhandled:
             events: dict[int, list[EngineEvent]] = {}
             limit = VALUES_OF_ONE if len(appliers) == 1 else VALUES_OF_MANY
@@ -201,9 +211,14 @@ class NodeRuntime:
                 self.first.guard(self._limits.check, self.first)  # a bulk import can fill a small volume within seconds
         return len(applied)
 
+    @property
+    def behind(self) -> bool:
+        """Whether the last turn has run out of time. The descriptor of the engine is then readable."""
+        return self._unhandled.left_at is not None
+
     def _yield(self) -> None:
         """Ends a turn that has run out of time. The next call of ``drain`` handles the remaining events."""
-        self.yielded_at = self.engine.now()
+        self._unhandled.leave(self.engine.now())
         self.engine.group(0).poke()
 
     def _in_burst(self, work: Callable[[], None]) -> None:
@@ -249,9 +264,11 @@ class NodeRuntime:
                     self._unhandled.appendleft((id_, events[PIECE:]))
                     events = events[:PIECE]
             if (group := running.get(id_)) is not None:  # else it was dropped, or could not be made
-                group.handle(events or (), self.cluster.versions.notice if id_ else self.cluster.notice, until)
-                if group.unfinished:  # new events stay with the engine meanwhile, which limits their memory
-                    self._unhandled.appendleft((id_, []))
+                notice = self.cluster.versions.notice if id_ else self.cluster.notice
+                if group.handle(() if events is None else events, notice, until):
+                    self._unhandled.appendleft(
+                        (id_, REST)
+                    )  # new events stay with the engine, which limits their memory
                 noted = self._shutdown_checksums.watched.get(id_)
                 if noted is not None and (noted != group.applier.applied or group.applier.applying):
                     self._shutdown_checksums.notice(group)
@@ -287,7 +304,7 @@ class NodeRuntime:
         ]
         if not any([events is None for _, events in self._unhandled]):
             self._unhandled += late or [(0, None)]
-        if self.yielded_at is None:
+        if not self.behind:
             self._handle_events(self.engine.now() + TURN)
         if not self.first.closed:
             for group in [group for group in self.groups.running.values() if group.publisher.feeds]:

@@ -46,7 +46,7 @@ def test_a_turn_ends_by_time_between_instances(cost: int, turns: list[int]) -> N
     node = Slow(cost)
     node.deliver(range(5))
     assert [node.turn() for _ in turns] == turns
-    assert node.runtime.yielded_at is None
+    assert not node.runtime.behind
 
 
 def test_later_events_stay_with_the_engine_until_the_earlier_ones_are_handled() -> None:

@@ -308,7 +308,7 @@ class GroupRecovery:
             self._engine.poke()
 
     def apply_piece(self, read_records: ReadRecords, until: int) -> bool:
-        """Applies instances from the files of unapplied values, up to the time ``until``. False: the files lack the next instance."""
+        """Applies instances from the files of unapplied values, up to the time ``until``. False: they lack the next one."""
         applier, first = self._applier, self._wanted()
         if not self._values or self._values[0][0] != first:
             self._values = deque(self._checkpoints.unapplied.values(first))

@@ -115,15 +115,16 @@ def test_a_close_during_the_load_ends_the_calls_and_loses_nothing(
     run(tmp_path, story, **ALONE)
 
 
-def test_the_log_replaces_a_checkpoint_whose_damage_is_found_late(tmp_path: Path, gate: Gate) -> None:
+def test_no_row_is_loaded_from_a_checkpoint_whose_damage_is_found_late(tmp_path: Path, gate: Gate) -> None:
     async def story(c: Cluster) -> None:
         await stop_with_a_row(c)
         gate.open.set()
         for file in tmp_path.rglob("g*-0.data"):
             flip(file, file.stat().st_size - 1)
         await c.start()
-        assert await c.nodes[1].group("a").read(Shop.count(), timeout=DEADLINE) == 1
-        assert (await c.nodes[1].group("a").status()).alarms == {"checkpoint-damaged": 1}
+        with pytest.raises(paxos.NotAvailable, match="restore a backup"):
+            await c.nodes[1].group("a").read(Shop.count(), consistency="stale", timeout=DEADLINE)
+        assert not gate.reached.is_set()
 
     run(tmp_path, story, **ALONE)
 
