@@ -15,10 +15,10 @@ from typing import Final
 from weakref import WeakKeyDictionary, ref
 
 from paxos.errors import IF_MAJORITY_LOST, NodeClosed, error_repr
-from paxos.group.applying.applier import LEFT_BEHIND
+from paxos.group.applying.applier import LEFT_BEHIND, TURN
 from paxos.group.calls.slow import SlowCalls
 from paxos.group.checkpoints.scrub import Scrub
-from paxos.group.group import GroupRuntime
+from paxos.group.group import REST, GroupRuntime
 from paxos.group.life_cycle.state import node_closed
 from paxos.group.tasks.runner import Tasks
 from paxos.native.engine.engine_events import EngineEvent, ReadAnswer
@@ -30,7 +30,7 @@ from paxos.node.checks.comparisons import Comparisons
 from paxos.node.checks.shutdown_checksums import ShutdownChecksums
 from paxos.node.cluster.balancing import Balancer
 from paxos.node.cluster.cluster import ClusterRuntime
-from paxos.node.cluster.groups import SLICE, Groups
+from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.lookups import Lookups
 from paxos.node.hangs import Hangs
 from paxos.node.platform import Platform
@@ -40,11 +40,13 @@ from paxos.node.status.survey import Survey
 from paxos.node.upkeep import Upkeep
 from paxos.status import NodeStatus
 
-#: The largest number of values that a single group applies before the event loop can run other tasks.
+#: The largest number of values that a single group applies in one turn of the event loop. ``TURN`` limits the time.
 VALUES_OF_ONE: Final = 2048
 #: The same limit on a node with several groups. With more values, a group's state would be evicted from the CPU caches before its
 #: callers resume.
 VALUES_OF_MANY: Final = 256
+#: While the node is behind, its turn lasts as long as that of its host, up to this many ns. Else a busy host would starve it.
+LONGEST_TURN: Final = 100_000_000
 #: The largest number of events of one group that are handled at once. Each event of the first group may make groups.
 PIECE: Final = 64
 #: ns between two checks for a group that should make a checkpoint.
@@ -80,6 +82,21 @@ class _Registry:
 
 
 RUNTIMES: Final = _Registry()
+
+
+class _Unhandled(deque[tuple[int, list[EngineEvent] | None]]):
+    """The events that their groups have not handled yet. None: the group has no event, but must check its timeouts."""
+
+    #: When the last turn ran out of time. None: that turn has finished its work.
+    left_at: int | None = None
+
+    def leave(self, now: int) -> None:
+        self.left_at = now
+
+    def resume(self, now: int) -> int:
+        """Returns the ns that the turn after ``leave`` may take."""
+        host, self.left_at = now - (self.left_at or now), None
+        return min(max(host, TURN), LONGEST_TURN)
 
 
 class NodeRuntime:
@@ -127,8 +144,7 @@ class NodeRuntime:
         self._comparisons = comparisons
         self._limits = LimitWatcher(groups, survey.room, None if platform.simulated else platform.directory)
         self.reports = Reports(upkeep)
-        # The events that their groups have not handled yet. None: the group has no event, but must check its timeouts.
-        self._unhandled: deque[tuple[int, list[EngineEvent] | None]] = deque()
+        self._unhandled = _Unhandled()
         # These have the ids of groups as keys. An idle group is in neither of them, so the regular work costs nothing for it.
         self._active: dict[int, None] = {}  # groups with events in this second, except on the fast path
         self._written: dict[int, None] = {}  # groups that have applied values on the fast path in this second
@@ -156,11 +172,13 @@ class NodeRuntime:
         """
         engine, appliers = self.engine, self.groups.appliers
         applied: dict[int, None] = {}
+        now = engine.now()
+        until = now + (TURN if self._unhandled.left_at is None else self._unhandled.resume(now))
         if not self._unhandled:
             events: dict[int, list[EngineEvent]] = {}
             limit = VALUES_OF_ONE if len(appliers) == 1 else VALUES_OF_MANY
             try:
-                engine.drain_groups(limit, events, appliers, applied)
+                engine.drain_groups(limit, events, appliers, applied, until)
             except MemoryError as error:
                 for group in self.groups.running.values():
                     group.out_of_memory(error)
@@ -180,16 +198,28 @@ class NodeRuntime:
                         timed.guard(self.cluster.versions.notice, timed)
             if len(self._unhandled) == 1 and not poked:
                 self._answer_lone_read()
-        if len(self._unhandled) > 1:
-            self._in_burst(self._handle_events)
+        if applied and self._unhandled and engine.now() >= until:
+            self._yield()
+        elif len(self._unhandled) > 1:
+            self._in_burst(partial(self._handle_events, until))
         elif self._unhandled:
-            self._handle_events()
-        if (now := engine.now()) >= self._check_at and not self.first.closed:
+            self._handle_events(until)
+        if now >= self._check_at and not self.first.closed:
             self._check_at = now + CHECK_EVERY
             self.first.guard(self._scheduler.start_if_due)
             if self.survey.room.has_states and not self.first.applier.applying:
                 self.first.guard(self._limits.check, self.first)  # a bulk import can fill a small volume within seconds
         return len(applied)
+
+    @property
+    def behind(self) -> bool:
+        """Whether the last turn has run out of time. The descriptor of the engine is then readable."""
+        return self._unhandled.left_at is not None
+
+    def _yield(self) -> None:
+        """Ends a turn that has run out of time. The next call of ``drain`` handles the remaining events."""
+        self._unhandled.leave(self.engine.now())
+        self.engine.group(0).poke()
 
     def _in_burst(self, work: Callable[[], None]) -> None:
         """Does work for several groups. Their messages then share packets, and their records share log writes."""
@@ -221,10 +251,9 @@ class NodeRuntime:
                 self._active[id_] = None
                 group.answer_reads(event)
 
-    def _handle_events(self) -> None:
-        """Hands the queued events to their groups. Then runs the callbacks and tasks that are due."""
+    def _handle_events(self, until: int) -> None:
+        """Hands the queued events to their groups, up to the time ``until``. Then runs the callbacks and tasks that are due."""
         engine, running, first = self.engine, self.groups.running, self.first
-        until = engine.now() + SLICE
         self.groups.claim_thread()
         while self._unhandled and not self._ended:
             # Take one group at a time. If an exception such as Ctrl-C ends this method, the next call handles the rest.
@@ -235,7 +264,11 @@ class NodeRuntime:
                     self._unhandled.appendleft((id_, events[PIECE:]))
                     events = events[:PIECE]
             if (group := running.get(id_)) is not None:  # else it was dropped, or could not be made
-                group.handle(events or (), self.cluster.versions.notice if id_ else self.cluster.notice)
+                notice = self.cluster.versions.notice if id_ else self.cluster.notice
+                if group.handle(() if events is None else events, notice, until):
+                    self._unhandled.appendleft(
+                        (id_, REST)
+                    )  # new events stay with the engine, which limits their memory
                 noted = self._shutdown_checksums.watched.get(id_)
                 if noted is not None and (noted != group.applier.applied or group.applier.applying):
                     self._shutdown_checksums.notice(group)
@@ -244,7 +277,7 @@ class NodeRuntime:
             if self._unhandled:
                 engine.report_alive()
                 if engine.now() >= until:
-                    engine.group(0).poke()  # the next call handles the rest
+                    self._yield()
                     break
         first.guard(self._platform.background.deliver)
         first.guard(self._scheduler.start_waiting)
@@ -271,7 +304,8 @@ class NodeRuntime:
         ]
         if not any([events is None for _, events in self._unhandled]):
             self._unhandled += late or [(0, None)]
-        self._handle_events()
+        if not self.behind:
+            self._handle_events(self.engine.now() + TURN)
         if not self.first.closed:
             for group in [group for group in self.groups.running.values() if group.publisher.feeds]:
                 group.guard(group.publisher.check)
