@@ -266,9 +266,8 @@ class NodeRuntime:
             if (group := running.get(id_)) is not None:  # else it was dropped, or could not be made
                 notice = self.cluster.versions.notice if id_ else self.cluster.notice
                 if group.handle(() if events is None else events, notice, until):
-                    self._unhandled.appendleft(
-                        (id_, REST)
-                    )  # new events stay with the engine, which limits their memory
+                    # New events stay with the engine, which limits their memory.
+                    self._unhandled.appendleft((id_, REST))
                 noted = self._shutdown_checksums.watched.get(id_)
                 if noted is not None and (noted != group.applier.applied or group.applier.applying):
                     self._shutdown_checksums.notice(group)
