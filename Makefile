@@ -135,7 +135,7 @@ bench: build
 	$(PY) -m pytest --benchmark $(ARGS)
 
 peers: build $(VENV)/.peers
-	PYTHONPATH=benchmarks:tests/support $(PY) -m peers $(ARGS)
+	PYTHONPATH=.:benchmarks:tests/support $(PY) -m peers $(ARGS)
 
 instructions: build
 	$(TOOL) instructions $(ARGS)

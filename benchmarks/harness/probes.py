@@ -33,6 +33,10 @@ async def counters(node: paxos.Node, groups: list[str]) -> dict[str, float]:
     return of_the_node | {name: sum(getattr(each, name) for each in statuses) for name in OF_A_GROUP}
 
 
+async def checkpoint(node: paxos.Node) -> None:
+    await resolved(node.admin.checkpoint())
+
+
 def end_upkeep(node: paxos.Node) -> None:
     """No option does this, because a node needs its upkeep."""
     runtime = node._runtime

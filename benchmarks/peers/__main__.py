@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
@@ -18,15 +18,17 @@ from paxos.config import Options
 
 from . import plots, tables
 from .links import compare
-from .loads import LOADS, LONG
+from .loads import ALONE, LOADS, LONG, WAREHOUSES
 from .programs import BUILD, TOP, Missing
 from .results import Results
-from .rounds import Run
+from .rounds import Run, new_results
 from .systems import PEERS, System, in_order, ours
+from .tpcc.rounds import TpccRun
 
 OURS = ours("", TOP, {})
 #: Published figures are medians of at least so many windows.
 WINDOWS = 5
+TPCC_PARTS = (ALONE, *WAREHOUSES)
 FOLDER = click.Path(file_okay=False, path_type=Path)
 
 
@@ -75,30 +77,54 @@ def select(
     return selected
 
 
-def write_documents(results: Results) -> None:
-    for name, system in (OURS | PEERS).items():
-        for load in system.loads:
+def check_complete(results: Results, loads: Mapping[str, Collection[str]]) -> None:
+    for name in loads:
+        for load in loads[name]:
             least = 1 if load == LONG else WINDOWS
             if name not in results.systems or len(results.systems[name].all(load)) < least:
                 raise click.ClickException(
                     f"The documents are unchanged: {name} has fewer than {least} windows of the load {load}. "
                     "--publish needs a complete run."
                 )
+
+
+def write_documents(results: Results) -> None:
+    """Publishes TPC-C, the other loads, or both. If the run lacks one of the two, that one keeps its published figures."""
     folder = TOP / "docs/explanation/peers"
+    published = msgspec.json.decode((folder / "results.json").read_bytes(), type=Results)
+    if tpcc := results.tpcc:
+        if tpcc.problems:
+            raise click.ClickException(f"The documents are unchanged: {tpcc.problems[0]}")
+        check_complete(tpcc, {"tables": [ALONE], "client": [f"{warehouses}x1" for warehouses in WAREHOUSES]})
+    if results.systems:
+        check_complete(results, {name: system.loads for name, system in (OURS | PEERS).items()})
+        plots.draw(results, folder)
+    results = msgspec.structs.replace(results if results.systems else published, tpcc=tpcc or published.tpcc)
     results.save(folder / "results.json")
-    plots.draw(results, folder)
     for page in (TOP / "README.md", folder.with_suffix(".md")):
         page.write_text(tables.fill(page.read_text(), results))
     print(f"README.md and {folder}.md have the new figures.")
 
 
+def refuse_options(names: Collection[str], reason: str) -> None:
+    for name in names:
+        if click.get_current_context().get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
+            raise click.UsageError(f"{reason} Leave out --{name}.")
+
+
+def report(results: Results, out: Path) -> None:
+    if results.systems:
+        parts = (tables.details, tables.conditions, tables.calls, tables.services, tables.long)
+        print(*(part(results) for part in parts), *results.problems, sep="\n\n")
+        plots.draw(results, out)
+        print(f"\nThe plots are in {out}.\n")
+    if results.tpcc:
+        print(tables.tpcc_details(results), tables.tpcc(results), *results.tpcc.problems, sep="\n\n")
+
+
 def run_links(data: Path) -> NoReturn:
-    context = click.get_current_context()
-    for name in context.params.keys() - {"links", "data"}:
-        if context.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
-            raise click.UsageError(
-                f"--links has its own systems and loads, and only prints a table. Leave out --{name}."
-            )
+    others = click.get_current_context().params.keys() - {"links", "data"}
+    refuse_options(others, "--links has its own systems and loads, and only prints a table.")
     data.mkdir(parents=True, exist_ok=True)
     table, problems = compare(data)
     print(table, *problems, sep="\n\n")
@@ -111,6 +137,8 @@ Examples:
   make peers
   make peers ARGS=--calls
   make peers ARGS=--links
+  make peers ARGS="--tpcc --publish"
+  make peers ARGS="--tpcc alone,1 --scale 0.1"
   make peers ARGS="--loads long --long 60"
   make peers ARGS="--systems asyncio,uvloop,dragonboat --loads 1,1000"
   make peers ARGS="--checkout ../before --systems asyncio,other-asyncio"
@@ -122,6 +150,9 @@ Examples:
 @click.option("--loads", metavar="A,B", help=f"Some of: {', '.join(LOADS)}.  [default: all]")
 @click.option("--calls", is_flag=True, help="Measure only what the table of calls needs.")
 @click.option("--links", is_flag=True, help="Measure only distance and thin links, beside etcd. Takes only --data.")
+@click.option("--tpcc", is_flag=False, flag_value=",".join(TPCC_PARTS), metavar="[A,B]",
+              help="Measure only TPC-C, or some of its parts: alone (beside sqlite3), 1 and 4 (warehouses).")  # fmt: skip
+@click.option("--scale", type=click.FloatRange(0.001, 1), default=1, show_default=True, help="Size of a warehouse.")
 @click.option("--checkout", type=click.Path(exists=True, file_okay=False, path_type=Path),
               help="Add another built checkout, as the systems other-asyncio, other-serve-asyncio and so on.")  # fmt: skip
 @click.option("--option", multiple=True, metavar="NAME=VALUE",
@@ -140,6 +171,8 @@ def main(
     show: Any,
     publish: bool,
     links: bool,
+    tpcc: str | None,
+    scale: float,
     windows: int,
     seconds: float,
     warmup: float,
@@ -158,7 +191,15 @@ def main(
             results = msgspec.json.decode(show.read(), type=Results)
         else:
             data.mkdir(parents=True, exist_ok=True)
-            results = Run(select(**chosen), windows, seconds, warmup, long, data, out / "results.json").measure()
+            file = out / "results.json"
+            if tpcc:
+                refuse_options(chosen, "--tpcc has its own systems and loads.")
+                results = new_results(seconds)
+            else:
+                results = Run(select(**chosen), windows, seconds, warmup, long, data, file).measure()
+            if not any(chosen.values()):
+                results.tpcc = TpccRun(pick("--tpcc", tpcc, TPCC_PARTS), scale, windows, seconds, data).measure()
+                results.save(file)
     except msgspec.DecodeError as error:
         raise click.BadParameter(f"{show.name} has no results of this command: {error}", param_hint="--show") from None
     except (Missing, OSError) as error:
@@ -167,13 +208,10 @@ def main(
         sys.exit(130)
     except asyncio.CancelledError:
         sys.exit(143)
-    parts = (tables.details, tables.conditions, tables.calls, tables.services, tables.long)
-    print(*(part(results) for part in parts), *results.problems, sep="\n\n")
-    plots.draw(results, out)
-    print(f"\nThe plots are in {out}.")
+    report(results, out)
     if publish:
         write_documents(results)
-    sys.exit(1 if results.problems else 0)
+    sys.exit(1 if results.problems or (results.tpcc and results.tpcc.problems) else 0)
 
 
 if __name__ == "__main__":

@@ -80,9 +80,13 @@ class Cluster:
         for process in self._processes:
             try:
                 node = psutil.Process(process.pid)
-                family = [node, *node.children(recursive=True)]
-                seconds += sum(sum(member.cpu_times()[:4]) for member in family)
-                largest = max(largest, sum(member.memory_info().rss for member in family))
+                memory = node.memory_info().rss
+                for child in node.children(recursive=True):
+                    with contextlib.suppress(psutil.NoSuchProcess):  # it has just ended, so the node has its time
+                        memory += child.memory_info().rss
+                        seconds += sum(child.cpu_times()[:4])
+                seconds += sum(node.cpu_times()[:4])
+                largest = max(largest, memory)
             except psutil.NoSuchProcess as error:
                 raise BenchFailed(f"the process {error.pid} of a node has ended") from None
         return seconds, largest / 1e6
@@ -221,9 +225,7 @@ class Harness(Cluster):
         try:
             while not running.done():
                 await asyncio.wait([running], timeout=1)
-                # A mirror may end while it is looked at.
-                with contextlib.suppress(BenchFailed):
-                    memory.append(self.usage()[1])
+                memory.append(self.usage()[1])
         finally:
             running.cancel()
         result, tenth = running.result(), len(memory) // 10 + 1

@@ -51,3 +51,8 @@ GROUPS = tuple(name for name, load in LOADS.items() if load.groups)
 WEB = ("web1", "web64")
 #: This load runs only once, after all rounds, on a cluster of its own.
 LONG = "long"
+
+#: The parts of TPC-C: the mix without replication, and the numbers of warehouses.
+ALONE, WAREHOUSES = "alone", ("1", "4")
+#: The numbers of callers in TPC-C, by system. The load with 4 warehouses and 16 callers has the name "4x16".
+TPCC_CALLERS = {"client": (1, 4, 16, 64), "postgresql": (1, 4, 16, 64), "node": (1, 64)}

@@ -16,6 +16,9 @@ class Measured(msgspec.Struct):
     version: str
     windows: dict[str, list[dict[str, float]]] = msgspec.field(default_factory=dict)
 
+    def add(self, load: str, window: dict[str, float]) -> None:
+        self.windows.setdefault(load, []).append({figure: round(value, 4) for figure, value in window.items()})
+
     def all(self, load: str, figure: str = "values_per_s") -> list[float]:
         return [window[figure] for window in self.windows.get(load, []) if figure in window]
 
@@ -33,6 +36,10 @@ class Results(msgspec.Struct):
     load_average: list[float] = msgspec.field(default_factory=list)
     problems: list[str] = msgspec.field(default_factory=list)
     systems: dict[str, Measured] = msgspec.field(default_factory=dict)
+    scale: float = 1
+    """The size of a warehouse of TPC-C, as a share of the specified one."""
+    tpcc: Results | None = None
+    """TPC-C can be measured and published alone, so it has its own date and conditions."""
 
     def save(self, path: Path) -> None:
         path.write_bytes(msgspec.json.encode(self) + b"\n")

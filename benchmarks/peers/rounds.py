@@ -27,6 +27,22 @@ from .systems import System
 console = Console(stderr=True, markup=False, highlight=False, soft_wrap=True)
 
 
+def new_results(seconds: float) -> Results:
+    machine = (
+        f"{len(os.sched_getaffinity(0))} cores ({platform.machine()}), Python {platform.python_version()} "
+        f"and uvloop {importlib.metadata.version('uvloop')}"
+    )
+    return Results(str(datetime.date.today()), machine, seconds)
+
+
+def add_floor(results: Results, data: Path) -> None:
+    with tempfile.TemporaryDirectory(prefix="paxos-peers-", dir=data) as directory:
+        floor = measure_floor(Path(directory), NODES, results.seconds / 3)
+    results.load_average.append(round(os.getloadavg()[0], 1))
+    results.write_ms.append(floor["floor_write_ms"])
+    results.round_trip_ms.append(floor["floor_rtt_ms"])
+
+
 @dataclass
 class Run:
     """A run of ``windows`` rounds. The results go to ``file`` after each round. The long run of ``long`` seconds follows."""
@@ -40,11 +56,7 @@ class Run:
     file: Path
 
     def measure(self) -> Results:
-        machine = (
-            f"{len(os.sched_getaffinity(0))} cores ({platform.machine()}), Python {platform.python_version()} "
-            f"and uvloop {importlib.metadata.version('uvloop')}"
-        )
-        self._results = Results(str(datetime.date.today()), machine, self.seconds)
+        self._results = new_results(self.seconds)
         self._commands = {}
         for name, system in self.systems.items():
             try:
@@ -71,7 +83,7 @@ class Run:
         with Progress(console=console, auto_refresh=False, transient=True, speed_estimate_period=600) as progress:
             bar = progress.add_task("", total=self.windows * sum(map(len, loads.values())))
             for number in range(1, self.windows + 1):
-                self._floor()
+                add_floor(self._results, self.data)
                 for name in order:
                     progress.update(bar, description=f"round {number}: {name}", refresh=True)
                     await self._measure_system(name, loads[name])
@@ -94,13 +106,6 @@ class Run:
         finally:
             os.close(descriptor)
 
-    def _floor(self) -> None:
-        with tempfile.TemporaryDirectory(prefix="paxos-peers-", dir=self.data) as directory:
-            floor = measure_floor(Path(directory), NODES, self.seconds / 3)
-        self._results.load_average.append(round(os.getloadavg()[0], 1))
-        self._results.write_ms.append(floor["floor_write_ms"])
-        self._results.round_trip_ms.append(floor["floor_rtt_ms"])
-
     async def _measure_system(self, name: str, loads: list[str]) -> None:
         """Starts a new cluster, and measures one window of each load."""
         with tempfile.TemporaryDirectory(prefix="paxos-peers-", dir=self.data) as directory:
@@ -115,9 +120,7 @@ class Run:
             for load in loads:
                 step = f"the load {load}"
                 measure, seconds = (cluster.long_run, self.long) if load == LONG else (cluster.window, self.seconds)
-                window = await measure(LOADS[load], seconds, self.warmup)
-                rounded = {figure: round(value, 4) for figure, value in window.items()}
-                self._results.systems[name].windows.setdefault(load, []).append(rounded)
+                self._results.systems[name].add(load, await measure(LOADS[load], seconds, self.warmup))
         except (BenchFailed, OSError) as error:
             console.print(cluster.tail())
             self._problem(f"{name} failed in round {self._results.rounds + 1}, at {step}: {error}")

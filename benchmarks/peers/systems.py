@@ -10,7 +10,7 @@ from pathlib import Path
 from . import programs
 from .clusters import Cluster, Embedded, Harness, Redis, Service, Sharded
 from .loads import CALLS, GROUPS, LONG, SETS, SMALL, WEB
-from .web import PostgreSQL, WebNodes
+from .web import WebNodes, WebPostgreSQL
 
 
 @dataclass(frozen=True)
@@ -54,7 +54,7 @@ def ours(name: str, checkout: Path, options: Mapping[str, object]) -> dict[str, 
 
 DRAGONBOAT = partial(programs.go, "dragonboat", "github.com/lni/dragonboat/v4")
 PEERS = {
-    "postgresql": System("PostgreSQL, FastAPI", programs.postgresql, PostgreSQL, WEB),
+    "postgresql": System("PostgreSQL, FastAPI", programs.postgresql, WebPostgreSQL, WEB),
     "dragonboat": System("dragonboat", DRAGONBOAT, Embedded, CALLS),
     "dragonboat-groups": System("dragonboat, many groups", DRAGONBOAT, Sharded, ("groups100", "groups1000")),
     "etcd": System("etcd, embedded", partial(programs.go, "etcd", "go.etcd.io/etcd/server/v3"), Embedded, CALLS),

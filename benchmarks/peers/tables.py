@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 import re
 
 from harness.load import SLOW, SLOW_CALL
 
-from .loads import LOADS, LONG
+from .loads import ALONE, LOADS, LONG, TPCC_CALLERS, WAREHOUSES
 from .results import Measured, Results, median
 
 TIMES = "\N{MULTIPLICATION SIGN}"
@@ -32,6 +33,7 @@ SERVICES = (
 #: All systems, each with a load, that the table of calls needs.
 CALL_WINDOWS = {window for row in CALL_RATIOS for window in row[1:3]}
 YARDSTICKS = {"asyncio": "`propose(bytes)`", "threads": "`propose(bytes)`", "execute": "`execute`"}
+NO_TPCC = "These results have no run of TPC-C."
 
 
 def number(value: float) -> str:
@@ -149,9 +151,47 @@ def versions(results: Results) -> str:
     return table([["system", "name for `--systems`", "version"], *rows], texts=3)
 
 
+def tpcc(results: Results) -> str:
+    if not (run := results.tpcc):
+        return NO_TPCC
+    rows = [["TPC-C's mix: calls/s", "from a client", "PostgreSQL", "ratio", "in the leader's process"]]
+    for warehouses in WAREHOUSES:
+        rates = [[measured(run, name, f"{warehouses}x{n}") for n in counts] for name, counts in TPCC_CALLERS.items()]
+        size = "1 warehouse" if warehouses == "1" else f"{warehouses} warehouses"
+        for title, chosen in ("1 caller", [each[0] for each in rates]), ("the best rate of each", map(max, rates)):
+            ours, theirs, at_node = chosen
+            rows.append([f"{size}, {title}", number(ours), number(theirs), ratio(ours, theirs), number(at_node)])
+    ours, theirs = (10 * measured(run, name, ALONE, "cpu_s") for name in ("tables", "sqlite3"))
+    return (
+        f"{table(rows)}\n\nA warehouse had {100 * run.scale:g} % of the specified rows. Without replication, a call took "
+        f"{number(ours)} µs of processor time.\nThat is {ratio(ours, theirs)} the {number(theirs)} µs of `sqlite3` in memory."
+    )
+
+
+def tpcc_details(results: Results) -> str:
+    if not (run := results.tpcc):
+        return NO_TPCC
+    columns = {
+        "p50 ms": ("p50_ms", 1), "p99 ms": ("p99_ms", 1), "processor µs": ("cpu_s", 10),
+        "round trips": ("rtts_per_value", 1), "syncs": ("syncs_per_value", 1),
+    }  # fmt: skip
+    rows = [["system", "warehouses", "callers", "calls/s", "slowest", "fastest", *columns]]
+    for warehouses, count, system in itertools.product(WAREHOUSES, TPCC_CALLERS["client"], run.systems.values()):
+        if rates := system.all(load := f"{warehouses}x{count}"):
+            figures = [median(rates), min(rates), max(rates)]
+            figures += [factor * system.median(load, figure) for figure, factor in columns.values()]
+            rows.append([system.title, warehouses, str(count), *map(number, figures)])
+    used = dict.fromkeys(f"{system.title.partition(',')[0]} {system.version}" for system in run.systems.values())
+    return (
+        f"{table(rows)}\n\n{conditions(run)}\nThe versions were: {', '.join(used)}.\n"
+        f"The load average of the machine was {number(median(run.load_average))}, with the benchmark itself."
+    )
+
+
 def fill(document: str, results: Results) -> str:
     """Replaces the text between ``<!-- peers: NAME -->`` and ``<!-- end -->`` by what the function NAME returns."""
-    parts = {part.__name__: part for part in (calls, services, long, details, summary, conditions, versions)}
+    known = (calls, services, long, details, summary, conditions, versions, tpcc, tpcc_details)
+    parts = {part.__name__: part for part in known}
     return re.sub(
         r"(<!-- peers: (\w+) -->).*?(<!-- end -->)",
         lambda found: f"{found[1]}\n\n{parts[found[2]](results)}\n\n{found[3]}",

@@ -5,10 +5,13 @@ from __future__ import annotations
 import importlib
 import json
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
+import click
+import msgspec
 import pytest
 
 import paxos
@@ -20,7 +23,7 @@ def peers(folder: Path, *arguments: str, **environment: str) -> subprocess.Compl
     short = ["--windows=1", "--seconds=0.1", "--warmup=0", f"--data={folder}", f"--out={folder}"]
     return subprocess.run(
         [sys.executable, "-m", "peers", *short, *arguments],
-        env={**os.environ, "PYTHONPATH": f"{TOP}/benchmarks:{TOP}/tests/support", **environment},
+        env={**os.environ, "PYTHONPATH": f"{TOP}:{TOP}/benchmarks:{TOP}/tests/support", **environment},
         capture_output=True,
         text=True,
         timeout=120,
@@ -72,6 +75,44 @@ def test_each_load_of_the_harness_runs(tmp_path: Path) -> None:
     assert list(systems) == ["execute", "threads-execute", "threads", "web", "postgresql"]
     assert {load for system in systems.values() for load in system["windows"]} == set(loads)
     assert "longest call" in done.stdout
+
+
+@pytest.mark.programs
+@pytest.mark.processes
+def test_tpcc_runs_beside_postgresql(tmp_path: Path) -> None:
+    done = peers(tmp_path, "--tpcc=alone,4", "--scale=0.002")
+    assert done.returncode == 0, done.stderr
+    assert "0.2 % of the specified rows" in done.stdout
+    systems = json.loads((tmp_path / "results.json").read_text())["tpcc"]["systems"]
+    assert list(systems) == ["tables", "sqlite3", "client", "postgresql", "node"]
+    assert systems["client"]["windows"]["4x64"][0].keys() >= {"rtts_per_value", "syncs_per_value"}
+    assert [path.name for path in tmp_path.iterdir()] == ["results.json"]
+
+
+@pytest.mark.programs
+def test_tpcc_is_published_alone_and_only_if_consistent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(TOP)
+    monkeypatch.syspath_prepend(TOP / "benchmarks")
+    main, tables = importlib.import_module("peers.__main__"), importlib.import_module("peers.tables")
+    monkeypatch.setattr(main, "TOP", tmp_path)
+    shutil.copy(TOP / "README.md", tmp_path)
+    file = shutil.copytree(TOP / "docs/explanation", tmp_path / "docs/explanation") / "peers/results.json"
+    expected = msgspec.json.decode(file.read_bytes(), type=tables.Results)
+    run = expected.tpcc = tables.Results("", "", 1, problems=["inconsistent"])
+    for name, rates in {
+        "tables": {"alone": 1},
+        "client": {"1x1": 10, "1x64": 90, "4x1": 1},
+        "postgresql": {"1x1": 20, "1x4": 30, "1x64": 10},
+    }.items():
+        run.systems[name] = tables.Measured(name, "", {load: [{"values_per_s": rates[load]}] * 5 for load in rates})
+    with pytest.raises(click.ClickException, match="unchanged: inconsistent"):
+        main.write_documents(tables.Results("", "", 1, tpcc=run))
+    run.problems.clear()
+    main.write_documents(tables.Results("", "", 1, tpcc=run))
+    assert msgspec.json.decode(file.read_bytes(), type=tables.Results) == expected
+    words = " ".join((tmp_path / "README.md").read_text().split())
+    assert "1 warehouse, 1 caller | 10 | 20 | 0.5" in words
+    assert "1 warehouse, the best rate of each | 90 | 30 | 3.0" in words
 
 
 def test_a_long_run_counts_each_slow_call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
