@@ -37,9 +37,9 @@ class Workload:
     def _chance(self, percent: int) -> bool:
         return self._random.random() * 100 < percent
 
-    def _skewed(self, mask: int, low: int, high: int) -> int:
+    def _skewed(self, mask: int, low: int, high: int, shift: int = 42) -> int:
         """The function NURand of the specification."""
-        return ((self._number(0, mask) | self._number(low, high)) + 42) % (high - low + 1) + low
+        return ((self._number(0, mask) | self._number(low, high)) + shift) % (high - low + 1) + low
 
     def _text(self, low: int, high: int = 0) -> str:
         size = self._number(low, high) if high else low
@@ -50,7 +50,8 @@ class Workload:
 
     def _last_name(self, number: int | None = None) -> str:
         if number is None or number >= self._names:
-            number = self._skewed(255, 0, self._names - 1)
+            # With equal shifts, calls would prefer the names that most customers have (clause 2.1.6.1).
+            number = self._skewed(255, 0, self._names - 1, shift=223 if number is None else 157)
         return "".join(SYLLABLES[int(digit)] for digit in f"{number:03}")
 
     def _address(self) -> Address:
