@@ -22,7 +22,7 @@ from paxos.machine.deploy.steps import check_methods
 from paxos.machine.inspection import UNVERSIONED, known_versions, of_library
 from paxos.machine.methods import CallDecoder, Declaration, Method, Signature
 from paxos.machine.statemachine import StateMachine
-from paxos.machine.tables.declared import check_tables, table_shape
+from paxos.machine.tables.declared import check_indexed_fields, check_tables, table_shape
 
 #: Attributes that configure a state machine.
 _SETTINGS: Final = frozenset({"own_thread", "commands_of", "emits", "own_packages"})
@@ -57,6 +57,7 @@ class ClassRules:
         #: Like ``logged``, plus the subclasses that the state may contain.
         self.stored = self.logged.copy()
         _declare_subclasses(self.stored, self.stored.in_state, owner)
+        check_indexed_fields(owner, self.stored.classes)
         #: The classes of the rows of tables.
         self.rows = ClassCodec(self.stored.classes, self.stored.fields, owner)
 

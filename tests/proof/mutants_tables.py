@@ -103,7 +103,7 @@ TABLES = (
         "other-index-is-kept",
         "79: new code takes the entries of an index with other fields",
         "machine/tables/stored.py:indexes_for",
-        "head.sorts_by == _sorts_by(spec)",
+        "head.sorts_by == _sorts_by(spec, table.codec.classes, self.forms)",
         "True",
         hunt=_INDEXES,
     ),

@@ -105,7 +105,7 @@ cdef class Entries:
                 shown = " and ".join([f"{name}={value!r:.100}" for name, value in zip(self.fields, values)])
                 raise DuplicateKey(
                     f"{self.spec.title} is unique, but {location(keys[0])} and {location(keys[1])} would both have {shown}. "
-                    "Nothing was changed. Give one of them another value", self.spec.name, self.spec.key_of(values)
+                    "Give one of them another value", self.spec.name, self.spec.key_of(values)
                 )
         return 0
 

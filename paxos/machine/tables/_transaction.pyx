@@ -30,6 +30,7 @@ from functools import partial
 from operator import attrgetter
 from weakref import getweakrefcount
 
+from paxos.machine.codec.classes import describe
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.row_codec import comes_back_alike
 from paxos.machine.codec.texts import brief, path_text, path_to, with_class
@@ -143,7 +144,8 @@ cdef tuple _move(bytes key, list moves):
 
 
 cdef inline object _field(row, name):
-    return (<dict>row).get(name) if type(row) is dict else getattr(row, name, None)
+    is_item = isinstance(row, dict) and (type(row) is dict or name not in describe(type(row)).fields)       # of a TypedDict
+    return dict.get(<dict>row, name) if is_item else getattr(row, name, None)
 
 
 cdef bint _is_in_reach(HeldRow held) except -1:

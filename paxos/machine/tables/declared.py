@@ -6,6 +6,7 @@ import collections.abc as abc
 import contextlib
 import enum
 import inspect
+import itertools
 import re
 import typing
 from collections.abc import Collection, Iterator, Mapping
@@ -270,10 +271,30 @@ def indexes_of(owner: type) -> list[IndexSpec]:
     ]
 
 
+def check_indexed_fields(owner: type, stored: Collection[type]) -> None:
+    """Raises TypeError if a class of rows, or a subclass, computes a field of an index. Its bytes would not give its entry."""
+    for index in indexes_of(owner):
+        rows = {get_origin(_bare(each)) or _bare(each) for each in _row_choices(owner, index)}
+        for kind, name in itertools.product([each for each in stored if rows.intersection(each.__mro__)], index.fields):
+            getter = getattr(found := inspect.getattr_static(kind, name, None), "__get__", None)
+            if name not in _fields_of(kind) or isinstance(found, property) or inspect.ismethod(getter):
+                raise TypeError(
+                    f"{index.title} cannot sort by {kind.__name__}.{name}, which is not stored. Make it a plain field"
+                )
+
+
+def _row_choices(owner: type, index: IndexSpec) -> tuple[Any, ...]:
+    return choices_of(_bare(row_hint(object_annotations(owner)[index.table])))
+
+
 def _fields(owner: type, index: IndexSpec) -> dict[str, Any]:
     """Returns the annotations of the stored fields that all classes of the rows have in common."""
-    first, *others = map(_fields_of, choices_of(_bare(row_hint(object_annotations(owner)[index.table]))))
-    return {name: hint for name, hint in first.items() if all(each.get(name) == hint for each in others)}
+    first, *others = map(_fields_of, _row_choices(owner, index))
+    return {
+        name: hint
+        for name, hint in first.items()
+        if all(key_type(each.get(name, Any)) == key_type(hint) for each in others)
+    }
 
 
 def _fields_of(hint: Any) -> Mapping[str, Any]:
@@ -305,10 +326,10 @@ def _mistakes_of_indexes(owner: type) -> Iterator[str]:
                 )
             elif key_type(fields[name]) is None:
                 yield f"{index.title} cannot sort by {name}: a key cannot be `{text_of(fields[name])}`. See help(paxos.Table)"
-            elif _stores_enum_values(row_hint(hints[index.table]), fields[name]):
+            elif _stores_enum_values(_row_choices(owner, index), fields[name]):
                 yield f"{index.title} cannot sort by {name}, which holds no member of its enum. Remove use_enum_values"
 
 
-def _stores_enum_values(row: Any, field: Any) -> bool:
+def _stores_enum_values(rows: tuple[Any, ...], field: Any) -> bool:
     has_enum = any(isinstance(each, enum.EnumType) for each in _key_choices(field))
-    return has_enum and any(getattr(each, "model_config", {}).get("use_enum_values") for each in choices_of(row))
+    return has_enum and any(getattr(each, "model_config", {}).get("use_enum_values") for each in rows)

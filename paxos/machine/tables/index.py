@@ -54,7 +54,9 @@ class Index(Generic[V]):
         self._table, self._fields, self._unique, self._name = table, fields, bool(unique), ""
 
     def __set_name__(self, owner: type, name: str) -> None:
-        self._name = self._name or name
+        if self._name not in ("", name):
+            raise TypeError(f"{owner.__name__}.{name} is the index {self._name}. Declare a new index for a new name")
+        self._name = name
 
     @overload
     def __get__(self, machine: None, owner: type | None = None) -> Self: ...
@@ -97,7 +99,7 @@ class IndexSpec(NamedTuple):
 def declared_indexes(owner: type) -> Iterator[IndexSpec]:
     """Yields the indexes of a class as they are written, without their key types."""
     members = {name: each for base in owner.__mro__[::-1] for name, each in vars(base).items()}
-    indexes = {each._name: each for each in members.values() if type(each) is Index}
+    indexes = {each._name: each for each in members.values() if issubclass(type(each), Index)}
     for name, each in sorted(indexes.items()):
         yield IndexSpec(name, f"{owner.__name__}.{name}", each._table, each._fields, each._unique, [])
 

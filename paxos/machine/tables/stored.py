@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -10,6 +11,7 @@ import msgspec
 
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.row_codec import Form, RowCodec
+from paxos.machine.codec.texts import exact
 from paxos.machine.tables._entries import Entries
 from paxos.machine.tables._keys import CODES, DOTS, OR_NONE, decode_key, encode_key
 from paxos.machine.tables._rows import Rows
@@ -25,9 +27,14 @@ class _IndexHead(msgspec.Struct, array_like=True):
     checksum: int
 
 
-def _sorts_by(index: IndexSpec) -> bytes:
-    """Returns all that determines the entries for given rows. The name of the index does not."""
-    return msgspec.msgpack.encode((index.fields, index.unique, with_enums(index.key_type, lambda each: each.name)))
+def _sorts_by(index: IndexSpec, classes: ClassCodec, forms: Iterable[str]) -> bytes:
+    """Returns all that determines the entries for the bytes of given rows. The name of the index does not."""
+    # An `int` field may hold a member of an IntEnum. Then the row has the name of that member, but the entry has its value.
+    kinds = [classes.class_named(name.encode()) for name in sorted(forms)]
+    enums = [kind for kind in kinds if issubclass(kind, enum.Enum) and issubclass(kind, (*CODES, tuple))]
+    values = [{each.name: exact(each._value_) for each in kind} for kind in enums]
+    key_type = with_enums(index.key_type, lambda each: each.name)
+    return msgspec.msgpack.encode((index.fields, index.unique, key_type, values))
 
 
 class _Head(msgspec.Struct, array_like=True):
@@ -50,10 +57,11 @@ class Stored(NamedTuple):
         return keeps_keys(self.key_type, table.key_type) and table.codec.continues(self.forms)
 
     def indexes_for(self, table: RowStore) -> list[Entries]:
-        """Returns copies of the stored indexes that a table can use."""
+        """Returns copies of the stored indexes that a table can use. :meth:`fits` must be true for it."""
         found = {}
         for spec, (head, rows) in itertools.product(table.specs.values(), self.indexes):
-            if head.sorts_by == _sorts_by(spec) and len(head.zones) == 2 * len(spec.fields):
+            is_same = head.sorts_by == _sorts_by(spec, table.codec.classes, self.forms)
+            if is_same and len(head.zones) == 2 * len(spec.fields):
                 found[spec.name] = Entries(spec)
                 found[spec.name].load(rows.copy(), head.zones)
         return [*found.values()]
@@ -124,13 +132,15 @@ def checksums_in(machine: object) -> dict[str, int]:
 def pinned(machine: object) -> dict[str, Stored]:
     """Returns a snapshot of the tables without copying rows. Later commands do not change it."""
     return {
-        name: Stored(each.key_type, each.codec.forms.copy(), each.rows.copy(), [*map(_pinned_index, each.indexes)])
+        name: Stored(each.key_type, each.codec.forms.copy(), each.rows.copy(), [*_pinned_indexes(each)])
         for name, each in stores_in(machine).items()
     }
 
 
-def _pinned_index(index: Entries) -> tuple[_IndexHead, Rows]:
-    return _IndexHead(_sorts_by(index.spec), index.zones, index.rows.checksum), index.rows.copy()
+def _pinned_indexes(table: RowStore) -> Iterator[tuple[_IndexHead, Rows]]:
+    for index in table.indexes:
+        sorts_by = _sorts_by(index.spec, table.codec.classes, table.codec.forms)
+        yield _IndexHead(sorts_by, index.zones, index.rows.checksum), index.rows.copy()
 
 
 def write_tables(tables: Mapping[str, Stored], write: Callable[[Iterable[bytes]], object]) -> None:
@@ -202,7 +212,7 @@ def restore_tables(machine: object, stored: Mapping[str, Stored]) -> None:
             stored[name].give_to(table)
             continue
         # Re-encode the rows: a subclass that no annotation names can be removed without a new version, if no row uses it.
-        table.load(Rows(), stored[name].indexes_for(table))
+        table.load(Rows())
         old = RowCodec(table.codec.classes, stored[name].forms)
         for key, row in stored[name].encoded():
             table.rows.swap(key, table.codec.encode_row(old.decode_row(row)))

@@ -401,10 +401,9 @@ def _send_reads(link: ClientLink, callers: _Callers, args: tuple[Arg, ...]) -> N
 
 
 async def _read(link: ClientLink, callers: _Callers, args: tuple[Arg, ...], moves: int | None = None) -> list[object]:
-    """Sends queries in one request. Sends them singly if one may have caused a failure, or now belongs to another group."""
+    """Sends queries in one request. Sends them singly if one may have failed the others, or now belongs to another group."""
     reply: Future[object] = Future()
-    until = max(callers.deadlines)
-    link.deadlines.watch(callers, min(callers.deadlines), until, _unanswered)
+    until = min(callers.deadlines)  # so the client leaves a bad node as early as for that call alone
     left = max(until - link.loop.time(), 0)
     if callers.name:
         callers.group = TargetGroup(callers.name)  # a read needs no cached limits, so let the node resolve the name
@@ -413,7 +412,11 @@ async def _read(link: ClientLink, callers: _Callers, args: tuple[Arg, ...], move
         answers = await reply
     except Exception as error:
         common = isinstance(error, Refused) and not isinstance(error, ValueTooLarge)
-        if common or (len(callers.values) == 1 and callers.group.fits(callers.handles)):
+        if common and until < max(callers.deadlines):
+            for completion, deadline in zip(callers.completions, callers.deadlines, strict=True):
+                if deadline <= max(until, link.loop.time()):
+                    complete_with(completion, copied(error))
+        elif common or (len(callers.values) == 1 and callers.group.fits(callers.handles)):
             raise
     else:
         if type(answers) is not list or len(answers) != len(callers.values):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import io
+from collections import OrderedDict
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -281,6 +282,33 @@ def test_an_enum_in_an_index_may_get_members_and_names() -> None:
         old, new = modules(source(style=style, fields="name: Name"))
         machine = moved(filled(old["M"], old["Name"]), new["M"])
         assert [machine.by_name[each].name.name for each in machine.by_name] == names
+
+
+def test_an_index_follows_the_values_of_members_in_an_int_field() -> None:
+    style = f"class Rank(enum.IntEnum): LOW = 1; HIGH = «2→3»\n{MUTABLE[0]}"
+    old, new = modules(source(style=style, fields="name: int; rank: Rank | None = None"))
+    assert [*moved(filled(old["M"], old["Rank"]), new["M"]).by_name] == [1, 3]
+
+
+@pytest.mark.parametrize(
+    "body", ["name: paxos.Transient[str]", "name = property(len)", "name = functools.partialmethod(len)"]
+)
+def test_a_subclass_must_store_the_field(body: str) -> None:
+    kind, _ = releases(source(fields=f"name: str\nclass Gift(Order):\n    {body}\n    def after_restore(self): pass"))
+    with pytest.raises(TypeError, match=r"Gift\.name, which is not stored"):
+        kind()
+
+
+def test_subclasses_of_index_and_dict_keep_rows_unique() -> None:
+    style = "class Unique(paxos.Index): pass\nclass Order(TypedDict):"
+    machine = filled(releases(source(style=style, index=UNIQUE.replace("paxos.Index", "Unique")))[0], "a")
+    with pytest.raises(paxos.DuplicateKey):
+        machine.orders[1] = OrderedDict(name="a")
+
+
+def test_an_index_has_one_name() -> None:
+    with pytest.raises(TypeError, match="is the index by_invoice"):
+        Shop.by_invoice.__set_name__(Shop, "other")
 
 
 def test_an_index_replaces_a_table_of_its_name() -> None:

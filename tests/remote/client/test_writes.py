@@ -421,8 +421,10 @@ def test_queries_with_different_timeouts_share_a_request(net: Net, times: tuple[
     for time, done in calls.items():
         writes.read(link, done, TargetGroup(), b"q", None, Echo, "lease", "", time, "")
     (sent,) = net.requests(0.99)
-    assert (sent.timeout, outcome(calls[1])) == (9, "waits")
-    net.advance(0.06)
-    assert outcome(calls[1]) is NotAvailable
-    sent.answer(list(times))
+    assert (sent.timeout, outcome(calls[1])) == (1, "waits")  # after that time, the client tries another node
+    net.advance(0.01)
+    sent.answer(NotAvailable("no majority"))
+    (sent,) = net.requests(0.01)
+    assert (round(sent.timeout), outcome(calls[1])) == (8, NotAvailable)
+    sent.answer([9])
     assert outcome(calls[9]) == 9
