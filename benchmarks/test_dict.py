@@ -44,9 +44,6 @@ def test_calls_of_a_large_dict(report: Report, tiny: bool) -> None:
         for key in keys:
             machine.set(key, 1, 60)
             machine.paxos.emitted.clear()
-        began = time.thread_time()
-        machine.after_restore()
-        figures["after_restore, s"] = time.thread_time() - began
         for name, call in calls.items():
             machine.paxos.steady = 60 if name == "wake" else 0
             times = []

@@ -22,7 +22,6 @@ from paxos.errors import DamagedState
 from paxos.machine import outcomes as _outcomes
 from paxos.machine.agreed_random import rewind
 from paxos.machine.failed_calls import CallUndone, Decided, Unlimited, fails_call, goes_on, is_declared
-from paxos.machine.inspection import of_recipe
 
 cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)
@@ -117,14 +116,14 @@ cdef class CallPlan:
 
     cdef bytes head
     cdef str label
-    cdef bint is_of_recipe, stops_on_error
+    cdef bint stops_on_error
     cdef tuple wanted, shapes
     cdef readonly object method, names, run
 
     def __init__(self, bytes head not None, method, tuple wanted not None, names, tuple shapes not None, run):
         self.head, self.method, self.wanted, self.names, self.shapes, self.run = head, method, wanted, names, shapes, run
         self.label = f"{method.owner.__name__}.{method.name}"
-        self.is_of_recipe, self.stops_on_error = of_recipe(method.function), getattr(method.owner, "stop_on_error", False)
+        self.stops_on_error = getattr(method.owner, "stop_on_error", False)
 
 
 @cython.final
@@ -222,7 +221,7 @@ cdef class Decoder:
                 result = PyObject_Vectorcall(plan.run, PySequence_Fast_ITEMS(values), <size_t>len(values), NULL)
             except BaseException as error:
                 if transaction is not None and error is transaction.limit.error:
-                    if transaction.limit.leaves_trace or plan.is_of_recipe or not goes_on(root, machine):
+                    if transaction.limit.leaves_trace or not goes_on(root, machine):
                         raise
                     for numbers, draws in (transaction.limit.draws or {}).items():
                         rewind(numbers, draws)
@@ -253,7 +252,7 @@ cdef object _all_or_nothing(TableTransaction transaction, CallPlan plan, list va
     transaction.begin(machine)
     try:
         try:
-            limit.start(is_limited and limit.for_commands and not (limit.replays or plan.is_of_recipe or plan.stops_on_error))
+            limit.start(is_limited and limit.for_commands and not (limit.replays or plan.stops_on_error))
             result = PyObject_Vectorcall(plan.run, PySequence_Fast_ITEMS(values), <size_t>len(values), NULL)
             try:
                 outcome = encode(result, True)
@@ -352,7 +351,7 @@ cdef class Answerer:
         try:
             try:
                 if limit is not None:
-                    limit.start(not plan.is_of_recipe)
+                    limit.start(True)
                 if len(values) == 1:
                     result = plan.run(machine, values[0])
                 else:

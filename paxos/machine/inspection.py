@@ -51,8 +51,3 @@ def known_versions(factory: object) -> Span:
 
 def of_library(kind: type) -> bool:
     return kind.__module__.partition(".")[0] in ("builtins", "paxos")
-
-
-def of_recipe(code: object) -> bool:
-    """Whether a class or a function belongs to a recipe. No transaction undoes the changes of a recipe's attributes."""
-    return str(getattr(code, "__module__", "")).startswith("paxos.recipes.")

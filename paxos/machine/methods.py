@@ -26,7 +26,6 @@ from paxos.machine.codec.classes import is_immutable
 from paxos.machine.codec.errors import Malformed, Undeclared, Unknown, Unstorable
 from paxos.machine.codec.hints import annotations_of, is_unpacked, signature_of
 from paxos.machine.codec.texts import brief, path_text, path_to, with_class
-from paxos.machine.inspection import of_recipe
 from paxos.machine.tables._transaction import TRANSACTIONS
 
 _NO_DEFAULT: Final = inspect.Parameter.empty
@@ -34,14 +33,11 @@ _NO_DEFAULT: Final = inspect.Parameter.empty
 
 def in_transaction(function: Callable[..., object], *, is_query: bool) -> Callable[..., object]:
     """Wraps a method so that it runs in a transaction if its class is transactional."""
-    leaves_trace = of_recipe(function) and not is_query and function.__name__ != "_add_effect"  # that one defers
 
     @functools.wraps(function)
     def method(machine: object, /, *args: Any, **kwargs: Any) -> object:
         if (transaction := TRANSACTIONS.get(id(machine))) is None:
             return function(machine, *args, **kwargs)
-        if leaves_trace:
-            transaction.limit.leaves_trace = True
         return (transaction.ask if is_query else transaction.call)(function, machine, args, kwargs)
 
     return method

@@ -41,7 +41,7 @@ from paxos.machine.deploy.steps import CONVERT, REVERSE, Steps
 from paxos.machine.events import LONGEST_TOPIC, Record, Unfit, encoded, event_value, topic_bytes
 from paxos.machine.failed_calls import REPORTS
 from paxos.machine.hooks import check_attributes, check_hooks
-from paxos.machine.inspection import of_library, of_recipe
+from paxos.machine.inspection import of_library
 from paxos.machine.methods import Declaration, name_in
 from paxos.machine.state import StateSpec, next_piece, state_of, write_pieces
 from paxos.machine.statemachine import (
@@ -176,18 +176,10 @@ class Replicated(StateMachine):
             name, data = _beginning(topic), b""
             if running.emitting.refusal is None:
                 running.emitting.refusal = outcomes.event_refused(_why_refused(event, why))
-        if running.transaction is None or of_recipe(type(event)):  # a recipe's workers must see each lasting change
-            running.limit.leaves_trace = True
+        if running.transaction is None:
             running.record(name, data)
         else:
             running.transaction.defer(partial(running.record, name, data))
-
-    def _paxos_defer(self, action: Callable[[], object], effect: object = None) -> None:
-        """Calls ``action`` once the current command can no longer be undone. ``effect`` is a value that ``action`` may store."""
-        if (transaction := TRANSACTIONS.get(id(self))) is None:
-            action()
-        else:
-            transaction.defer(action, effect)
 
     def after_restore(self) -> None:
         """Sets the :data:`Transient` attributes again, for example an index. Override it if you have such attributes.
@@ -519,7 +511,11 @@ def _emit_without_node(machine: Replicated, topic: str, event: object) -> None:
     except Unfit as why:
         _fail_transaction(machine, event, why)
         raise EventRefused(f"{type(machine).__name__} has called emit(), but {_why_refused(event, why)}") from None
-    machine._paxos_defer(partial(machine.paxos.emitted.append, (topic, event_value(type(machine), data))))
+    note = partial(machine.paxos.emitted.append, (topic, event_value(type(machine), data)))
+    if (transaction := TRANSACTIONS.get(id(machine))) is None:
+        note()
+    else:
+        transaction.defer(note)
 
 
 # -- the code in force

@@ -6,42 +6,36 @@ import inspect
 import math
 import typing
 from collections.abc import Callable, Iterator
-from typing import Any, Final, Self
+from types import FunctionType
+from typing import Any, Final, TypeVar
 
-from typing_extensions import override
-
-from paxos import ConfigError, InvalidValue, Replicated, query
+from paxos import InvalidValue, Replicated, Table, query
+from paxos.machine._calls import ANSWERING
 from paxos.machine.codec.hints import annotated_names, choices_of
+from paxos.machine.deploy.bytecode import uses_of_self
+from paxos.machine.methods import Declaration
+from paxos.machine.tables.stored import copy_for
+
+K = TypeVar("K")
 
 #: Private names that several bases of a class may define without a conflict.
-_SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_timers", "_set_up", "_upgrade_items"})
+_SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_items", "_paxos_timers", "_upgrade_items"})
 
 
 class Recipe(Replicated):
     """Ensures that every recipe that a class inherits from keeps working, whichever methods the class overrides.
 
-    So a subclass need not call ``__init__``, ``after_restore``, ``wake_at`` or ``wake`` of its bases. A forgotten call would
-    show only much later: a lock would never expire, or a node would stop after a restart.
+    So a subclass need not call ``wake_at`` or ``wake`` of its bases. A forgotten call would show only much later, when a lock
+    does not expire. The recipes keep their data in tables, so a subclass follows the rules of :class:`paxos.Table`.
     """
 
-    def __new__(cls, *args: Any, **kwargs: Any) -> Self:
-        machine = super().__new__(cls, *args, **kwargs)
-        for recipe in _recipes(cls):
-            recipe._set_up(machine)
-        return machine
-
     def __init_subclass__(cls, **kwargs: Any) -> None:
-        super().__init_subclass__(**kwargs)
         _check_names(cls)
+        super().__init_subclass__(**kwargs)
         # Recipe timers keep running while the class's timer pauses after an exception; see group/system/timers.py.
         cls._paxos_timers = tuple(_recipes(cls, "wake_at"))  # type: ignore[attr-defined]
         if len(cls.__bases__) > 1 or {"wake_at", "wake"} & vars(cls).keys():
             _share_timer(cls)
-        if len(cls.__bases__) > 1 or "after_restore" in vars(cls):
-            _share_restore(cls)
-
-    def _set_up(self) -> None:
-        """Sets the attributes of one recipe in a new object."""
 
     def upgrade_items(self, convert: Callable[[Any], object]) -> None:
         """Replaces each stored value, job and effect with ``convert(item)``. Call it in a conversion.
@@ -52,13 +46,13 @@ class Recipe(Replicated):
         for recipe in _recipes(type(self), "_upgrade_items"):
             recipe._upgrade_items(self, convert)
 
-    def _upgrade_items(self, convert: Callable[[Any], object]) -> None:
-        """Converts the items of one recipe."""
+    def _paxos_items(self) -> Iterator[object]:
+        """Yields the items of all recipes, for the checks of a conversion. A recipe adds its own to those of ``super()``."""
+        return iter(())
 
-    def _paxos_before_upgrade(self) -> None:
-        """Builds the indexes, because a conversion may call commands."""
-        for recipe in _recipes(type(self), "after_restore"):
-            recipe.after_restore(self)
+    def _hand_out(self, table: Table[Any, Any], item: object) -> Any:
+        """Returns a stored item that its receiver may keep or change. A query has read a copy anyway."""
+        return item if id(self) in ANSWERING else copy_for(table, item)
 
     def _item_bytes(self, value: object) -> float:
         """Returns the approximate size of a value in an event or in an answer, in bytes."""
@@ -71,14 +65,13 @@ class Recipe(Replicated):
     def _carry(self, value: Any) -> None:
         """Does nothing. :meth:`_item_bytes` encodes a call of this query to measure a value."""
 
-    def _paxos_check(self) -> None:
-        """Extends the base check: raises ConfigError if a subclass overwrites a private attribute of a recipe."""
-        new = Recipe.__new__(type(self))
-        for recipe in _recipes(type(self)):
-            for name in inspect.get_annotations(recipe):
-                if name.startswith("_") and type(getattr(self, name, None)) is not type(getattr(new, name)):
-                    raise ConfigError(_in_use(type(self), name, recipe))
-        super()._paxos_check()
+
+def schedule(times: Table[K, float], order: Table[tuple[float, K], None], key: K, at: float | None) -> None:
+    """Sets or removes the time of a key. ``order`` has the same content as ``times``, but the earliest time comes first."""
+    if (before := times.get(key)) is not None:
+        del times[key], order[before, key]
+    if at is not None:
+        times[key], order[at, key] = at, None
 
 
 def named_classes(owner: type, recipe: type) -> Iterator[type]:
@@ -93,7 +86,7 @@ def named_classes(owner: type, recipe: type) -> Iterator[type]:
                             yield kind
 
 
-def _recipes(kind: type, method: str = "_set_up") -> list[Any]:
+def _recipes(kind: type, method: str = "__module__") -> list[Any]:
     """Returns the recipes in the MRO of ``kind`` that define ``method``."""
     return [each for each in kind.__mro__ if Recipe in each.__bases__ and method in vars(each)]
 
@@ -105,28 +98,21 @@ def _own(kind: type, method: str) -> Any:
 
 
 def _private_names(kind: type) -> set[str]:
-    names = {*vars(kind), *annotated_names(kind)}
+    """Returns the private names that a class defines, or that its methods assign."""
+    methods = [inspect.unwrap(each) for each in vars(kind).values() if isinstance(each, FunctionType | Declaration)]
+    assigned = [name for each in filter(inspect.isfunction, methods) for name, assigns in uses_of_self(each) if assigns]
+    names = {*vars(kind), *annotated_names(kind), *assigned}
     return {name for name in names if name.startswith("_") and not name.startswith("__")} - _SHARED
 
 
 def _check_names(kind: type) -> None:
     """Raises TypeError if a recipe and another base would share an attribute or a method by chance."""
     for recipe in _recipes(kind):
-        for other in kind.__mro__:
-            if other not in recipe.__mro__ and (
-                both := (_private_names(recipe) | _private_names(Recipe)) & _private_names(other)
-            ):
-                if Recipe not in other.__bases__:
-                    raise TypeError(_in_use(other, min(both), recipe))
-                first, second = recipe.__name__, other.__name__
+        for other in [each for each in kind.__mro__ if each not in recipe.__mro__]:
+            if both := (_private_names(recipe) | _private_names(Recipe)) & _private_names(other):
                 raise TypeError(
-                    f"{kind.__name__} cannot derive from both {first} and {second}, because each has {min(both)}. Give the "
-                    f"group two state machines instead, as in `state_machine={{0: {first}, 1: {second}}}`"
+                    f"{other.__name__} has {min(both)}, which {recipe.__name__} needs for itself. Use another name"
                 )
-
-
-def _in_use(kind: type, name: str, recipe: type) -> str:
-    return f"{kind.__name__} has {name}, which {recipe.__name__} needs for itself. Use another name"
 
 
 def _share_timer(kind: Any) -> None:
@@ -146,16 +132,3 @@ def _share_timer(kind: Any) -> None:
                 call(self)
 
     kind.wake_at, kind.wake = wake_at, wake
-
-
-def _share_restore(kind: Any) -> None:
-    steps = [each.after_restore for each in _recipes(kind, "after_restore")]
-    steps += filter(None, [_own(kind, "after_restore")])
-    if len(steps) < 2:
-        return
-
-    def after_restore(self: Recipe) -> None:
-        for step in steps:
-            step(self)
-
-    kind.after_restore = override(after_restore)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, overload
 
-from paxos import Group, SyncGroup, command, query
+from paxos import Group, SyncGroup, Table, command, query
 from paxos.recipes.base import Recipe
 from paxos.recipes.handle import AnyGroup, Handle
 from paxos.recipes.loop_or_thread import blocking
@@ -18,10 +18,7 @@ class Counter(Recipe):
     :meth:`on` returns one of them.
     """
 
-    _totals: dict[str, int]
-
-    def _set_up(self) -> None:
-        self._totals = {}
+    _totals: Table[str, int]
 
     @command(raises=OverflowError)
     def add(self, name: str, amount: int) -> int:

@@ -6,13 +6,11 @@ import base64
 import math
 import zlib
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from itertools import islice
 from typing import Annotated, Any, ClassVar, Final, Generic, Literal, Self, TypeAlias, cast, overload
 
 import msgspec
-from sortedcontainers import SortedList
 from typing_extensions import TypeVar
 
 from paxos import (
@@ -21,11 +19,12 @@ from paxos import (
     Group,
     Subscription,
     SyncGroup,
-    Transient,
+    Table,
     command,
     query,
 )
-from paxos.recipes.base import Recipe
+from paxos.machine.tables.stored import copy_for
+from paxos.recipes.base import Recipe, schedule
 from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds, wait_limit
 from paxos.recipes.loop_or_thread import blocking, finish
 
@@ -88,34 +87,28 @@ class Dict(Recipe, Generic[V]):
 
     emits: ClassVar[Any] = KeyChanged
 
-    _entries: dict[str, tuple[int, Any]]  # the number of the change that has stored the value, and the value
-    _deadlines: dict[str, float]  # steady times
-    _newest: int
-    _keys: Transient[SortedList]
-    _by_deadline: Transient[SortedList]  # pairs of a deadline and a key
+    _entries: Table[str, tuple[int, Any]]  # the number of the change that has stored the value, and the value
+    _deadlines: Table[str, float]  # steady times; apart from the values, so that `touch` encodes none
+    _by_deadline: Table[tuple[float, str], None]
+    _newest: int = 0
 
-    def _set_up(self) -> None:
-        self._entries = {}
-        self._deadlines = {}
-        self._newest = 0
-        self._keys, self._by_deadline = SortedList(), SortedList()
-
-    def after_restore(self) -> None:
-        self._keys = SortedList(self._entries)
-        self._by_deadline = SortedList(zip(self._deadlines.values(), self._deadlines, strict=True))
+    def _paxos_items(self) -> Iterator[object]:
+        yield from super()._paxos_items()
+        yield from (value for _, value in self._entries.values())
 
     def _upgrade_items(self, convert: Callable[[Any], object]) -> None:
         for key, (number, value) in self._entries.items():
-            self._entries[key] = number, convert(value)
+            self._entries[key] = number, copy_for(self._entries, convert(value))
 
     @command
     def set(self, key: Key, value: Any, ttl: Seconds | None = None) -> None:
-        """Stores a value, for ``ttl`` seconds or for ever. ``None`` deletes the key."""
+        """Stores a copy of a value, for ``ttl`` seconds or for ever. ``None`` deletes the key."""
         if value is None:
             self.delete(key)
             return
-        if not self._lives(key):
-            self._keys.add(key)
+        value = copy_for(self._entries, value)
+        if self._is_due(key):
+            self._remove(key, "expired")
         self._newest = self.paxos.next_number(self._newest)
         self._entries[key] = self._newest, value
         self._set_deadline(key, ttl)
@@ -149,13 +142,13 @@ class Dict(Recipe, Generic[V]):
         return lives
 
     def wake_at(self) -> float | None:
-        return self._by_deadline[0][0] if self._deadlines else None
+        return next(iter(self._by_deadline))[0] if self._deadlines else None
 
     def wake(self) -> None:
         self._expire(EXPIRED_AT_ONCE)
 
     def _expire(self, most: int) -> None:
-        while most and self._deadlines and self._is_due(key := self._by_deadline[0][1]):
+        while most and self._deadlines and self._is_due(key := next(iter(self._by_deadline))[1]):
             self._remove(key, "expired")
             most -= 1
 
@@ -171,26 +164,23 @@ class Dict(Recipe, Generic[V]):
 
     def _remove(self, key: str, kind: Literal["deleted", "expired"]) -> None:
         del self._entries[key]
-        self._keys.remove(key)
         self._set_deadline(key, None)
         self._newest = self.paxos.next_number(self._newest)
         self.emit(_TOPIC + key, KeyChanged(kind, self._newest, None))
 
     def _set_deadline(self, key: str, ttl: float | None) -> None:
-        if key in self._deadlines:
-            self._by_deadline.remove((self._deadlines[key], key))
-        if ttl is None:
-            self._deadlines.pop(key, None)
-        else:
-            # Clamp the ttl: a subclass's command may pass any number, and NaN would break the order of the deadlines.
-            self._deadlines[key] = deadline = self.paxos.steady + (min(ttl, 1e9) if ttl > 0 else 0)
-            self._by_deadline.add((deadline, key))
+        # Clamp the ttl: a subclass's command may pass any number, and NaN has no place in the order of the deadlines.
+        deadline = None if ttl is None else self.paxos.steady + (min(ttl, 1e9) if ttl > 0 else 0)
+        schedule(self._deadlines, self._by_deadline, key, deadline)
+
+    def _is_shown(self, key: str, number: int, newest: int | None) -> bool:
+        return not (self._is_due(key) or (newest is not None and number > newest))
 
     @query
     def get(self, key: Key, newest: int | None = None) -> Any:
-        """Returns the value of a key, or None. It ignores a value that was stored after the change with the number ``newest``."""
+        """Returns a copy of the value of a key, or None. It ignores a value that was stored after the change ``newest``."""
         number, value = self._entries.get(key, (0, None))
-        return None if self._is_due(key) or (newest is not None and number > newest) else value
+        return self._hand_out(self._entries, value) if self._is_shown(key, number, newest) else None
 
     @query
     def page(self, prefix: Key, after: Key | None = None, newest: int | None = None) -> Page:
@@ -198,16 +188,14 @@ class Dict(Recipe, Generic[V]):
 
         For ``newest``, see :meth:`get`.
         """
-        first = prefix if after is None else max(prefix, after + "\0")
+        first = None if after is None else after + "\0"
         items: list[tuple[str, Any]] = []
         last, size = None, 0.0
-        for count, key in enumerate(islice(self._keys.irange(first), PAGE_KEYS + 1)):
-            if not key.startswith(prefix):
-                break
+        for count, (key, (number, value)) in enumerate(self._entries.items(prefix=prefix, start=first)):
             if count == PAGE_KEYS or size > PAGE_BYTES:
                 return Page(items, last, self._newest)
-            if (value := self.get(key, newest)) is not None:
-                items.append((key, value))
+            if value is not None and self._is_shown(key, number, newest):
+                items.append((key, self._hand_out(self._entries, value)))
                 size += self._item_bytes(value)
             last = key
         return Page(items, None, self._newest)

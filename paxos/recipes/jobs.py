@@ -8,17 +8,16 @@ If nobody takes the job, more and more tickets are called.
 from __future__ import annotations
 
 import itertools
-from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Annotated, Any, ClassVar, Final, Generic, TypeAlias
 
 import msgspec
-from sortedcontainers import SortedList
 from typing_extensions import TypeVar
 
-from paxos import Transient, command, query
-from paxos.recipes.base import Recipe
+from paxos import Table, command, query
+from paxos.machine.tables.stored import copy_for
+from paxos.recipes.base import Recipe, schedule
 
 T = TypeVar("T", default=Any)
 
@@ -39,7 +38,7 @@ Name: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
 Ticket: TypeAlias = Annotated[str, msgspec.Meta(min_length=32, max_length=32)]
 Delay: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=365 * 86400)]
 Visibility: TypeAlias = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
-_Timer: TypeAlias = tuple[int, Any]
+_Timer: TypeAlias = tuple[int, str]  # the kind, and the job, the ticket or the queue
 _JOB, _TICKET, _WAIT_LIST, _RESUME = range(4)  # the kinds of timers
 
 
@@ -90,8 +89,8 @@ class JobReady:
 @dataclass(slots=True)
 class _StoredJob:
     queue: str
-    item: Any
     added: float
+    place: int = 0  # among the ready or the dead jobs of the queue; 0: it is neither
     attempts: int = 0
     ticket: str | None = None  # the ticket of the running attempt
     last: bool = False  # whether that attempt is the last one
@@ -100,51 +99,24 @@ class _StoredJob:
 
 @dataclass(slots=True)
 class _JobQueue:
-    # An OrderedDict finds its first key in constant time, however many keys were deleted.
-    ready: OrderedDict[int, None] = field(default_factory=OrderedDict)
-    dead: OrderedDict[int, None] = field(default_factory=OrderedDict)
-    line: OrderedDict[str, None] = field(default_factory=OrderedDict)  # the wait list
+    """The numbers of jobs and of waiting tickets. A table would have to count them one by one."""
+
+    ready: int = 0
     delayed: int = 0
     taken: int = 0
+    dead: int = 0
+    waiting: int = 0
     calls: int = 1  # how many waiting workers the last round has woken
+    places: int = 0
+
+    def next_place(self) -> int:
+        """Returns a place behind all others. Its negative is before all others."""
+        self.places += 1
+        return self.places
 
 
-class _JobStore:
-    """All data of a :class:`JobMachine` in one object, so that a subclass inherits one attribute, which upgrades carry over."""
-
-    jobs: dict[int, _StoredJob]
-    queues: dict[str, _JobQueue]
-    holders: dict[str, int]  # the job of each ticket that has one
-    waiters: dict[str, str]  # the queue of each waiting ticket
-    timers: dict[_Timer, float]  # a ticket with a timer is waiting, or it is void
-    newest: int
-    by_time: Transient[SortedList]
-
-    def __init__(self) -> None:
-        self.jobs, self.queues, self.holders, self.waiters, self.timers = {}, {}, {}, {}, {}
-        self.newest = 0
-        self.after_restore()
-
-    def after_restore(self) -> None:
-        self.by_time = SortedList(zip(self.timers.values(), self.timers, strict=True))
-
-    def plan(self, timer: _Timer, at: float | None) -> None:
-        """Sets a timer to a steady time, or removes it."""
-        if (before := self.timers.pop(timer, None)) is not None:
-            self.by_time.remove((before, timer))
-        if at is not None:
-            self.timers[timer] = at
-            self.by_time.add((at, timer))
-
-    def queue(self, name: str) -> _JobQueue:
-        if name not in self.queues:
-            self.queues[name] = _JobQueue()
-        return self.queues[name]
-
-    def add(self, name: str, item: object, added: float, next_number: Callable[[int], int]) -> int:
-        self.newest = next_number(self.newest)
-        self.jobs[self.newest] = _StoredJob(name, item, added)
-        return self.newest
+def _timer_of(id_: int) -> _Timer:
+    return _JOB, f"{id_:020}"  # with the zeros, jobs that are due at the same time keep their order
 
 
 class JobMachine(Recipe, Generic[T]):
@@ -152,14 +124,25 @@ class JobMachine(Recipe, Generic[T]):
 
     emits: ClassVar[Any] = JobReady
 
-    _jobs: _JobStore
+    _jobs: Table[int, _StoredJob]
+    _job_items: Table[int, Any]  # apart from the jobs, because an item may be large, and its job changes often
+    _job_queues: Table[str, _JobQueue]
+    _ready_jobs: Table[tuple[str, int], int]  # by queue and place
+    _dead_jobs: Table[tuple[str, int], int]
+    _job_holders: Table[str, int]  # the job of each ticket that has one
+    _job_waiters: Table[str, tuple[str, int]]  # the queue and the place of each waiting ticket
+    _job_wait_lists: Table[tuple[str, int], str]  # the reverse
+    _job_timers: Table[_Timer, float]  # a ticket with a timer is waiting, or it is void
+    _job_schedule: Table[tuple[float, _Timer], None]
+    _newest_job: int = 0
 
-    def _set_up(self) -> None:
-        self._jobs = _JobStore()
+    def _paxos_items(self) -> Iterator[object]:
+        yield from super()._paxos_items()
+        yield from self._job_items.values()
 
     def _upgrade_items(self, convert: Callable[[Any], object]) -> None:
-        for job in self._jobs.jobs.values():
-            job.item = convert(job.item)
+        for id_, item in self._job_items.items():
+            self._job_items[id_] = copy_for(self._job_items, convert(item))
 
     # -- the calls of workers
 
@@ -176,27 +159,29 @@ class JobMachine(Recipe, Generic[T]):
 
         Returns None if there is no job, or if the group is paused. With ``wait``, the ticket then joins the wait list.
         """
-        store, now = self._jobs, self.paxos.steady
+        now = self.paxos.steady
         self._stop_waiting(ticket)
-        if ticket in store.holders or (_TICKET, ticket) in store.timers:
+        if ticket in self._job_holders or (_TICKET, ticket) in self._job_timers:
             return None
         if self.paxos.paused:
-            store.plan((_RESUME, name), now)  # this timer runs as soon as the pause ends
+            self._plan_job_timer((_RESUME, name), now)  # this timer runs as soon as the pause ends
         else:
             self._handle_timers(2)  # an instance may add more timers than its `wake` handles
-        queue, found = store.queue(name), None
+        queue, found = self._job_queue(name), None
         if queue.ready and not self.paxos.paused:
-            id_, _ = queue.ready.popitem(last=False)
-            job = store.jobs[id_]
+            id_ = next(iter(self._ready_jobs.values(prefix=(name,))))
+            job = self._detach(id_)
             job.attempts += 1
             job.ticket, job.last = ticket, attempts is not None and job.attempts >= attempts
-            store.holders[ticket] = id_
-            store.plan((_JOB, id_), now + visibility)
+            self._job_holders[ticket] = id_
+            self._plan_job_timer(_timer_of(id_), now + visibility)
             queue.taken += 1
-            found = Job(id_, job.item, job.attempts, job.added, ticket)
+            found = Job(id_, self._item_of_job(id_), job.attempts, job.added, ticket)
         elif wait:
-            queue.line[ticket], store.waiters[ticket] = None, name
-            store.plan((_TICKET, ticket), now + TICKET_LIFETIME)
+            self._job_waiters[ticket] = place = name, queue.next_place()
+            self._job_wait_lists[place] = ticket
+            queue.waiting += 1
+            self._plan_job_timer((_TICKET, ticket), now + TICKET_LIFETIME)
         self._tidy(name)
         return found
 
@@ -206,22 +191,20 @@ class JobMachine(Recipe, Generic[T]):
 
         ``unsure`` says that a ``take_job`` with this ticket may still be in flight. That command then does nothing.
         """
-        store = self._jobs
         waited = self._stop_waiting(ticket)
-        if (id_ := store.holders.get(ticket)) is not None:
+        if (id_ := self._job_holders.get(ticket)) is not None:
             self._detach(id_).attempts -= 1
-            self._offer(id_, 0)
-            store.queues[store.jobs[id_].queue].ready.move_to_end(id_, last=False)
-        elif not waited and name in store.queues and store.queues[name].ready:
+            self._offer(id_, 0, first=True)
+        elif not waited and name in self._job_queues and self._job_queues[name].ready:
             self._call(name, 1)  # wake another worker: this one may have been woken for the ready job
         if unsure:
-            store.plan((_TICKET, ticket), self.paxos.steady + TICKET_LIFETIME)
+            self._plan_job_timer((_TICKET, ticket), self.paxos.steady + TICKET_LIFETIME)
 
     @command
     def extend_job(self, ticket: Ticket, visibility: Visibility) -> bool:
         """Hides a job for ``visibility`` seconds from now. Returns False if the attempt of this ticket is over."""
-        if (id_ := self._jobs.holders.get(ticket)) is not None:
-            self._jobs.plan((_JOB, id_), self.paxos.steady + visibility)
+        if (id_ := self._job_holders.get(ticket)) is not None:
+            self._plan_job_timer(_timer_of(id_), self.paxos.steady + visibility)
         return id_ is not None
 
     @command
@@ -236,25 +219,25 @@ class JobMachine(Recipe, Generic[T]):
 
         With ``spare``, the job is retried even after its last attempt.
         """
-        if (id_ := self._jobs.holders.get(ticket)) is not None:
-            self._jobs.jobs[id_].last &= not spare
+        if (id_ := self._job_holders.get(ticket)) is not None:
+            self._jobs[id_].last &= not spare
             self._fail(id_, delay, error)
         return id_ is not None
 
     @command
     def delete_job(self, name: Name, job: int) -> bool:
         """Deletes a job from a queue, whatever its state. Returns whether the job existed."""
-        found = job in self._jobs.jobs and self._jobs.jobs[job].queue == name
+        found = job in self._jobs and self._jobs[job].queue == name
         if found:
             self._detach(job)
-            del self._jobs.jobs[job]
+            del self._jobs[job], self._job_items[job]
             self._tidy(name)
         return found
 
     @command
     def retry_job(self, name: Name, job: int) -> bool:
         """Requeues a dead letter, and resets its attempt count. Returns False if the job is not a dead letter of this queue."""
-        found = name in self._jobs.queues and job in self._jobs.queues[name].dead
+        found = job in self._jobs and self._dead_jobs.get((name, self._jobs[job].place)) == job
         if found:
             self._detach(job).attempts = 0
             self._offer(job, 0)
@@ -263,60 +246,68 @@ class JobMachine(Recipe, Generic[T]):
     @query
     def count_jobs(self, name: Name) -> Counts:
         """Returns the numbers of jobs in a queue."""
-        queue = self._jobs.queues.get(name)
-        return Counts() if queue is None else Counts(len(queue.ready), queue.delayed, queue.taken, len(queue.dead))
+        queue = self._job_queues.get(name)
+        return Counts() if queue is None else Counts(queue.ready, queue.delayed, queue.taken, queue.dead)
 
     @query
     def dead_jobs(
         self, name: Name, limit: Annotated[int, msgspec.Meta(ge=1, le=1000)], items: bool = True
     ) -> list[DeadLetter[T]]:
         """Returns the first dead letters of a queue, in the order of their death. Without ``items``, each ``item`` is None."""
-        store = self._jobs
-        ids = itertools.islice(store.queues[name].dead, limit) if name in store.queues else ()
         letters: list[DeadLetter[Any]] = []
         size = 0.0
-        for id_ in ids:
-            job = store.jobs[id_]
-            letters.append(DeadLetter(id_, job.item if items else None, job.attempts, job.error))
-            if (size := size + self._item_bytes(job.item)) > LETTER_BYTES:
+        for id_ in itertools.islice(self._dead_jobs.values(prefix=(name,)), limit):
+            job, item = self._jobs[id_], self._item_of_job(id_)
+            letters.append(DeadLetter(id_, item if items else None, job.attempts, job.error))
+            if (size := size + self._item_bytes(item)) > LETTER_BYTES:
                 break
         return letters
 
     @query
     def job_item(self, job: int) -> Any:
         """Returns the item of a job, or None if the job is gone."""
-        return self._jobs.jobs[job].item if job in self._jobs.jobs else None
+        return self._item_of_job(job)
 
     @query
     def ticket_holds(self, ticket: Ticket) -> tuple[int, int] | None:
         """Returns the id of the job that a ticket holds, and the number of the attempt. None: the ticket holds no job."""
-        id_ = self._jobs.holders.get(ticket)
-        return None if id_ is None else (id_, self._jobs.jobs[id_].attempts)
+        id_ = self._job_holders.get(ticket)
+        return None if id_ is None else (id_, self._jobs[id_].attempts)
 
     @query
     def ticket_waits(self, ticket: Ticket) -> bool:
         """Returns whether a ticket is on a wait list, which means that its worker has not been woken."""
-        return ticket in self._jobs.waiters
+        return ticket in self._job_waiters
+
+    def _item_of_job(self, id_: int) -> Any:
+        return self._hand_out(self._job_items, self._job_items.get(id_))
+
+    def _job_queue(self, name: str) -> _JobQueue:
+        return self._job_queues.get(name) or self._job_queues.setdefault(name, _JobQueue())
 
     # -- state transitions of a job
 
     def _add_job(self, name: str, item: T, delay: float) -> int:
-        id_ = self._jobs.add(name, item, self.paxos.now, self.paxos.next_number)
-        self._offer(id_, min(delay, 1e9))  # clamp the delay: a subclass's command may pass any number
+        item, delay = copy_for(self._job_items, item), min(delay, 1e9)  # a subclass's command may pass any number
+        id_ = self._newest_job = self.paxos.next_number(self._newest_job)
+        self._jobs[id_], self._job_items[id_] = _StoredJob(name, self.paxos.now), item
+        self._offer(id_, delay)
         return id_
 
-    def _offer(self, id_: int, delay: float) -> None:
+    def _offer(self, id_: int, delay: float, *, first: bool = False) -> None:
         """Makes a job ready after ``delay`` seconds. The job is new, or it was detached."""
-        name = self._jobs.jobs[id_].queue
-        queue = self._jobs.queue(name)
+        job = self._jobs[id_]
+        queue = self._job_queue(name := job.queue)
         if delay > 0:
             queue.delayed += 1
-            self._jobs.plan((_JOB, id_), self.paxos.steady + delay)
+            self._plan_job_timer(_timer_of(id_), self.paxos.steady + delay)
             return
-        queue.ready[id_] = None
-        if len(queue.ready) == 1:
+        job.place = -queue.next_place() if first else queue.next_place()
+        self._ready_jobs[name, job.place] = id_
+        queue.ready += 1
+        if queue.ready == 1:
             self._became_ready()
-        if queue.line:
+        if queue.waiting:
             self._call(name, 1)
 
     def _became_ready(self) -> None:
@@ -324,82 +315,94 @@ class JobMachine(Recipe, Generic[T]):
 
     def _detach(self, id_: int) -> _StoredJob:
         """Takes a job out of its present state: taken, delayed, ready or dead."""
-        store, job = self._jobs, self._jobs.jobs[id_]
-        queue = store.queues[job.queue]
+        job = self._jobs[id_]
+        queue = self._job_queues[job.queue]
+        if not job.place:
+            self._plan_job_timer(_timer_of(id_), None)
         if job.ticket is not None:
-            del store.holders[job.ticket]
+            del self._job_holders[job.ticket]
             job.ticket = None
             queue.taken -= 1
-        elif (_JOB, id_) in store.timers:
+        elif not job.place:
             queue.delayed -= 1
+        elif (job.queue, job.place) in self._dead_jobs:
+            del self._dead_jobs[job.queue, job.place]
+            queue.dead -= 1
         else:
-            del (queue.ready if id_ in queue.ready else queue.dead)[id_]
-        store.plan((_JOB, id_), None)
+            del self._ready_jobs[job.queue, job.place]
+            queue.ready -= 1
+        job.place = 0
         return job
 
     def _fail(self, id_: int, delay: float, error: str) -> None:
         job = self._detach(id_)
         job.error = error
         if job.last:
-            self._jobs.queues[job.queue].dead[id_] = None
+            queue = self._job_queues[job.queue]
+            job.place = queue.next_place()
+            self._dead_jobs[job.queue, job.place] = id_
+            queue.dead += 1
         else:
             self._offer(id_, delay)
 
     # -- the wait list
 
     def _call(self, name: str, count: int) -> None:
-        waiting = self._jobs.queues[name].line
-        for ticket in [*itertools.islice(waiting, count)]:
+        for ticket in [*itertools.islice(self._job_wait_lists.values(prefix=(name,)), count)]:
             self._stop_waiting(ticket)
             self.emit(CALLS + ticket, JobReady())
         self._tidy(name)
 
     def _stop_waiting(self, ticket: str) -> bool:
-        store = self._jobs
-        if (name := store.waiters.pop(ticket, None)) is not None:
-            del store.queues[name].line[ticket]
-            store.plan((_TICKET, ticket), None)
+        if (place := self._job_waiters.get(ticket)) is not None:
+            del self._job_waiters[ticket], self._job_wait_lists[place]
+            self._job_queues[name := place[0]].waiting -= 1
+            self._plan_job_timer((_TICKET, ticket), None)
             self._tidy(name)
-        return name is not None
+        return place is not None
 
     def _tidy(self, name: str) -> None:
         """Keeps the timer of a wait list running while both jobs and tickets wait. Forgets an empty queue."""
-        store, queue = self._jobs, self._jobs.queues[name]
-        if not (queue.ready and queue.line):
+        queue = self._job_queues[name]
+        if not (queue.ready and queue.waiting):
             queue.calls = 1
-            store.plan((_WAIT_LIST, name), None)
-            if not (queue.ready or queue.line or queue.taken or queue.delayed or queue.dead):
-                del store.queues[name]
-        elif (_WAIT_LIST, name) not in store.timers:
-            store.plan((_WAIT_LIST, name), self.paxos.steady + (ANSWER if queue.calls < AT_ONCE else ANSWER / AT_ONCE))
+            self._plan_job_timer((_WAIT_LIST, name), None)
+            if not (queue.ready or queue.waiting or queue.taken or queue.delayed or queue.dead):
+                del self._job_queues[name]
+        elif (_WAIT_LIST, name) not in self._job_timers:
+            self._plan_job_timer(
+                (_WAIT_LIST, name), self.paxos.steady + (ANSWER if queue.calls < AT_ONCE else ANSWER / AT_ONCE)
+            )
 
     # -- timers
 
+    def _plan_job_timer(self, timer: _Timer, at: float | None) -> None:
+        schedule(self._job_timers, self._job_schedule, timer, at)
+
     def wake_at(self) -> float | None:
-        return self._jobs.by_time[0][0] if self._jobs.timers else None
+        return next(iter(self._job_schedule))[0] if self._job_timers else None
 
     def wake(self) -> None:
         self._handle_timers(AT_ONCE)
 
     def _handle_timers(self, most: int) -> None:
-        store = self._jobs
-        while most > 0 and store.timers and store.by_time[0][0] <= self.paxos.steady:
-            kind, key = timer = store.by_time[0][1]
+        while most > 0 and self._job_timers and (first := next(iter(self._job_schedule)))[0] <= self.paxos.steady:
+            kind, key = timer = first[1]
             most -= 1
             if kind == _WAIT_LIST:
-                store.plan(timer, None)
-                store.queues[key].calls = calls = min(2 * store.queues[key].calls, AT_ONCE)
+                self._plan_job_timer(timer, None)
+                self._job_queues[key].calls = calls = min(2 * self._job_queues[key].calls, AT_ONCE)
                 self._call(key, calls)
                 most -= calls
             elif kind == _RESUME:
-                store.plan(timer, None)
+                self._plan_job_timer(timer, None)
                 self._became_ready()
             elif kind == _TICKET:
                 if self._stop_waiting(key):
                     self.emit(CALLS + key, JobReady())
-                store.plan(timer, None)
-            elif store.jobs[key].ticket is not None:
-                self._fail(key, 0, "the worker has not answered in time")
+                self._plan_job_timer(timer, None)
+            elif self._jobs[id_ := int(key)].ticket is not None:
+                self._fail(id_, 0, "the worker has not answered in time")
             else:
-                self._detach(key)
-                self._offer(key, 0)
+                self._detach(id_)
+                self._offer(id_, 0)

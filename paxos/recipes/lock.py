@@ -16,15 +16,14 @@ import os
 import sys
 import threading
 import weakref
-from collections import OrderedDict
 from collections.abc import Callable
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from itertools import islice
 from types import FrameType, TracebackType
 from typing import Annotated, Any, ClassVar, Final, TypeAlias, overload
 
 import msgspec
-from sortedcontainers import SortedList
 
 from paxos import (
     ConfigError,
@@ -34,11 +33,11 @@ from paxos import (
     OutcomeUnknown,
     PaxosError,
     SyncGroup,
-    Transient,
+    Table,
     command,
     query,
 )
-from paxos.recipes.base import Recipe
+from paxos.recipes.base import Recipe, schedule
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription, Handle, Seconds, check_options, is_number
 from paxos.recipes.loop_or_thread import finish, runner_for
 
@@ -88,6 +87,7 @@ class _Entry:
 
     lease: float
     heard: float  # the time of its last `acquire`
+    place: int = 0  # among the waiters
     number: int = 0  # the number of that `acquire`
     until: float | None = None  # when the claim expires; None: it waits, and need not confirm
     asked: bool = False  # whether the claim must confirm by calling `acquire` again
@@ -96,13 +96,13 @@ class _Entry:
 
 @dataclass(slots=True)
 class _Line:
-    """A lock that is held, with its queue of waiters."""
+    """A lock that is held."""
 
     holder: bytes
     token: int = 0  # 0 is lower than the tokens of any epoch
     since: float = 0.0
-    waiters: OrderedDict[bytes, None] = field(default_factory=OrderedDict)
-    roll: OrderedDict[bytes, None] = field(default_factory=OrderedDict)  # the waiters again; a roll call rotates them
+    waiting: int = 0
+    places: int = 0  # the place of the newest waiter
 
 
 def _topic(claim: bytes) -> str:
@@ -115,23 +115,15 @@ class Lock(Recipe):
     emits: ClassVar[Any] = Grant
     _paxos_upkeep = True  # leases must expire even in a paused copy, where the holders never release their locks
 
-    _lines: dict[str, _Line]
-    _entries: dict[tuple[str, bytes], _Entry]
-    _roll_calls: OrderedDict[str, int]  # for each lock: how many waiters must still be asked to confirm
-    _withdrawn: OrderedDict[bytes, float]
-    _token: int
-    _ends: Transient[SortedList[tuple[float, str, bytes]]]
-
-    def _set_up(self) -> None:
-        self._lines = {}
-        self._entries = {}
-        self._roll_calls = OrderedDict()
-        self._withdrawn = OrderedDict()
-        self._token = 0
-        self._ends = SortedList()
-
-    def after_restore(self) -> None:
-        self._ends = SortedList((each.until, *key) for key, each in self._entries.items() if each.until is not None)
+    _lines: Table[str, _Line]
+    _lock_claims: Table[tuple[str, bytes], _Entry]
+    _lock_waiters: Table[tuple[str, int], bytes]  # by lock and place
+    _ends: Table[tuple[float, str, bytes], None]
+    _roll_calls: Table[str, tuple[int, int]]  # for each lock: the range of places that must still be asked to confirm
+    _last_roll_call: str = ""  # the lock that had the last turn
+    _withdrawn: Table[bytes, float]
+    _withdrawn_by_end: Table[tuple[float, bytes], None]
+    _token: int = 0
 
     @command
     def acquire(self, name: Name, claim: ClaimId, lease: Seconds, wait: bool = False, number: int = 0) -> int | None:
@@ -146,12 +138,13 @@ class Lock(Recipe):
             lock = self._lines[name] = _Line(claim)
         if claim == lock.holder and self._is_outdated(lock.token):
             self._give(lock, claim)
-        if (entry := self._entries.get((name, claim))) is None:
+        if (entry := self._lock_claims.get((name, claim))) is None:
             if claim != lock.holder:
                 if not wait:
                     return None
-                lock.waiters[claim] = lock.roll[claim] = None
-            entry = self._entries[name, claim] = _Entry(lease, self.paxos.steady)
+                lock.waiting, lock.places = lock.waiting + 1, lock.places + 1
+                self._lock_waiters[name, lock.places] = claim
+            entry = self._lock_claims[name, claim] = _Entry(lease, self.paxos.steady, lock.places)
         entry.heard, entry.number, entry.asked, entry.called = self.paxos.steady, number, False, False
         holds = claim == lock.holder
         self._end_at(name, claim, self.paxos.steady + entry.lease if holds else None)
@@ -160,10 +153,10 @@ class Lock(Recipe):
     @command
     def renew(self, name: Name, token: int) -> bool:
         """Restarts the holder's lease. Returns False if the token no longer holds the lock."""
-        if self.holder(name) != token:
+        if (lock := self._lines.get(name)) is None or lock.token != token:
             return False
-        claim = self._lines[name].holder
-        self._end_at(name, claim, self.paxos.steady + self._entries[name, claim].lease)
+        claim = lock.holder
+        self._end_at(name, claim, self.paxos.steady + self._lock_claims[name, claim].lease)
         return True
 
     @command
@@ -173,11 +166,12 @@ class Lock(Recipe):
         With ``for_good``, an ``acquire`` of this claim that is still in flight does nothing.
         """
         if for_good:
-            for _ in range(2):  # each new withdrawal removes old ones, so they need no timer
-                if next(iter(self._withdrawn.values()), math.inf) < self.paxos.steady:
-                    self._withdrawn.popitem(last=False)
-            self._withdrawn.setdefault(claim, self.paxos.steady + WITHDRAWAL)
-        return self._remove(name, claim) if (name, claim) in self._entries else None
+            # Each new withdrawal removes old ones, so they need no timer.
+            for _, old in islice(self._withdrawn_by_end.keys(stop=(self.paxos.steady,)), 2):
+                schedule(self._withdrawn, self._withdrawn_by_end, old, None)
+            if claim not in self._withdrawn:
+                schedule(self._withdrawn, self._withdrawn_by_end, claim, self.paxos.steady + WITHDRAWAL)
+        return self._end_claim(name, claim) if (name, claim) in self._lock_claims else None
 
     @query
     def holder(self, name: Name) -> int | None:
@@ -187,12 +181,12 @@ class Lock(Recipe):
     @query
     def waiting(self, name: Name) -> int:
         """Returns the number of claims that wait for a lock."""
-        return len(self._lines[name].waiters) if name in self._lines else 0
+        return self._lines[name].waiting if name in self._lines else 0
 
     @query
     def grant(self, name: Name, claim: ClaimId) -> Grant | None:
         """Returns the event that a waiter has missed, or None if it must go on waiting."""
-        entry = self._entries.get((name, claim))
+        entry = self._lock_claims.get((name, claim))
         if entry is None or entry.asked:
             return Grant(None)
         lock = self._lines[name]
@@ -203,17 +197,19 @@ class Lock(Recipe):
     def wake_at(self) -> float | None:
         if self._roll_calls:
             return 0.0
-        return self._ends[0][0] if self._ends else None
+        return next(iter(self._ends))[0] if self._ends else None
 
     def wake(self) -> None:
         for _ in range(PIECE):
-            if self._ends and self._ends[0][0] <= self.paxos.steady:
-                _, name, claim = self._ends[0]
-                called = self._entries[name, claim].called
-                if self._remove(name, claim) is not None and not called and self.waiting(name):
-                    self._roll_calls[name] = self.waiting(name)  # waiters may have died with the holder
+            if self._ends and (first := next(iter(self._ends)))[0] <= self.paxos.steady:
+                _, name, claim = first
+                called = self._lock_claims[name, claim].called
+                if self._end_claim(name, claim) is not None and not called and self.waiting(name):
+                    self._roll_calls[name] = 0, self._lines[name].places + 1  # waiters may have died with the holder
             elif self._roll_calls:
                 self._call_next()
+            else:
+                return
 
     def _is_outdated(self, token: int) -> bool:
         """Returns whether a token is from an earlier epoch. Higher tokens may have been issued before the restore (rule 43)."""
@@ -224,37 +220,38 @@ class Lock(Recipe):
         lock.holder, lock.token, lock.since = claim, self._token, self.paxos.steady
 
     def _end_at(self, name: str, claim: bytes, until: float | None) -> None:
-        entry = self._entries[name, claim]
+        entry = self._lock_claims[name, claim]
         if entry.until is not None:
-            self._ends.remove((entry.until, name, claim))
+            del self._ends[entry.until, name, claim]
         entry.until = until
         if until is not None:
-            self._ends.add((until, name, claim))
+            self._ends[until, name, claim] = None
 
-    def _remove(self, name: str, claim: bytes) -> int | None:
+    def _end_claim(self, name: str, claim: bytes) -> int | None:
         self._end_at(name, claim, None)
-        del self._entries[name, claim]
-        lock = self._lines[name]
+        entry, lock = self._lock_claims.pop((name, claim)), self._lines[name]
         if claim != lock.holder:
-            del lock.waiters[claim], lock.roll[claim]
+            del self._lock_waiters[name, entry.place]
+            lock.waiting -= 1
             return None
         token = lock.token
-        if lock.waiters:
+        if lock.waiting:
             self._hand_over(name, lock)
         else:
             del self._lines[name]
         return token
 
     def _hand_over(self, name: str, lock: _Line) -> None:
-        claim, _ = lock.waiters.popitem(last=False)
-        del lock.roll[claim]
-        if lock.waiters and self.paxos.steady - lock.since < BRIEF:
+        waiters = iter(self._lock_waiters.values(prefix=(name,)))
+        entry = self._lock_claims[name, claim := next(waiters)]
+        del self._lock_waiters[name, entry.place]
+        lock.waiting -= 1
+        if lock.waiting and self.paxos.steady - lock.since < BRIEF:
             # Ask the following waiter to confirm now, so that its command shares an instance with the next release.
-            after = next(iter(lock.waiters))
-            if not (self._entries[name, after].asked or self._is_recent(self._entries[name, after])):
+            after = next(waiters)
+            if not (self._lock_claims[name, after].asked or self._is_recent(self._lock_claims[name, after])):
                 self.emit(_topic(after), Grant(None))
         self._give(lock, claim)
-        entry = self._entries[name, claim]
         if not entry.asked and self._is_recent(entry):
             self._end_at(name, claim, entry.heard + entry.lease)
             self.emit(_topic(claim), Grant(lock.token, entry.number))
@@ -265,7 +262,7 @@ class Lock(Recipe):
         return self.paxos.steady - entry.heard < min(RECENT, entry.lease / 4)
 
     def _ask(self, name: str, claim: bytes) -> None:
-        entry = self._entries[name, claim]
+        entry = self._lock_claims[name, claim]
         if not entry.asked:
             entry.asked = True
             self._end_at(name, claim, self.paxos.steady + min(ANSWER, entry.lease))
@@ -273,15 +270,14 @@ class Lock(Recipe):
 
     def _call_next(self) -> None:
         """Asks the next waiter of a roll call to confirm. The locks take turns, so that a long queue delays no other lock."""
-        name, left = self._roll_calls.popitem(last=False)
-        if self.waiting(name):
-            roll = self._lines[name].roll
-            claim = next(iter(roll))
-            roll.move_to_end(claim)
+        later = self._roll_calls.keys(start=self._last_roll_call + "\0")
+        name = self._last_roll_call = next(iter(later or self._roll_calls))
+        start, stop = self._roll_calls.pop(name)
+        for (_, place), claim in islice(self._lock_waiters.items(start=(name, start), stop=(name, stop)), 1):
             self._ask(name, claim)
-            self._entries[name, claim].called = True
-            if left > 1:
-                self._roll_calls[name] = left - 1
+            self._lock_claims[name, claim].called = True
+            if place + 1 < stop:
+                self._roll_calls[name] = place + 1, stop
 
     @overload
     @classmethod

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import copy
 import heapq
 import inspect
 import itertools
@@ -31,6 +30,7 @@ from paxos import (
     command,
 )
 from paxos.machine.codec.hints import choices_of
+from paxos.machine.codec.texts import brief
 from paxos.recipes.base import named_classes
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription
 from paxos.recipes.jobs import Counts, Job, JobMachine, JobReady
@@ -88,22 +88,21 @@ class Outbox(JobMachine[T]):
     def add_effect(self, item: T, *, delay: float = 0.0) -> None:
         """Records a copy of a side effect, to be carried out after ``delay`` seconds. Call it in a command or in ``wake``.
 
-        A delay of 0 or less means no delay. If the class of ``item`` is not declared, nothing is recorded, and the
-        caller of the command gets :exc:`paxos.EventRefused`. In a query, this method raises TypeError.
+        A delay of 0 or less means no delay. A command that raises records no effect.
 
-        In a transactional class, a command that raises records no effect, and an undeclared class raises TypeError.
+        :raises TypeError: the class of ``item`` is not declared, or the call is in a query.
         """
         self._add_effect(item, delay)
 
     @command
     def _add_effect(self, item: Any, delay: float) -> None:
         """This is a command so that a query cannot call it: an effect added by a query would exist on one node only."""
-        if any(type(item) in choices_of(vars(base).get("emits", ())) for base in type(self).__mro__):
-            # The deferred call runs after the commit and must not fail. So a non-numeric delay must fail here.
-            self._paxos_defer(partial(self._add_job, _NAME, copy.deepcopy(item), max(min(delay, 1e9), 0) + 0.0), item)
-        else:
-            # `emit` refuses the item. Raising would leave half a change; storing would break checkpoints.
-            self.emit(_TOPIC, item)
+        if not any(type(item) in choices_of(vars(base).get("emits", ())) for base in type(self).__mro__):
+            name, kind = type(self).__name__, type(item).__name__
+            raise TypeError(
+                f"the class of the effect {brief(item)} is not declared. Name it, as in `class {name}(Outbox[{kind}])`"
+            )
+        self._add_job(_NAME, item, delay)
 
     def _became_ready(self) -> None:
         self.emit(_TOPIC, JobReady())

@@ -27,7 +27,7 @@ class Queue(JobMachine[T]):
 
     @command
     def put(self, name: Name, item: Any, delay: Delay = 0) -> int:
-        """Adds an item to a queue, and returns its id. A worker can take it after ``delay`` seconds."""
+        """Adds a copy of an item to a queue, and returns its id. A worker can take it after ``delay`` seconds."""
         return self._add_job(name, item, delay)
 
     @overload

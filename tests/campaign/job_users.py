@@ -15,7 +15,7 @@ from campaign.scene import KIND, NEVER, NOTICED_WITHIN, PASSING, Scene
 from paxos import Members, Node
 from paxos.api.group import Group
 from paxos.errors import ChangeRefused, NodeClosed, NotAvailable, Refused
-from paxos.machine.commands import command, query
+from paxos.machine.commands import Table, command, query
 from paxos.recipes import AsyncQueue, Counts, Effect, Job, Outbox, Queue, run_outbox
 
 __all__ = ["Handlers", "Shop", "Workers"]
@@ -172,19 +172,16 @@ class Mail:
 class Shop(Outbox[Mail]):
     """Lists its orders. Each order has a side effect."""
 
-    orders: list[int]
-
-    def __init__(self) -> None:
-        self.orders = []
+    orders: Table[int, int]
 
     @command
     def order(self, number: int, delay: float) -> None:
-        self.orders.append(number)
+        self.orders[len(self.orders)] = number
         self.add_effect(Mail(number), delay=delay)
 
     @query
     def listed(self) -> list[int]:
-        return self.orders
+        return [*self.orders.values()]
 
 
 class Handlers(Scene):

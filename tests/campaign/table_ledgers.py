@@ -1,6 +1,6 @@
 """A part of the workload ``service``: in some runs the ledgers have tables and an outbox (rule 77).
 
-Release 1 has dicts, release 2 has tables in their place, and release 3 adds a field to the rows. The judge of the service
+Release 1 has dicts, release 2 has tables and the outbox, and release 3 adds a field to the rows. The judge of the service
 compares the entries with the answers. All other rows, the attributes and the effects follow from these entries, and each read
 checks that. So any trace of a command that was undone ends the run.
 """
@@ -17,6 +17,7 @@ from campaign.stumbling_calls import Stumble
 from campaign.undone_calls import meet_host
 from paxos import Table, command, conversion
 from paxos.recipes import Outbox
+from paxos.recipes.jobs import JobMachine
 from paxos.testing.cluster import Violation
 
 __all__ = ["ADDED", "WITH_TABLES", "AnyNewTableLedger", "AnyTableLedger"]
@@ -33,7 +34,7 @@ class Account:
     places: list[int]
 
 
-class AnyTableLedger(AnyLedger, Outbox[Entry]):
+class AnyTableLedger(AnyLedger):
     """The code that works with dicts and with tables."""
 
     RELEASE = 1
@@ -56,7 +57,6 @@ class AnyTableLedger(AnyLedger, Outbox[Entry]):
         if old := self.listed.get(entry.place - RECENT):
             del self.recent[old.request, old.place]
         self.count += 1
-        self.add_effect(entry)
         return entry
 
     def entries(self) -> list[Entry]:
@@ -65,7 +65,6 @@ class AnyTableLedger(AnyLedger, Outbox[Entry]):
         accounts = {number: each.places for number, each in self.accounts.items()}
         _expect("accounts", accounts, {number: places[number::ACCOUNTS] for number in places[:ACCOUNTS]})
         _expect("index", sorted(self.recent), sorted((each.request, each.place) for each in entries[-RECENT:]))
-        _expect("effects", [job.item for job in self._jobs.jobs.values()], entries)
         return entries
 
     def timers(self) -> MutableSequence[float]:
@@ -125,7 +124,7 @@ class AnyNewTableLedger(AnyTableLedger, AnyNewLedger):
         return entry
 
 
-class TableLedger(AnyNewTableLedger):
+class TableLedger(AnyNewTableLedger, Outbox[Entry]):
     """Release 2."""
 
     RELEASE = 2
@@ -137,9 +136,20 @@ class TableLedger(AnyNewTableLedger):
     @conversion(changes=["listed", "accounts", "recent", "due"])
     def upgrade_from_1(self, old: Any) -> None:
         self.accounts = old.accounts  # the other tables stay as the library has filled them
+        for entry in self.listed.values():
+            self.add_effect(entry)
 
+    @conversion(drops=[*JobMachine.__annotations__][1:])  # all but `emits`
     def downgrade_to_1(self, old: Any) -> None:
         old.listed = dict(self.listed)
+
+    def note(self, request: str, payload: bytes) -> Entry:
+        self.add_effect(entry := super().note(request, payload))
+        return entry
+
+    def entries(self) -> list[Entry]:
+        _expect("effects", [*self._job_items.values()], entries := super().entries())
+        return entries
 
 
 @dataclass

@@ -113,7 +113,7 @@ def test_a_key_is_optional_below_other_marks(load: Load, first: str, hint: str) 
     [
         "class Raw(paxos.StateMachine):\n def apply(self, instance: int, value: Absent) -> None: ...\nRaw()._paxos_check()",
         "Item = int" + SHOP + "    def __init__(self, a: Absent = None): ...\nShop().digest()",
-        "class Shop(paxos.recipes.Counter):\n last: Later | None = None\nclass Later: ...\nShop()._paxos_check()",
+        "class Shop(paxos.recipes.Counter):\n last: paxos.Table[int, Later]\nclass Later: ...\nShop()._paxos_check()",
         "@paxos.testing.simulate(paxos.recipes.Counter)\nasync def test(cluster: Absent): ...",
     ],
 )

@@ -21,18 +21,15 @@ def _mutant(name: str, rule: str, function: str, old: str, new: str, test: str) 
 
 DICT: Final[tuple[Mutant, ...]] = (
     _mutant(
-        "dict-shows-a-due-key", "51: a read shows a key until it is removed", "get", "self._is_due(key) or ", "", _MANY
+        "dict-shows-a-due-key",
+        "51: a read shows a key until it is removed",
+        "_is_shown",
+        "self._is_due(key) or ",
+        "",
+        _MANY,
     ),
     _mutant(
         "dict-revives-a-key", "51: a command finds a key that is due", "_lives", "self._is_due(key)", "False", _MANY
-    ),
-    _mutant(
-        "dict-restore-forgets-timers",
-        "51: a restore does not rebuild the order of the deadlines",
-        "after_restore",
-        "zip(self._deadlines.values(), self._deadlines, strict=True)",
-        "",
-        _MODEL,
     ),
     _mutant(
         "dict-page-shows-later-changes",

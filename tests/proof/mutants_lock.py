@@ -77,8 +77,8 @@ LOCK: Final[tuple[Mutant, ...]] = (
         "any-token-renews",
         "52: a former holder renews the lease of the next one",
         "recipes/lock.py:renew",
-        "self.holder(name) != token",
-        "self.holder(name) is None",
+        "lock.token != token",
+        "False",
         hunt="test recipes/test_lock_machine.py::test_the_state_machine_follows_the_model",
     ),
     Mutant(
@@ -93,8 +93,8 @@ LOCK: Final[tuple[Mutant, ...]] = (
         "last-waiter-goes-first",
         "liveness: the newest waiter gets the lock",
         "recipes/lock.py:_hand_over",
-        "last=False",
-        "last=True",
+        "prefix=(name,)",
+        "prefix=(name,), reverse=True",
         hunt="test recipes/test_lock_machine.py::test_the_state_machine_follows_the_model",
     ),
     Mutant(

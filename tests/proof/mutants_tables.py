@@ -70,7 +70,7 @@ TABLES = (
         "event-before-the-commit",
         "77: a command that raises has emitted its events",
         "machine/replicated.py:emit",
-        "running.transaction is None or of_recipe(type(event))",
+        "running.transaction is None",
         "True",
         hunt=_MODEL + "tables_follow_their_model",
     ),

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import Any
 
 import pytest
-from typing_extensions import override
 
 import paxos
+from paxos.machine.deploy.steps import implied_reverses
 from paxos.recipes import Counter, Dict, Effect, Lock, Outbox, Queue, run_outbox
 from paxos.testing import SimCluster, simulate
 
@@ -18,14 +18,9 @@ class Forgetful(paxos.Replicated):
     """Overrides all methods of its recipe, and calls none of them."""
 
     at: float | None
-    restored: paxos.Transient[bool]
 
     def __init__(self) -> None:
-        self.at, self.restored = 1.0, False
-
-    @override
-    def after_restore(self) -> None:
-        self.restored = True
+        self.at = 1.0
 
     def wake_at(self) -> float | None:
         return self.at
@@ -38,7 +33,7 @@ class Forgetful(paxos.Replicated):
     "bases",
     [
         (Forgetful, Dict), (Dict, Forgetful), (Forgetful, Lock), (Lock, Forgetful), (Forgetful, Queue),
-        (Counter, Lock, Queue), (Queue, Counter, Dict, Forgetful),
+        (Counter, Lock, Queue), (Queue, Outbox, Counter, Dict, Lock, Forgetful),
     ],
     ids=lambda bases: "-".join(each.__name__ for each in bases),
 )  # fmt: skip
@@ -63,25 +58,67 @@ def test_each_base_keeps_its_data_its_index_and_its_timer(bases: tuple[type, ...
             assert getattr(answer, "items", getattr(answer, "ready", answer)) == expected
         assert sim.machine(1).wake_at() is None
         assert Dict not in bases or not sim.machine(1)._entries
-        assert Forgetful not in bases or sim.machine(1).restored
 
     with SimCluster(type("Mine", bases, {}), nodes=1) as sim:
         sim.run(story(sim))
 
 
 def test_a_name_that_a_recipe_needs_is_refused() -> None:
-    with pytest.raises(TypeError, match=r"both Dict and Lock.*two state machines"):
-        type("Mine", (Dict, Lock), {})
     with pytest.raises(TypeError, match="Mine has _remove, which Dict needs"):
         type("Mine", (Dict,), {"_remove": lambda self: None})
     with pytest.raises(TypeError, match="Mine has _token, which Lock needs"):
         type("Mine", (Lock,), {"__annotations__": {"_token": "str"}})
-    with pytest.raises(paxos.ConfigError, match="Mine has _jobs"):
-        type("Mine", (Queue,), {"__init__": lambda self: setattr(self, "_jobs", [])})()._paxos_check()
+    with pytest.raises(TypeError, match="Mine has _newest, which Dict needs"):
+
+        class Mine(Dict):
+            @paxos.command
+            def count(self) -> None:
+                self._newest += 1
 
 
-class Quiet(Counter):
-    """Other tests derive classes with timers from Counter. These would count until the garbage collector has freed them."""
+@pytest.mark.parametrize("hint", ["list[str]", "paxos.Transient[int]"])
+def test_a_subclass_learns_why_the_rules_for_tables_hold(hint: str) -> None:
+    with pytest.raises(TypeError, match=r"Mine\.names .*paxos\.Table.*The recipe Queue keeps its data in tables"):
+        type("Mine", (Queue,), {"__annotations__": {"names": hint}, "__module__": __name__})
+
+
+class Everything(Queue[list[int]], Outbox[list[int]], Dict[list[int]], Counter, Lock):  # type: ignore[misc]
+    rows: paxos.Table[str, list[int]]
+
+    @paxos.command(raises=ZeroDivisionError)
+    def use(self, name: str, divisor: int) -> None:
+        self.rows[name] = row = [1]
+        self.put(name, row)
+        self.add_effect(row)
+        self.set(name, row, 10)
+        self.add(name, 1)
+        self.acquire("lock", name.encode(), 10, True)
+        job = self.take_job(name, name * 32, 10, 1, False)
+        assert job is not None
+        self.nack_job(job.ticket, 0, "")
+        read = self.get(name), self.page(name).items[0][1], self.job_item(job.id), self.dead_jobs(name, 1)[0].item
+        for each in row, job.item, *read:
+            each.append(2 // divisor)
+
+
+def test_the_recipes_store_copies_and_are_undone_with_the_rows() -> None:
+    machine = Everything()
+    machine.use("a", 1)
+    assert (machine.rows, [*machine._paxos_items()]) == ({"a": [1, 2]}, [[1]] * 3)
+    before = machine.digest(), [*machine.paxos.emitted]
+    with pytest.raises(ZeroDivisionError):
+        machine.use("b", 0)
+    assert (machine.digest(), machine.paxos.emitted) == before
+
+
+class Quiet(paxos.Replicated):
+    pass
+
+
+class Holder(paxos.Replicated):
+    @paxos.command
+    def nothing(self) -> None:
+        pass
 
 
 class Talker(paxos.Replicated):
@@ -91,9 +128,9 @@ class Talker(paxos.Replicated):
 @pytest.mark.parametrize("inner", ["Dict", "list[Lock]", "dict[str, Queue]", "Talker | None", "Forgetful | None"])
 def test_a_state_machine_with_events_or_a_timer_cannot_be_in_the_state(inner: str) -> None:
     def holder(hint: str) -> Any:
-        return type("Outer", (Counter,), {"__annotations__": {"inner": hint}, "__module__": __name__})()
+        return type("Outer", (Holder,), {"__annotations__": {"inner": hint}, "__module__": __name__})()
 
-    with pytest.raises(paxos.ConfigError, match="events or a timer"):
+    with pytest.raises(paxos.ConfigError, match="events or a timer" if "None" in inner else "derive your class"):
         holder(inner)._paxos_check()
     holder("list[Quiet]")._paxos_check()
 
@@ -109,25 +146,38 @@ class Sale:
 
 
 class OldShop(Dict[OldSale]):
-    unsent: list[str]
-
-    def __init__(self) -> None:
-        self.unsent = []
+    unsent: tuple[str, ...] = ()
 
     @paxos.command
     def order(self, name: str) -> None:
-        self.unsent.append(name)
+        self.unsent += (name,)
         self.set(name, OldSale(50), 1000)
 
 
 class Shop(Outbox[str], Dict[Sale]):
-    @paxos.conversion(changes=["recipes"], drops=["OldSale.percent", "unsent"])
+    @paxos.conversion(drops=["OldSale.percent", "unsent"])
     def upgrade_from_1(self, old: Any) -> None:
         self.upgrade_items(lambda sale: Sale(sale.percent / 100))
         self.set("default", Sale(0))
         for name in old.unsent:
             self.add_effect(name)
             self.touch(name, None)
+
+
+def test_a_rename_implies_no_reverse_if_the_items_may_have_changed() -> None:
+    def reverses(method: Any) -> list[str]:
+        body = {"upgrade_from_1": paxos.conversion(renames={"a": "b"})(method)}
+        return [*implied_reverses(type("Mine", (Dict,), body))]
+
+    class Empty:
+        def upgrade_from_1(self, old: Any) -> None:
+            """Only renames."""
+
+    class Converting:
+        def upgrade_from_1(self: Any, old: Any) -> None:
+            self.upgrade_items(abs)
+
+    assert (reverses(Empty.upgrade_from_1), reverses(Converting.upgrade_from_1)) == (["downgrade_to_1"], [])
 
 
 @simulate(OldShop, faults="none", seeds=1)

@@ -426,7 +426,7 @@ def test_a_waiter_does_not_trust_an_old_turn(sim_cluster: Any, joins_again: bool
         cut_off(world, lost)
         await other.execute_many([Lock.release("a", each) for each in (b"zeroth", b"first")])
         if joins_again:  # the waiter is told to confirm early, and an earlier command of it counts as its answer
-            *_, claim = world.machine(lost)._lines["a"].waiters
+            *_, claim = world.machine(lost)._lock_waiters.values()
             await other.execute(Lock.acquire("a", claim, 2, True, 1))
         await other.execute(Lock.release("a", b"second"))
         await world.sleep(2.5)

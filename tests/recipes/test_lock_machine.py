@@ -142,7 +142,7 @@ def test_the_state_machine_follows_the_model(steps: list[tuple[Any, ...]]) -> No
     while model.line:
         model.pass_time(50)
         pass_time(locks, 50)
-    assert (locks._lines, locks._entries, locks._roll_calls, locks.wake_at()) == ({}, {}, {}, None)
+    assert not (locks._lines or locks._lock_claims or locks._lock_waiters or locks._roll_calls or locks._ends)
 
 
 def test_wake_does_a_bounded_piece_and_asks_each_waiter_once() -> None:
@@ -153,9 +153,9 @@ def test_wake_does_a_bounded_piece_and_asks_each_waiter_once() -> None:
     for seconds in 1, 1:
         locks.paxos.steady += seconds
         while (due := locks.wake_at()) is not None and due <= locks.paxos.steady:
-            before = len(locks.paxos.emitted) - len(locks._entries)
+            before = len(locks.paxos.emitted) - len(locks._lock_claims)
             locks.wake()
-            assert len(locks.paxos.emitted) - len(locks._entries) <= before + PIECE + 1
+            assert len(locks.paxos.emitted) - len(locks._lock_claims) <= before + PIECE + 1
     assert len(locks.paxos.emitted) == len(dict(locks.paxos.emitted)) == 10 * PIECE - 1
     assert not locks._lines
 

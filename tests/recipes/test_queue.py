@@ -22,6 +22,7 @@ import paxos
 from cancelling import at_every_await, cancel_at
 from marks import proofs
 from nodes import book
+from paxos.machine.tables.stored import tables_in
 from paxos.recipes import Counts, DeadLetter, Dict, Lock, Queue
 from paxos.recipes.jobs import AT_ONCE, TICKET_LIFETIME
 from paxos.testing import SimCluster, simulate
@@ -42,14 +43,6 @@ class Mails(Queue[Mail]):
 
 def ticket(number: int) -> str:
     return f"{number:032}"
-
-
-def store(world: SimCluster) -> Any:
-    return world.machine(1)._jobs
-
-
-def is_empty(jobs: Any) -> bool:
-    return not (jobs.jobs or jobs.queues or jobs.holders or jobs.waiters or jobs.timers or jobs.by_time)
 
 
 # -- the state machine
@@ -164,7 +157,7 @@ def test_the_state_machine_follows_a_model(steps: list[tuple[str, str, int, int,
     for id_, job in model.jobs.items():
         assert machine.delete_job(job.queue, id_)
     pass_time(machine, model.now + TICKET_LIFETIME)
-    assert is_empty(machine._jobs)
+    assert not any(tables_in(machine).values())
 
 
 def pass_time(machine: Queue, now: float) -> int:
@@ -247,7 +240,7 @@ def test_a_cancelled_get_hides_no_job_and_uses_no_attempt(at_client: bool, delay
         await queue.put(0, delay=delay)
         async for cut in at_every_await(queue.get):
             await world.sleep(0.1)
-            assert not store(world).waiters
+            assert not world.machine(1)._job_waiters
             if cut.cancelled:
                 assert not (await queue.counts()).taken
             job = await queue.get() if cut.cancelled else cut.result
@@ -311,12 +304,12 @@ async def test_idle_workers_write_nothing_and_one_item_wakes_one(world: SimClust
     before = world.node(1).status().result()
     await world.sleep(60)
     assert world.node(1).status().result().applied == before.applied
-    waiting = set(store(world).waiters)
+    waiting = set(world.machine(1)._job_waiters)
     await Queue.on(world.node(1), "q").put(0)
     await world.sleep(2)
     assert sum(worker.done() for worker in workers) == 1
     assert world.node(1).status().result().applied <= before.applied + 3
-    assert len(waiting - set(store(world).waiters)) == 1
+    assert len(waiting - set(world.machine(1)._job_waiters)) == 1
     for worker in workers:
         worker.cancel()
     await asyncio.wait(workers)
@@ -423,9 +416,9 @@ def test_threads_share_the_work_and_keep_a_job_while_they_live(tmp_path: Path) -
         assert Counter(results) == Counter("abcdefgh")
         mails.put(Mail("long"))
         with pytest.raises(KeyboardInterrupt), Mails.on(client.group("a"), "q", attempts=1, visibility=2).job():  # noqa: PT012
-            timers = node.group("a")._calls.group.applier.by_id[0]._jobs.timers  # type: ignore[attr-defined]
-            first = max(timers.copy().values())
-            wait_until(lambda: max(timers.copy().values(), default=0) > first, "the job gets more time")
+            timers = node.group("a")._calls.group.applier.by_id[0]._job_timers  # type: ignore[attr-defined]
+            first = max(timers.values())
+            wait_until(lambda: max(timers.values(), default=0) > first, "the job gets more time")
             raise KeyboardInterrupt
         assert [letter.error for letter in mails.dead_letters()] == ["KeyboardInterrupt"]
         assert (mails.get(0.01), mails.counts()) == (None, Counts(dead=1))

@@ -83,7 +83,7 @@ async def test_a_query_cannot_add_an_effect(world: SimCluster) -> None:
 
 
 def test_the_advice_about_an_event_names_no_class_of_the_recipe() -> None:
-    with pytest.raises(paxos.EventRefused, match=r"`emits = Sent \| int`"):
+    with pytest.raises(TypeError, match=r"`emits = Sent \| int`"):
         Settings().emit("topic", 1)
 
 

@@ -70,12 +70,12 @@ def test_the_judge_of_the_logs_finds_a_group_that_holds_them_back(monkeypatch: p
 
 
 @pytest.mark.proof
-def test_the_model_of_the_tables_finds_an_effect_that_was_not_undone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_model_of_the_tables_finds_a_lost_effect(monkeypatch: pytest.MonkeyPatch) -> None:
     plan, seed = Plan(seconds=1, rate=10, groups=1, workload="service"), 20
     outcome = run(plan, seed, schedule=[])
     assert outcome.violation is None
     assert all(outcome.operations[name] for name in ("declined calls undone", "failed calls undone", "rollbacks"))
-    monkeypatch.setattr("paxos.Replicated._paxos_defer", lambda machine, action, effect=None: action())
+    monkeypatch.setattr("paxos.recipes.Outbox.add_effect", lambda machine, item: None)
     assert "a ledger has the effects" in str(run(plan, seed, schedule=[]).violation)
 
 

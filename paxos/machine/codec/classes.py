@@ -47,7 +47,7 @@ _OWN_CONTAINERS: Final = "paxos.machine.codec.ordered_set", "paxos.machine.table
 TABLE: Final = "paxos.Table"
 MISPLACED_TABLE: Final = (
     "has a table, which can only be an attribute of the state machine itself. For rows within rows, give one table a key of "
-    "two parts. Elsewhere, use a dict"
+    "two parts. For a recipe, derive your class from it. Elsewhere, use a dict"
 )
 _HEAP_TYPE, _IMMUTABLE_TYPE = 1 << 9, 1 << 8  # flags of classes
 #: Python 3.13 renamed these members of HTTPStatus. Encodings and checksums use the old names, which all versions support.

@@ -103,7 +103,10 @@ def _shown(value: object) -> str:
 
 
 class Comparison:
-    """The differences that one conversion has made. ``recipes`` has the attributes of the inherited recipes."""
+    """The differences that one conversion has made.
+
+    ``recipes`` has the attributes of the inherited recipes. They need no name, because only calls of a recipe change them.
+    """
 
     def __init__(self, changes: Changes, recipes: Collection[str]) -> None:
         self._changes, self._recipes = changes, recipes
@@ -127,7 +130,7 @@ class Comparison:
         root, title = self._changes.old[""], RECIPES if name in self._recipes else name
         self._begin(root.moved(root.fields).get(name, ""))
         self._has_table = isinstance(old, Table) or isinstance(new, Table)
-        has_rows, is_named = _has_rows(old) and _has_rows(new), title in root.named
+        has_rows, is_named = _has_rows(old) and _has_rows(new), name in root.named or name in self._recipes
         place = _Place(title, is_named, is_named and not has_rows and title != RECIPES)
         if has_rows and isinstance(old, Mapping) != isinstance(new, Mapping) and not is_dropped:
             _check_count(name, old, new)
@@ -179,7 +182,7 @@ class Comparison:
             self._row(place, f"{name}[{key!r}]", row, now)
             if self._has_table:
                 self._seen.clear()  # the next row may get the addresses of this one
-        if not common and place.is_named and (new or name in self._changes.old[""].unset):
+        if not common and name in (root := self._changes.old[""]).named and (new or name in root.unset):
             _check_count(name, old, new)
         if common < len(new):
             key = next((key for key in new if _row_of(old, key) is ABSENT), None)

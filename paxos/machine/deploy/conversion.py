@@ -22,6 +22,7 @@ from paxos.machine.codec._checksum import ChecksumWalk
 from paxos.machine.codec._objects import attributes
 from paxos.machine.codec.classes import describe, is_immutable, type_name
 from paxos.machine.codec.errors import Malformed, Undeclared, Unstorable
+from paxos.machine.codec.hints import annotated_names
 from paxos.machine.codec.ordered_set import OrderedSet
 from paxos.machine.codec.texts import brief, parts_of, path_to
 from paxos.machine.deploy.comparison import ABSENT, Comparison, Counts
@@ -30,10 +31,10 @@ from paxos.machine.deploy.old_tables import Drafts, OldTable
 from paxos.machine.deploy.route import refuse
 from paxos.machine.deploy.schema_changes import ANY, Changes, Obstacle, item_shapes, undeclared
 from paxos.machine.deploy.steps import Steps, names_of, written_names
+from paxos.machine.inspection import of_library
 from paxos.machine.state import StateSpec, next_piece
 from paxos.machine.statemachine import SnapshotReader
 from paxos.machine.tables._transaction import TRANSACTIONS
-from paxos.machine.tables.declared import of_recipes
 from paxos.machine.tables.stored import pinned, read_tables, tables_in
 from paxos.machine.tables.table import Table
 
@@ -93,6 +94,9 @@ class _Conversion:
             self._pieces, self._tables = [*iter(more, b"")], read_tables(more) if self._changes.old_tables else {}
         self._root, self._compares = self._changes.old[""], trial or bool(self._tables or tables_in(machine))
         self._stand_ins: dict[type, str] = {}
+        #: The attributes of the inherited recipes, and a function that yields their values, jobs and effects.
+        self._inherited = {name for base in filter(of_library, type(machine).__mro__) for name in annotated_names(base)}
+        self._items: Callable[[], Iterable[object]] = getattr(machine, "_paxos_items", tuple)
 
     def run(self) -> Counts:
         machine, changes, root = self._machine, self._changes, self._root
@@ -167,11 +171,13 @@ class _Conversion:
     # -- the user's method
 
     def _call(self, method: Callable[[Any, Any], object]) -> None:
-        machine, recipes = self._machine, of_recipes(type(self._machine))
-        if self._changes.items or any(type(each) is Unset for each in _within(map(vars(machine).get, recipes))):
+        machine = self._machine
+        items = self._items() if any(each.unset for each in self._changes.old.values()) else ()
+        if self._changes.items or any(type(part) is Unset for each in items for part in _within([each])):
             # upgrade_items has no way to look up an item in `old`, so it gets the items as they were.
-            fill(machine, {name: value for name, value in vars(self._as_it_was()).items() if name in recipes})
-        getattr(machine, "_paxos_before_upgrade", lambda: None)()  # recipes define this hook
+            for name, old in vars(self._as_it_was()).items():
+                if name in self._inherited and name in self._tables:
+                    getattr(machine, name).update(old)
         source = self._newer_state(*self._newer) if self._newer else self._as_it_was()
         before = self._values_of(machine)
         unset = [name for name, value in before.items() if type(value) is Unset]
@@ -316,19 +322,16 @@ class _Conversion:
             shape = after.rules.attributes.get(name) if name in self._root.named else None
             if shape and (misfit := shape.misfit(value)) and len(misfit.path) <= (name in self._root.unset):
                 raise TypeError(f"{self._step} puts {brief(misfit.value)} into {title}.{name}, which is `{shape.text}`")
-        if self._changes.items and hasattr(machine, "upgrade_items") and (shapes := item_shapes(after)):
-            machine.upgrade_items(partial(self._check_item, shapes))
-
-    def _check_item(self, shapes: list[Any], item: object) -> object:
-        if all(each.misfit(item) for each in shapes):
-            raise TypeError(
-                f"{self._step} leaves the item {brief(item)}, but {self._changes.items}. Call "
-                f"{self._target}.upgrade_items(lambda item: ...)"
-            )
-        return item
+        if self._changes.items and (shapes := item_shapes(after)):
+            for item in self._items():
+                if all(each.misfit(item) for each in shapes):
+                    raise TypeError(
+                        f"{self._step} leaves the item {brief(item)}, but {self._changes.items}. Call "
+                        f"{self._target}.upgrade_items(lambda item: ...)"
+                    )
 
     def _compare(self, untouched: list[str]) -> Counts:
-        machine, comparison = self._machine, Comparison(self._changes, of_recipes(type(self._machine)))
+        machine, comparison = self._machine, Comparison(self._changes, self._inherited)
         for name, old in self._root.moved(before := vars(self._as_it_was())).items():
             if not name.startswith("__pydantic_"):
                 comparison.attribute(name, old, old if name in untouched else getattr(machine, name, ABSENT))

@@ -99,13 +99,14 @@ def refuse(obstacles: list[Obstacle], changes: Changes, owner: type, step: str) 
         name, old, new = full_name(kind, field), changes.old[kind], changes.new_fields(kind)
         if name == RECIPES and name not in new:
             lines.append("self.upgrade_items(lambda item: ...)  # return the new form of an item")
-        elif name in changes.gone or field not in new:
+            continue
+        if name in changes.gone or field not in new:
             gone.append(name)
             continue
-        elif kind and field not in old.moved(old.fields):
+        if kind and field not in old.moved(old.fields):
             lines.append(f"...  # set {name} in each row, unless a rename fills it")
             continue
-        elif not is_filled:
+        if not is_filled:
             lines.append(f"...  # set each {name}; `old` has the stored values")
         names = names.allowing([name])
     why = f"the stored state does not convert to this code of {owner.__name__}: {'; '.join(each.why for each in obstacles)}"

@@ -276,7 +276,7 @@ class Changes:
         self.obstacles = [each for each in found if not each.kind or each.kind in inside | outside]
         #: Why the items of a recipe do not convert, or "" if they do.
         self.items = self._why_unset("each item", items, _items(after) or ANY) or self._reason(items, self._shrunk)
-        if self.items and RECIPES not in self.old[""].named:
+        if self.items and names is None:  # after a conversion, each item is checked
             self.obstacles.append(Obstacle("", RECIPES, self.items))
 
     def _read(self, key: str, text: str) -> None:

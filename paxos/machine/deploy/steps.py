@@ -18,7 +18,7 @@ F = TypeVar("F", bound=Callable[..., None])
 
 CONVERT: Final = "upgrade_from"
 REVERSE: Final = "downgrade_to"
-#: In ``changes``, this name stands for the private attributes of all recipes that a class derives from.
+#: In counts and obstacles, this name stands for the private attributes of all recipes that a class derives from.
 RECIPES: Final = "recipes"
 _NAME: Final = re.compile(rf"({CONVERT}|{REVERSE})_\d+")
 _MISSPELLED: Final = re.compile(r"(up|down)grade_?(from|to)_?v?\d*")
@@ -73,7 +73,7 @@ def conversion(
 
     :param renames: old and new names, as in ``{"Order.customer": "buyer"}``. The library moves the values, also in a rollback.
     :param changes: the names that may get another value or type. The name of a table, a dict or a list allows added and
-        removed rows, but the fields of its rows need their own names. ``"recipes"`` names the content of the inherited recipes.
+        removed rows, but the fields of its rows need their own names. The content of an inherited recipe needs no name.
     :param drops: the names whose values the new state does not get. The method can still read them from ``old``.
     :raises TypeError: an argument has another form, or the method is not a conversion.
     """
@@ -111,9 +111,11 @@ def names_of(owner: type, step: str) -> Names:
 
 def implied_reverses(owner: type) -> Iterator[str]:
     """Yields the reverses that a class need not define, because their conversions only rename."""
-    for step in methods_of(owner):
+    for step, method in methods_of(owner).items():
         names, reverse = written_names(owner, step), step.replace(CONVERT, REVERSE)
-        if names.renames and not (names.changes or names.drops or getattr(owner, reverse, None)):
+        # The content of a recipe needs no name, so any code in the method may have changed it.
+        is_unsure = method and hasattr(owner, "upgrade_items") and inspect.unwrap(method).__code__.co_names
+        if names.renames and not (names.changes or names.drops or is_unsure or getattr(owner, reverse, None)):
             yield reverse
 
 

@@ -77,7 +77,7 @@ class TableTransaction:
         """Saves the current attributes for :meth:`undo` to restore. Raises TypeError if one can change in place."""
 
     def begin(self, machine: object, defers: bool = True) -> int:
-        """Opens a transaction for this thread. If ``defers`` is false, events and effects do not wait for its commit."""
+        """Opens a transaction for this thread. If ``defers`` is false, events do not wait for its commit."""
 
     def commit(self, machine: object) -> int:
         """Stores the rows, and runs the deferred actions. After an exception, call :meth:`undo`."""
@@ -92,5 +92,5 @@ class TableTransaction:
     def ask(self, function: Callable[..., _T], machine: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> _T:
         """Calls a query as a method."""
 
-    def defer(self, action: Callable[[], object], effect: object = None) -> None:
-        """Calls a function after the commit, or at once outside of a command. Raises TypeError if ``effect`` is not storable."""
+    def defer(self, action: Callable[[], object]) -> None:
+        """Calls a function after the commit, or at once outside of a command."""

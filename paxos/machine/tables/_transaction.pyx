@@ -532,12 +532,8 @@ cdef class TableTransaction:
             raise
         return result
 
-    def defer(self, action, effect=None):
+    def defer(self, action):
         if self.is_open() and self.deferred is not None:
-            try:
-                self.codec.write_row(<PyObject *>effect, None)
-            except Unstorable as error:
-                raise TypeError(f"the effect {type(effect).__name__}{path_to(error.value, effect)} {error}") from None
             self.deferred.append(action)
             self.changes += 1
         else:

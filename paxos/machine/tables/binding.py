@@ -10,10 +10,10 @@ from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import describe, is_table, object_annotations
 from paxos.machine.codec.row_codec import RowCodec
 from paxos.machine.declarations import rules_of
-from paxos.machine.inspection import of_library, of_recipe
 from paxos.machine.methods import in_transaction
+from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, TableTransaction
-from paxos.machine.tables.declared import can_undo, key_hint, key_type, of_recipes, row_hint, text_of
+from paxos.machine.tables.declared import can_undo, key_hint, key_type, row_hint, text_of
 from paxos.machine.tables.row_shapes import RowShapes
 from paxos.machine.tables.table import Table
 
@@ -51,7 +51,7 @@ def bind(machine: object) -> bool:
     except TypeError:
         return _has_tables(type(machine))  # False, or it raises: without a table, the node reports the mistake
     rules, description = rules_of(owner), describe(owner)
-    transaction = TableTransaction(RowCodec(rules.rows), description.transient | of_recipes(owner))
+    transaction = TableTransaction(RowCodec(rules.rows), description.transient | {"__orig_class__"})
     for name, shape in _row_shapes(owner).items():
         keys, codec = key_hint(rules.hints[name]), RowCodec(rules.rows)
         store = RowStore(transaction, f"{owner.__name__}.{name}", key_type(keys), text_of(keys), codec, shape)
@@ -70,5 +70,5 @@ def _forget(id_: int) -> None:
 @cached
 def _wrap(base: type, name: str) -> None:
     """Wraps an undecorated method in a transaction, so it can change rows in place, even in a unit test."""
-    if inspect.isfunction(method := vars(base)[name]) and (of_recipe(base) or not of_library(base)):
+    if inspect.isfunction(method := vars(base)[name]) and base is not StateMachine:
         setattr(base, name, in_transaction(method, is_query=False))

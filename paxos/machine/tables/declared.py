@@ -23,7 +23,7 @@ from paxos.machine.codec.classes import (
     object_annotations,
     own_classes,
 )
-from paxos.machine.codec.hints import alias_value, annotated_names, choices_of, is_alias
+from paxos.machine.codec.hints import alias_value, choices_of, is_alias
 from paxos.machine.codec.ordered_set import FrozenOrderedSet
 from paxos.machine.deploy.bytecode import uses_of_self
 from paxos.machine.inspection import of_library
@@ -69,15 +69,6 @@ def key_type(hint: Any) -> Any:
     return CODES.get(classes.pop()) if len(classes) == 1 else None
 
 
-def of_recipes(owner: type) -> frozenset[str]:
-    """Returns the attributes that a class inherits from the library's recipes and SQL bases."""
-    return frozenset(name for base in _recipes(owner) for name in annotated_names(base))
-
-
-def _recipes(owner: type) -> list[type]:
-    return [base for base in owner.__mro__ if base.__module__.startswith(("paxos.recipes.", "paxos.sql."))]
-
-
 def table_shape(annotations: Annotations, hint: Any, site: AnnotationSite) -> Shape:
     """Like :meth:`Annotations.shape`, but for an attribute that is a table."""
     return Shape(f"{TABLE}[{', '.join(annotations.shape(each, site).text for each in get_args(_bare(hint)))}]")
@@ -85,11 +76,14 @@ def table_shape(annotations: Annotations, hint: Any, site: AnnotationSite) -> Sh
 
 def check_tables(owner: type) -> None:
     """Raises TypeError if a class has tables but breaks the rules for them."""
-    mistake = None
+    mistake, recipes = None, [base.__name__ for base in owner.__mro__ if base.__module__.startswith("paxos.recipes.")]
     # A forward reference may not resolve yet. The first use of the class checks again, and reports any that remain.
     with contextlib.suppress(TypeError):
         if tables := [name for name, hint in object_annotations(owner).items() if is_table(hint)]:
-            mistake = next(_mistakes_in(owner, f"{owner.__name__} has the table {tables[0]}"), None)
+            title = "has tables" if recipes else f"has the table {tables[0]}"
+            mistake = next(_mistakes_in(owner, f"{owner.__name__} {title}"), None)
+    if mistake is not None and recipes:
+        mistake += f". The recipe {recipes[0]} keeps its data in tables, so its subclasses follow the rules for tables"
     if mistake is not None:
         raise TypeError(mistake)
 
@@ -99,9 +93,9 @@ def can_undo(owner: type, stored: Collection[type]) -> bool:
 
     All nodes and frozen copies must agree. So only code that the checksum of the class covers may decide.
     """
-    if owner in _recipes(owner) or any(_mistakes_in(owner, "")):
+    if any(_mistakes_in(owner, "")):
         return False
-    own = {name: hint for name, hint in object_annotations(owner).items() if name not in of_recipes(owner)}
+    own = object_annotations(owner)
     hints = [hint for name, hint in own.items() if not is_transient(hint) and not _library_defines(owner, name)]
     return not any(_is_mutable(hint, [], stored) for hint in hints) and not _has_other_attributes(owner, own)
 
@@ -111,16 +105,15 @@ def _library_defines(owner: type, name: str) -> bool:
 
 
 def _has_other_attributes(owner: type, annotated: Collection[str]) -> bool:
-    """Whether the commands, the constructor or a hook may change an attribute without an annotation, or one of a recipe."""
+    """Whether the commands, the constructor or a hook may change an attribute without an annotation."""
     members = [each for base in own_classes(owner) if not of_library(base) for each in vars(base).items()]
-    beyond = {"__dict__", *of_recipes(owner), *(name for base in _recipes(owner) for name in _commands(base))}
     reached = [name for name, _ in members if _library_defines(owner, name) or name == "__post_init__"]
     reached += [name for base in own_classes(owner) if not of_library(base) for name in _commands(base)]
     for member in (member for wanted in reached for name, member in members if name == wanted):  # `reached` grows
         methods = (member.fget, member.fset) if isinstance(member, property) else [*_layers(member)]
         for name, assigns in [use for each in methods if inspect.isfunction(each) for use in uses_of_self(each)]:
             is_property = isinstance(inspect.getattr_static(owner, name, None), property)
-            if name in beyond or (assigns and name not in annotated and not is_property):
+            if name == "__dict__" or (assigns and name not in annotated and not is_property):
                 return True
             if name not in reached:
                 reached.append(name)
@@ -139,8 +132,8 @@ def _commands(base: type) -> list[str]:
 
 
 def _mistakes_in(owner: type, title: str) -> Iterator[str]:
-    for base in _recipes(owner):
-        if base.__name__ not in ("Outbox", "JobMachine", "Recipe"):
+    for base in owner.__mro__:
+        if base.__module__.startswith("paxos.sql."):
             yield (
                 f"{title}, but the changes of its base {base.__name__} could not be undone. Remove this base, and give the "
                 f"group two state machines: `state_machine={{0: {owner.__name__}, 1: {base.__name__}}}`"
@@ -151,7 +144,7 @@ def _mistakes_in(owner: type, title: str) -> Iterator[str]:
         if vars(base).get("__slots__"):
             yield f"{title}, so it must be an ordinary class: no pydantic model, and no class with slots"
     for name, hint in object_annotations(owner).items():
-        if name not in of_recipes(owner) and not hasattr(StateMachine, name):
+        if not hasattr(StateMachine, name):
             yield from _mistakes_of_attribute(owner, name, hint)
 
 

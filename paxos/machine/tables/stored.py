@@ -8,7 +8,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from paxos.machine.codec.class_codec import ClassCodec
+from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.row_codec import Form, RowCodec
+from paxos.machine.codec.texts import path_to
 from paxos.machine.tables._keys import CODES, DOTS, decode_key
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, store_of
@@ -56,6 +58,17 @@ def tables_in(machine: object) -> Mapping[str, Table[Any, Any]]:
 
 def stores_in(machine: object) -> dict[str, RowStore]:
     return {name: store_of(table) for name, table in tables_in(machine).items()}
+
+
+def copy_for(table: Table[Any, Any], item: object) -> Any:
+    """Returns a copy of an item, as the table would store it and read it back. Raises TypeError if it cannot be stored."""
+    if item is None or type(item) in (str, int, bytes, float, bool):
+        return item
+    codec = store_of(table).codec
+    try:
+        return codec.decode_row(codec.encode_row(item))
+    except Unstorable as error:
+        raise TypeError(f"the item {type(item).__name__}{path_to(error.value, item)} {error}") from None
 
 
 def checksums_in(machine: object) -> dict[str, int]:

@@ -453,9 +453,11 @@ def test_some_exceptions_stop_the_node(code: Any, lacks: str, call: Any, error: 
     sim.play(story)
 
 
+WOKEN: set[float] = set()  # the times of all nodes; a `wake` that raises leaves nothing in the state
+
+
 class Sleeper(Dict[int]):
     bug: str = ""
-    woken: tuple[float, ...] = ()
 
     def __init__(self, lacks: str = "") -> None:
         pass
@@ -470,13 +472,14 @@ class Sleeper(Dict[int]):
 
     @override
     def wake(self) -> None:
-        self.woken += (self.paxos.steady,)
+        WOKEN.add(self.paxos.steady)
         raise KeyError
 
 
 @pytest.mark.parametrize("bug", ["wake", "wake_at"])
 def test_a_timer_that_raises_pauses_and_those_of_recipes_go_on(bug: str) -> None:
     sim = Banks("", "", "", code=Sleeper)
+    WOKEN.clear()
 
     async def story() -> None:
         await sim[1].execute(Sleeper.plant(bug))
@@ -489,7 +492,7 @@ def test_a_timer_that_raises_pauses_and_those_of_recipes_go_on(bug: str) -> None
         await sim.sleep(1.5)
         assert Dict.wake_at(sim.machine(1)) is None
         assert await sim.stopped() == []
-        pauses = [round(after - before) for before, after in itertools.pairwise(sim.machine(follower).woken)]
+        pauses = [round(after - before) for before, after in itertools.pairwise(sorted(WOKEN))]
         assert pauses == ([1, 2, 4, 8] if bug == "wake" else [])
         assert f"Sleeper.{bug} has raised KeyError" in sim.alarmed("command-failed")[1].text
         assert (await sim[1].status()).chosen < 40

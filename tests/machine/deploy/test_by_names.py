@@ -18,7 +18,8 @@ from paxos.machine.deploy.conversion import convert
 from paxos.machine.deploy.route import check_conversion
 from paxos.machine.deploy.schema import schema_of
 from paxos.machine.deploy.steps import Steps
-from paxos.machine.state import state_of
+from paxos.machine.state import state_of, write_pieces
+from paxos.machine.tables.stored import pinned, write_tables
 from two_releases import modules
 
 
@@ -59,6 +60,7 @@ class Deployment:
     def gives(self, claim: str) -> None:
         self.check()
         self.before.write(self.serving, written := io.BytesIO())
+        write_tables(pinned(self.serving), lambda stream: write_pieces(written, stream))
         digest = checksum(self.serving)
         made = [self.convert(), self.convert(io.BytesIO(written.getvalue()))]
         assert (checksum(made[0]), checksum(self.serving)) == (checksum(made[1]), digest)
@@ -215,7 +217,7 @@ CONVERTED = {
     "renamed in items": (
         ITEMS,
         "m.set('k', A(1)); m.set('l', A(2))",
-        "renames={'A.a': 'b'}, changes=['recipes'] => self.delete('l')",
+        "renames={'A.a': 'b'} => self.delete('l')",
         "m.page('').items == [('k', A(1))]",
     ),
     "given up": (machine("«a→b»: int = 0"), "m.a = 1", "drops=['a'] => pass", "vars(m) == {}"),

@@ -234,7 +234,7 @@ SLIPS = {
         fill="self.x.update({2**60: 1, 2**60 + 1: 2})",
     ),
     "the items of a recipe stay": case(
-        "leaves the item 1", "changes=['recipes']", "...", state="", base="Dict[«int→str»]", fill="self.set('k', 1)"
+        "leaves the item 1", "", "...", state="", base="Dict[«int→str»]", fill="self.set('k', 1)"
     ),
 }
 
@@ -273,7 +273,7 @@ UNNAMED = {
     ),
     "the same in a recipe": case(
         "Order.paid",
-        "changes=['recipes']",
+        "",
         "self.upgrade_items(lambda item: Order(item.a))",
         state="",
         base="Queue[Order]",

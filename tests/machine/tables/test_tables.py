@@ -33,7 +33,8 @@ import paxos
 from paxos.machine.replicated import report_writes_to
 from paxos.machine.tables._transaction import store_of
 from paxos.machine.tables.stored import checksums_in
-from paxos.recipes import Outbox, Queue
+from paxos.recipes import Outbox
+from paxos.sql import Database
 
 
 class Color(enum.StrEnum):
@@ -434,13 +435,13 @@ class Mailing(Outbox[Money]):
         self.rows["a"] = 6 // divisor
 
 
-def test_an_effect_waits_for_the_commit() -> None:
+def test_an_effect_is_undone_with_its_command() -> None:
     mailing = Mailing()
     mailing.send(1)
     for arguments in (0,), (2, "soon"), (3, 0, {1}):
         with pytest.raises((ZeroDivisionError, TypeError)):
             mailing.send(*arguments)
-    assert (len(mailing._jobs.jobs), mailing.rows) == (1, {"a": 6})
+    assert (len(mailing._jobs), mailing.rows) == (1, {"a": 6})
 
 
 # -- classes
@@ -467,8 +468,8 @@ def test_the_definition_refuses_an_attribute(hint: Any, text: str) -> None:
 
 
 def test_the_definition_refuses_other_storage() -> None:
-    with pytest.raises(TypeError, match=r"state_machine=\{0: Mine, 1: Queue\}"):
-        defined({}, Queue)
+    with pytest.raises(TypeError, match=r"state_machine=\{0: Mine, 1: Database\}"):
+        defined({}, Database)
     for name in "snapshot", "open_files":
         with pytest.raises(TypeError, match=f"Remove Mine.{name}"):
             defined({}, **{name: override(lambda self, other: None)})

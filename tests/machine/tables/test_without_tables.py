@@ -49,6 +49,8 @@ UNDONE = [
     ("def unused(self): self.x = []",),  # a frozen copy lacks it
     ("@paxos.query\ndef show(self) -> dict: return vars(self)",),  # a query changes without an upgrade
     ("", "", "self.add_effect(1)", "paxos.recipes.Outbox[int]"),
+    ("", "", "pass", "paxos.recipes.Counter"),
+    ("", "", "self.void_ticket('', '', True)", "paxos.recipes.Outbox[int]"),
     ("", "@dataclass"),
     *[("x: Order | None = None", f"{each} a: int", "self.x = Order(a=1)") for each in FROZEN],
 ]
@@ -71,8 +73,6 @@ KEPT = [
     ("x = 0", "", "self.x += 1"),
     ("def wake_at(self): ...\ndef wake(self): self.x = []",),
     *[("", "", each) for each in ("self.x = []", "setattr(self, 'x', [])", "self.__dict__['x'] = []")],
-    ("", "", "pass", "paxos.recipes.Counter"),
-    ("", "", "self.void_ticket('', '', True)", "paxos.recipes.Outbox[int]"),
 ]
 
 

@@ -501,7 +501,6 @@ class Mailer(Outbox[str]):
 
 @follows(Mailer)
 class NewMailer(Mailer):
-    @paxos.conversion(changes=["recipes"])
     def upgrade_from_1(self, old: Any) -> None:
         self.upgrade_items(lambda item: f"+{item}")
         self.add_effect("converted")
