@@ -142,7 +142,7 @@ def test_the_state_machine_follows_the_model(steps: list[tuple[Any, ...]]) -> No
     while model.line:
         model.pass_time(50)
         pass_time(locks, 50)
-    assert not (locks._lines or locks._lock_claims or locks._lock_waiters or locks._roll_calls or locks._ends)
+    assert not any([locks._lines, locks._lock_claims, locks._lock_waiters, locks._roll_calls, locks._ends])
 
 
 def test_wake_does_a_bounded_piece_and_asks_each_waiter_once() -> None:
