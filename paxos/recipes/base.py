@@ -56,6 +56,8 @@ class Recipe(Replicated):
 
     def _item_bytes(self, value: object) -> float:
         """Returns the approximate size of a value in an event or in an answer, in bytes."""
+        if type(value) is bytes or (type(value) is str and value.isascii()):
+            return len(value)
         try:
             return len(type(self)._carry(value).data)
         except InvalidValue:  # a command of a subclass has made a value that is not valid as an argument
@@ -69,9 +71,11 @@ class Recipe(Replicated):
 def schedule(times: Table[K, float], order: Table[tuple[float, K], None], key: K, at: float | None) -> None:
     """Sets or removes the time of a key. ``order`` has the same content as ``times``, but the earliest time comes first."""
     if (before := times.get(key)) is not None:
-        del times[key], order[before, key]
+        del order[before, key]
     if at is not None:
         times[key], order[at, key] = at, None
+    elif before is not None:
+        del times[key]
 
 
 def named_classes(owner: type, recipe: type) -> Iterator[type]:

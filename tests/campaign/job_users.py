@@ -15,7 +15,8 @@ from campaign.scene import KIND, NEVER, NOTICED_WITHIN, PASSING, Scene
 from paxos import Members, Node
 from paxos.api.group import Group
 from paxos.errors import ChangeRefused, NodeClosed, NotAvailable, Refused
-from paxos.machine.commands import Table, command, query
+from paxos.machine.commands import command, query
+from paxos.machine.tables.table import Table
 from paxos.recipes import AsyncQueue, Counts, Effect, Job, Outbox, Queue, run_outbox
 
 __all__ = ["Handlers", "Shop", "Workers"]

@@ -31,6 +31,22 @@ DICT: Final[tuple[Mutant, ...]] = (
     _mutant(
         "dict-revives-a-key", "51: a command finds a key that is due", "_lives", "self._is_due(key)", "False", _MANY
     ),
+    Mutant(
+        "dict-keeps-an-alias",
+        "51: a stored value changes without an event",
+        "recipes/dictionary.py:set",
+        "copy_for(self._entries, value)",
+        "value",
+        hunt="test recipes/test_bases.py::test_the_recipes_store_copies_and_are_undone_with_the_rows",
+    ),
+    Mutant(
+        "dict-returns-an-alias",
+        "51: a reader changes a stored value without an event",
+        "recipes/base.py:_hand_out",
+        "id(self) in ANSWERING",
+        "True",
+        hunt="test recipes/test_bases.py::test_the_recipes_store_copies_and_are_undone_with_the_rows",
+    ),
     _mutant(
         "dict-page-shows-later-changes",
         "51: a later page shows changes whose events follow",

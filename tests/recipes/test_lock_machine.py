@@ -160,6 +160,17 @@ def test_wake_does_a_bounded_piece_and_asks_each_waiter_once() -> None:
     assert not locks._lines
 
 
+def test_the_locks_take_turns_in_roll_calls() -> None:
+    locks = Lock()
+    for name, count in ("", 2 * PIECE), ("short", 4):
+        for each in range(count):
+            locks.acquire(name, b"%d" % each, 1, True)
+    locks.paxos.steady = 1
+    locks.wake()
+    assert locks.grant("short", b"3") is not None
+    assert locks.grant("", b"%d" % PIECE) is None
+
+
 def test_after_a_brief_holder_the_next_waiter_confirms_early() -> None:
     locks = Lock()
     for claim in b"abcd":

@@ -92,9 +92,12 @@ def _limits(extras: tuple[Any, ...]) -> Iterator[tuple[str, Any]]:
 def _allows(limits: list[tuple[str, Any]]) -> Callable[[Any], bool]:
     def allows(value: object) -> bool:
         try:
-            return value is None or all([_LIMITS[name](value, limit) for name, limit in limits])
+            for name, limit in limits:  # all() would take twice as long, in each call of a recipe
+                if value is not None and not _LIMITS[name](value, limit):
+                    return False
         except (TypeError, AttributeError, ArithmeticError):
             return False
+        return True
 
     return allows
 

@@ -472,7 +472,7 @@ class Sleeper(Dict[int]):
 
     @override
     def wake(self) -> None:
-        WOKEN.add(self.paxos.steady)
+        WOKEN.add(self.paxos.steady)  # paxos: allow
         raise KeyError
 
 

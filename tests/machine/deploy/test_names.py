@@ -156,6 +156,25 @@ SOUND = {
         base="Dict[Order]",
         fill="self.set('k', Order(1, True))",
     ),
+    "the same with more items than a transaction holds, in two recipes": case(
+        "m.get('k') == Order('-1') and m.job_item(1) == Order('0', True)",
+        "changes=['Order.a']",
+        "self.upgrade_items(lambda item: Order(str(item.a), item.paid, text=item.text))",
+        "old.upgrade_items(lambda item: old.Order(int(item.a), item.paid, text=item.text))",
+        fields="a: «int→str»; text: str = field(default='', kw_only=True, compare=False)",
+        state="",
+        base="Dict[Order], Queue[Order]",
+        fill="self.set('k', Order(-1), 5)\nfor n in range(20): self.put('q', Order(n, True, text='x' * 100_000), n)",
+    ),
+    "a new type of items needs no name": case(
+        "m.get('k') == '1'",
+        "",
+        "self.upgrade_items(str)",
+        "old.upgrade_items(int)",
+        state="",
+        base="Dict[«int→str»]",
+        fill="self.set('k', 1)",
+    ),
 }
 
 
