@@ -227,6 +227,7 @@ class JobMachine(Recipe, Generic[T]):
     @command
     def delete_job(self, name: Name, job: int) -> bool:
         """Deletes a job from a queue, whatever its state. Returns whether the job existed."""
+        job = int(job)  # a bool is a valid argument, but no valid key
         found = job in self._jobs and self._jobs[job].queue == name
         if found:
             self._detach(job)
@@ -237,7 +238,7 @@ class JobMachine(Recipe, Generic[T]):
     @command
     def retry_job(self, name: Name, job: int) -> bool:
         """Requeues a dead letter, and resets its attempt count. Returns False if the job is not a dead letter of this queue."""
-        found = job in self._jobs and self._dead_jobs.get((name, self._jobs[job].place)) == job
+        found = (job := int(job)) in self._jobs and self._dead_jobs.get((name, self._jobs[job].place)) == job
         if found:
             self._detach(job).attempts = 0
             self._offer(job, 0)
@@ -266,7 +267,7 @@ class JobMachine(Recipe, Generic[T]):
     @query
     def job_item(self, job: int) -> Any:
         """Returns the item of a job, or None if the job is gone."""
-        return self._item_of_job(job)
+        return self._item_of_job(int(job))
 
     @query
     def ticket_holds(self, ticket: Ticket) -> tuple[int, int] | None:

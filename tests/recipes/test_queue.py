@@ -168,6 +168,10 @@ def pass_time(machine: Queue, now: float) -> int:
     return wakes
 
 
+def test_a_bool_as_an_id_fails_no_command() -> None:
+    assert not any([Queue().delete_job("q", True), Queue().retry_job("q", True), Queue().job_item(True)])
+
+
 def test_many_timers_are_handled_in_pieces() -> None:
     machine = Queue()
     for number in range(10 * AT_ONCE):
