@@ -160,8 +160,8 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
         "newest-waiter-first",
         "liveness: the last waiter gets a lock first",
         "recipes/lock.py:_hand_over",
-        "popitem(last=False)",
-        "popitem(last=True)",
+        "prefix=(name,)",
+        "prefix=(name,), reverse=True",
     ),
     _lock(
         "next-holder-not-told",
