@@ -46,6 +46,9 @@ class Recipe(Replicated):
         for recipe in _recipes(type(self), "_upgrade_items"):
             recipe._upgrade_items(self, convert)
 
+    def _upgrade_items(self, convert: Callable[[Any], object]) -> None:
+        """Converts the items of one recipe."""
+
     def _paxos_items(self) -> Iterator[object]:
         """Yields the items of all recipes, for the checks of a conversion. A recipe adds its own to those of ``super()``."""
         return iter(())

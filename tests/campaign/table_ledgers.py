@@ -136,6 +136,7 @@ class TableLedger(AnyNewTableLedger, Outbox[Entry]):
 
     def entries(self) -> list[Entry]:
         entries = super().entries()
+        _expect("effects", [*self._job_items.values()], entries)
         _expect("declared index", [*self.by_request], sorted((each.request, each.place) for each in entries))
         return entries
 
@@ -152,10 +153,6 @@ class TableLedger(AnyNewTableLedger, Outbox[Entry]):
     def note(self, request: str, payload: bytes) -> Entry:
         self.add_effect(entry := super().note(request, payload))
         return entry
-
-    def entries(self) -> list[Entry]:
-        _expect("effects", [*self._job_items.values()], entries := super().entries())
-        return entries
 
 
 @dataclass
