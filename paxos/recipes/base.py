@@ -6,7 +6,6 @@ import inspect
 import math
 import typing
 from collections.abc import Callable, Iterator
-from types import FunctionType
 from typing import Any, Final, TypeVar
 
 from paxos import InvalidValue, Replicated, Table, query
@@ -106,8 +105,9 @@ def _own(kind: type, method: str) -> Any:
 
 def _private_names(kind: type) -> set[str]:
     """Returns the private names that a class defines, or that its methods assign."""
-    methods = [inspect.unwrap(each) for each in vars(kind).values() if isinstance(each, FunctionType | Declaration)]
-    assigned = [name for each in filter(inspect.isfunction, methods) for name, assigns in uses_of_self(each) if assigns]
+    members = [each.function if isinstance(each, Declaration) else each for each in vars(kind).values()]
+    methods = filter(inspect.isfunction, map(inspect.unwrap, filter(inspect.isfunction, members)))
+    assigned = [name for each in methods for name, assigns in uses_of_self(each) if assigns]
     names = {*vars(kind), *annotated_names(kind), *assigned}
     return {name for name in names if name.startswith("_") and not name.startswith("__")} - _SHARED
 
