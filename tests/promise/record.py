@@ -24,7 +24,8 @@ def anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
 
 def record(folder: Path) -> None:
     folder.mkdir()  # the files of a release are never made again
-    last_checkpoints.SMALL = 0  # later releases must read the log, so the close makes no checkpoint
+    # Later releases must read the log, so the close makes no checkpoint.
+    last_checkpoints._needs_checkpoint = lambda group: False
     with TemporaryDirectory() as scratch:
         with running(Path(scratch, "1"), 1, {1: f"127.0.0.1:{free_port()}"}) as (node, serve):
             noted = fill(node, serve)
