@@ -21,18 +21,31 @@ def _mutant(name: str, rule: str, function: str, old: str, new: str, test: str) 
 
 DICT: Final[tuple[Mutant, ...]] = (
     _mutant(
-        "dict-shows-a-due-key", "51: a read shows a key until it is removed", "get", "self._is_due(key) or ", "", _MANY
+        "dict-shows-a-due-key",
+        "51: a read shows a key until it is removed",
+        "_is_shown",
+        "self._is_due(key) or ",
+        "",
+        _MANY,
     ),
     _mutant(
         "dict-revives-a-key", "51: a command finds a key that is due", "_lives", "self._is_due(key)", "False", _MANY
     ),
-    _mutant(
-        "dict-restore-forgets-timers",
-        "51: a restore does not rebuild the order of the deadlines",
-        "after_restore",
-        "zip(self._deadlines.values(), self._deadlines, strict=True)",
-        "",
-        _MODEL,
+    Mutant(
+        "dict-keeps-an-alias",
+        "51: a stored value changes without an event",
+        "recipes/dictionary.py:set",
+        "copy_for(self._entries, value)",
+        "value",
+        hunt="test recipes/test_bases.py::test_the_recipes_store_copies_and_are_undone_with_the_rows",
+    ),
+    Mutant(
+        "dict-returns-an-alias",
+        "51: a reader changes a stored value without an event",
+        "recipes/base.py:_hand_out",
+        "id(self) in ANSWERING",
+        "True",
+        hunt="test recipes/test_bases.py::test_the_recipes_store_copies_and_are_undone_with_the_rows",
     ),
     _mutant(
         "dict-page-shows-later-changes",

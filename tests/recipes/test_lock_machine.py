@@ -142,7 +142,7 @@ def test_the_state_machine_follows_the_model(steps: list[tuple[Any, ...]]) -> No
     while model.line:
         model.pass_time(50)
         pass_time(locks, 50)
-    assert (locks._lines, locks._entries, locks._roll_calls, locks.wake_at()) == ({}, {}, {}, None)
+    assert not any([locks._lines, locks._lock_claims, locks._lock_waiters, locks._roll_calls, locks._ends])
 
 
 def test_wake_does_a_bounded_piece_and_asks_each_waiter_once() -> None:
@@ -153,11 +153,22 @@ def test_wake_does_a_bounded_piece_and_asks_each_waiter_once() -> None:
     for seconds in 1, 1:
         locks.paxos.steady += seconds
         while (due := locks.wake_at()) is not None and due <= locks.paxos.steady:
-            before = len(locks.paxos.emitted) - len(locks._entries)
+            before = len(locks.paxos.emitted) - len(locks._lock_claims)
             locks.wake()
-            assert len(locks.paxos.emitted) - len(locks._entries) <= before + PIECE + 1
+            assert len(locks.paxos.emitted) - len(locks._lock_claims) <= before + PIECE + 1
     assert len(locks.paxos.emitted) == len(dict(locks.paxos.emitted)) == 10 * PIECE - 1
     assert not locks._lines
+
+
+def test_the_locks_take_turns_in_roll_calls() -> None:
+    locks = Lock()
+    for name, count in ("", 2 * PIECE), ("short", 4):
+        for each in range(count):
+            locks.acquire(name, b"%d" % each, 1, True)
+    locks.paxos.steady = 1
+    locks.wake()
+    assert locks.grant("short", b"3") is not None
+    assert locks.grant("", b"%d" % PIECE) is None
 
 
 def test_after_a_brief_holder_the_next_waiter_confirms_early() -> None:

@@ -156,6 +156,25 @@ SOUND = {
         base="Dict[Order]",
         fill="self.set('k', Order(1, True))",
     ),
+    "the same with more items than a transaction holds, in two recipes": case(
+        "m.get('k') == Order('-1') and m.job_item(1) == Order('0', True)",
+        "changes=['Order.a']",
+        "self.upgrade_items(lambda item: Order(str(item.a), item.paid, text=item.text))",
+        "old.upgrade_items(lambda item: old.Order(int(item.a), item.paid, text=item.text))",
+        fields="a: «int→str»; text: str = field(default='', kw_only=True, compare=False)",
+        state="",
+        base="Dict[Order], Queue[Order]",
+        fill="self.set('k', Order(-1), 5)\nfor n in range(20): self.put('q', Order(n, True, text='x' * 100_000), n)",
+    ),
+    "a new type of items needs no name": case(
+        "m.get('k') == '1'",
+        "",
+        "self.upgrade_items(str)",
+        "old.upgrade_items(int)",
+        state="",
+        base="Dict[«int→str»]",
+        fill="self.set('k', 1)",
+    ),
 }
 
 
@@ -234,7 +253,7 @@ SLIPS = {
         fill="self.x.update({2**60: 1, 2**60 + 1: 2})",
     ),
     "the items of a recipe stay": case(
-        "leaves the item 1", "changes=['recipes']", "...", state="", base="Dict[«int→str»]", fill="self.set('k', 1)"
+        "leaves the item 1", "", "...", state="", base="Dict[«int→str»]", fill="self.set('k', 1)"
     ),
 }
 
@@ -273,7 +292,7 @@ UNNAMED = {
     ),
     "the same in a recipe": case(
         "Order.paid",
-        "changes=['recipes']",
+        "",
         "self.upgrade_items(lambda item: Order(item.a))",
         state="",
         base="Queue[Order]",
