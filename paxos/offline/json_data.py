@@ -151,7 +151,7 @@ def part_of(value: object, path: Sequence[str]) -> object:
         else:
             has = f"the length {len(level)}, and counts from 0" if isinstance(level, list) else "no parts"
             if isinstance(level, dict) and level:
-                has = listed([f"{name!r:.80}" for name in level])
+                has = listed([f"{name!r:.80}" for name in sorted(level, key=lambda name: name.startswith("_"))])
             raise ConfigError(f"{problem}. It has {has}")
     return value
 

@@ -12,6 +12,7 @@ from paxos import InvalidValue, Replicated, Table, query
 from paxos.machine._calls import ANSWERING
 from paxos.machine.codec.hints import annotated_names, choices_of
 from paxos.machine.deploy.bytecode import uses_of_self
+from paxos.machine.inspection import of_library
 from paxos.machine.methods import Declaration
 from paxos.machine.tables.stored import copy_for
 
@@ -41,9 +42,19 @@ class Recipe(Replicated):
 
         The items come filled in, like rows. But if a field does not convert by itself, ``convert`` gets the items as ``old`` has
         them, and must build new ones. Watches are not notified.
+
+        :raises TypeError: ``convert`` returns None for an item. A forgotten ``return`` would otherwise erase all items.
         """
+
+        def checked(item: object) -> object:
+            if (new := convert(item)) is None and item is not None:
+                raise TypeError(
+                    f"upgrade_items got None for the item {item!r:.100}. Return each item, also an unchanged one"
+                )
+            return new
+
         for recipe in _recipes(type(self), "_upgrade_items"):
-            recipe._upgrade_items(self, convert)
+            recipe._upgrade_items(self, checked)
 
     def _upgrade_items(self, convert: Callable[[Any], object]) -> None:
         """Converts the items of one recipe."""
@@ -119,6 +130,16 @@ def _check_names(kind: type) -> None:
             if both := (_private_names(recipe) | _private_names(Recipe)) & _private_names(other):
                 raise TypeError(
                     f"{other.__name__} has {min(both)}, which {recipe.__name__} needs for itself. Use another name"
+                )
+    for recipe in [each for each in kind.__mro__ if of_library(each)]:
+        for name in [name for name, each in vars(recipe).items() if isinstance(each, Declaration)]:
+            found = inspect.getattr_static(kind, name)
+            is_meant = any(hasattr(each, "__override__") for each in (found, getattr(found, "function", None)))
+            is_attribute = any(name in annotated_names(each) for each in kind.__mro__)
+            if is_attribute or not (found is None or found is vars(recipe)[name] or is_meant):
+                raise TypeError(
+                    f"{kind.__name__}.{name} would replace {recipe.__name__}.{name}, which that recipe calls. Use another name. "
+                    "If you mean to replace it, mark your method with @override"
                 )
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import pytest
+from typing_extensions import override
 
 import paxos
 from paxos.machine.deploy.steps import implied_reverses
@@ -197,3 +198,22 @@ async def test_a_conversion_converts_values_and_calls_commands(world: SimCluster
     assert await Shop.on(client).items() == [("default", Sale(0)), ("tea", Sale(0.5))]
     await client.close()
     await sending
+
+
+def test_a_forgotten_return_erases_no_item() -> None:
+    (queue := Queue()).put("a", None)
+    queue.upgrade_items(lambda item: None)
+    job = queue.put("a", [2, 1])
+    with pytest.raises(TypeError, match=r"None for the item \[2, 1\]"):
+        queue.upgrade_items(lambda item: item and [*item].sort())
+    assert queue.job_item(job) == [2, 1]
+
+
+def test_a_call_of_a_recipe_is_replaced_only_on_purpose() -> None:
+    def get(self: Any, key: str) -> None: ...
+
+    for body in {"get": paxos.query(get)}, {"__annotations__": {"get": paxos.Table[str, int]}}:
+        with pytest.raises(TypeError, match=r"Desk\.get would replace Dict\.get"):
+            type("Desk", (Dict,), body)
+    type("Desk", (Dict,), {"get": override(paxos.query(get)), "touch": None})
+    type("Desk", (Dict,), {"get": paxos.query(override(get))})

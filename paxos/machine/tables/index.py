@@ -138,9 +138,8 @@ class IndexView(SortedMapping[Any, V]):
     def _span(self, key: Any) -> tuple[bytes, bytes | None]:
         spec = self._spec
         if not spec.has_bare_keys and not (isinstance(key, tuple) and len(key) == len(spec.fields) + (not spec.unique)):
-            first = key if isinstance(key, tuple) else (key,)
             raise self._misfit(
-                f"{key!r:.100} is no whole key. For a range of rows, write values(prefix={first!r:.100})"
+                f"{key!r:.100} is no whole key. Only prefix=, start= and stop= take a tuple of its first parts"
             )
         if spec.unique:
             return (head := self._bound(key, False)), end_of(head)

@@ -78,7 +78,7 @@ def test_the_keys_of_an_index(shop: Shop) -> None:
 @pytest.mark.parametrize(
     ("code", "error"),
     [
-        ("shop.by_customer['ada']", r"\(customer, placed, the key in orders\).*values\(prefix=\('ada',\)\)"),
+        ("shop.by_customer['ada']", r"\(customer, placed, the key in orders\).*Only prefix="),
         ("shop.by_customer.keys(after=('ada', None))", "no whole key"),
         ("shop.by_customer.keys(prefix='ada')", r"Write \('ada',\)"),
         ("shop.by_customer.keys(prefix=('ada', None, 2))", "only fields"),

@@ -54,6 +54,7 @@ class Other(Script):
 
 def mock_group(row: GroupRow) -> Any:
     side = Mock(id=row.id, applied=0)
+    side.handle.return_value = False
     side.leads.return_value = side.waits.return_value = side.applier.applying = False
     side.applier.when_idle = lambda call: call()
     side.applier.machines.machines = {}
@@ -158,7 +159,7 @@ def test_the_events_of_many_groups_are_handled_in_slices() -> None:
     def slow(row: GroupRow) -> Any:
         work(row.id)
         side = mock_group(row)
-        side.handle.side_effect = lambda events, notify: work(row.id)
+        side.handle.side_effect = lambda events, notify, until: work(row.id)
         return side
 
     runtime = node_of(engine, slow)
