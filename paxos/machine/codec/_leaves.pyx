@@ -12,7 +12,8 @@ import decimal
 import struct
 import uuid
 
-from paxos.machine.codec.leaves import LEAVES, zone_bytes, zone_from
+from paxos.machine.codec import leaves
+from paxos.machine.codec.leaves import zone_bytes, zone_from
 
 cdef extern from "Python.h":
     object PyType_GenericAlloc(PyTypeObject *kind, Py_ssize_t items)
@@ -25,6 +26,7 @@ cdef enum:
 
 dt.import_datetime()
 cdef object Decimal = decimal.Decimal, UUID = uuid.UUID, int_from_bytes = int.from_bytes
+cdef tuple LEAVES = leaves.LEAVES
 cdef tuple SAFETY = (uuid.SafeUUID.unknown, uuid.SafeUUID.safe, uuid.SafeUUID.unsafe)
 cdef Cache zones = Cache()          # the bytes of each zone, and the reverse
 
