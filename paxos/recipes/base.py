@@ -12,7 +12,6 @@ from paxos import InvalidValue, Replicated, Table, query
 from paxos.machine._calls import ANSWERING
 from paxos.machine.codec.hints import annotated_names, choices_of
 from paxos.machine.deploy.bytecode import uses_of_self
-from paxos.machine.inspection import of_library
 from paxos.machine.methods import Declaration
 from paxos.machine.tables.stored import copy_for
 
@@ -131,7 +130,7 @@ def _check_names(kind: type) -> None:
                 raise TypeError(
                     f"{other.__name__} has {min(both)}, which {recipe.__name__} needs for itself. Use another name"
                 )
-    for recipe in [each for each in kind.__mro__ if of_library(each)]:
+    for recipe in [each for each in kind.__mro__ if each.__module__.startswith("paxos.recipes.")]:
         for name in [name for name, each in vars(recipe).items() if isinstance(each, Declaration)]:
             found = inspect.getattr_static(kind, name)
             is_meant = any(hasattr(each, "__override__") for each in (found, getattr(found, "function", None)))
