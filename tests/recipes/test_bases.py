@@ -217,3 +217,14 @@ def test_a_call_of_a_recipe_is_replaced_only_on_purpose() -> None:
             type("Desk", (Dict,), body)
     type("Desk", (Dict,), {"get": override(paxos.query(get)), "touch": None})
     type("Desk", (Dict,), {"get": paxos.query(override(get))})
+
+
+def test_only_a_ticket_that_asks_for_it_waits_and_its_worker_hears_of_its_end() -> None:
+    queue, hasty, patient = Queue(), "h" * 32, "p" * 32
+    for ticket in hasty, patient:
+        assert queue.take_job("a", ticket, 1, None, ticket == patient) is None
+        assert queue.ticket_waits(ticket) == (ticket == patient)
+    queue.paxos.steady = queue.wake_at()
+    queue.wake()
+    assert not queue.ticket_waits(patient)
+    assert [topic for topic, _ in queue.paxos.emitted] == [f"queues/{patient}"]

@@ -84,6 +84,7 @@ def test_the_keys_of_an_index(shop: Shop) -> None:
         ("shop.by_customer.keys(prefix=('ada', None, 2))", "only fields"),
         ("shop.by_customer.keys(start=('ada', datetime(2030, 1, 1)))", "time zone"),
         ("shop.by_invoice.keys(prefix=1)", "only a str or bytes"),
+        ("shop.by_both.keys(start=((), 'A-1', 1))", "has the length 3"),
         ("shop.by_invoice[1]", "are `invoice`, but 1 is"),
         ("shop.by_invoice['A-1'] = None", "Change orders"),
         ("del shop.by_invoice['A-1']", "Change orders"),
