@@ -188,10 +188,9 @@ class Dict(Recipe, Generic[V]):
 
         For ``newest``, see :meth:`get`.
         """
-        first = None if after is None else after + "\0"
         items: list[tuple[str, Any]] = []
         last, size = None, 0.0
-        for count, (key, (number, value)) in enumerate(self._entries.items(prefix=prefix, start=first)):
+        for count, (key, (number, value)) in enumerate(self._entries.items(prefix=prefix, after=after)):
             if count == PAGE_KEYS or size > PAGE_BYTES:
                 return Page(items, last, self._newest)
             if value is not None and self._is_shown(key, number, newest):

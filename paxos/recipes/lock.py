@@ -270,7 +270,7 @@ class Lock(Recipe):
 
     def _call_next(self) -> None:
         """Asks the next waiter of a roll call to confirm. The locks take turns, so that a long queue delays no other lock."""
-        later = self._roll_calls.keys(start=self._last_roll_call + "\0")
+        later = self._roll_calls.keys(after=self._last_roll_call)
         name = self._last_roll_call = next(iter(later or self._roll_calls))
         start, stop = self._roll_calls.pop(name)
         for (_, place), claim in islice(self._lock_waiters.items(start=(name, start), stop=(name, stop)), 1):
