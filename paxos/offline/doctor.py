@@ -22,7 +22,7 @@ from typing import Final, Literal, NamedTuple
 from paxos.alarm import text_of_peer
 from paxos.api.node import Node
 from paxos.config import KEY, Options, Tuning, address_text, doubts, parse_address, parse_cluster, unprotected
-from paxos.errors import WHY_LITTLE_ROOM, ConfigError, PaxosError, StorageError
+from paxos.errors import WHY_LITTLE_ROOM, ConfigError, OutcomeUnknown, PaxosError, StorageError
 from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.system.folders import SET_ASIDE
 from paxos.group.system.shared_folders import shared_folders
@@ -356,19 +356,32 @@ class Doctor:
             nodes = {}
             for id_ in trial:
                 opening = Node.open(
-                    Path(folder, str(id_)), node_id=id_, cluster=trial, state_machine=_Nothing, mirror=False,
+                    Path(folder, str(id_)), node_id=id_, cluster=trial, state_machine=_Nothing, mirror=False, max_wait=0,
                     tuning=Tuning(segment_bytes=_SEGMENT, direct_io=self._options.tuning.direct_io),
                 )  # fmt: skip
                 nodes[id_] = await stack.enter_async_context(opening)
-            await nodes[1].propose(_VALUE, timeout=_WRITE)
+            await _write(nodes[1])
             leader = await nodes[1].leader()
             at = nodes[leader.node_id if leader else 1]
             for _ in _sampling(times):
-                await at.propose(_VALUE, timeout=_WRITE)
+                await _write(at)
         return statistics.median(times)
 
     def _scratch(self) -> tempfile.TemporaryDirectory[str]:
         return tempfile.TemporaryDirectory(prefix="paxos-doctor-", dir=self._nearest_path)
+
+
+async def _write(node: Node) -> None:
+    """Makes a trial write. An election on a busy machine delays it, but does not fail it."""
+    deadline = time.monotonic() + _WRITE
+    while True:
+        try:
+            await node.propose(_VALUE, timeout=_WRITE)
+        except OutcomeUnknown:
+            if time.monotonic() >= deadline:
+                raise
+        else:
+            return
 
 
 class _Nothing(StateMachine):
