@@ -142,6 +142,8 @@ class StateMachine:
 
     #: The class whose commands and queries this state machine accepts, or None if it accepts raw bytes.
     commands_of: ClassVar[type | None] = None
+    # Whether programs expect this state at their own node, so that the setting `replicas` does not apply.
+    _paxos_on_all_nodes: ClassVar[bool] = False
 
     # Private methods have a prefix, so that no helper of a subclass replaces them by accident.
     # docs/internals/architecture.md lists those that recipes, sql and kv may use.

@@ -361,6 +361,7 @@ class SimReplica:
         cluster = self.cluster
         assert not self.up, f"node {self.id} runs already"
         options = cluster.options | cluster.own.get(self.id, {})
+        zone = options.pop("zone", None)
         try:
             handle = SimEngine(cluster.world, self.index, **options)
         except (StorageError, OSError) as error:
@@ -375,6 +376,8 @@ class SimReplica:
             node_options = replace(node_options, max_value=max_value, tuning=tuning | Tuning(**shared))
         if options.get("priority", 1) != node_options.priority:
             node_options = replace(node_options, priority=options.get("priority", 1))
+        if zone is not None:
+            node_options = replace(node_options, zone=zone)
         try:
             self.runtime = assemble(self._platform(handle, node_options), node_options, _Kinds(self), alarms)
             self.handle, self.group = handle, self.runtime.first

@@ -383,6 +383,7 @@ class Facts(Message, frozen=True):
     archive_id: U64 | None = None  # see `Uploaders.archive`
     comparison_lag: Seconds = 0  # see `NodeStatus.comparison_lag`
     limits: Annotated[list[Limit], Meta(max_length=MOST_FACTS)] = []  # each limit, for the group closest to reaching it
+    zone: Text = ""  # the table of groups knows the zones only if there are named groups
 
 
 class RoomLeft(Message, frozen=True):

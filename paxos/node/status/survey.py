@@ -70,7 +70,9 @@ class Survey:
         archive_lag: Callable[[], float | None],
         archive_id: Callable[[], int | None],
         comparison_lag: Callable[[], float],
+        zone: str,
     ) -> None:
+        self._zone = zone
         self.archive_lag, self._archive_id, self._comparison_lag = archive_lag, archive_id, comparison_lag
         self._engine = groups.first.engine.node
         self._free_space = free_space
@@ -178,7 +180,7 @@ class Survey:
             {id_: troubles[id_] for id_ in worst}, len(troubles), self._slow(), self._code(),
             [LinkFact(to, link.round_trip / 1e9 or None, link.queued) for to, link in links if link.connected],
             self._obstacles(), sorted(paused)[:MOST_FACTS], self.archive_lag(), self._archive_id(), self._comparison_lag(),
-            limits=fullest(self._groups.snapshot().values()),
+            limits=fullest(self._groups.snapshot().values()), zone=self._zone,
         )  # fmt: skip
 
     def _code(self) -> list[str] | None:

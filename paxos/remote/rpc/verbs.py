@@ -16,6 +16,7 @@ import msgspec
 
 from paxos.errors import ConfigError
 from paxos.group.members.member_table import ChangeKind, Members
+from paxos.group.members.placement import GroupMove, RebalancePlan
 from paxos.remote.rpc.rights import ANY_USER, CREATE, STATUS
 from paxos.status import FailedValue, GroupInfo, Leader, NodeStatus
 
@@ -100,6 +101,8 @@ _CHANGE: Final = {
     "give_up": list[str],
 }
 _VOTERS: Final = list[int] | None
+_PLAN: Final = {"replicas": int | None, "unpin": list[str]}
+_MOVES: Final = {"replicas": int, "moves": list[GroupMove]}
 
 VERBS: Final[dict[str, Verb]] = {
     "READY": Verb("wait_ready", ANY_USER, _GROUP),
@@ -118,6 +121,9 @@ VERBS: Final[dict[str, Verb]] = {
     "SETVOTERS": Verb(
         "set_voters", b"PAXOS.MEMBER", _NODE, VerbEffect.CLUSTER, {"name": str, "voters": _VOTERS}, GroupInfo
     ),
+    "SETREPLICAS": Verb("set_replicas", b"PAXOS.MEMBER", _NODE, VerbEffect.CLUSTER, {"replicas": int}),
+    "PLANMOVES": Verb("plan_moves", b"PAXOS.MEMBER", _NODE, VerbEffect.NONE, _PLAN, RebalancePlan, math.inf),
+    "MOVEGROUPS": Verb("move_groups", b"PAXOS.MEMBER", _NODE, VerbEffect.CLUSTER, _MOVES, list[int]),
     "UPGRADE": Verb("upgrade", b"PAXOS.UPGRADE", _NODE, VerbEffect.CLUSTER, {"kind": str | None}, int),
     "ROLLBACK": Verb(
         "rollback", b"PAXOS.UPGRADE", _NODE, VerbEffect.CLUSTER, {"drop": list[str]}, dict[str, int], math.inf
