@@ -441,7 +441,7 @@ class FirstGroup(Group):
             group must know this kind.
         :param voters: the nodes that hold the group. None: all voters of the cluster, including those added later. The cluster
             maintains this number of voters, if it has enough nodes. If this node is not among them, the methods of the returned
-            group raise ``NotAvailable``. The error names the right nodes.
+            group raise ``NotAvailable``, and name the right nodes. A client of :func:`connect` goes there by itself.
         :raises ConfigError: the name, the kind or the voters are not valid.
         :raises ChangeRefused: the group exists with another kind or is still being dropped, or some nodes do not know the kind.
         :raises OutcomeUnknown, NotAvailable: the group may or may not exist. Call this method again.

@@ -31,6 +31,7 @@ from paxos.node.checks.shutdown_checksums import ShutdownChecksums
 from paxos.node.cluster.balancing import Balancer
 from paxos.node.cluster.cluster import ClusterRuntime
 from paxos.node.cluster.groups import Groups
+from paxos.node.cluster.locator import Locator
 from paxos.node.cluster.lookups import Lookups
 from paxos.node.hangs import Hangs
 from paxos.node.platform import Platform
@@ -131,6 +132,7 @@ class NodeRuntime:
         self.groups = groups
         self.first = groups.first
         self.lookups = Lookups(groups, tasks)
+        self.locator = Locator(groups, tasks, cluster.addresses)
         self.cluster = cluster
         self.survey = survey
         self._upkeep = upkeep

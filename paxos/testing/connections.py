@@ -37,6 +37,7 @@ FAULTS: Final = {"broken": 5, "half open": 4, "stalled": 2, "silent": 1}
 #: comparison, a call with a short timeout expires after about 10 seconds.
 STALLS: Final = 0.02, 0.3, 4.0
 LATE: Final = 0.01, 0.3, 3.0, 20.0
+_SERVES: Final = "/simulated/node"
 
 
 @dataclass(slots=True)
@@ -216,6 +217,7 @@ class Connections:
     def started(self, id_: int, node: Node) -> None:
         """Lets a new process accept connections."""
         self._ports[id_] = _Port(node)
+        node._runtime.locator.serve_at(f"unix:{_SERVES}{id_}")
 
     def ended(self, id_: int, end_calls: Callable[[], object], *, killed: bool) -> None:
         """Ends the connections of a process, and calls ``end_calls``. Only a node that was not killed sends the last replies."""
@@ -232,9 +234,13 @@ class Connections:
     # -- the connections
 
     async def _connect(self, make: Callable[[], asyncio.BaseProtocol], path: str) -> tuple[Any, Any] | None:
-        if path not in self._endpoints:
+        if path.startswith(_SERVES):  # all clients learn the same address, but each has its own faults
+            given = cast("Any", make())._link.addresses[0].removeprefix("unix:")
+            client, node = self._endpoints[given][0], int(path.removeprefix(_SERVES))
+        elif path in self._endpoints:
+            client, node = self._endpoints[path]
+        else:
             return None
-        client, node = self._endpoints[path]
         await asyncio.sleep(self.dice.uniform(*DELAY) + (client.link.round_trip if client.link else 0))
         if (port := self._ports.get(node)) is None:
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))

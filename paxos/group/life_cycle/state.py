@@ -11,6 +11,7 @@ from paxos.errors import (
     Diverged,
     NodeClosed,
     NotAvailable,
+    NotHere,
     OutcomeUnknown,
     PaxosError,
     StateMachineFailed,
@@ -105,6 +106,11 @@ def node_closed() -> PaxosError:
 def dropped(name: str) -> UnknownGroup:
     """Returns the error for calls of a group that was dropped."""
     return UnknownGroup(f"group {name!r} has been dropped")
+
+
+def moved_from(node_id: int) -> str:
+    """Returns ``GroupState.outside`` for a node that has left the group, but not the cluster."""
+    return f"the group has moved away from node {node_id}"
 
 
 class GroupState:
@@ -275,7 +281,10 @@ class GroupState:
         if self.value is State.DROPPED:
             return dropped(self.name)
         if self.outside is not None:
-            return NotAvailable(f"{self.outside}, so it is not a member: {do} at another node")
+            kind = NotHere if self.outside == moved_from(self.node_id) else NotAvailable
+            return kind(
+                f"{self.outside}, so it is not a member: {do} at another node, for example with paxos.connect()"
+            )
         if self.cause.error is not None:
             why = "differs from others" if isinstance(self.error, Diverged) else "has failed"
             error = NotAvailable(

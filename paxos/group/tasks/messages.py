@@ -331,6 +331,19 @@ class AskDelays(Delays, frozen=True):
     """Asks for the delays of the receiver, and contains those of the sender."""
 
 
+# -- the way of a client to a group: node/cluster/locator.py
+
+
+class AskService(Message, frozen=True):
+    group: U32
+
+
+class Service(AnswerMessage, frozen=True):
+    question: AskService
+    address: Text  # for clients; empty: the sender has none
+    rank: U32  # 0: the sender lacks the group; 1: the group does not work there; 2: it works; 3: the sender leads it
+
+
 # -- the overview of the cluster: node/status/survey.py
 
 #: The largest number of alarms, and of groups, in the facts of one node.
@@ -419,11 +432,12 @@ ALL: Final = (
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes, Appointed, AskDelays, Delays,
     RoomLeft, ArchiveNews, LatestChecksums, AskConversions, ConversionReply,
+    AskService, Service,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them even while a method of its state machines hangs.
 WITHOUT_STATE: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskCopy, CopyPart, AskMembers, MemberTable, AskFacts, Facts,
-    ArchiveNews, LatestChecksums,
+    ArchiveNews, LatestChecksums, AskService, Service,
 )  # fmt: skip
 _DECODER: Final = msgspec.msgpack.Decoder(functools.reduce(operator.or_, ALL))
 

@@ -12,10 +12,10 @@ from functools import partial
 from typing import Protocol
 
 from paxos.alarm import ends_process
-from paxos.errors import NotAvailable, PaxosError, SchemaDiffers, UnknownGroup, error_repr
+from paxos.errors import NotAvailable, NotHere, PaxosError, SchemaDiffers, UnknownGroup, error_repr
 from paxos.group.applying.applier import TURN, Applier
 from paxos.group.group import GroupRuntime
-from paxos.group.life_cycle.state import StateChange, dropped
+from paxos.group.life_cycle.state import StateChange, dropped, moved_from
 from paxos.group.members.group_members import staying_voters, wanted_everywhere
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.logger import logger
@@ -272,7 +272,7 @@ class Groups:
                 self._logged.add(id_)
                 text = f"group {row.name!r} has moved away from this node: propose at another node of the group"
                 group.state.move_away()
-                self._close(group, partial(NotAvailable, text))
+                self._close(group, partial(NotHere, text))
                 group.engine.pause_delivery()
                 if group.applier.marked is not None:
                     group.applier.marked.discard()
@@ -310,6 +310,16 @@ class Groups:
             if self.table.was_dropped(id_):
                 raise
             return None  # the table has just changed on another thread
+
+    def takes_calls(self, row: GroupRow) -> bool:
+        """Whether a group's calls belong here. If all voters change, the old ones serve until a new one has the state."""
+        return self._lives_here(row) or (self.first.node_id in row.voters and set(row.hosts).isdisjoint(row.voters))
+
+    def is_arriving(self, row: GroupRow) -> bool:
+        """Whether a group is moving to this node, which may still lack the state."""
+        if row.everywhere or not row.awaits(self.first.node_id):
+            return False
+        return (group := self.running.get(row.id)) is None or group.node_id not in group.members.now.voters
 
     def has_followed(self, name: str) -> bool:
         """Whether this node has tried to start the group with this name, or does not need to."""
@@ -358,8 +368,11 @@ class Groups:
         self._start_now(row)
         with self._lock:
             group, failed = self.running.get(row.id), self.failed.get(row.id)
-        if not self._lives_here(row):
-            raise NotAvailable(f"group {name!r} is not on this node, but on the nodes {list(row.hosts)}: call them")
+        if not self.takes_calls(row):
+            raise NotHere(
+                f"group {name!r} is not on this node, but on the nodes {list(row.hosts)}: call them. A client of "
+                "paxos.connect() finds them by itself, except for SQL and for calls that concern one node"
+            )
         if failed is not None:
             error = NotAvailable(
                 f"group {name!r} does not run on this node, because its kind raised {failed!r}. Use another node, or correct "
@@ -402,5 +415,5 @@ class Groups:
 def _check_membership(first: GroupRuntime, group: GroupRuntime) -> None:
     """Notes whether a named group has left this node. The group may come back, so this is no reason for an alarm."""
     gone = group.members.now.get(group.node_id) is None and group.engine.replaced()
-    moved = f"the group has moved away from node {group.node_id}" if gone else None
+    moved = moved_from(group.node_id) if gone else None
     group.state.set_outside(first.state.outside or moved)

@@ -81,6 +81,14 @@ class Verb:
             raise ConfigError(f"the arguments {data!r:.300} are not valid: {error}") from None
 
 
+class Place(msgspec.Struct, frozen=True):
+    """The result of LOCATE. ``nodes`` hold the group, and the best one comes first. An unknown group has no nodes."""
+
+    nodes: list[int] = []
+    addresses: dict[int, str] = {}
+    everywhere: bool = False
+
+
 def _watch(method: str, scope: Scope, value: Any) -> Verb:
     """Returns a call that answers as soon as a value is not in the list ``known``, or after ``HOLD`` seconds."""
     return Verb(method, ANY_USER, scope, VerbEffect.NONE, {"known": list[value]}, value, HOLD)
@@ -107,6 +115,7 @@ VERBS: Final[dict[str, Verb]] = {
     "LEADER": Verb("leader", ANY_USER, _KNOWN, result=Leader | None),
     "MEMBERS": Verb("members", ANY_USER, _NODE, result=Members),
     "GROUPS": Verb("groups", ANY_USER, _NODE, result=list[GroupInfo]),
+    "LOCATE": Verb("locate", ANY_USER, _NODE, VerbEffect.NONE, {"name": str}, Place),
     "NEXTLEADER": _watch("leaders", _GROUP, Leader | None),
     "NEXTMEMBERS": _watch("memberships", _NODE, Members),
     "NEXTGROUPS": _watch("group_changes", _NODE, int),

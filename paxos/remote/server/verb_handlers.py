@@ -18,7 +18,7 @@ from paxos.group.tasks.completion import Completion, Then, complete, complete_ra
 from paxos.node.calls.local import LocalGroup, LocalNode
 from paxos.node.runtime import RUNTIMES
 from paxos.node.status.overview import Problem, take_overview
-from paxos.remote.rpc.verbs import HOLD, Scope, Verb
+from paxos.remote.rpc.verbs import HOLD, Place, Scope, Verb
 from paxos.remote.server.permits import shown_to
 from paxos.remote.server.users import User
 
@@ -68,6 +68,10 @@ def _watch(method: str, calls: LocalGroup, done: Completion, known: list[object]
     if not first.done():
         calls.runtime.tasks.background.later(HOLD, partial(complete, first, last))
     first.add_done_callback(answer)
+
+
+def _locate(calls: LocalNode, done: Completion, name: str, timeout: float) -> None:
+    calls.runtime.tasks.start(calls.runtime.locator.locate(name), Then(done, lambda found: Place(*found)))
 
 
 def _catch_up(calls: LocalNode, done: Completion, timeout: float) -> None:
@@ -128,6 +132,7 @@ def _restore_step(step: str, calls: LocalNode, done: Completion, timeout: float,
 #: Handlers for the methods that the backend lacks, or that take different arguments in the backend.
 _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "create_group": _create_group,
+    "locate": _locate,
     "catch_up": _catch_up,
     "try_upgrade": _try_upgrade,
     "try_rollback": _try_rollback,
