@@ -62,6 +62,7 @@ from paxos.node.cluster.dropped_files import DroppedFiles
 from paxos.node.cluster.groups import Groups, TableChanges
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.cluster.leader_scores import Scores
+from paxos.node.cluster.moved_groups import MovedGroups
 from paxos.node.hangs import Hangs
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
@@ -94,7 +95,10 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         joins=options.join is not None,
     )
     files = DroppedFiles(engine, table, first.tasks, platform.directory)
-    groups = Groups(engine, running, table, changes, builder, versions, files)
+    moves = MovedGroups(
+        engine, table, files, lambda group: backlog is None or backlog.of(group.id).restorable >= group.engine.chosen()
+    )
+    groups = Groups(engine, running, table, changes, builder, versions, files, moves)
     cluster = ClusterRuntime(
         groups,
         versions,

@@ -322,7 +322,8 @@ class StoredGroup(GroupSource):
         if damage is not None or system.contradiction is not None:
             raise DamagedLog(f"the log in {node.path} is damaged. `paxos inspect verify` says where, and what to do")
         start = 0 if self.row is None else self.row.start
-        if not system.formed or system.chosen < start or (files := node.checkpoint_files(self.id)) is None:
+        files = node.checkpoint_files(self.id)
+        if not system.formed or system.chosen < start or files is None or node.has_freed(self.id):
             raise UnknownGroup(f"{node.path} does not hold {group_title(name)}. Use the directory of a node that does")
         self.store, self.skips = CheckpointStore(files), SkipList(files)
         self.signature = system.signature or ""
@@ -341,7 +342,7 @@ class StoredGroup(GroupSource):
                 set(node.groups()),
             )
             self.kinds = {name: row.kind for name, row in self._rows.items()}
-            self.held = {name for name, row in self._rows.items() if row.id in ids}
+            self.held = {name for name, row in self._rows.items() if row.id in ids and not node.has_freed(row.id)}
 
     def _chosen(self, first: int) -> Iterator[tuple[int, Runs]]:
         return self._log.since(first, self.first, self.checkpoints)

@@ -58,6 +58,8 @@ from paxos.testing.half_done import HalfDone
 from paxos.testing.simarchive import REQUEST_TAKES, SimStore
 from paxos.testing.simbackground import SimBackground, SimMaker, SimWorkers
 from paxos.testing.simfolders import SimFolder, TemporaryFolder, image_of
+from paxos.group.checkpoints.files import freed_at
+from paxos.group.members.member_table import MembershipTable
 from paxos.testing.simlinks import Link, Links, each_direction
 
 __all__ = ["MS", "SECOND", "Cluster", "Disk", "Diverged", "SimReplica", "Violation", "quiet"]
@@ -251,7 +253,39 @@ def watched(replica: SimReplica, key: tuple[int, int], machine: StateMachine) ->
 
 class _Manager(CheckpointManager):
     """A checkpoint manager for watched state machines. If a checkpoint fails with a Violation, the manager raises this
-    error, so that the run fails."""
+    error, so that the run fails. It also judges rule 80."""
+
+    _returned_at: int | None = None  # the watermark of a freed group, until it has a checkpoint again
+
+    @property
+    def _verified(self) -> dict[int, int]:
+        machine = next(each for each in self._state.by_id.values() if isinstance(each, Watched))
+        return machine.replica.cluster.verified.setdefault(self._engine.id, {})
+
+    def _note_verified(self) -> None:
+        node = self._engine.node.node_id
+        self._verified[node] = max(self._verified.get(node, 0), self.newest)
+
+    def open(self, last: Mapping[int, int], restore: bool) -> int:
+        first_instance = super().open(last, restore)
+        self._note_verified()
+        if self._engine.id and freed_at(self.store.files) is not None:
+            self._returned_at = self._engine.chosen()
+        return first_instance
+
+    def _keep(self, manifest: Manifest) -> None:
+        if self._returned_at not in (None, self._engine.chosen()):
+            raise Violation(f"node {self._engine.node.node_id} took part in group {self._engine.id} without a state")
+        self._returned_at = None
+        super()._keep(manifest)
+        self._note_verified()
+
+    def hand_over(self) -> None:
+        node, members = self._engine.node.node_id, MembershipTable.decode(self._engine.membership())
+        have = [each for each in members.voters if self._verified.get(each, 0) >= max(self.newest, self._engine.chosen())]
+        if members.find(node) is not None or 2 * len(have) <= len(members.voters):
+            raise Violation(f"node {node} deletes group {self._engine.id} too early: only {have} of {members} have its state")
+        super().hand_over()
 
     def restore(self, manifest: Manifest, machines: list[int]) -> None:
         super().restore(manifest, machines)
@@ -528,6 +562,8 @@ class Cluster:
         self.histories: dict[tuple[int, int], list[tuple[Sequence[bytes], Sequence[object]]]] = {}
         #: for each group and version of its leadership: the id of the leader
         self.leaders: dict[tuple[int, int], int] = {}
+        #: for each group and node: the instance of the newest checkpoint that the node has ever verified
+        self.verified: dict[int, dict[int, int]] = {}
         self._restored = bool(disks)
         for node, files in (disks or {}).items():
             self.world.unjudged()

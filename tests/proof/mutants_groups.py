@@ -45,7 +45,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "differing-group-fills-the-disk",
         "liveness: a node that differs copies the values of the others without a limit",
         "node/checkpoints/log_budget.py:_check_shares",
-        "group.engine.abstain()",
+        "group.engine.abstain(True)",
         "pass",
         hunt="test group/applying/test_hanging_groups.py::test_a_group_that_differs_keeps_its_values_within_its_share",
     ),

@@ -53,6 +53,7 @@ class Offer(AnswerMessage, frozen=True):
     instance: U64  # 0: the sender has no checkpoint
     copied: U64 = 0  # the sender has files with the values from `instance` up to this instance; 0: it has none
     table: Data = b""  # with `copied`: the members, encoded as in the log
+    proven: bool = False  # whether the sender has verified the checkpoint, and keeps it after a restart (rule 80)
 
 
 class AskManifestPart(Message, frozen=True):

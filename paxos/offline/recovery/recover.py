@@ -182,7 +182,9 @@ class Recovery:
                 judgement.check_agreement()
                 found = judgement.judge()
             except NoBeginning as error:
-                report.lost_groups.append(LostGroup(row.name, str(error)))
+                freed = any(survivor.log.has_freed(row.id) for survivor in self.survivors)
+                moved = f"it has moved to the nodes {list(row.hosts)}, and no directory here has a usable state of it"
+                report.lost_groups.append(LostGroup(row.name, moved if freed else str(error)))
                 continue
             except RecoveryRefused as error:
                 raise RecoveryRefused(f"group {row.name!r}: {error}") from error

@@ -126,7 +126,7 @@ def test_each_group_has_a_folder_that_goes_with_it() -> None:
         assert await (await node.create_group("alice", kind="table", timeout=WAIT)).read(None, timeout=WAIT) == []
 
         await node.admin.set_voters("bob", [2, 3], timeout=WAIT)
-        await until(sim, lambda: not bob.directory.exists() and not any(root(sim, 1).glob("discarded/*")))
+        await until(sim, lambda: not bob.directory.exists())
         await node.admin.set_voters("bob", [1, 2, 3], timeout=WAIT)
         assert await node.group("bob").read(None, timeout=WAIT) == [b"bob"]
         assert not set_aside(sim, 1)
