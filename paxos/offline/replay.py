@@ -316,6 +316,9 @@ class StoredGroup(GroupSource):
         if name:
             first = first or StoredGroup(node, FIRST, progress)
             self.row, self.schemas = first._rows[known_name(first.kinds, name)], first.schemas
+            if name not in first.held:
+                nodes = list(self.row.voters if self.row.everywhere else self.row.hosts)
+                raise UnknownGroup(f"{node.path} does not hold {group_title(name)}. Use one of the nodes {nodes}")
         self.id = 0 if self.row is None else self.row.id
         damage = node.read(progress).where
         system = node.system(progress, self.id)
@@ -341,7 +344,7 @@ class StoredGroup(GroupSource):
                 set(node.groups()),
             )
             self.kinds = {name: row.kind for name, row in self._rows.items()}
-            self.held = {name for name, row in self._rows.items() if row.id in ids}
+            self.held = {name for name, row in self._rows.items() if row.id in ids and row.is_on(system.node)}
 
     def _chosen(self, first: int) -> Iterator[tuple[int, Runs]]:
         return self._log.since(first, self.first, self.checkpoints)

@@ -71,6 +71,10 @@ class GroupRow(msgspec.Struct, frozen=True):
             return f"it is being restored. If that restore was broken off, use `paxos admin drop {self.name}`"
         return "it exists already, and a restore overwrites nothing. Choose another name"
 
+    def is_on(self, *nodes: int) -> bool:
+        """Whether one of these nodes should hold the group. Other nodes have at most an old copy, once a move is complete."""
+        return self.everywhere or any(node in self.hosts for node in nodes)
+
     def awaits(self, node: int) -> bool:
         """Whether this voter of the cluster should vote in the group, but is not among its reported voters."""
         return (self.everywhere or node in self.hosts) and node not in self.voters

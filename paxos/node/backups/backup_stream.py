@@ -152,7 +152,7 @@ class _Taking:
         """Raises PaxosError if this node lacks groups, so that the caller need not wait for a useless copy."""
         node, rows = self._groups.first.node_id, self._groups.table.rows.copy().values()
         staying = [row for row in rows if row.id not in self._groups.table.dropping and not row.restoring]
-        if away := [row for row in staying if not row.everywhere and node not in row.hosts]:
+        if away := [row for row in staying if not row.is_on(node)]:
             named = listed([f"{row.name!r} is on the nodes {list(row.hosts)}" for row in away])
             raise PaxosError(f"node {node} lacks {len(away)} of {len(rows)} groups: {named}. {_PARTIAL}")
 

@@ -267,6 +267,8 @@ class Groups:
                     continue
                 if group.applied + 1 < group.engine.chosen():
                     continue
+                if group.checkpoints.retention.holds_log():  # the new nodes may lack values for the archive (rule 74)
+                    continue
                 del self._moved[id_]
                 group.engine.trim_log_below(group.checkpoints.newest)  # the checkpoint may be older than this process
                 self._logged.add(id_)

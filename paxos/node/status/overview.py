@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from paxos.alarm import HELP, Help, Limit, kind_of
-from paxos.errors import IF_MAJORITY_LOST, NodeClosed, group_title, no_cluster_advice
+from paxos.errors import IF_MAJORITY_LOST, NodeClosed, group_title, listed, no_cluster_advice
 from paxos.group.calls.slow import CAUSES
 from paxos.group.members.member_table import Member, node_names
 from paxos.group.members.wait_reasons import waits_for
@@ -154,6 +154,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
     )
     outages = list(_outages(runtime, leader, facts, reached, native))
     problems = outages + list(_problems(own, views, facts, native, python))
+    problems += _unarchived(runtime.groups.table.rows.copy().values(), views)
     alarms = sorted(_alarms(facts), key=lambda alarm: (not alarm.active, alarm.age))
     # Ignore the alarm `insecure`: only an option causes it, so the operator has accepted the risk.
     degraded = problems or any(g.problems for g in groups) or any(a.active and a.kind != "insecure" for a in alarms)
@@ -302,6 +303,20 @@ def _problems(
             )
         elif told is not None:
             yield from _problems_of(node, told, facts.keys() - {own}, slow_disk)
+
+
+def _unarchived(rows: Collection[GroupRow], members: list[MemberView]) -> Iterator[Problem]:
+    """Yields the archives that no node of some group uses. Compares their ids, because one path may name several folders."""
+    unknown = [
+        each.node_id for each in members if not each.answers or (each.archive_lag is not None and not each.archive_id)
+    ]
+    for archive in dict.fromkeys(each.archive_id for each in members if each.archive_id):
+        nodes = [each.node_id for each in members if each.archive_id == archive]
+        if lacking := [printable(group_title(row.name)) for row in rows if not row.is_on(*nodes, *unknown)]:
+            yield Problem(
+                f"the archive of {node_names(nodes)} gets no writes of {listed(lacking)}",
+                "Groups on some of the nodes need one shared archive. Give all nodes the same bucket or network folder",
+            )
 
 
 def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk: float) -> Iterator[Problem]:

@@ -104,7 +104,7 @@ class NewCluster:
     lost_groups: tuple[str, ...] = ()
     """The names of the groups whose loss was accepted."""
     cut_short: dict[str, int] = field(default_factory=dict)
-    """The groups that end at a gap of the archive, each with the time of its last write in ns since 1970."""
+    """The groups that end at a gap or a move, each with the time of its last write or backup in ns since 1970."""
     time: int = 0
     """From an archive: the time of the last write, in ns since 1970."""
     code: dict[str, dict[int, str]] = field(default_factory=dict)
@@ -229,6 +229,11 @@ def make_cluster(
             "without any old data, start nodes with new directories"
         )
     for report in () if accept_loss else (recovery.report, *recovery.report.groups):
+        if report.moved_to:
+            raise RecoveryRefused(
+                f"group {report.group!r} has moved to the nodes {report.moved_to}, and these directories have only an old "
+                "copy. Name a directory of those nodes. If none exists, accept the loss (--accept-loss)"
+            )
         if (lost := report.certainly_lost) is not None:
             raise RecoveryRefused(
                 f"{f'group {report.group!r}: ' if report.group else ''}instances {lost[0]} to {lost[1] - 1} were chosen, "

@@ -140,6 +140,7 @@ VERBS: Final[dict[str, Verb]] = {
     "NEXTFAILURE": Verb(
         "next_failure", b"PAXOS.SKIP", _NODE, VerbEffect.NODE, {"name": str, "before": int}, FailedValue | None
     ),
+    "ARCHIVED": Verb("archived", STATUS, _NODE, result=list[tuple[int, int]]),
     "WAITING": Verb("waiting", ANY_USER, _NODE, result=list[str]),
     "CATCHUP": Verb("catch_up", ANY_USER, _NODE),
     "TRYUPGRADE": Verb(

@@ -95,6 +95,11 @@ def _waiting(calls: LocalNode, done: Completion, timeout: float) -> None:
     complete(done, waits_for(calls.group.members.present(), calls.runtime.groups.infos(), reached))
 
 
+def _archived(calls: LocalNode, done: Completion, timeout: float) -> None:
+    archiver, ids = calls.runtime.archiver, calls.runtime.groups.table.rows.copy()
+    complete(done, [(id_, archiver.backlog.of(id_).end) for id_ in ids] if archiver else [])
+
+
 def problems_of(node: object) -> list[Problem]:
     """Returns the problems in the answer to OVERVIEW, for a node of this process. Blocks."""
     seen = take_overview(runtime) if (runtime := RUNTIMES.get(node)) is not None else None
@@ -132,6 +137,7 @@ _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "try_upgrade": _try_upgrade,
     "try_rollback": _try_rollback,
     "next_failure": _next_failure,
+    "archived": _archived,
     "waiting": _waiting,
     "overview": _overview,
     **{
