@@ -126,6 +126,8 @@ class Uploaders:
         for id_, chosen in news.overdue.items():
             if self._backlog.of(id_).end >= chosen:
                 self._untold[id_] = None
+            elif self._backlog.hands_over(id_):
+                continue
             elif (tracked := self._backlog.groups.get(id_)) is None or tracked.chosen() < chosen:
                 self.decline(id_)
                 self._lacking[id_] = None
