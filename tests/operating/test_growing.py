@@ -14,10 +14,9 @@ from pathlib import Path
 import pytest
 
 import paxos
-from nodes import DEADLINE
 from paxos import recipes
 from ports import free_port
-from process_cluster import wait_until
+from process_cluster import DEADLINE, wait_until
 from sources import TOP
 
 UNIT = (TOP / "examples/systemd/paxos@.service").read_text()
@@ -42,7 +41,9 @@ def test_a_client_of_three_nodes_reaches_the_groups_on_six(tmp_path: Path) -> No
     address = cache(lambda machine, port: f"127.0.0.1:{free_port()}")
 
     def local(text: str, machine: int) -> str:
-        text = re.sub(r"(?:10.0.0.(\d)|0.0.0.0|127.0.0.1):(\d+)", lambda at: address(int(at[1] or machine), at[2]), text)
+        text = re.sub(
+            r"(?:10.0.0.(\d)|0.0.0.0|127.0.0.1):(\d+)", lambda at: address(int(at[1] or machine), at[2]), text
+        )
         text = re.sub(r"/etc/paxos|/etc/systemd/system|/var/lib", f"{tmp_path}/{machine}", text)
         text = re.sub(r"sudo systemctl.*|sudo (-u paxos )?|--group paxos ", "", text)
         return re.sub(r"--host [^;]+", "--host 127.0.0.1", text).replace("s3://backups/bank", f"{tmp_path}/archive")
@@ -65,7 +66,9 @@ def test_a_client_of_three_nodes_reaches_the_groups_on_six(tmp_path: Path) -> No
     run(blocks("run.md", "sh")[0])
     with ExitStack() as stack:
         for machine in 1, 2, 3:
-            run(f"mkdir -p archive {machine}; cp -p password bank.py {machine}; cp -pr certs/node-{machine} {machine}/tls")
+            run(
+                f"mkdir -p archive {machine}; cp -p password bank.py {machine}; cp -pr certs/node-{machine} {machine}/tls"
+            )
             text = blocks("run.md", "toml")[0].replace("node_id = 1", f"node_id = {machine}")
             (tmp_path / f"{machine}/node.toml").write_text(local(text, machine) + 'kinds = { tenant = "bank:Bank" }')
             start("run /etc/paxos/node.toml", machine)
