@@ -310,6 +310,14 @@ class SpareMe(Message, frozen=True):
     """The sender has handed over all its groups, and wants no leaderships for a while."""
 
 
+class LeadsElsewhere(Message, frozen=True):
+    """Counts the named groups that the sender leads, and in which the receiver does not vote."""
+
+    groups: U32
+    busy: U32
+    priority: U32  # of the sender
+
+
 class Appointed(Message, frozen=True):
     """An operator hands a leadership over to the receiver."""
 
@@ -418,7 +426,7 @@ ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes, Appointed, AskDelays, Delays,
-    RoomLeft, ArchiveNews, LatestChecksums, AskConversions, ConversionReply,
+    RoomLeft, ArchiveNews, LatestChecksums, AskConversions, ConversionReply, LeadsElsewhere,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them even while a method of its state machines hangs.
 WITHOUT_STATE: Final = (
