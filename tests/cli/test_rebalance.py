@@ -32,19 +32,19 @@ def test_nothing_changes_before_the_plan_is_accepted(
         ]  # fmt: skip
         for name, voters in {"a": None, "b": None, "mine": [1, 2, 3]}.items():
             nodes[0].create_group(name, kind="account", voters=voters, timeout=DEADLINE)
-        plan = printed(*command, "--replicas", "2", "--dry-run")
+        plan = printed(0, *command, "--replicas", "2", "--dry-run")
         assert ["1", "127.0.0.1", "3", "2"] in map(str.split, plan.splitlines())
         assert ["3", "far", "3", "3"] in map(str.split, plan.splitlines())
         assert "groups to move: 2 of 3; copies to make: 0\npinned, so not moved: mine\n" in plan
         assert "2 of the groups will survive fewer losses of nodes: 0 instead of 1" in plan
         monkeypatch.setattr("sys.stdin", io.StringIO("n\n"))
         assert main([*command, "--replicas", "2"])
-        assert "replicas: all; groups to move: 0" in printed(*command)
+        assert "replicas: all; groups to move: 0" in printed(0, *command)
         capsys.readouterr()
         assert not main([*command, "--replicas", "2", "--yes", "--json"])
         assert sorted(move["after"] for move in json.loads(capsys.readouterr().out)["moves"]) == [[1, 3], [2, 3]]
         assert sorted(group.voters for group in nodes[0].groups()) == [(1, 2, 3), (1, 3), (2, 3)]
-        assert "replicas: 2; groups to move: 0" in printed(*command)
+        assert "replicas: 2; groups to move: 0" in printed(0, *command)
 
 
 @pytest.mark.parametrize("wrong", ["0", "-1", "three"])

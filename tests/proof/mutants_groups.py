@@ -646,7 +646,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dead-node-becomes-a-host",
         "liveness: a group moves to a dead node although another one runs",
-        "node/cluster/group_member_steps.py:MemberSteps._hosts",
+        "node/cluster/group_member_steps.py:_hosts",
         ", down=unable",
         "",
         hunt="test node/cluster/test_groups_dead_nodes.py::test_two_dead_nodes_are_removed",
@@ -662,7 +662,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "zones-are-ignored",
         "81: a vacancy goes to the emptiest node of any zone",
-        "group/members/placement.py:Placement._risk",
+        "group/members/placement.py:_risk",
         "sum(map(zones.count, zones))",
         "0",
         hunt="test node/cluster/test_placing.py::test_a_vacancy_is_filled_in_its_zone",
@@ -678,7 +678,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "old-plan-overrules-a-pin",
         "81: a rebalancing moves a group that was pinned after its plan",
-        "group/system/group_table.py:GroupTable._want_voters",
+        "group/system/group_table.py:_want_voters",
         "record.placement not in (None, row.placement)",
         "False",
         hunt="test node/cluster/test_placing.py::test_a_rebalancing_undoes_no_choice_of_an_operator",

@@ -15,6 +15,7 @@ from paxos.machine.statemachine import (
     NoMachine,
     StateMachine,
     StateMachineFactory,
+    belongs_on_all_nodes,
     make_machines,
     unwrapped,
 )
@@ -84,7 +85,7 @@ class Kinds:
         """Whether programs expect the groups of a kind at their own node. Raises ConfigError if this node lacks the kind."""
         self.factory(kind)
         classes = [*_classes(self._source(kind)), *self._made_classes.get(kind, ())]
-        return any(each is not None and each._paxos_on_all_nodes for each in classes)
+        return any(each is not None and belongs_on_all_nodes(each) for each in classes)
 
     def objects(self, kind: str) -> Mapping[int, StateMachine]:
         """Returns state machines of a kind that belong to no group. Propagates any exception from the user's factory."""

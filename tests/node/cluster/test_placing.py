@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import io
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -18,6 +20,7 @@ from paxos.group.system.group_table import GroupTable
 from paxos.kv.machine import KvStateMachine
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.status.overview import take_overview
+from paxos.offline.recovery.new_cluster import renewed_groups
 from paxos.testing import SimCluster
 from user_machines import Account
 
@@ -240,6 +243,19 @@ async def test_wrong_settings_are_refused(sim: Zoned) -> None:
     with pytest.raises(paxos.ConfigError, match="unpin="):
         await sim.admin.rebalance(unpin="shop")
     assert await sim.admin.rebalance() == await sim.warnings() == []
+
+
+@zoned("abcab")
+async def test_a_restore_to_fewer_nodes_keeps_zones_pins_and_replicas(sim: Zoned) -> None:
+    await sim.admin.set_replicas(3)
+    await sim.node(1).create_group("mine", kind="account", voters=[1, 3, 5])
+    await sim.make(4)
+    sim.table.snapshot(saved := io.BytesIO())
+    (old := GroupTable()).restore(io.BytesIO(saved.getvalue()))
+    origin = Mock(table=old, groups=old.rows, first=Mock(end=1000))
+    _, table, _ = renewed_groups(origin, {node: (node, node) for node in (1, 2, 3, 4)}, 1)
+    assert all({2, 3} < {*row.voters} for row in table.rows.values())
+    assert ([row.name for row in table.rows.values() if row.pinned], table.replicas) == (["mine"], 3)
 
 
 def test_databases_and_the_redis_service_need_all_nodes() -> None:
