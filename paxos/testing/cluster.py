@@ -22,12 +22,14 @@ from paxos.alarm import Alarm, Alarms
 from paxos.config import MAX_MEMBERS, ArchiveUrl, Options, Tuning
 from paxos.errors import DamagedLog, PaxosError, StorageError, error_parts
 from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.files import freed_at
 from paxos.group.checkpoints.maker import AppliedState
 from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.group import GroupRuntime
 from paxos.group.members.known_leader import Leader
+from paxos.group.members.member_table import MembershipTable
 from paxos.group.system.group_table import GroupRow
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import Completion
@@ -58,8 +60,6 @@ from paxos.testing.half_done import HalfDone
 from paxos.testing.simarchive import REQUEST_TAKES, SimStore
 from paxos.testing.simbackground import SimBackground, SimMaker, SimWorkers
 from paxos.testing.simfolders import SimFolder, TemporaryFolder, image_of
-from paxos.group.checkpoints.files import freed_at
-from paxos.group.members.member_table import MembershipTable
 from paxos.testing.simlinks import Link, Links, each_direction
 
 __all__ = ["MS", "SECOND", "Cluster", "Disk", "Diverged", "SimReplica", "Violation", "quiet"]
@@ -282,9 +282,13 @@ class _Manager(CheckpointManager):
 
     def hand_over(self) -> None:
         node, members = self._engine.node.node_id, MembershipTable.decode(self._engine.membership())
-        have = [each for each in members.voters if self._verified.get(each, 0) >= max(self.newest, self._engine.chosen())]
+        have = [
+            each for each in members.voters if self._verified.get(each, 0) >= max(self.newest, self._engine.chosen())
+        ]
         if members.find(node) is not None or 2 * len(have) <= len(members.voters):
-            raise Violation(f"node {node} deletes group {self._engine.id} too early: only {have} of {members} have its state")
+            raise Violation(
+                f"node {node} deletes group {self._engine.id} too early: only {have} of {members} have its state"
+            )
         super().hand_over()
 
     def restore(self, manifest: Manifest, machines: list[int]) -> None:

@@ -65,7 +65,9 @@ def found(files: Files) -> dict[int, dict[Name, str]]:
 
 def freed_at(files: Files) -> int | None:
     """Returns the ``GroupRow.placement`` under which a group has left its node. None: the node has not freed the group."""
-    return max([int(match[1]) for name in files.names() if (match := re.fullmatch(FREED + "([0-9]+)", name))], default=None)
+    return max(
+        [int(match[1]) for name in files.names() if (match := re.fullmatch(FREED + "([0-9]+)", name))], default=None
+    )
 
 
 def erase(files: Files, instance: int) -> list[str]:

@@ -117,8 +117,26 @@ class GroupState:
     """
 
     __slots__ = (
-        "awaits_checkpoint", "_engine", "_last_resort", "_listeners", "_machines", "_may_lead", "cause", "closed", "gone",
-        "hangs", "log_end", "lost_majority", "moved_away", "name", "node_id", "outside", "serves", "stopped", "table_at", "value",
+        "_engine",
+        "_last_resort",
+        "_listeners",
+        "_machines",
+        "_may_lead",
+        "awaits_checkpoint",
+        "cause",
+        "closed",
+        "gone",
+        "hangs",
+        "log_end",
+        "lost_majority",
+        "moved_away",
+        "name",
+        "node_id",
+        "outside",
+        "serves",
+        "stopped",
+        "table_at",
+        "value",
         "waits_for",
     )  # fmt: skip
 

@@ -13,6 +13,7 @@ from paxos.group.checkpoints.files import FREED, MANIFEST, freed_at, parse_name
 from paxos.group.checkpoints.unapplied import FILE
 from paxos.group.system.group_table import GroupTable, files_of_group, group_of_file
 from paxos.group.system.marks import MarkedMachines
+from paxos.group.tasks.garbage import CLEANUP, collect
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.kernel import sync_path
 from paxos.logger import logger
@@ -36,6 +37,7 @@ class DroppedFiles:
         self._tasks = tasks
         self._directory = directory
         self._erasing: Task | None = None
+        self._collecting: Task | None = None
         self._requested = False  # whether `erase` was called after the present pass over the files began
         self._open: dict[int, MarkedMachines] = {}  # the closed groups that may still use their files
         #: The groups whose states are not deleted yet, each with the placement under which it has left. They must not start.
@@ -54,6 +56,16 @@ class DroppedFiles:
             self._requested = True
             if self._erasing is None or self._erasing.done():
                 self._erasing = self._tasks.start(self._erase_until_none_is_left())
+
+    def free_memory(self) -> None:
+        """Frees the memory of closed groups soon. That pauses the node, so a series of moves ends with only one collection."""
+        if self._collecting is not None:
+            self._collecting.cancel()
+        self._collecting = self._tasks.start(self._collect())
+
+    async def _collect(self) -> None:
+        await self._tasks.sleep(CLEANUP)
+        collect()
 
     async def _erase_until_none_is_left(self) -> None:
         pause = AFTER

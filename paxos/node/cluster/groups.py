@@ -262,7 +262,11 @@ class Groups:
                 del self._moved[id_]
                 if row is not None and group is None and not self.has_moved(id_) and id_ not in self.failed:
                     self._start(row)
-            elif steps < MOST_FREED and self.has_moved(id_) and group.members.now.version >= self.table.versions.get(id_, 0):
+            elif (
+                steps < MOST_FREED
+                and self.has_moved(id_)
+                and group.members.now.version >= self.table.versions.get(id_, 0)
+            ):
                 asked = id_ in self._moves.asking
                 if self._moves.may_free(group):
                     self._free(row, group)

@@ -81,7 +81,8 @@ class MovedGroups:
             if has_left:
                 question = AskOffer(number, needed := _position(group)[1])  # an idle voter makes a checkpoint for it
                 offers = await group.peers.ask(sorted(members.voters), question, Offer, group.peers.deadline(1.0))
-                if 2 * sum(offer.proven and offer.instance >= needed for offer in offers.values()) > len(members.voters):
+                have = [offer for offer in offers.values() if offer.proven and offer.instance >= needed]
+                if 2 * len(have) > len(members.voters):
                     self._confirmed[group.id] = members.version, needed
                     return
             group.members.ask(row.voters[number % len(row.voters)])  # nobody tells a node that has left
@@ -102,6 +103,7 @@ class MovedGroups:
         """Deletes the state of a closed group soon."""
         self._freed[row.id] = self._files.freeing[row.id] = max(row.placement, self._freed.get(row.id, 0))
         self._files.erase()
+        self._files.free_memory()
 
     # -- returning
 

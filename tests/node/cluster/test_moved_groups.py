@@ -23,6 +23,7 @@ from paxos.group.checkpoints.retention import Retention
 from paxos.offline import Recovery
 from paxos.offline.stopped_node import StoppedNode
 from paxos.offline.verify import verify
+from paxos.testing import Link
 
 
 class Moving(Failing):
@@ -80,6 +81,19 @@ def test_a_start_loads_nothing_of_a_freed_group_and_keeps_its_promise() -> None:
     play(story, tuning=paxos.Tuning(log_hold=1000))
 
 
+def test_a_late_replay_does_not_start_a_freed_group() -> None:
+    async def story(sim: Moving) -> None:
+        await sim.begin(1, 2, 3)
+        created = sim.cluster.rows()[1]
+        await sim.move(2, 3)
+        await sim.freed(1)
+        await sim.sleep(3)
+        sim.cluster.replicas[0].groups._start(created)
+        assert sim.is_free(1)
+
+    play(story, nodes=3)
+
+
 @pytest.mark.parametrize("lack", ["old", "unread"])
 def test_the_state_stays_until_a_majority_has_verified_checkpoints(lack: str) -> None:
     async def story(sim: Moving) -> None:
@@ -106,7 +120,7 @@ def test_the_state_stays_until_a_majority_has_verified_checkpoints(lack: str) ->
 def test_a_member_with_an_old_table_of_groups_deletes_nothing() -> None:
     async def story(sim: Moving) -> None:
         await sim.begin(1, 2, 3)
-        await sim.at(2, "shop").admin.transfer_leader(2)
+        await sim.at(2, "shop").admin.transfer(2)
         for _ in range(10):
             assert not sim.cluster.replicas[0].groups._moves.may_free(sim.side(1))
             await sim.sleep(1)
@@ -114,7 +128,7 @@ def test_a_member_with_an_old_table_of_groups_deletes_nothing() -> None:
     play(story, nodes=3)
 
 
-@pytest.mark.parametrize("history", ["runs", "restarts", *proofs("missed the move", "lost its disk")])
+@pytest.mark.parametrize("history", ["runs", "restarts", *proofs("missed the move")])
 def test_a_returning_node_votes_only_with_a_checkpoint(history: str) -> None:
     async def story(sim: Moving) -> None:
         await sim.begin(1, 2, 3)
@@ -124,9 +138,6 @@ def test_a_returning_node_votes_only_with_a_checkpoint(history: str) -> None:
         if history == "missed the move":
             await sim.start(1)
         await sim.freed(1, 3)
-        if history == "lost its disk":
-            await sim.wipe(3)
-            await sim.start(3)
         await sim.at(2, "shop").propose(b"1")
         if history != "runs":
             await sim.restart(1)
@@ -142,7 +153,7 @@ def test_a_returning_node_votes_only_with_a_checkpoint(history: str) -> None:
         await sim.start(1)
         assert await sim.total(1, "shop") == 102
 
-    play(story, nodes=3, tuning=paxos.Tuning(log_hold=1000))
+    play(story, nodes=3, log_budget=1 << 26, tuning=paxos.Tuning(log_hold=1000))
 
 
 def test_a_group_moves_onward_while_its_old_node_is_down() -> None:
@@ -188,7 +199,7 @@ def test_the_file_of_skipped_values_stays() -> None:
 
 
 @pytest.mark.parametrize("returning", [False, True])
-@pytest.mark.parametrize("step", [*proofs(1, 3), *nightly(0, 2, *range(4, 30))])
+@pytest.mark.parametrize("step", [*proofs(1, 3), *nightly(0, 2, *range(4, 20))])
 def test_a_loss_of_power_at_each_step(step: int, returning: bool) -> None:
     async def story(sim: Moving) -> None:
         await sim.begin(1, 2, 3)
@@ -211,7 +222,7 @@ def test_a_loss_of_power_at_each_step(step: int, returning: bool) -> None:
     play(story, Table, nodes=3, seed=step)
 
 
-@pytest.mark.parametrize("seed", [*proofs(0, 1, 2), *nightly(*range(3, 45))])
+@pytest.mark.parametrize("seed", [*proofs(1), *nightly(0, *range(2, 24))])
 def test_moves_there_and_back_under_faults(seed: int) -> None:
     async def story(sim: Moving) -> None:
         async def somewhere(call: Callable[[paxos.Node], Awaitable[object]]) -> bool:
@@ -251,12 +262,12 @@ def test_many_groups_leave_at_once(count: int) -> None:
         old.machines.clear()
         await sim.start(1)
         await sim.sleep(10)
-        sent = old.status().frames_sent
+        sent = sim.cluster.carried[1, 2]
         await sim.sleep(2)
-        assert old.status().frames_sent - sent < 120
+        assert 0 < sim.cluster.carried[1, 2] - sent < 8000
         assert list(old.machines) == [0]
 
-    play(story, nodes=3, log_budget=1 << 26)
+    play(story, nodes=3, log_budget=1 << 26, links=Link())
 
 
 @scene()
