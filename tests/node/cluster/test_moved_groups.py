@@ -120,9 +120,9 @@ def test_the_state_stays_until_a_majority_has_verified_checkpoints(lack: str) ->
 def test_a_member_with_an_old_table_of_groups_deletes_nothing() -> None:
     async def story(sim: Moving) -> None:
         await sim.begin(1, 2, 3)
-        await sim.at(2, "shop").admin.transfer(2)
+        follower = sim.cluster.replicas[sim.side(1).leads()]
         for _ in range(10):
-            assert not sim.cluster.replicas[0].groups._moves.may_free(sim.side(1))
+            assert not follower.groups._moves.may_free(follower.sides[1])
             await sim.sleep(1)
 
     play(story, nodes=3)
@@ -262,9 +262,9 @@ def test_many_groups_leave_at_once(count: int) -> None:
         old.machines.clear()
         await sim.start(1)
         await sim.sleep(10)
-        sent = sim.cluster.carried[1, 2]
+        sent = sim.cluster.carried()[1, 2]
         await sim.sleep(2)
-        assert 0 < sim.cluster.carried[1, 2] - sent < 8000
+        assert 0 < sim.cluster.carried()[1, 2] - sent < 8000
         assert list(old.machines) == [0]
 
     play(story, nodes=3, log_budget=1 << 26, links=Link())
