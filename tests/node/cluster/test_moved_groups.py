@@ -35,7 +35,10 @@ class Moving(Failing):
         await group.admin.checkpoint()
 
     async def move(self, *voters: int) -> None:
-        await self.node(2).admin.set_voters("shop", voters, timeout=60)
+        try:
+            await self.node(2).admin.set_voters("shop", voters, timeout=30)
+        except paxos.OutcomeUnknown:  # the leader of the first group may have crashed
+            await self.node(2).admin.set_voters("shop", voters, timeout=30)
 
     def files(self, node: int) -> list[str]:
         return [name[3:] for name, _ in self.cluster.world.snapshot(node - 1)[1] if name.startswith("g1-")]
