@@ -11,13 +11,15 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
-from paxos.errors import ChangeRefused, ConfigError, OutcomeUnknown, UnknownGroup
+from paxos.errors import ChangeRefused, ConfigError, OutcomeUnknown, Overloaded, UnknownGroup
 from paxos.group.members.member_table import node_names
 from paxos.group.members.placement import GroupMove, Movable, RebalancePlan, tolerated_losses
 from paxos.group.members.wait_reasons import group_waits_for
 from paxos.group.system.group_table import GroupAnswer, GroupRow, Site
 from paxos.group.system.records import EMPTY, SetReplicas, SetVoters
+from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Tasks
 from paxos.node.cluster.deploy.versions import Versions
 from paxos.node.cluster.groups import Groups
@@ -65,11 +67,20 @@ class Placer:
         up = self._first.engine.node.peers()
         return [node for node in self._first.members.present().ids if node != self._first.node_id and not up.get(node)]
 
+    async def _commit(self, record: bytes, deadline: int) -> Any:
+        """Proposes a record, and waits out an overload, because an overloaded cluster is the one that must grow."""
+        retry = Retry(deadline / 1e9)
+        while True:
+            try:
+                return await self._first.proposals.commit(record, deadline)
+            except Overloaded as error:
+                await self._tasks.sleep(retry.after(error, self._tasks.now() / 1e9))
+
     async def set_replicas(self, replicas: int, deadline: int) -> None:
         """Records the number of voters for new groups."""
-        await self._first.proposals.commit(EMPTY, deadline)  # afterwards this node knows the newest members
+        await self._commit(EMPTY, deadline)  # afterwards this node knows the newest members
         self._check_replicas(replicas)
-        await self._first.proposals.commit(SetReplicas(replicas).encode(), deadline)
+        await self._commit(SetReplicas(replicas).encode(), deadline)
 
     def _check_replicas(self, replicas: int) -> None:
         members = self._first.members.present()
@@ -88,7 +99,7 @@ class Placer:
 
     async def _settled_voters(self, deadline: int) -> frozenset[int]:
         """Returns the voters of the cluster, as soon as no node joins or leaves."""
-        await self._first.proposals.commit(EMPTY, deadline)
+        await self._commit(EMPTY, deadline)
         async for _ in self._tasks.attempts(deadline, first=0.02):
             self._check_cluster()
             members = self._first.members.present()
@@ -144,7 +155,7 @@ class Placer:
         for move in moves:
             if (row := self._row(move)) is not None and not _has_begun(move, row, replicas):
                 record = SetVoters(move.id, [*move.after] if replicas else None, replicas, move.placement)
-                answer: GroupAnswer = await self._first.proposals.commit(record.encode(), deadline)
+                answer: GroupAnswer = await self._commit(record.encode(), deadline)
                 if answer.refusal and self._row(move) is not None:
                     raise ChangeRefused(f"group {move.name!r}: {answer.refusal}. Rebalance again")
         async for _ in self._tasks.attempts(deadline, first=0.02, most=0.1):

@@ -15,6 +15,7 @@ import pytest
 import paxos
 import paxos.sql
 from paxos.config import NodeOptions
+from paxos.group.calls.proposals import Proposals
 from paxos.group.members.placement import AT_ONCE
 from paxos.group.system.group_table import GroupTable
 from paxos.kv.machine import KvStateMachine
@@ -283,3 +284,22 @@ async def test_30_nodes_with_3000_groups(sim: Zoned) -> None:
     assert sim.spreads() == {"abc"}
     assert max(sim.loads()) <= 1.1 * min(sim.loads())
     assert copies <= 1.2 * 900
+
+
+def test_a_rebalancing_waits_for_an_overloaded_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+    commit, refused = Proposals.commit, set()
+
+    async def refuse_once(self: Proposals, record: bytes, deadline: int) -> Any:
+        if (record, deadline) not in refused:
+            refused.add((record, deadline))
+            raise paxos.Overloaded("try again later")
+        return await commit(self, record, deadline)
+
+    async def main() -> None:
+        await sim.make(1)
+        monkeypatch.setattr(Proposals, "commit", refuse_once)
+        await sim.admin.set_replicas(2)
+        assert await sim.admin.rebalance() == ["t0"]
+
+    with Zoned("abc", "") as sim:
+        sim.run(main())
