@@ -79,11 +79,11 @@ class Fleet:
             await paxos.connect([self.serves[n] for n in nodes], timeout=DEADLINE)
         )
 
-    async def form(self, size: int) -> None:
+    async def form(self, size: int, replicas: int | None) -> None:
         await self.start(size)
         self.client = await self._connect(1, 2, 3)
-        if size > 3:
-            await self.client.admin.set_replicas(3, timeout=DEADLINE)
+        if replicas:
+            await self.client.admin.set_replicas(replicas, timeout=DEADLINE)
         self.groups = [await self.client.create_group(name, kind="tenant", timeout=DEADLINE) for name in NAMES]
 
     async def held(self, node: int) -> list[str]:
@@ -178,7 +178,7 @@ def test_nine_nodes_against_three(report: Report, tmp_path: Path, steps: int, ti
         async with contextlib.AsyncExitStack() as stack:
             fleets = {size: Fleet(tmp_path / str(size), stack) for size in windows}
             for size, fleet in fleets.items():
-                await fleet.form(size)
+                await fleet.form(size, 3 if size > 3 else None)
                 async with fleet.load(steps, 1):
                     await asyncio.sleep(0.1 if tiny else 2)
             for size in [*fleets] * (1 if tiny else 3):
@@ -198,13 +198,17 @@ def test_nine_nodes_against_three(report: Report, tmp_path: Path, steps: int, ti
     report.times("a call at nine limited nodes", (1 / window["calls_per_s"] for window in windows[9]), ratios | figures)
 
 
-def test_growing_from_three_to_nine(report: Report, tmp_path: Path, steps: int, tiny: bool) -> None:
-    """The memory for states is the resident memory of the fullest node, less that of a node with empty groups."""
+@pytest.mark.parametrize("order", ["replicas_first", "replicas_last"])
+def test_growing_from_three_to_nine(report: Report, tmp_path: Path, steps: int, tiny: bool, order: str) -> None:
+    """The memory for states is the resident memory of the fullest node, less that of a node with empty groups.
+
+    If the replicas are set last, each new node begins to fetch all groups.
+    """
 
     async def main() -> None:
         async with contextlib.AsyncExitStack() as stack:
             fleet = Fleet(tmp_path / "nodes", stack)
-            await fleet.form(3)
+            await fleet.form(3, 3 if order == "replicas_first" else None)
             await fleet.checkpoints_mb()
             empty = statistics.median(fleet.memory_mb())
             for start in range(0, 1000 if tiny else 20_000, 1000):
