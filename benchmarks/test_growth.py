@@ -21,6 +21,7 @@ from harness.quota import limited, processor_time
 from harness.report import Report
 from harness.tenants import Tenant
 from paxos.cli.demo_processes import NodeProcess
+from paxos.group.tasks.garbage import CLEANUP
 from ports import free_ports
 
 pytestmark = pytest.mark.long
@@ -221,11 +222,13 @@ def test_growing_from_three_to_nine(report: Report, tmp_path: Path, steps: int, 
                 await fleet.grow()
                 took = time.perf_counter() - began
                 await until(fleet.has_freed)
+            waited = asyncio.create_task(asyncio.sleep(0 if tiny else CLEANUP + 2))  # only then is the memory freed
             await fleet.check_counts()
             assert [len(await fleet.held(node)) for node in fleet.at] == [9] * 9
+            disk_after, _ = await asyncio.gather(fleet.checkpoints_mb(), waited)
             figures = {
                 "checkpoints_mb_before": disk,
-                "checkpoints_ratio": await fleet.checkpoints_mb() / disk,
+                "checkpoints_ratio": disk_after / disk,
                 "memory_mb_before": memory,
                 "memory_ratio": (max(fleet.memory_mb()) - empty) / memory,
                 "memory_mb_by_node": [round(each - empty) for each in fleet.memory_mb()],
