@@ -80,7 +80,8 @@ class MovedGroups:
             self._abstain(group, has_left)
             if has_left:
                 question = AskOffer(number, needed := _position(group)[1])  # an idle voter makes a checkpoint for it
-                offers = await group.peers.ask(sorted(members.voters), question, Offer, group.peers.deadline(1.0))
+                deadline = group.peers.deadline(min(number, LONGEST_PAUSE))  # a voter that is busy answers late
+                offers = await group.peers.ask(sorted(members.voters), question, Offer, deadline)
                 have = [offer for offer in offers.values() if offer.proven and offer.instance >= needed]
                 if 2 * len(have) > len(members.voters):
                     self._confirmed[group.id] = members.version, needed
