@@ -341,7 +341,7 @@ class AskService(Message, frozen=True):
 class Service(AnswerMessage, frozen=True):
     question: AskService
     address: Text  # for clients; empty: the sender has none
-    rank: U32  # 0: the sender lacks the group; 1: the group does not work there; 2: it works; 3: the sender leads it
+    rank: U32  # how well the sender can serve the group; 0: not at all
 
 
 # -- the overview of the cluster: node/status/survey.py

@@ -198,9 +198,9 @@ class Groups:
         except BaseException:
             group.close()
             raise
-        group.members.after_each_read(partial(_check_membership, self.first, group))
+        group.members.after_each_read(partial(_check_membership, self, group))
         if self.first.state.outside is not None:
-            _check_membership(self.first, group)
+            _check_membership(self, group)
         with self._lock:
             self.running[group.id], self.appliers[group.id] = group, group.applier
 
@@ -209,7 +209,7 @@ class Groups:
         if change is StateChange.LEAVE:
             for group in self.snapshot().values():
                 if group.id:
-                    _check_membership(self.first, group)
+                    _check_membership(self, group)
 
     def _run_stand_in(self, row: GroupRow, error: BaseException) -> None:
         """Starts a group that applies nothing, after its kind has raised ``error``.
@@ -312,14 +312,25 @@ class Groups:
             return None  # the table has just changed on another thread
 
     def takes_calls(self, row: GroupRow) -> bool:
-        """Whether a group's calls belong here. If all voters change, the old ones serve until a new one has the state."""
-        return self._lives_here(row) or (self.first.node_id in row.voters and set(row.hosts).isdisjoint(row.voters))
+        """Whether a group's calls belong here. An old voter serves while new ones fetch the state.
+
+        It stops when its own successor begins, because a removed node does not hear the outcome of its calls.
+        """
+        if self._lives_here(row) or (group := self.running.get(row.id)) is None:
+            return self._lives_here(row)
+        voters = self._voters(row)
+        is_next = len(voters) > 1 and any(each.replaces == group.node_id for each in group.members.now.members)
+        return group.node_id in voters and not is_next and not set(row.hosts).issubset(voters)
 
     def is_arriving(self, row: GroupRow) -> bool:
         """Whether a group is moving to this node, which may still lack the state."""
-        if row.everywhere or not row.awaits(self.first.node_id):
-            return False
-        return (group := self.running.get(row.id)) is None or group.node_id not in group.members.now.voters
+        return not row.everywhere and self.first.node_id in row.hosts and self.first.node_id not in self._voters(row)
+
+    def _voters(self, row: GroupRow) -> tuple[int, ...]:
+        """Returns the newest voters that this node knows. The table hears of them only at the end of a move."""
+        group = self.running.get(row.id)
+        is_newer = group is not None and group.members.now.version > self.table.versions.get(row.id, 1)
+        return group.members.now.voters if group is not None and is_newer else row.voters
 
     def has_followed(self, name: str) -> bool:
         """Whether this node has tried to start the group with this name, or does not need to."""
@@ -412,8 +423,10 @@ class Groups:
         )  # fmt: skip
 
 
-def _check_membership(first: GroupRuntime, group: GroupRuntime) -> None:
+def _check_membership(groups: Groups, group: GroupRuntime) -> None:
     """Notes whether a named group has left this node. The group may come back, so this is no reason for an alarm."""
-    gone = group.members.now.get(group.node_id) is None and group.engine.replaced()
+    # The engine may learn only much later that the removal is in force. Reads and subscribers must not wait for that.
+    unwanted = (row := groups.table.rows.get(group.id)) is not None and not groups._lives_here(row)
+    gone = group.members.now.get(group.node_id) is None and (unwanted or group.engine.replaced())
     moved = moved_from(group.node_id) if gone else None
-    group.state.set_outside(first.state.outside or moved)
+    group.state.set_outside(groups.first.state.outside or moved)

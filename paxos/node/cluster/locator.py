@@ -12,7 +12,7 @@ from paxos.group.tasks.runner import Tasks
 from paxos.node.cluster.groups import Groups
 
 _WAIT_SECONDS: Final = 0.25  # for a silent node, or for the first node that has started a new group
-_ABSENT, _FAILED, _SERVES, _LEADS = range(4)
+_ABSENT, _FAILED, _LEAVES, _SERVES, _LEADS = range(5)
 
 
 class Locator:
@@ -21,12 +21,18 @@ class Locator:
     def __init__(self, groups: Groups, tasks: Tasks, addresses: Mapping[int, str]) -> None:
         self._groups, self._first, self._tasks, self._addresses = groups, groups.first, tasks, addresses
         self._serve = ""
-        self._first.peers.on(AskService, lambda node, question: self._first.peers.send(node, self._own(question)))
+        self._is_open = False
+        self._first.peers.on(AskService, self._answer)
 
     def serve_at(self, address: str) -> None:
-        """Notes the option ``serve``."""
+        """Notes the option ``serve`` when the node is open. An earlier answer would say that it serves no clients."""
         path = address.removeprefix("unix:")
         self._serve = address if path == address else f"unix:{os.path.abspath(path)}"
+        self._is_open = True
+
+    def _answer(self, node: int, question: AskService) -> None:
+        if self._is_open:
+            self._first.peers.send(node, self._own(question))
 
     def _address(self) -> str:
         if not self._serve or self._serve.startswith("unix:"):
@@ -41,7 +47,8 @@ class Locator:
         row, group = groups.table.rows.get(question.group), groups.running.get(question.group)
         if row is not None and group is not None and groups.takes_calls(row) and not groups.is_arriving(row):
             works = group.state.serves and not (group.state.needs_checkpoint or group.state.hangs)
-            rank = (_LEADS if group.leads() else _SERVES) if works else _FAILED
+            stays = row.everywhere or group.node_id in row.hosts
+            rank = _FAILED if not works else _LEAVES if not stays else _LEADS if group.leads() else _SERVES
         return Service(question, self._address(), rank)
 
     async def locate(self, name: str) -> tuple[list[int], dict[int, str], bool]:
@@ -49,8 +56,9 @@ class Locator:
         if (row := self._groups.table.find(name)) is None:
             return [], {}, False
         peers, question = self._first.peers, AskService(row.id)
+        joining = self._groups.table.joining.get(row.id, ())
         everybody = [member.node_id for member in self._first.members.now.members]
-        nodes = everybody if row.everywhere else sorted({*row.hosts, *row.voters})
+        nodes = everybody if row.everywhere else sorted({*row.hosts, *row.voters, *joining})
         deadline, answers = peers.deadline(_WAIT_SECONDS), dict[int, Service]()
         async for _ in self._tasks.attempts(deadline, first=0.02):
             answers |= await peers.ask([node for node in nodes if peers.link(node)], question, Service, deadline)

@@ -288,13 +288,16 @@ class ClientLink:
         return self.routes if call.group.wire_name and not call.stays else None
 
     async def locate(self, wire: Wire, name: str) -> Place:
-        """Asks the node of ``wire``, and no other one, where a group is."""
+        """Asks the node of ``wire``, and no other one, where a group is. A group that the user may not see has no nodes."""
         verb, reply, until = VERBS["LOCATE"], self.loop.create_future(), self.loop.time() + _DIAL
         args = (verb.encode({"name": name}),)
         wire.send(Call(reply, TargetGroup(), "LOCATE", _DIAL, args, False, until, len(self.addresses)), _DIAL)
         if not self._checking:
             self._check_soon()
-        place: Place = verb.decode(await reply)
+        try:
+            place: Place = verb.decode(await reply)
+        except AccessDenied:
+            return Place()
         return place
 
     def _check_soon(self) -> None:

@@ -173,7 +173,7 @@ class Routes:
                 route.place = await link.locate(asked, route.name)
                 self._learned |= route.place.addresses
                 if not route.place.nodes:
-                    return asked  # this node will catch up, or say that there is no such group
+                    return asked  # this node will catch up, or say why the call is refused
         since = link.loop.time() - _AVOID_SECONDS
         route.failed_at = {node: at for node, at in route.failed_at.items() if at > since}
         # The user has chosen a node, so only the spread of the load is a reason to leave it.

@@ -65,7 +65,7 @@ from paxos.remote.server._resp_parser import ProtocolError
 from paxos.remote.server.access import Gate
 from paxos.remote.server.backups import BackupSender
 from paxos.remote.server.budgets import BYTE, MANY, Share
-from paxos.remote.server.endpoint import Endpoint
+from paxos.remote.server.endpoint import Endpoint, ShareGate
 from paxos.remote.server.events import Channels
 from paxos.remote.server.life_signs import LifeSigns
 from paxos.remote.server.new_groups import NewGroups
@@ -788,6 +788,8 @@ def _verb(verb: Verb) -> _Call:
             share = client.account.share
             client.server.spawn(client.server.new_groups.create(reply, share, timeout, **verb.parse(arguments)))
             return
+        if verb.method == "locate" and isinstance(client.gate, ShareGate):
+            raise AccessDenied("a shared socket does not lead to other sockets, which would give more rights")
         serve_verb(verb, client.user, client.server.calls.of(group), reply, timeout, arguments)
 
     return _Call(verb.right, run)
