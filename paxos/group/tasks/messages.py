@@ -334,12 +334,12 @@ class AskDelays(Delays, frozen=True):
 # -- the way of a client to a group: node/cluster/locator.py
 
 
-class AskService(Message, frozen=True):
+class AskHosting(Message, frozen=True):
     group: U32
 
 
-class Service(AnswerMessage, frozen=True):
-    question: AskService
+class Hosting(AnswerMessage, frozen=True):
+    question: AskHosting
     address: Text  # for clients; empty: the sender has none
     rank: U32  # how well the sender can serve the group; 0: not at all
 
@@ -396,6 +396,7 @@ class Facts(Message, frozen=True):
     archive_id: U64 | None = None  # see `Uploaders.archive`
     comparison_lag: Seconds = 0  # see `NodeStatus.comparison_lag`
     limits: Annotated[list[Limit], Meta(max_length=MOST_FACTS)] = []  # each limit, for the group closest to reaching it
+    zone: Text = ""  # the table of groups knows the zones only if there are named groups
 
 
 class RoomLeft(Message, frozen=True):
@@ -432,12 +433,12 @@ ALL: Final = (
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes, Appointed, AskDelays, Delays,
     RoomLeft, ArchiveNews, LatestChecksums, AskConversions, ConversionReply,
-    AskService, Service,
+    AskHosting, Hosting,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them even while a method of its state machines hangs.
 WITHOUT_STATE: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskCopy, CopyPart, AskMembers, MemberTable, AskFacts, Facts,
-    ArchiveNews, LatestChecksums, AskService, Service,
+    ArchiveNews, LatestChecksums, AskHosting, Hosting,
 )  # fmt: skip
 _DECODER: Final = msgspec.msgpack.Decoder(functools.reduce(operator.or_, ALL))
 

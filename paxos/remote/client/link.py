@@ -16,7 +16,7 @@ from asyncio import _get_running_loop  # asyncio exports it; it returns None out
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 import hiredis
 
@@ -40,7 +40,6 @@ from paxos.group.tasks.completion import Completion, complete, complete_raised, 
 from paxos.group.tasks.runner import Future
 from paxos.kernel import keep_alive
 from paxos.logger import logger
-from paxos.remote.client.routes import Routes
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity, node_tag
 from paxos.remote.rpc.login import Login
@@ -195,6 +194,11 @@ class Call:
         data: bytes = hiredis.pack_command(args)
         return data
 
+    def refuse(self, error: PaxosError) -> None:
+        """Ends a call that no node can serve."""
+        self.refused = True
+        self.end(error)
+
     def end(self, outcome: object) -> None:
         if not isinstance(outcome, Exception):
             complete(self.completion, outcome)
@@ -208,6 +212,26 @@ class Call:
             complete_with(self.completion, error)
         else:
             complete_with(self.completion, outcome)
+
+
+@dataclass(slots=True)
+class DialFailures:
+    """The failures of a link's last attempts to connect, by address."""
+
+    reasons: dict[str, str] = field(default_factory=dict)  # why there is no connection
+    foreign: dict[str, str] = field(default_factory=dict)  # the last foreign cluster that was logged
+    denied: set[str] = field(default_factory=set)  # these nodes have refused the login
+
+
+class Router(Protocol):
+    """The methods of :class:`paxos.remote.client.routes.Routes`."""
+
+    def wire_of(self, group: TargetGroup, requests: int = 0) -> Wire | None: ...
+    def send(self, call: Call, timeout: float) -> None: ...
+    def avoid(self, group: TargetGroup, wire: Wire) -> int: ...
+    def waiting(self) -> list[Call]: ...
+    def end_late(self, now: float) -> None: ...
+    def end(self) -> list[asyncio.Task[None]]: ...
 
 
 class ClientLink:
@@ -249,15 +273,18 @@ class ClientLink:
         self.wire: Wire | None = None  # the connection for new calls
         self._wires: dict[Wire, None] = {}  # ordered, so that simulations are reproducible
         self._waiting: dict[Call, None] = {}  # calls that were not sent, in order
-        self.reasons: dict[str, str] = {}  # why there is no connection, by address
-        self._refusals: dict[str, str] = {}  # the last foreign cluster that was logged, by address
-        self.denied: set[str] = set()  # the addresses whose nodes have refused the login at the last attempt
+        self.failures = DialFailures()
         self._dialling: asyncio.Task[None] | None = None
         self._checking = False  # whether `_end_late_calls` will be called
         self.closed = False
-        #: None until a node has said that a group is elsewhere. It stays None without ``follows_groups``.
-        self.routes: Routes | None = None
-        self.follows_groups = True
+        #: None until a node has said that a group is elsewhere.
+        self.routes: Router | None = None
+        self._new_routes: Callable[[ClientLink, bool], Router] | None = None
+
+    def follow_groups(self, new_routes: Callable[[ClientLink, bool], Router] | None) -> ClientLink:
+        """Lets this link follow groups to other nodes, unless ``new_routes`` is None. Returns the link."""
+        self._new_routes = new_routes
+        return self
 
     # -- calls
 
@@ -284,7 +311,7 @@ class ClientLink:
         else:
             self._wait(call)
 
-    def _routes_for(self, call: Call) -> Routes | None:
+    def _routes_for(self, call: Call) -> Router | None:
         return self.routes if call.group.wire_name and not call.stays else None
 
     async def locate(self, wire: Wire, name: str) -> Place:
@@ -446,7 +473,9 @@ class ClientLink:
 
     def all_reasons(self) -> str:
         """Says for each address why there is no connection."""
-        reasons = [f"{address}: {self.reasons.get(address, 'no connection yet')}" for address in self.addresses]
+        reasons = [
+            f"{address}: {self.failures.reasons.get(address, 'no connection yet')}" for address in self.addresses
+        ]
         return "; ".join(reasons)
 
     # -- events of connections
@@ -462,12 +491,12 @@ class ClientLink:
         if wire.cluster and not node.signature:
             return  # a stale HELLO result: a newer reply has already named the cluster
         if refusal := self.cluster_identity.refusal(node):
-            if self._refusals.get(wire.address) != node.signature:
-                self._refusals[wire.address] = node.signature
+            if self.failures.foreign.get(wire.address) != node.signature:
+                self.failures.foreign[wire.address] = node.signature
                 logger.warning("a client does not use the node at %s: %s", wire.address, refusal)
             wire.end(refusal)
             return
-        self._refusals.pop(wire.address, None)
+        self.failures.foreign.pop(wire.address, None)
         wire.cluster, wire.node_id = node.signature, node.node_id
         self.cluster_identity.enter(node, wire.address)
         for other in list(self._wires):
@@ -483,8 +512,8 @@ class ClientLink:
         # After these errors, the call was not executed, so another node may try. Most results are lists.
         if type(result) is not list and isinstance(result, DiskFull | NodeClosed | NotAvailable) and not call.mixed:
             closed = isinstance(result, NodeClosed)
-            if (elsewhere := isinstance(result, NotHere)) and self.follows_groups and not self.routes:
-                self.routes = Routes(self, once=bool(self._step_timeout))
+            if (elsewhere := isinstance(result, NotHere)) and self._new_routes and not self.routes:
+                self.routes = self._new_routes(self, bool(self._step_timeout))
             routes = self._routes_for(call)
             nodes = routes.avoid(call.group, wire) if routes else len(self.addresses)
             if closed or (nodes > 1 and not routes):  # with routes, other groups still need the connection
@@ -553,7 +582,9 @@ class ClientLink:
                                 wire.send(call, max(call.until - self.loop.time(), 0))
                         return
                     self._next = (self._next + 1) % len(self.addresses)
-                denied = self.denied.issuperset(self.addresses)  # every node refused the login, so do not retry
+                denied = self.failures.denied.issuperset(
+                    self.addresses
+                )  # every node refused the login, so do not retry
                 if denied or self._step_timeout:
                     waiting, self._waiting = self._waiting, {}
                     for call in waiting:
@@ -567,13 +598,13 @@ class ClientLink:
 
     def _step(self) -> float:
         """Returns the timeout for a step of connecting. Behind a proxy or a tunnel, one step takes two round trips."""
-        return self._step_timeout or _DIAL * (2 if _SILENT in self.reasons.values() else 1)
+        return self._step_timeout or _DIAL * (2 if _SILENT in self.failures.reasons.values() else 1)
 
     async def reach(self, address: str, node: int = 0) -> Wire | None:
         """Returns a connection to a node, or None. A learned address comes with the ``node`` that must answer there."""
         endpoint = parse_endpoint(address)
         wire = Wire(self, address)
-        self.denied.discard(address)
+        self.failures.denied.discard(address)
         try:
             context, begun = None if isinstance(endpoint, str) else self.login.context(), self.loop.time()
             async with asyncio.timeout(self._step()):
@@ -596,20 +627,22 @@ class ClientLink:
             self.named(wire, Identity.of(await self._greet(wire, "HELLO", VERSION)))
             wire.round_trip = self.loop.time() - begun  # measure again: a nearby proxy may have accepted the connect
         except TimeoutError:
-            self.reasons[address] = _SILENT
+            self.failures.reasons[address] = _SILENT
         except ssl.SSLError as error:
-            self.reasons[address] = f"TLS has failed: {reason_of(error)}. Check tls_ca=, and access.tls of the node"
+            self.failures.reasons[address] = (
+                f"TLS has failed: {reason_of(error)}. Check tls_ca=, and access.tls of the node"
+            )
         except OSError as error:
-            self.reasons[address] = os.strerror(error.errno) if error.errno else str(error)
+            self.failures.reasons[address] = os.strerror(error.errno) if error.errno else str(error)
         except PaxosError as error:
-            self.reasons[address] = wire.why or str(error)
+            self.failures.reasons[address] = wire.why or str(error)
             if isinstance(error, AccessDenied) or wire.why == _NO_TLS:
-                self.denied.add(address)
+                self.failures.denied.add(address)
         else:
             if wire.open:
-                self.reasons.pop(address, None)
+                self.failures.reasons.pop(address, None)
                 return wire
-            self.reasons[address] = wire.why or "the node has closed the connection"
+            self.failures.reasons[address] = wire.why or "the node has closed the connection"
         finally:
             if wire.cluster is None:
                 wire.end()
@@ -677,7 +710,7 @@ class Wire(asyncio.BufferedProtocol):
     """A connection to one node."""
 
     def __init__(self, link: ClientLink, address: str) -> None:
-        self._link = link
+        self.link = link
         self.address = address
         self.calls: dict[int, Call] = {}
         self._number = 0  # the number of the newest call
@@ -698,16 +731,16 @@ class Wire(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport
         self.open = True
-        self._link.opened(self)
+        self.link.opened(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.open = False
-        self._link.lost(self, self.why or (str(exc) if exc is not None else "the node has closed it"))
+        self.link.lost(self, self.why or (str(exc) if exc is not None else "the node has closed it"))
 
     async def start_tls(self, context: ssl.SSLContext, host: str) -> None:
         """Performs the TLS handshake. It is a separate step, so that its time limit can depend on the round-trip time."""
         try:
-            secure = self.open and await self._link.loop.start_tls(self.transport, self, context, server_hostname=host)
+            secure = self.open and await self.link.loop.start_tls(self.transport, self, context, server_hostname=host)
             if not (secure and self.open):
                 raise ConnectionError("the node has closed the connection")
             self.transport = secure
@@ -724,7 +757,7 @@ class Wire(asyncio.BufferedProtocol):
         return now >= max(until, call.until) + call.hold + GRACE + self.round_trip
 
     def send(self, call: Call, timeout: float) -> None:
-        moves, group = self._link.cluster_identity.moves, call.group
+        moves, group = self.link.cluster_identity.moves, call.group
         if call.moves is None:
             call.moves = moves
         elif call.moves != moves:
@@ -748,7 +781,7 @@ class Wire(asyncio.BufferedProtocol):
             self.transport.write(data)
         else:  # calls of the same iteration of the event loop share a write
             if not self._out:
-                self._link.loop.call_soon(self._flush)
+                self.link.loop.call_soon(self._flush)
             self._out.append(data)
         self.calls[self._number] = call
         if call.watches:
@@ -764,16 +797,16 @@ class Wire(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         self._parser.feed(self._buffer, 0, nbytes)
-        self._received_at = self._link.loop.time()
+        self._received_at = self.link.loop.time()
         while self.open and (reply := self._reply()) is not False:
             if type(reply) is list and 2 <= len(reply) <= 3:
                 call = self.calls.pop(reply[0], None)
                 if call is not None:
                     if len(reply) == 3:
                         call.group.bind(reply[2])
-                    self._link.answered(self, call, reply[1])
+                    self.link.answered(self, call, reply[1])
                 elif reply[0] == 0:
-                    self._link.named(self, Identity.of(reply[1]))
+                    self.link.named(self, Identity.of(reply[1]))
             elif type(reply) is int:  # see paxos.remote.server.life_signs
                 if reply == 0:
                     self.moved_at = self._received_at

@@ -71,7 +71,7 @@ def _watch(method: str, calls: LocalGroup, done: Completion, known: list[object]
 
 
 def _locate(calls: LocalNode, done: Completion, name: str, timeout: float) -> None:
-    calls.runtime.tasks.start(calls.runtime.locator.locate(name), Then(done, lambda found: Place(*found)))
+    calls.runtime.tasks.start(calls.runtime.cluster.locator.locate(name), Then(done, lambda found: Place(*found)))
 
 
 def _catch_up(calls: LocalNode, done: Completion, timeout: float) -> None:
