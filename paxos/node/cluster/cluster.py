@@ -85,8 +85,6 @@ class ClusterRuntime:
         self.versions = versions
         self._tasks = tasks
         self.kinds = tuple(sorted(kinds.versions))
-        self._reported = ("", *self.kinds)  # only a restore makes a named group of the first group's kind
-        self.placer = Placer(groups, versions, tasks, site, kinds.needs_all_nodes)
         self._wall = wall
         self.steps = MemberSteps(first, groups.table, groups.running, groups.infos)
         self.missing_voters = MissingVoters(first, groups.table)
@@ -181,6 +179,10 @@ class ClusterRuntime:
                 self.changes.remove_as_leader(node)
 
     # -- the kinds of this node
+
+    @property
+    def _reported(self) -> tuple[str, ...]:
+        return ("", *self.kinds)  # only a restore makes a named group of the first group's kind
 
     def _must_report_kinds(self) -> bool:
         """Whether the table needs the kinds of this node. Only named groups need them, so an unused ``kinds=`` is free."""
