@@ -85,6 +85,7 @@ class ClusterRuntime:
         self.versions = versions
         self._tasks = tasks
         self.kinds = tuple(sorted(kinds.versions))
+        self.placer = Placer(groups, versions, tasks, site, kinds.needs_all_nodes)
         self._wall = wall
         self.steps = MemberSteps(first, groups.table, groups.running, groups.infos)
         self.missing_voters = MissingVoters(first, groups.table)
