@@ -324,7 +324,10 @@ class Groups:
 
     def is_arriving(self, row: GroupRow) -> bool:
         """Whether a group is moving to this node, which may still lack the state."""
-        return not row.everywhere and self.first.node_id in row.hosts and self.first.node_id not in self._voters(row)
+        if row.everywhere and not row.placement:  # clients need no routes while groups have always been on all nodes
+            return False
+        hosts = self.first.members.now.voters if row.everywhere else row.hosts
+        return self.first.node_id in hosts and self.first.node_id not in self._voters(row)
 
     def _voters(self, row: GroupRow) -> tuple[int, ...]:
         """Returns the newest voters that this node knows. The table hears of them only at the end of a move."""

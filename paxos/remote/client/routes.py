@@ -118,9 +118,11 @@ class Routes:
             address = self._learned.get(node, "")
             why = self._objection(node) or self._link.failures.reasons.get(address, "no answer for this group")
             reasons.append(f"node {node}{address and ' at '}{address}: {why}")
+        if not reasons:
+            return f"no node has said in time where group {route.name!r} is ({self._link.all_reasons()})"
         return (
-            f"no node of group {route.name!r} has served this client ({'; '.join(reasons) or self._link.all_reasons()}). "
-            "If these nodes run, give the client addresses at which it reaches them"
+            f"group {route.name!r} is on the nodes {sorted(route.place.nodes)}, but none has served this client "
+            f"({'; '.join(reasons)}). If they run, give the client addresses at which it reaches them"
         )
 
     # -- the search for a node

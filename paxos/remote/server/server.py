@@ -428,7 +428,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         runtime, call, timeout = self.server.runtime, _CALLS[args[3]].run, float(args[4])
         name, _, number = args[2].decode().partition("\0")
         id_, row = int(number or 0), runtime.groups.table.find(name)
-        if row and not row.everywhere and runtime.groups.is_arriving(row) and args[3].decode() not in VERBS:
+        if row and row.placement and runtime.groups.is_arriving(row) and args[3].decode() not in VERBS:
             raise NotHere(f"group {name!r} is still moving to this node: call the nodes {list(row.voters)}")
         if args[3] in _LOCAL or (args[3] == b"READ" and args[7:9] == [b"stale", b""]):
             local = runtime.groups.get(name, id_)

@@ -161,6 +161,16 @@ def test_a_busy_client_finds_the_leader_and_outlives_its_given_node() -> None:
     simulate(main, nodes=5)
 
 
+def test_a_node_that_waits_for_a_group_sends_its_clients_on() -> None:
+    async def main(cluster: SimCluster[Any]) -> None:
+        await (await cluster.node(1).create_group("a", kind="till", voters=[1])).execute(Till.add())
+        with pytest.raises(paxos.OutcomeUnknown):
+            await cluster.node(3).admin.set_voters("a", None, timeout=0.3)
+        assert await (await cluster.connect(3)).group("a").read(Till.get(), timeout=0.3) == 1
+
+    simulate(main, nodes=3)
+
+
 @pytest.mark.proof
 def test_a_lock_and_its_waiter_follow_a_move() -> None:
     async def main(cluster: SimCluster[Any]) -> None:
