@@ -133,7 +133,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "call-repeated-after-a-move",
         "47: a client repeats a call in a restored cluster",
-        "remote/client/link.py:Wire.send",
+        "remote/client/link.py",
         "call.moves != moves",
         "False",
         hunt="test remote/client/test_cluster_identity.py::test_calls_under_way_are_not_repeated_in_a_restored_cluster",

@@ -109,8 +109,8 @@ def test_each_call_and_command_needs_its_right() -> None:
     calls = set(server._CALLS) - {b"PING", b"AUTH"}
     writes = calls - harmless - admin - {b"READ", b"EVENTS"}
     allowed = {
-        "": set(), "keyless": harmless - {b"WAITING", b"LOCATE"}, "reader": harmless | {b"READ", b"EVENTS"}, "writer": harmless | writes,
-        "app": calls - admin, "operator": harmless | admin,
+        "": set(), "keyless": harmless - {b"WAITING", b"LOCATE"}, "reader": harmless | {b"READ", b"EVENTS"},
+        "writer": harmless | writes, "app": calls - admin, "operator": harmless | admin,
     }  # fmt: skip
     with serving(access=paxos.Access(acl_file="acl")) as port:
         for user, names in allowed.items():
