@@ -21,6 +21,7 @@ from paxos.remote.client import writes
 from paxos.remote.client.link import Call, ClientLink
 from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.client.remote import RemoteNode
+from paxos.remote.client.routes import Routes
 from paxos.remote.rpc.addresses import give_up
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
 from paxos.remote.rpc.login import File, Login
@@ -90,7 +91,7 @@ async def _linked(
     addresses: str | Sequence[str], timeout: float, cluster_identity: ClusterIdentity, login: Login
 ) -> ClientLink:
     """Returns a link that has reached a node."""
-    return await ClientLink(addresses, cluster_identity, login).reached(timeout)
+    return await ClientLink(addresses, cluster_identity, login).follow_groups(Routes).reached(timeout)
 
 
 def connect(
@@ -248,7 +249,7 @@ class SyncClient(SyncFirstGroup):
 
 def stay_at_node(client: SyncClient) -> None:
     """Keeps a new client from following groups to other nodes, until the next fork."""
-    client._thread._make().link.follows_groups = False
+    client._thread._make().link.follow_groups(None)
 
 
 def connect_sync(

@@ -17,8 +17,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final, cast
 
 from paxos.api.client import Client, connect
-from paxos.api.node import Node, server_of
+from paxos.api.node import Node, name_address, server_of
 from paxos.errors import PaxosError
+from paxos.remote.client.link import Wire
 from paxos.remote.server.endpoint import ServeGate
 from paxos.remote.server.server import Server
 from paxos.testing.cluster import Violation
@@ -217,7 +218,7 @@ class Connections:
     def started(self, id_: int, node: Node) -> None:
         """Lets a new process accept connections."""
         self._ports[id_] = _Port(node)
-        node._runtime.locator.serve_at(f"unix:{_SERVES}{id_}")
+        name_address(node, f"unix:{_SERVES}{id_}")
 
     def ended(self, id_: int, end_calls: Callable[[], object], *, killed: bool) -> None:
         """Ends the connections of a process, and calls ``end_calls``. Only a node that was not killed sends the last replies."""
@@ -235,7 +236,7 @@ class Connections:
 
     async def _connect(self, make: Callable[[], asyncio.BaseProtocol], path: str) -> tuple[Any, Any] | None:
         if path.startswith(_SERVES):  # all clients learn the same address, but each has its own faults
-            given = cast("Any", make())._link.addresses[0].removeprefix("unix:")
+            given = cast("Wire", make()).link.addresses[0].removeprefix("unix:")
             client, node = self._endpoints[given][0], int(path.removeprefix(_SERVES))
         elif path in self._endpoints:
             client, node = self._endpoints[path]

@@ -343,14 +343,14 @@ class AskDelays(Delays, frozen=True):
 # -- the way of a client to a group: node/cluster/locator.py
 
 
-class AskService(Message, frozen=True):
+class AskHosting(Message, frozen=True):
     group: U32
 
 
-class Service(AnswerMessage, frozen=True):
-    question: AskService
+class Hosting(AnswerMessage, frozen=True):
+    question: AskHosting
     address: Text  # for clients; empty: the sender has none
-    rank: U32  # 0: the sender lacks the group; 1: the group does not work there; 2: it works; 3: the sender leads it
+    rank: U32  # how well the sender can serve the group; 0: not at all
 
 
 # -- the overview of the cluster: node/status/survey.py
@@ -442,12 +442,12 @@ ALL: Final = (
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes, Appointed, AskDelays, Delays,
     RoomLeft, ArchiveNews, LatestChecksums, AskConversions, ConversionReply,
-    AskService, Service, LeadsElsewhere,
+    AskHosting, Hosting, LeadsElsewhere,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them even while a method of its state machines hangs.
 WITHOUT_STATE: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskCopy, CopyPart, AskMembers, MemberTable, AskFacts, Facts,
-    ArchiveNews, LatestChecksums, AskService, Service,
+    ArchiveNews, LatestChecksums, AskHosting, Hosting,
 )  # fmt: skip
 _DECODER: Final = msgspec.msgpack.Decoder(functools.reduce(operator.or_, ALL))
 

@@ -10,14 +10,12 @@ import asyncio
 import math
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from paxos.errors import AccessDenied, NodeClosed, NotAvailable, PaxosError
+from paxos.remote.client.link import Call, ClientLink, TargetGroup, Wire
 from paxos.remote.rpc.addresses import objection_to
 from paxos.remote.rpc.verbs import Place
-
-if TYPE_CHECKING:
-    from paxos.remote.client.link import Call, ClientLink, TargetGroup, Wire
 
 #: A client looks for the leader of a group again when both have passed. So a quiet group causes no questions.
 _RENEW_REQUESTS, _RENEW_SECONDS = 64, 5.0
@@ -118,11 +116,13 @@ class Routes:
         reasons = []
         for node in sorted(route.place.nodes):
             address = self._learned.get(node, "")
-            why = self._objection(node) or self._link.reasons.get(address, "no answer for this group")
+            why = self._objection(node) or self._link.failures.reasons.get(address, "no answer for this group")
             reasons.append(f"node {node}{address and ' at '}{address}: {why}")
+        if not reasons:
+            return f"no node has said in time where group {route.name!r} is ({self._link.all_reasons()})"
         return (
-            f"no node of group {route.name!r} has served this client ({'; '.join(reasons) or self._link.all_reasons()}). "
-            "If these nodes run, give the client addresses at which it reaches them"
+            f"group {route.name!r} is on the nodes {sorted(route.place.nodes)}, but none has served this client "
+            f"({'; '.join(reasons)}). If they run, give the client addresses at which it reaches them"
         )
 
     # -- the search for a node
@@ -145,14 +145,15 @@ class Routes:
         waiting, route.waiting = route.waiting, []
         for call in waiting:
             if wire is None:
-                call.refused = True
-                call.end((AccessDenied if self._is_denied(route) else NotAvailable)(self._unreached(route)))
+                call.refuse((AccessDenied if self._is_denied(route) else NotAvailable)(self._unreached(route)))
             elif not call.completion.done():  # the caller may have cancelled it
                 self.send(call, max(call.until - now(), 0))
 
     def _is_denied(self, route: _Route) -> bool:
         addresses = [self._learned.get(node, "") for node in route.place.nodes]
-        return self._link.denied.issuperset(addresses if addresses and self._link.wires() else self._link.addresses)
+        return self._link.failures.denied.issuperset(
+            addresses if addresses and self._link.wires() else self._link.addresses
+        )
 
     def _gives_up(self, route: _Route) -> bool:
         """Returns whether waiting cannot help, because the client has no address left that may lead to the group."""
@@ -173,7 +174,7 @@ class Routes:
                 route.place = await link.locate(asked, route.name)
                 self._learned |= route.place.addresses
                 if not route.place.nodes:
-                    return asked  # this node will catch up, or say that there is no such group
+                    return asked  # this node will catch up, or say why the call is refused
         since = link.loop.time() - _AVOID_SECONDS
         route.failed_at = {node: at for node, at in route.failed_at.items() if at > since}
         # The user has chosen a node, so only the spread of the load is a reason to leave it.
