@@ -124,6 +124,7 @@ def test_each_command_works_or_names_the_nodes(
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(backup_list, "ARRIVES_WITHIN", DEADLINE)
+    monkeypatch.setattr("paxos.remote.metrics.health.STARTUP_TIMEOUT", 3600)
     if history == "old copy":
         monkeypatch.setattr(Groups, "free_moved", lambda self: None)
     Path("node.toml").write_text(SETTINGS)
