@@ -22,9 +22,8 @@ from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.params import json_option
 from paxos.cli.target import STEP_TIMEOUT, NotRunning, Operator, RequestFailed, Target, own_node
 from paxos.errors import group_title, listed
-from paxos.node.archive.archive_format import Archive, ClusterArchive
 from paxos.offline import id_of, restore
-from paxos.offline.backups.archive_catalog import ArchiveInfo, choose_cluster, has_cluster, list_archive
+from paxos.offline.backups.archive_catalog import ArchiveInfo, archive_ids, choose_cluster, has_cluster, list_archive
 from paxos.offline.moments import time_text
 from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.offline.replay import StoredGroup
@@ -122,8 +121,7 @@ def _lacking(archive: str, node: Target, cluster_id: str) -> list[str]:
     while True:
         is_last = time.monotonic() - begun >= ARRIVES_WITHIN
         if has_cluster(archive, cluster_id):
-            numbers = ClusterArchive(Archive.at(archive), cluster_id).identities([])
-            needed = node.run(partial(_uploaded, begun, numbers, chosen))
+            needed = node.run(partial(_uploaded, begun, archive_ids(archive, cluster_id), chosen))
             (found,) = list_archive(archive, cluster_id=cluster_id)
             ends = {each.id: each.periods[-1].last for each in found.groups if each.periods}
             living = {0: ""} | {each.id: each.name for each in node.run(Operator.groups)}

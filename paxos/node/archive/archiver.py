@@ -220,7 +220,7 @@ class Archiver:
             volume = self._volumes[expires] = Volume(self._requests.unique(), date)
         head = index_of([groups[run.group] for run in runs], date.steady, self._uploaders.windows)
         self._noted = self._groups.table.revision
-        head.rows |= self.backlog.moved_from(head.nodes)
+        head.rows.update(self.backlog.moved_from(head.nodes))
         name, head = volume.add(runs, replace(head, reached=self.backlog.reached()))
         # Report a gap before the upload: this process may end before the store answers, and no other node would notice it.
         self._report_gap(self._gaps(runs), "the log no longer had these values")

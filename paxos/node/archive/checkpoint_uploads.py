@@ -43,8 +43,8 @@ CONFIRMED_WITHIN: Final = 120 * 10**9
 def index_of(groups: list[Tracked], steady: int, nodes: Iterable[int]) -> ArchiveIndex:
     """Returns the head of an object with data of these groups. ``nodes`` share the archive."""
     signature = groups[0].group.engine.node.signature()
-    index = ArchiveIndex(signature, steady, copy=any(each.group.agreed.is_copy(signature) for each in groups))
-    index.nodes = sorted(nodes)
+    is_copy = any(each.group.agreed.is_copy(signature) for each in groups)
+    index = ArchiveIndex(signature, steady, copy=is_copy, nodes=sorted(nodes))
     for each in groups:
         if each.row is not None:
             index.rows[each.row.id] = each.row

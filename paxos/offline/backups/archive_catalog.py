@@ -123,6 +123,11 @@ def has_cluster(archive: ArchivePlace, id_: str) -> bool:
     return id_ in Archive.at(archive).clusters()
 
 
+def archive_ids(archive: ArchivePlace, cluster_id: str) -> set[int]:
+    """Returns the numbers by which the nodes of a cluster know this archive."""
+    return {*ClusterArchive(Archive.at(archive), cluster_id).identities([])}
+
+
 def choose_cluster(archive: ArchivePlace, id_: str | None) -> str:
     """Returns the id of the named cluster, or of the only one. Raises ConfigError."""
     archive = Archive.at(archive)

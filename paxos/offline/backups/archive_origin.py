@@ -53,10 +53,9 @@ class ArchivedCluster:
         self.lost += [
             row for id_, row in catalog.rows.items() if id_ > self._table.newest and self._had_begun(id_, limit)
         ]
-        for row in rows:  # this table says where each group was at the moment
+        for row in rows:
             if row.id in self._sources:
-                is_away = not row.everywhere and catalog.misses(row.voters)  # it may have been on its way back
-                self._sources[row.id].moved_to = row.voters if is_away else catalog.moved_to(row)
+                self._sources[row.id].locate(row)
         living = {0, *(row.id for row in rows)}
         self._sources = {id_: each for id_, each in self._sources.items() if id_ in living and not each.dropped}
 

@@ -196,6 +196,11 @@ class ArchiveSource(GroupSource):
         goes_on = self.end < self._catalog.end_of(self.id) or self.end < self._catalog.reached[self.id]
         return not self.complete and (goes_on or bool(self.moved_to) or self._catalog.lacks_heads)
 
+    def locate(self, row: GroupRow) -> None:
+        """Takes the group's row at the limit, in place of its newest one. The group may have been on its way back."""
+        is_away = not row.everywhere and self._catalog.misses(row.voters)
+        self.moved_to = row.voters if is_away else self._catalog.moved_to(row)
+
     def refuse_gap(self, advice: str = "") -> None:
         """Raises RecoveryRefused if values before the limit may be missing."""
         if self.moved_to:
