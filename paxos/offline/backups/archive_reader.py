@@ -17,6 +17,7 @@ from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.system.agreed import PAUSED
 from paxos.group.system.answers import Runs
 from paxos.group.system.failed_calls import as_verdict, comparisons_in
+from paxos.group.system.group_table import GroupRow
 from paxos.group.system.records import SKIPS, Skip, Tombstone, decode
 from paxos.group.system.skip_list import record_in
 from paxos.native.log._log_tail import values_of_run
