@@ -119,7 +119,7 @@ def test_each_command_works_or_names_the_nodes(
                 status = sum(
                     each["name"] == "far" and "node 1" in str(each["problems"]) for each in json.loads(said)["groups"]
                 )
-            if status if line in working else not (status and re.search(r"nodes \[2\]", said)):
+            if status if line in working else not (status and re.search(r"nodes \[2\]|\(node 2: ", said)):
                 wrong.append(f"{line} -> {status}: {said}")
 
     monkeypatch.chdir(tmp_path)
