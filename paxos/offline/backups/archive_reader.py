@@ -17,6 +17,7 @@ from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.system.agreed import PAUSED
 from paxos.group.system.answers import Runs
 from paxos.group.system.failed_calls import as_verdict, comparisons_in
+from paxos.group.system.group_table import GroupRow
 from paxos.group.system.records import SKIPS, Skip, Tombstone, decode
 from paxos.group.system.skip_list import record_in
 from paxos.native.log._log_tail import values_of_run
@@ -195,6 +196,11 @@ class ArchiveSource(GroupSource):
         """Whether values before the limit may be missing, other than those that no node has uploaded yet."""
         goes_on = self.end < self._catalog.end_of(self.id) or self.end < self._catalog.reached[self.id]
         return not self.complete and (goes_on or bool(self.moved_to) or self._catalog.lacks_heads)
+
+    def locate(self, row: GroupRow) -> None:
+        """Takes the group's row at the limit, in place of its newest one. The group may have been on its way back."""
+        is_away = not row.everywhere and self._catalog.misses(row.voters)
+        self.moved_to = row.voters if is_away else self._catalog.moved_to(row)
 
     def refuse_gap(self, advice: str = "") -> None:
         """Raises RecoveryRefused if values before the limit may be missing."""
