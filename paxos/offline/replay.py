@@ -345,7 +345,11 @@ class StoredGroup(GroupSource):
                 set(node.groups()),
             )
             self.kinds = {name: row.kind for name, row in self._rows.items()}
-            self.held = {name for name, row in self._rows.items() if row.id in ids and row.is_on(system.node) and not node.has_freed(row.id)}
+            self.held = {
+                name
+                for name, row in self._rows.items()
+                if row.id in ids and row.is_on(system.node) and not node.has_freed(row.id)
+            }
 
     def _chosen(self, first: int) -> Iterator[tuple[int, Runs]]:
         return self._log.since(first, self.first, self.checkpoints)
