@@ -1,9 +1,10 @@
-"""What nine nodes of ``paxos run`` give against three: calls, memory and room. The client knows only the first three nodes."""
+"""What nine nodes of ``paxos run`` give against three: calls, memory and room. Clients know only the first three nodes."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import statistics
 import sys
 import time
@@ -85,7 +86,9 @@ class Fleet:
         self.client = await self._connect(1, 2, 3)
         if replicas:
             await self.client.admin.set_replicas(replicas, timeout=DEADLINE)
-        self.groups = [await self.client.create_group(name, kind="tenant", timeout=DEADLINE) for name in NAMES]
+        # A client stays at its first node if that has all groups. With only one client, this node would limit a cluster of three.
+        clients = itertools.cycle([self.client, await self._connect(2, 3, 1), await self._connect(3, 1, 2)])
+        self.groups = [await next(clients).create_group(name, kind="tenant", timeout=DEADLINE) for name in NAMES]
 
     async def held(self, node: int) -> list[str]:
         return [group.name for group in await self.client.groups() if node in group.voters]
