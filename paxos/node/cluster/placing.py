@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
+from typing import Final
 
 from paxos.errors import ChangeRefused, ConfigError, OutcomeUnknown, UnknownGroup
 from paxos.group.members.member_table import node_names
@@ -21,6 +22,9 @@ from paxos.group.system.records import EMPTY, SetReplicas, SetVoters
 from paxos.group.tasks.runner import Tasks
 from paxos.node.cluster.deploy.versions import Versions
 from paxos.node.cluster.groups import Groups
+
+#: A rebalancing waits this long for a connection to a node that has just been added.
+CONNECTING_NS: Final = 15 * 10**9
 
 
 class Placer:
@@ -76,9 +80,9 @@ class Placer:
         if not 0 <= replicas <= (most := len(members.voters + members.learners)):
             raise ConfigError(f"replicas={replicas}: the cluster has {most} voters. Give at most {most}, or add nodes")
 
-    def _check_cluster(self) -> None:
+    def _check_cluster(self, starting: Collection[int] = ()) -> None:
         """Raises ChangeRefused if a move could now cost a group its majority, or bring it to a node with other code."""
-        if down := self._down():
+        if down := [node for node in self._down() if node not in starting]:
             raise ChangeRefused(
                 f"a rebalancing needs all members, but node {self._first.node_id} does not reach {node_names(down)}. "
                 "`paxos status` says what to do. Then rebalance again"
@@ -89,9 +93,10 @@ class Placer:
     async def _settled_voters(self, deadline: int) -> frozenset[int]:
         """Returns the voters of the cluster, as soon as no node joins or leaves."""
         await self._first.proposals.commit(EMPTY, deadline)
+        connected_by = self._tasks.now() + CONNECTING_NS
         async for _ in self._tasks.attempts(deadline, first=0.02):
-            self._check_cluster()
             members = self._first.members.present()
+            self._check_cluster(members.learners if self._tasks.now() < connected_by else ())
             unreported = self.unreported() if self._table.rows else []
             if not (changing := {*members.learners, *members.leaving, *self._table.leaving, *unreported}):
                 return frozenset(members.voters)

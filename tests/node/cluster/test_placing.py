@@ -166,6 +166,20 @@ async def test_a_rebalancing_stops_with_its_caller_and_can_be_repeated(sim: Zone
         assert await sim.node(voters[-1]).group(name).execute(Account.add(0)) == 7
 
 
+@zoned("abc", "a")
+async def test_a_rebalancing_waits_for_a_node_that_is_starting(sim: Zoned) -> None:
+    await sim.admin.set_replicas(3)
+    await sim.make(2)
+    await sim.admin.add(4, "node4:7101")
+    with pytest.raises(paxos.ChangeRefused, match="does not reach node 4"):
+        await sim.admin.rebalance()
+    rebalancing = asyncio.ensure_future(sim.admin.rebalance())
+    await asyncio.sleep(1)
+    await sim.start(4)
+    await rebalancing
+    assert sim.loads() == [1, 2, 2, 1]
+
+
 @zoned("abcbca")
 async def test_a_group_stays_in_all_zones_between_the_steps_of_a_move(sim: Zoned) -> None:
     await sim.make(1)
