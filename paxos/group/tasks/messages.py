@@ -331,6 +331,19 @@ class AskDelays(Delays, frozen=True):
     """Asks for the delays of the receiver, and contains those of the sender."""
 
 
+# -- the way of a client to a group: node/cluster/locator.py
+
+
+class AskHosting(Message, frozen=True):
+    group: U32
+
+
+class Hosting(AnswerMessage, frozen=True):
+    question: AskHosting
+    address: Text  # for clients; empty: the sender has none
+    rank: U32  # how well the sender can serve the group; 0: not at all
+
+
 # -- the overview of the cluster: node/status/survey.py
 
 #: The largest number of alarms, and of groups, in the facts of one node.
@@ -420,11 +433,12 @@ ALL: Final = (
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes, Appointed, AskDelays, Delays,
     RoomLeft, ArchiveNews, LatestChecksums, AskConversions, ConversionReply,
+    AskHosting, Hosting,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them even while a method of its state machines hangs.
 WITHOUT_STATE: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskCopy, CopyPart, AskMembers, MemberTable, AskFacts, Facts,
-    ArchiveNews, LatestChecksums,
+    ArchiveNews, LatestChecksums, AskHosting, Hosting,
 )  # fmt: skip
 _DECODER: Final = msgspec.msgpack.Decoder(functools.reduce(operator.or_, ALL))
 

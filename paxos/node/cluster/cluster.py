@@ -41,6 +41,7 @@ from paxos.node.cluster.drops import Drops
 from paxos.node.cluster.group_member_steps import MemberSteps
 from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.kinds import Kinds
+from paxos.node.cluster.locator import Locator
 from paxos.node.cluster.lost_majorities import LostMajorities
 from paxos.node.cluster.missing_voters import MissingVoters
 from paxos.node.cluster.placing import Placer
@@ -84,7 +85,6 @@ class ClusterRuntime:
         self.versions = versions
         self._tasks = tasks
         self.kinds = tuple(sorted(kinds.versions))
-        self._reported = ("", *self.kinds)  # only a restore makes a named group of the first group's kind
         self.placer = Placer(groups, versions, tasks, site, kinds.needs_all_nodes)
         self._wall = wall
         self.steps = MemberSteps(first, groups.table, groups.running, groups.infos)
@@ -100,6 +100,7 @@ class ClusterRuntime:
         #: The addresses in ``cluster=``, by node.
         self.addresses = addresses
         admit_nodes(first.engine, first.peers, tasks, self.changes, addresses)
+        self.locator = Locator(groups, tasks, addresses)
         self._drops = Drops(groups, tasks)
         self.restorer = GroupRestorer(groups, tasks, self._reported, self._create, stride)
         self.deployment = Deployment(groups, versions, tasks)
@@ -179,6 +180,10 @@ class ClusterRuntime:
                 self.changes.remove_as_leader(node)
 
     # -- the kinds of this node
+
+    @property
+    def _reported(self) -> tuple[str, ...]:
+        return ("", *self.kinds)  # only a restore makes a named group of the first group's kind
 
     def _must_report_kinds(self) -> bool:
         """Whether the table needs the kinds of this node. Only named groups need them, so an unused ``kinds=`` is free."""
