@@ -216,7 +216,7 @@ class GroupRecovery:
                 self._await_schema(error.version)  # afterwards the replay restores the checkpoint
                 error = None
             elif self._applier.damaged(error):  # the new files are damaged, not the checkpoint (rule 58)
-                self._machines.system.torn = True  # the table of groups may be ahead of the applied instance
+                self._machines.system.note_partial_restore()
                 error = None  # after the repair, the replay restores the checkpoint
             elif self._applier.suspended and self._checkpoints.newest > manifest.instance:
                 # The node has fetched a newer checkpoint during a hang, and may have deleted this one.
