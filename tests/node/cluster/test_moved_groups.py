@@ -124,7 +124,7 @@ def test_a_member_with_an_old_table_of_groups_deletes_nothing() -> None:
     async def story(sim: Moving) -> None:
         await sim.begin(1, 2, 3)
         follower = sim.cluster.replicas[sim.side(1).leads()]
-        for _ in range(10):
+        for _ in range(20):
             assert not follower.groups._moves.may_free(follower.sides[1])
             await sim.sleep(1)
 
