@@ -11,11 +11,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-<<<<<<< HEAD
 from typing import Any, Final
-=======
-from typing import Any
->>>>>>> 7aced58f6bd0fa295d609e271e34aa7013557af8
 
 from paxos.errors import ChangeRefused, ConfigError, OutcomeUnknown, Overloaded, UnknownGroup
 from paxos.group.members.member_table import node_names
@@ -106,12 +102,8 @@ class Placer:
 
     async def _settled_voters(self, deadline: int) -> frozenset[int]:
         """Returns the voters of the cluster, as soon as no node joins or leaves."""
-<<<<<<< HEAD
         await self._commit(EMPTY, deadline)
         connected_by = self._tasks.now() + CONNECTING_NS
-=======
-        await self._commit(EMPTY, deadline)
->>>>>>> 7aced58f6bd0fa295d609e271e34aa7013557af8
         async for _ in self._tasks.attempts(deadline, first=0.02):
             members = self._first.members.present()
             self._check_cluster(members.learners if self._tasks.now() < connected_by else ())
