@@ -11,6 +11,7 @@ from paxos.errors import (
     Diverged,
     NodeClosed,
     NotAvailable,
+    NotHere,
     OutcomeUnknown,
     PaxosError,
     StateMachineFailed,
@@ -107,6 +108,11 @@ def dropped(name: str) -> UnknownGroup:
     return UnknownGroup(f"group {name!r} has been dropped")
 
 
+def moved_from(node_id: int) -> str:
+    """Returns ``GroupState.outside`` for a node that has left the group, but not the cluster."""
+    return f"the group has moved away from node {node_id}"
+
+
 class GroupState:
     """The state of one group, with its cause. Only ``change`` changes them. Any thread may read the attributes.
 
@@ -117,26 +123,8 @@ class GroupState:
     """
 
     __slots__ = (
-        "_engine",
-        "_last_resort",
-        "_listeners",
-        "_machines",
-        "_may_lead",
-        "awaits_checkpoint",
-        "cause",
-        "closed",
-        "gone",
-        "hangs",
-        "log_end",
-        "lost_majority",
-        "moved_away",
-        "name",
-        "node_id",
-        "outside",
-        "serves",
-        "stopped",
-        "table_at",
-        "value",
+        "_engine", "_last_resort", "_listeners", "_machines", "_may_lead", "awaits_checkpoint", "cause", "closed", "gone",
+        "hangs", "log_end", "lost_majority", "moved_away", "name", "node_id", "outside", "serves", "stopped", "table_at", "value",
         "waits_for",
     )  # fmt: skip
 
@@ -293,7 +281,10 @@ class GroupState:
         if self.value is State.DROPPED:
             return dropped(self.name)
         if self.outside is not None:
-            return NotAvailable(f"{self.outside}, so it is not a member: {do} at another node")
+            kind = NotHere if self.outside == moved_from(self.node_id) else NotAvailable
+            return kind(
+                f"{self.outside}, so it is not a member: {do} at another node, for example with paxos.connect()"
+            )
         if self.cause.error is not None:
             why = "differs from others" if isinstance(self.error, Diverged) else "has failed"
             error = NotAvailable(

@@ -158,6 +158,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
     )
     outages = list(_outages(runtime, leader, facts, reached, native))
     problems = outages + list(_problems(own, views, facts, native, python))
+    problems += _unarchived(runtime.groups.table.rows.copy().values(), views)
     problems += _fatal_zones(runtime.groups, facts)
     alarms = sorted(_alarms(facts), key=lambda alarm: (not alarm.active, alarm.age))
     # Ignore the alarm `insecure`: only an option causes it, so the operator has accepted the risk.
@@ -308,6 +309,20 @@ def _problems(
             )
         elif told is not None:
             yield from _problems_of(node, told, facts.keys() - {own}, slow_disk)
+
+
+def _unarchived(rows: Collection[GroupRow], members: list[MemberView]) -> Iterator[Problem]:
+    """Yields the archives that no node of some group uses. Compares their ids, because one path may name several folders."""
+    unknown = [
+        each.node_id for each in members if not each.answers or (each.archive_lag is not None and not each.archive_id)
+    ]
+    for archive in dict.fromkeys(each.archive_id for each in members if each.archive_id):
+        nodes = [each.node_id for each in members if each.archive_id == archive]
+        if lacking := [printable(group_title(row.name)) for row in rows if not row.is_on(*nodes, *unknown)]:
+            yield Problem(
+                f"the archive of {node_names(nodes)} gets no writes of {listed(lacking)}",
+                "Groups on some of the nodes need one shared archive. Give all nodes the same bucket or network folder",
+            )
 
 
 def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk: float) -> Iterator[Problem]:
