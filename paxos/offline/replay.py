@@ -345,11 +345,8 @@ class StoredGroup(GroupSource):
                 set(node.groups()),
             )
             self.kinds = {name: row.kind for name, row in self._rows.items()}
-            self.held = {
-                name
-                for name, row in self._rows.items()
-                if row.id in ids and row.is_on(system.node) and not node.has_freed(row.id)
-            }
+            kept = {id_ for id_ in ids if not node.has_freed(id_)}
+            self.held = {name for name, row in self._rows.items() if row.id in kept and row.is_on(system.node)}
 
     def _chosen(self, first: int) -> Iterator[tuple[int, Runs]]:
         return self._log.since(first, self.first, self.checkpoints)

@@ -123,26 +123,8 @@ class GroupState:
     """
 
     __slots__ = (
-        "_engine",
-        "_last_resort",
-        "_listeners",
-        "_machines",
-        "_may_lead",
-        "awaits_checkpoint",
-        "cause",
-        "closed",
-        "gone",
-        "hangs",
-        "log_end",
-        "lost_majority",
-        "moved_away",
-        "name",
-        "node_id",
-        "outside",
-        "serves",
-        "stopped",
-        "table_at",
-        "value",
+        "_engine", "_last_resort", "_listeners", "_machines", "_may_lead", "awaits_checkpoint", "cause", "closed", "gone",
+        "hangs", "log_end", "lost_majority", "moved_away", "name", "node_id", "outside", "serves", "stopped", "table_at", "value",
         "waits_for",
     )  # fmt: skip
 
