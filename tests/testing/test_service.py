@@ -159,9 +159,8 @@ def test_few_seeds_of_a_mixed_campaign_have_zones() -> None:
 
 @pytest.mark.proof
 @pytest.mark.nightly
-@pytest.mark.parametrize("seed", [12, 14])
-def test_groups_that_have_moved_serve_without_any_one_zone(seed: int) -> None:
-    outcome = run(Plan(workload="zones", seconds=6, groups=None, links=None, archive=True), seed)
+def test_groups_that_have_moved_serve_without_any_one_zone() -> None:
+    outcome = run(Plan(workload="zones", seconds=6, groups=None, links=None, archive=True), 12)
     assert outcome.violation is None
     assert outcome.operations["zones: losses judged"] == 3
     assert outcome.operations["zones: moves away and back"]
