@@ -22,6 +22,7 @@ from paxos.errors import (
     DamagedCheckpoint,
     NodeClosed,
     NotAvailable,
+    NotHere,
     PaxosError,
     UnknownGroup,
     error_repr,
@@ -165,6 +166,9 @@ class _Taking:
             return GroupHead(row.id, row.name, "dropped")
         if not self._partial:
             raise PaxosError(f"{error}. To leave this group out, use --partial or partial=True") from error
+        if isinstance(error, NotHere):  # its own advice is for callers of the group
+            hosts = table.rows.get(row.id, row).hosts
+            return GroupHead(row.id, row.name, "missing", f"also back up one of the nodes {list(hosts)}")
         return GroupHead(row.id, row.name, "missing", "".join(filter(str.isprintable, str(error)[:1000])))
 
     def _catch_up(self, group: GroupRuntime) -> None:

@@ -155,7 +155,7 @@ def test_groups_on_other_nodes_are_never_left_out_silently(tmp_path: Path) -> No
             node.create_group(f"on {id_}", kind="listed", voters=[id_], timeout=DEADLINE).execute(b"%d" % id_)
         with pytest.raises(paxos.PaxosError, match=r"node 1 lacks 1 of 2 groups: 'on 2' is on the nodes \[2\]"):
             nodes[0].admin.backup(one)
-        assert list(nodes[0].admin.backup(one, partial=True).missing) == ["on 2"]
+        assert nodes[0].admin.backup(one, partial=True).missing == {"on 2": "also back up one of the nodes [2]"}
         with pytest.raises(paxos.UnknownGroup, match="the backup lacks"), group_in_backup(one, "on 2"):
             pass
         nodes[1].execute(b"newer")
