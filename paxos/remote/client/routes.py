@@ -165,9 +165,14 @@ class Routes:
     async def _choose(self, route: _Route) -> Wire | None:
         """Asks where the group is, and returns a connection to the best node that the client can reach."""
         link = self._link
-        if not link.wires():
-            await self._connect(*self._learned)
+        since = link.loop.time() - _AVOID_SECONDS
+        route.failed_at = {node: at for node, at in route.failed_at.items() if at > since}
+        # A node that has refused may be removed, and then never hears of a new group. So ask another one.
+        if link.wires().keys() <= route.failed_at.keys():
+            await self._connect(*sorted(self._learned.keys() - link.wires().keys()))
         if wires := list(link.wires().values()):
+            if not route.place.nodes:
+                wires = [wire for wire in wires if wire.node_id not in route.failed_at] or wires
             self._questions += 1  # the nodes take turns, because one that is cut off knows only old places
             asked = wires[self._questions % len(wires)]
             with suppress(PaxosError):  # the last known place may still be right
@@ -175,8 +180,6 @@ class Routes:
                 self._learned |= route.place.addresses
                 if not route.place.nodes:
                     return asked  # this node will catch up, or say why the call is refused
-        since = link.loop.time() - _AVOID_SECONDS
-        route.failed_at = {node: at for node, at in route.failed_at.items() if at > since}
         # The user has chosen a node, so only the spread of the load is a reason to leave it.
         own = link.wire
         stays = own is not None and (route.place.everywhere or self._once or own.address.startswith("unix:"))

@@ -161,6 +161,20 @@ def test_a_busy_client_finds_the_leader_and_outlives_its_given_node() -> None:
     simulate(main, nodes=5)
 
 
+def test_a_removed_node_does_not_hide_newer_groups() -> None:
+    async def main(cluster: SimCluster[Any]) -> None:
+        client, node = await cluster.connect(1, 2), cluster.node(2)
+        await (await client.create_group("old", kind="till", voters=[2])).execute(Till.add())
+        await node.admin.remove(1, timeout=60)
+        await cluster.crash(2)  # the client keeps only its connection to the removed node
+        node = await cluster.start(2)
+        for name in "abcd":
+            await node.create_group(name, kind="till", voters=[2])
+            assert await client.group(name).read(Till.get()) == 0
+
+    simulate(main, nodes=3)
+
+
 def test_a_node_that_waits_for_a_group_sends_its_clients_on() -> None:
     async def main(cluster: SimCluster[Any]) -> None:
         await (await cluster.node(1).create_group("a", kind="till", voters=[1])).execute(Till.add())
