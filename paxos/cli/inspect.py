@@ -320,17 +320,16 @@ Examples:
   paxos inspect verify --trial -c node.toml
 """,
 )
-@click.argument("locations", metavar="[DIR | ARCHIVE | FILE...]", nargs=-1)
+@click.argument("location", metavar="[DIR|FILE|ARCHIVE]", required=False)
 @click.option("--trial", is_flag=True, help="Also restore the backup or the archive in $TMPDIR, and build each state.")
 @cluster_id_option
 @config_options
 @json_option
-def verify_(locations: tuple[str, ...], trial: bool, cluster_id: str | None, as_json: bool) -> None:
+def verify_(location: str | None, trial: bool, cluster_id: str | None, as_json: bool) -> None:
     """Check every byte of a stopped node's data directory, a backup or an archive.
 
     The default is the data directory in the settings, or with --trial their archive. The command changes nothing.
-    For each problem the command prints the location, the effect at the next start, and what to do. With --trial, it also
-    checks that several partial backups have all groups between them.
+    For each problem the command prints the location, the effect at the next start, and what to do.
 
     \b
     Exit status:
@@ -338,14 +337,7 @@ def verify_(locations: tuple[str, ...], trial: bool, cluster_id: str | None, as_
       1  something is damaged, or after 10 s an archive still lacks writes of the node in the settings
       2  DIR cannot be checked, for example because a node runs on it
     """
-    if len(locations) > 1:
-        if not trial:
-            raise click.UsageError("several backups are checked together: give --trial")
-        try_restore(locations, cluster_id)
-        return
-    (location,) = locations or [
-        setting("archive", "ARCHIVE or FILE") if trial or cluster_id else str(data_directory(None))
-    ]
+    location = location or (setting("archive", "ARCHIVE or FILE") if trial or cluster_id else str(data_directory(None)))
     if is_archive(location):
         verify_archive(location, cluster_id, trial, as_json)
         return
@@ -356,7 +348,7 @@ def verify_(locations: tuple[str, ...], trial: bool, cluster_id: str | None, as_
             info = verify_backup(path, progress)
         print_backup(location, info, as_json)
         if trial:
-            try_restore([location], None)
+            try_restore(location, None)
         return
     with refusing(), showing_progress() as progress:
         report = verify(path, progress)

@@ -1,7 +1,7 @@
 """Connects a client to one of several nodes. When that node is gone, the client continues at another node.
 
 A call is retried only if it was certainly not executed, or if it changes nothing. It is never retried in another
-cluster (rule 47). All objects belong to one event loop. :mod:`paxos.remote.client.routes` finds groups on other nodes.
+cluster (rule 47). All objects belong to one event loop.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from asyncio import _get_running_loop  # asyncio exports it; it returns None out
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple
 
 import hiredis
 
@@ -27,7 +27,6 @@ from paxos.errors import (
     DiskFull,
     NodeClosed,
     NotAvailable,
-    NotHere,
     OutcomeUnknown,
     Overloaded,
     PaxosError,
@@ -41,11 +40,10 @@ from paxos.group.tasks.runner import Future
 from paxos.kernel import keep_alive
 from paxos.logger import logger
 from paxos.remote.rpc.addresses import parse_endpoint
-from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity, node_tag
+from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity
 from paxos.remote.rpc.login import Login
 from paxos.remote.rpc.replies import VERSION, Limits, Raised, decode_error
 from paxos.remote.rpc.tls_contexts import NEEDS_TLS, reason_of
-from paxos.remote.rpc.verbs import VERBS, Place
 
 #: A call waits this many seconds beyond its timeout for the node's answer, because the node knows the outcome best.
 GRACE: Final = 0.5
@@ -181,7 +179,6 @@ class Call:
     mixed: bool = False  # whether the node must refuse the write at once if it has no leader or no room
     watches: bool = False  # whether the call waits for a change; such a call does not keep a dropped client alive
     refused: bool = False  # whether the last node has answered that it cannot serve the call
-    stays: bool = False  # whether the call concerns one node, and so must not follow its group
     follows: Call | None = None  # an earlier call; this call must use the same connection
     wire: Wire | None = None  # with `watches`: the connection on which the call was last sent
 
@@ -193,11 +190,6 @@ class Call:
         args: Any = "CALL", number, self.group.wire_name, self.name, limit, *self.arguments
         data: bytes = hiredis.pack_command(args)
         return data
-
-    def refuse(self, error: PaxosError) -> None:
-        """Ends a call that no node can serve."""
-        self.refused = True
-        self.end(error)
 
     def end(self, outcome: object) -> None:
         if not isinstance(outcome, Exception):
@@ -212,26 +204,6 @@ class Call:
             complete_with(self.completion, error)
         else:
             complete_with(self.completion, outcome)
-
-
-@dataclass(slots=True)
-class DialFailures:
-    """The failures of a link's last attempts to connect, by address."""
-
-    reasons: dict[str, str] = field(default_factory=dict)  # why there is no connection
-    foreign: dict[str, str] = field(default_factory=dict)  # the last foreign cluster that was logged
-    denied: set[str] = field(default_factory=set)  # these nodes have refused the login
-
-
-class Router(Protocol):
-    """The methods of :class:`paxos.remote.client.routes.Routes`."""
-
-    def wire_of(self, group: TargetGroup, requests: int = 0) -> Wire | None: ...
-    def send(self, call: Call, timeout: float) -> None: ...
-    def avoid(self, group: TargetGroup, wire: Wire) -> int: ...
-    def waiting(self) -> list[Call]: ...
-    def end_late(self, now: float) -> None: ...
-    def end(self) -> list[asyncio.Task[None]]: ...
 
 
 class ClientLink:
@@ -273,18 +245,12 @@ class ClientLink:
         self.wire: Wire | None = None  # the connection for new calls
         self._wires: dict[Wire, None] = {}  # ordered, so that simulations are reproducible
         self._waiting: dict[Call, None] = {}  # calls that were not sent, in order
-        self.failures = DialFailures()
+        self._reasons: dict[str, str] = {}  # why there is no connection, by address
+        self._refusals: dict[str, str] = {}  # the last foreign cluster that was logged, by address
+        self._denied: set[str] = set()  # the addresses whose nodes have refused the login at the last attempt
         self._dialling: asyncio.Task[None] | None = None
         self._checking = False  # whether `_end_late_calls` will be called
         self.closed = False
-        #: None until a node has said that a group is elsewhere.
-        self.routes: Router | None = None
-        self._new_routes: Callable[[ClientLink, bool], Router] | None = None
-
-    def follow_groups(self, new_routes: Callable[[ClientLink, bool], Router] | None) -> ClientLink:
-        """Lets this link follow groups to other nodes, unless ``new_routes`` is None. Returns the link."""
-        self._new_routes = new_routes
-        return self
 
     # -- calls
 
@@ -304,28 +270,10 @@ class ClientLink:
             self._check_soon()
         if call.follows is not None:
             self._send_after(call, call.follows.wire)
-        elif self.routes and (routes := self._routes_for(call)) and call.name != "STATUS":
-            routes.send(call, call.timeout)  # a status describes a node, so the given node is asked first
         elif self.wire is not None:
             self.wire.send(call, call.timeout)
         else:
             self._wait(call)
-
-    def _routes_for(self, call: Call) -> Router | None:
-        return self.routes if call.group.wire_name and not call.stays else None
-
-    async def locate(self, wire: Wire, name: str) -> Place:
-        """Asks the node of ``wire``, and no other one, where a group is. A group that the user may not see has no nodes."""
-        verb, reply, until = VERBS["LOCATE"], self.loop.create_future(), self.loop.time() + _DIAL
-        args = (verb.encode({"name": name}),)
-        wire.send(Call(reply, TargetGroup(), "LOCATE", _DIAL, args, False, until, len(self.addresses)), _DIAL)
-        if not self._checking:
-            self._check_soon()
-        try:
-            place: Place = verb.decode(await reply)
-        except AccessDenied:
-            return Place()
-        return place
 
     def _check_soon(self) -> None:
         self._checking = True
@@ -416,15 +364,6 @@ class ClientLink:
         """Whether a new call is sent at once."""
         return self.wire is not None and self.wire.open
 
-    def reaches(self, group: TargetGroup) -> bool:
-        """Whether a new call of a group is sent at once. May be called on any thread."""
-        wire = self.routes.wire_of(group) if self.routes and group.wire_name else self.wire
-        return wire is not None and wire.open
-
-    def wires(self) -> dict[int, Wire]:
-        """Returns the connections that take new calls, by node."""
-        return {wire.node_id: wire for wire in reversed(self._wires) if wire.open and wire.node_id and not wire.left}
-
     def _check_loop(self) -> None:
         """Raises RuntimeError unless the caller runs in the loop of this link, or between two runs of that loop."""
         if is_foreign(self.loop):
@@ -435,9 +374,6 @@ class ClientLink:
 
     def _wait(self, call: Call) -> None:
         """Sends a call as soon as there is a connection."""
-        if routes := self._routes_for(call):
-            routes.send(call, max(call.until - self.loop.time(), 0))
-            return
         if self.wire is not None and self.wire.open:  # the call has failed on an earlier connection
             self.wire.send(call, max(call.until - self.loop.time(), 0))
             return
@@ -452,18 +388,13 @@ class ClientLink:
             del self._waiting[call]
             call.end(NotAvailable(f"no node could be reached in time ({self.all_reasons()})"))
         now -= self._step_timeout
-        if self.routes:
-            self.routes.end_late(now)
         for wire in list(self._wires):
             late = [number for number, call in wire.calls.items() if now > call.until and wire.is_late(call, now)]
             for number in late:
                 self._end_late(wire, wire.calls.pop(number), now < wire.moved_at + GRACE)
-        self._checking = bool(self._unsent() or any(wire.calls for wire in self._wires))
+        self._checking = bool(self._waiting or any(wire.calls for wire in self._wires))
         if self._checking:
             self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
-
-    def _unsent(self) -> list[Call]:
-        return [*self._waiting, *(self.routes.waiting() if self.routes else ())]
 
     def _end_late(self, wire: Wire, call: Call, thin: bool) -> None:
         kind = OutcomeUnknown if call.changes else NotAvailable
@@ -473,9 +404,7 @@ class ClientLink:
 
     def all_reasons(self) -> str:
         """Says for each address why there is no connection."""
-        reasons = [
-            f"{address}: {self.failures.reasons.get(address, 'no connection yet')}" for address in self.addresses
-        ]
+        reasons = [f"{address}: {self._reasons.get(address, 'no connection yet')}" for address in self.addresses]
         return "; ".join(reasons)
 
     # -- events of connections
@@ -491,12 +420,12 @@ class ClientLink:
         if wire.cluster and not node.signature:
             return  # a stale HELLO result: a newer reply has already named the cluster
         if refusal := self.cluster_identity.refusal(node):
-            if self.failures.foreign.get(wire.address) != node.signature:
-                self.failures.foreign[wire.address] = node.signature
+            if self._refusals.get(wire.address) != node.signature:
+                self._refusals[wire.address] = node.signature
                 logger.warning("a client does not use the node at %s: %s", wire.address, refusal)
             wire.end(refusal)
             return
-        self.failures.foreign.pop(wire.address, None)
+        self._refusals.pop(wire.address, None)
         wire.cluster, wire.node_id = node.signature, node.node_id
         self.cluster_identity.enter(node, wire.address)
         for other in list(self._wires):
@@ -512,14 +441,10 @@ class ClientLink:
         # After these errors, the call was not executed, so another node may try. Most results are lists.
         if type(result) is not list and isinstance(result, DiskFull | NodeClosed | NotAvailable) and not call.mixed:
             closed = isinstance(result, NodeClosed)
-            if (elsewhere := isinstance(result, NotHere)) and self._new_routes and not self.routes:
-                self.routes = self._new_routes(self, bool(self._step_timeout))
-            routes = self._routes_for(call)
-            nodes = routes.avoid(call.group, wire) if routes else len(self.addresses)
-            if closed or (nodes > 1 and not routes):  # with routes, other groups still need the connection
+            if closed or len(self.addresses) > 1:
                 self._leave(wire)
-            call.tried += not (closed or (elsewhere and routes))  # during a move, all nodes may refuse for a moment
-            if call.tried < nodes and self.loop.time() < call.until and not (self.closed or call.follows):
+            call.tried += not closed
+            if call.tried < len(self.addresses) and self.loop.time() < call.until and not (self.closed or call.follows):
                 self._wait(call)
                 return
             call.refused = not closed
@@ -536,8 +461,7 @@ class ClientLink:
         self._leave(wire)
         for call in calls:
             call.tried += 1
-            nodes = routes.avoid(call.group, wire) if (routes := self._routes_for(call)) else len(self.addresses)
-            if call.changes or self.closed or call.follows or call.tried > nodes:
+            if call.changes or self.closed or call.follows or call.tried > len(self.addresses):
                 kind = OutcomeUnknown if call.changes else NotAvailable
                 error = kind(f"the connection to the node at {wire.address} has ended during the call: {why}")
                 error.__cause__ = ConnectionError(why)
@@ -571,7 +495,7 @@ class ClientLink:
         try:
             while self._waiting:
                 for _ in self.addresses:
-                    wire = await self.reach(self.addresses[self._next])
+                    wire = await self._reach(self._next)
                     if wire is not None:
                         self.wire = wire
                         waiting, self._waiting = self._waiting, {}
@@ -582,9 +506,7 @@ class ClientLink:
                                 wire.send(call, max(call.until - self.loop.time(), 0))
                         return
                     self._next = (self._next + 1) % len(self.addresses)
-                denied = self.failures.denied.issuperset(
-                    self.addresses
-                )  # every node refused the login, so do not retry
+                denied = self._denied.issuperset(self.addresses)  # every node refused the login, so do not retry
                 if denied or self._step_timeout:
                     waiting, self._waiting = self._waiting, {}
                     for call in waiting:
@@ -598,13 +520,14 @@ class ClientLink:
 
     def _step(self) -> float:
         """Returns the timeout for a step of connecting. Behind a proxy or a tunnel, one step takes two round trips."""
-        return self._step_timeout or _DIAL * (2 if _SILENT in self.failures.reasons.values() else 1)
+        return self._step_timeout or _DIAL * (2 if _SILENT in self._reasons.values() else 1)
 
-    async def reach(self, address: str, node: int = 0) -> Wire | None:
-        """Returns a connection to a node, or None. A learned address comes with the ``node`` that must answer there."""
+    async def _reach(self, index: int) -> Wire | None:
+        """Returns a connection to a node, or None."""
+        address = self.addresses[index]
         endpoint = parse_endpoint(address)
         wire = Wire(self, address)
-        self.failures.denied.discard(address)
+        self._denied.discard(address)
         try:
             context, begun = None if isinstance(endpoint, str) else self.login.context(), self.loop.time()
             async with asyncio.timeout(self._step()):
@@ -617,8 +540,6 @@ class ClientLink:
             if context is not None:
                 async with asyncio.timeout(self._step() + 2 * wire.round_trip):  # TLS 1.2 needs two round trips
                     await wire.start_tls(context, endpoint[0])
-            if node and await self._greet(wire, "PING", "TAG") != node_tag(self.cluster_identity.signature, node):
-                raise PaxosError("another node answers there")  # it must not get the password (rule 82)
             if not isinstance(endpoint, str) and (args := self.login.args()):
                 # PING comes first, so that a forgotten tls_ca= does not send the password unencrypted.
                 await self._greet(wire, "PING")
@@ -627,22 +548,20 @@ class ClientLink:
             self.named(wire, Identity.of(await self._greet(wire, "HELLO", VERSION)))
             wire.round_trip = self.loop.time() - begun  # measure again: a nearby proxy may have accepted the connect
         except TimeoutError:
-            self.failures.reasons[address] = _SILENT
+            self._reasons[address] = _SILENT
         except ssl.SSLError as error:
-            self.failures.reasons[address] = (
-                f"TLS has failed: {reason_of(error)}. Check tls_ca=, and access.tls of the node"
-            )
+            self._reasons[address] = f"TLS has failed: {reason_of(error)}. Check tls_ca=, and access.tls of the node"
         except OSError as error:
-            self.failures.reasons[address] = os.strerror(error.errno) if error.errno else str(error)
+            self._reasons[address] = os.strerror(error.errno) if error.errno else str(error)
         except PaxosError as error:
-            self.failures.reasons[address] = wire.why or str(error)
+            self._reasons[address] = wire.why or str(error)
             if isinstance(error, AccessDenied) or wire.why == _NO_TLS:
-                self.failures.denied.add(address)
+                self._denied.add(address)
         else:
             if wire.open:
-                self.failures.reasons.pop(address, None)
+                self._reasons.pop(address, None)
                 return wire
-            self.failures.reasons[address] = wire.why or "the node has closed the connection"
+            self._reasons[address] = wire.why or "the node has closed the connection"
         finally:
             if wire.cluster is None:
                 wire.end()
@@ -663,7 +582,7 @@ class ClientLink:
 
     def when_idle(self, then: Callable[[], object]) -> None:
         """Calls ``then`` as soon as nobody waits for a call."""
-        calls = [*self._unsent(), *[call for wire in self._wires for call in wire.calls.values()]]
+        calls = [*self._waiting, *[call for wire in self._wires for call in wire.calls.values()]]
         if not (self.collected or self._pausing) and all(call.watches or call.completion.done() for call in calls):
             then()
         else:
@@ -675,8 +594,6 @@ class ClientLink:
         self.end()
         if self._dialling is not None:
             await asyncio.wait([self._dialling])
-        if self.routes and (tasks := self.routes.end()):
-            await asyncio.wait(tasks)
         while self._wires:
             await asyncio.sleep(0)
         for link in self._aparts:
@@ -688,8 +605,6 @@ class ClientLink:
         self._send_collected()  # the link is closed, so `begin` fails the collected calls
         if self._dialling is not None:
             self._dialling.cancel()
-        if self.routes:
-            self.routes.end()
         waiting, self._waiting = self._waiting, {}
         for call in waiting:
             call.end(NodeClosed("this client was closed"))
@@ -710,7 +625,7 @@ class Wire(asyncio.BufferedProtocol):
     """A connection to one node."""
 
     def __init__(self, link: ClientLink, address: str) -> None:
-        self.link = link
+        self._link = link
         self.address = address
         self.calls: dict[int, Call] = {}
         self._number = 0  # the number of the newest call
@@ -718,7 +633,7 @@ class Wire(asyncio.BufferedProtocol):
         self._parser: Any = hiredis.Reader(replyError=decode_error)
         self._buffer = memoryview(bytearray(_RECEIVED))  # the TLS transport writes into slices of it
         self._out: list[bytes] = []  # calls that `_flush` will send
-        self.left = False  # whether the connection takes no new calls
+        self._left = False
         self.heard_at = -math.inf  # the time of the last result of a call that follows another one
         self.moved_at = -math.inf  # the time of the last sign of life, or of the last part of an incomplete reply
         self._received_at = -math.inf  # the time of the last byte
@@ -731,16 +646,16 @@ class Wire(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport
         self.open = True
-        self.link.opened(self)
+        self._link.opened(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.open = False
-        self.link.lost(self, self.why or (str(exc) if exc is not None else "the node has closed it"))
+        self._link.lost(self, self.why or (str(exc) if exc is not None else "the node has closed it"))
 
     async def start_tls(self, context: ssl.SSLContext, host: str) -> None:
         """Performs the TLS handshake. It is a separate step, so that its time limit can depend on the round-trip time."""
         try:
-            secure = self.open and await self.link.loop.start_tls(self.transport, self, context, server_hostname=host)
+            secure = self.open and await self._link.loop.start_tls(self.transport, self, context, server_hostname=host)
             if not (secure and self.open):
                 raise ConnectionError("the node has closed the connection")
             self.transport = secure
@@ -757,7 +672,7 @@ class Wire(asyncio.BufferedProtocol):
         return now >= max(until, call.until) + call.hold + GRACE + self.round_trip
 
     def send(self, call: Call, timeout: float) -> None:
-        moves, group = self.link.cluster_identity.moves, call.group
+        moves, group = self._link.cluster_identity.moves, call.group
         if call.moves is None:
             call.moves = moves
         elif call.moves != moves:
@@ -781,7 +696,7 @@ class Wire(asyncio.BufferedProtocol):
             self.transport.write(data)
         else:  # calls of the same iteration of the event loop share a write
             if not self._out:
-                self.link.loop.call_soon(self._flush)
+                self._link.loop.call_soon(self._flush)
             self._out.append(data)
         self.calls[self._number] = call
         if call.watches:
@@ -797,16 +712,16 @@ class Wire(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         self._parser.feed(self._buffer, 0, nbytes)
-        self._received_at = self.link.loop.time()
+        self._received_at = self._link.loop.time()
         while self.open and (reply := self._reply()) is not False:
             if type(reply) is list and 2 <= len(reply) <= 3:
                 call = self.calls.pop(reply[0], None)
                 if call is not None:
                     if len(reply) == 3:
                         call.group.bind(reply[2])
-                    self.link.answered(self, call, reply[1])
+                    self._link.answered(self, call, reply[1])
                 elif reply[0] == 0:
-                    self.link.named(self, Identity.of(reply[1]))
+                    self._link.named(self, Identity.of(reply[1]))
             elif type(reply) is int:  # see paxos.remote.server.life_signs
                 if reply == 0:
                     self.moved_at = self._received_at
@@ -820,7 +735,7 @@ class Wire(asyncio.BufferedProtocol):
                 self.end(f"this is not a node that was opened with serve=; its answer is {reply!r:.200}")
         if self._parser.has_data():
             self.moved_at = self._received_at
-        if self.left and not self.calls:
+        if self._left and not self.calls:
             self.end()
 
     def _reply(self) -> Any:
@@ -832,7 +747,7 @@ class Wire(asyncio.BufferedProtocol):
 
     def leave(self) -> None:
         """Ends the connection after the last answer."""
-        self.left = True
+        self._left = True
         if not self.calls:
             self.end()
 
