@@ -22,10 +22,11 @@ from typing import Final, Literal, NamedTuple
 from paxos.alarm import text_of_peer
 from paxos.api.node import Node
 from paxos.config import KEY, Options, Tuning, address_text, doubts, parse_address, parse_cluster, unprotected
-from paxos.errors import WHY_LITTLE_ROOM, ConfigError, OutcomeUnknown, PaxosError, StorageError
+from paxos.errors import WHY_LITTLE_ROOM, ConfigError, PaxosError, StorageError
 from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.system.folders import SET_ASIDE
 from paxos.group.system.shared_folders import shared_folders
+from paxos.group.tasks.retry import Retry
 from paxos.kernel import clock_is_synchronized
 from paxos.machine.statemachine import StateMachine
 from paxos.native.log._segments import LogStore
@@ -356,7 +357,7 @@ class Doctor:
             nodes = {}
             for id_ in trial:
                 opening = Node.open(
-                    Path(folder, str(id_)), node_id=id_, cluster=trial, state_machine=_Nothing, mirror=False, max_wait=0,
+                    Path(folder, str(id_)), node_id=id_, cluster=trial, state_machine=_Nothing, mirror=False,
                     tuning=Tuning(segment_bytes=_SEGMENT, direct_io=self._options.tuning.direct_io),
                 )  # fmt: skip
                 nodes[id_] = await stack.enter_async_context(opening)
@@ -373,13 +374,12 @@ class Doctor:
 
 async def _write(node: Node) -> None:
     """Makes a trial write. An election on a busy machine delays it, but does not fail it."""
-    deadline = time.monotonic() + _WRITE
+    retry = Retry(time.monotonic() + _WRITE)  # the trial has no state, so a write may be applied twice
     while True:
         try:
             await node.propose(_VALUE, timeout=_WRITE)
-        except OutcomeUnknown:
-            if time.monotonic() >= deadline:
-                raise
+        except PaxosError as error:
+            await asyncio.sleep(retry.after(error, time.monotonic()))
         else:
             return
 
