@@ -270,6 +270,9 @@ class Options:
     """Nodes with a higher priority are preferred as the leader. If a node with a higher priority stays caught up for
     some time, the leader hands over to it. This time is four times ``election_timeout`` at first, and longer after
     repeated hand-overs. 0: this node votes, but never becomes the leader."""
+    zone: str | None = None
+    """The name that this node shares with the nodes that may fail together with it, such as a rack or a data centre. The cluster
+    puts the voters of a group into different zones. Default: the host of its address in ``cluster``. See docs/how-to/grow.md."""
     stuck_limit: float = _number(15.0, Bounds(0.1, 3600, "seconds"))
     """A leader gives up the leadership if new chosen values wait for its Python code for longer than this time. Keep it above
     the ``time_limit`` of your classes, so that an interrupted call causes no elections."""
@@ -404,6 +407,8 @@ class Options:
             _check_share(self.share)
         if self.require_mount is not None and (not isinstance(self.require_mount, str) or not self.require_mount):
             raise ConfigError(f"option require_mount={self.require_mount!r} must be the path of a mount point")
+        if self.zone is not None and not (isinstance(self.zone, str) and re.fullmatch(r"[\w.:/-]{1,128}", self.zone)):
+            raise ConfigError(f"option zone={self.zone!r:.200} must be a short name without spaces, such as 'rack-1'")
         for name in ("metrics", "join"):
             try:
                 if (address := getattr(self, name)) is not None:
@@ -435,7 +440,7 @@ class Options:
         names."""
         known = {field.name for field in fields(cls)}
         unknown = sorted(set(options) - known)
-        for name in sorted({"event_limit", "key_lifetime", "key_limit"}.intersection(unknown)):
+        for name in sorted({"event_limit", "key_lifetime", "key_limit", "replicas"}.intersection(unknown)):
             raise ConfigError(f"{name} must be the same on all nodes, so it is not an option: call set_{name}() once")
         for owner in (Tuning, Access):
             for name in sorted({part.name for part in fields(owner)}.intersection(unknown)):
@@ -460,6 +465,7 @@ class NodeOptions(TypedDict, total=False):
 
     election_timeout: float
     priority: int
+    zone: str | None
     stuck_limit: float
     stop_delay: float
     slow_call: float

@@ -294,6 +294,10 @@ def caught_damage() -> DamagedState | None:
 # The following classes are internal. Callers catch their public base classes.
 
 
+class NotHere(NotAvailable):
+    """Other nodes serve the group. A client then looks for them."""
+
+
 class ValueTooLarge(InvalidValue):
     """The value is larger than the option ``max_value`` allows."""
 

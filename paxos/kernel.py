@@ -160,6 +160,14 @@ def peak_memory() -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
+def trim_heap() -> None:
+    """Gives free memory back to the system. Only glibc needs to be asked."""
+    import ctypes
+
+    if not PORTABLE and hasattr(libc := ctypes.CDLL(None), "malloc_trim"):
+        libc.malloc_trim(0)
+
+
 def offer_to_oom_killer() -> None:
     """Asks the kernel to kill this process first if memory runs out. Does nothing in portable mode."""
     if not PORTABLE:

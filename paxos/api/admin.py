@@ -13,6 +13,7 @@ from paxos.api.waiting import P, Waiter, blocking, blocking_iterator, changes, u
 from paxos.config import voter_ids
 from paxos.errors import ConfigError, NotAvailable
 from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
+from paxos.group.members.placement import RebalancePlan
 from paxos.group.system.group_names import FIND_GROUP
 from paxos.group.tasks.callbacks import checked_callback
 from paxos.group.tasks.completion import Completion
@@ -302,7 +303,8 @@ class Admin(_Admin):
         """Moves a group to other nodes, or changes the number of its voters. Call it at any node.
 
         Returns the group as soon as it has these voters. The group accepts writes meanwhile, and new voters join before old ones
-        leave. From now on the cluster keeps this number of voters, if it has enough nodes. You may repeat the call.
+        leave. From now on the cluster keeps this number of voters, if it has enough nodes. The group is then pinned:
+        :meth:`rebalance` leaves it where it is. You may repeat the call.
 
         :param voters: voters of the cluster that know the kind of the group. None: all voters, including those added later.
         :raises ConfigError: the voters are not valid.
@@ -313,6 +315,39 @@ class Admin(_Admin):
         """
         info: GroupInfo = await self._ask(self._node.verbs.set_voters, timeout, name=name, voters=voter_ids(voters))
         return info
+
+    async def set_replicas(self, replicas: int | None, *, timeout: float = 10.0) -> None:
+        """Sets how many voters a new group gets. The cluster records the number, and :meth:`rebalance` applies it to old groups.
+
+        A node serves only the groups that it holds, so call them through :func:`paxos.connect`. The first group, databases and
+        the Redis service stay on all nodes. You may repeat the call. See docs/how-to/grow.md.
+
+        :param replicas: 3 survives the loss of one node, and 5 of two. None: all voters of the cluster, which is the default.
+        :raises ConfigError: the number is not valid, or the cluster has fewer voters.
+        :raises OutcomeUnknown, NotAvailable: the call timed out, or this node has stopped.
+        """
+        if replicas is not None and (type(replicas) is not int or replicas < 1):
+            raise ConfigError(f"replicas={replicas!r:.80} must be a number of voters, such as 3, or None for all")
+        await self._ask(self._node.verbs.set_replicas, timeout, replicas=replicas or 0)
+
+    async def rebalance(self, *, unpin: Sequence[str] = (), timeout: float = 600.0) -> list[str]:
+        """Spreads the groups evenly over the zones and nodes, with the number of voters from :meth:`set_replicas`.
+
+        A few groups move at a time, and all accept writes meanwhile. Pinned groups stay. If the call fails or is cancelled, only
+        the moves that have begun go on; call it again for the rest. ``paxos member rebalance`` shows the plan first.
+
+        :param unpin: the names of pinned groups that the cluster shall place from now on.
+        :param timeout: the seconds within which the next group must finish its move. The whole call has no time limit.
+        :returns: the names of the groups that have other voters now.
+        :raises ChangeRefused: a member is down, a deployment is open, or somebody else has moved a group meanwhile.
+        :raises ConfigError, UnknownGroup: ``unpin`` is not valid.
+        :raises OutcomeUnknown, NotAvailable: the call timed out. The message says what a group waits for.
+        """
+        if not isinstance(unpin, list | tuple) or not all(isinstance(each, str) for each in unpin):
+            raise ConfigError(f"unpin={unpin!r:.80} must be a list of names, as in unpin=['shop']")
+        plan: RebalancePlan = await self._ask(self._node.verbs.plan_moves, timeout, replicas=None, unpin=[*unpin])
+        await plan.carry_out(lambda **step: self._ask(self._node.verbs.move_groups, timeout, **step))
+        return [move.name for move in plan.moves if move.before != move.after]
 
     async def transfer_all(self, node_id: int = 0, *, timeout: float = 30.0) -> None:
         """Hands over the leaderships of all groups that this node leads, including the first group.
@@ -416,6 +451,8 @@ class SyncAdmin(_Admin):
     group_changes = blocking_iterator(Admin.group_changes)
     on_members_change = unchanged(Admin.on_members_change)
     set_voters = blocking(Admin.set_voters)
+    set_replicas = blocking(Admin.set_replicas)
+    rebalance = blocking(Admin.rebalance)
     transfer_all = blocking(Admin.transfer_all)
     upgrade = blocking(Admin.upgrade)
     rollback = blocking(Admin.rollback)

@@ -21,6 +21,7 @@ from paxos.remote.client import writes
 from paxos.remote.client.link import Call, ClientLink
 from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.client.remote import RemoteNode
+from paxos.remote.client.routes import Routes
 from paxos.remote.rpc.addresses import give_up
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
 from paxos.remote.rpc.login import File, Login
@@ -63,6 +64,8 @@ class Client(FirstGroup):
     ``propose`` that was in flight ends with :exc:`OutcomeUnknown`. The client stays in the cluster that it reached first. It
     moves only to a cluster that was restored or recovered from that one, and retries no call there.
 
+    If only other nodes hold a group, the client learns their addresses, calls them directly, and follows the group's moves.
+
     A client belongs to the event loop that has connected it. If the program drops the client and its groups, the connection
     ends after the last call.
     """
@@ -88,7 +91,7 @@ async def _linked(
     addresses: str | Sequence[str], timeout: float, cluster_identity: ClusterIdentity, login: Login
 ) -> ClientLink:
     """Returns a link that has reached a node."""
-    return await ClientLink(addresses, cluster_identity, login).reached(timeout)
+    return await ClientLink(addresses, cluster_identity, login).follow_groups(Routes).reached(timeout)
 
 
 def connect(
@@ -183,15 +186,20 @@ class _ClientThread:
 
     def begin(self, call: Call) -> None:
         made = self._made or self._make()
-        if not (type(call.completion) is ThreadAnswer and call.name == "READ" and made.direct.begin(call)):
+        waits = type(call.completion) is ThreadAnswer and call.name == "READ"
+        if not (waits and (direct := made.direct.of(call.group)) and direct.begin(call)):
             made.begin(call)
 
     def post(self, begin: Callable[..., None], done: Completion, /, *arguments: Any) -> None:
         made = self._made or self._make()
         if type(done) is ThreadAnswer:  # this thread would block anyway, so try to send from it directly
-            if begin is writes.execute and made.direct.execute(done, *arguments):
+            if (
+                begin is writes.execute
+                and (direct := made.direct.of(arguments[0]))
+                and direct.execute(done, *arguments)
+            ):
                 return
-            if begin is writes.read and made.direct.read(done, *arguments):
+            if begin is writes.read and (direct := made.direct.of(arguments[0])) and direct.read(done, *arguments):
                 return
         made.post(begin, done, *arguments)
 
@@ -237,6 +245,11 @@ class SyncClient(SyncFirstGroup):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+
+def stay_at_node(client: SyncClient) -> None:
+    """Keeps a new client from following groups to other nodes, until the next fork."""
+    client._thread._make().link.follow_groups(None)
 
 
 def connect_sync(

@@ -123,6 +123,7 @@ class AnyNode:
     def _opened(self, options: Options, metrics: MetricsServer | None) -> Self:
         """The last step of ``open``. An ``open`` that fails earlier closes the node without waiting for ``stop_delay``."""
         STOPS[self._runtime] = Stop(options.stop_delay)
+        self._runtime.cluster.locator.serve_at(options.serve or "")
         if metrics is not None:
             self._metrics = metrics
             metrics.watch(self)

@@ -430,7 +430,7 @@ class FirstGroup(Group):
     async def create_group(
         self, name: str, *, kind: str, voters: Sequence[int] | None = None, timeout: float = 10.0
     ) -> Group:
-        """Creates a group on all nodes, and returns it. If the group already exists with this kind, this method just returns it.
+        """Creates a group, and returns it. If the group already exists with this kind, this method just returns it.
         If the cluster is not formed yet, this method waits until it is.
 
         The group has its own values, state machine and leader. All groups share the log, the connections and the thread
@@ -439,9 +439,10 @@ class FirstGroup(Group):
         :param name: the name of the group: up to 128 bytes of printable text.
         :param kind: the state machine of the group: a name in ``kinds`` of :meth:`Node.open`. All nodes that will hold the
             group must know this kind.
-        :param voters: the nodes that hold the group. None: all voters of the cluster, including those added later. The cluster
+        :param voters: the nodes that hold the group, which pins it there. None: as many nodes as :meth:`Admin.set_replicas`
+            says, or else all voters of the cluster, including those added later. The cluster
             maintains this number of voters, if it has enough nodes. If this node is not among them, the methods of the returned
-            group raise ``NotAvailable``. The error names the right nodes.
+            group raise ``NotAvailable``, and name the right nodes. A client of :func:`connect` goes there by itself.
         :raises ConfigError: the name, the kind or the voters are not valid.
         :raises ChangeRefused: the group exists with another kind or is still being dropped, or some nodes do not know the kind.
         :raises OutcomeUnknown, NotAvailable: the group may or may not exist. Call this method again.

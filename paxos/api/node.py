@@ -63,6 +63,11 @@ def end_killed(node: Node) -> None:
     node._runtime.close()
 
 
+def name_address(node: Node, address: str) -> None:
+    """Sets the address that clients learn for a simulated node."""
+    node._runtime.cluster.locator.serve_at(address)
+
+
 def server_of(node: Node, endpoints: list[Endpoint]) -> Server:
     """Returns a server for the clients of a node."""
     from paxos.remote.server.server import Server  # already imported by Endpoints

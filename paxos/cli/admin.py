@@ -84,7 +84,11 @@ def checkpoint(at: Target, group: str | None, timeout: float, as_json: bool) -> 
                 own = (await client.status()).node_id
                 if group is None and (infos := await client.groups()):
                     held = {info.name: own in info.voters and own not in info.leaving for info in infos}
-                    return own, *await _checkpoint_all(client, {"": True} | held)
+                    # A call for an absent group might go to another node, and wait for it.
+                    absent = {info.name for info in infos if info.instance is None and not held[info.name]}
+                    here = {name: votes for name, votes in held.items() if name not in absent}
+                    made, left = await _checkpoint_all(client, {"": True} | here)
+                    return own, made, sorted([*absent, *left])
                 return own, [await _checkpoint(client, group or "", patient=True)], []
         except TimeoutError:
             raise OutcomeUnknown(f"no answer within {timeout:g} s") from None

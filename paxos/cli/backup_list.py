@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
+import math
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from contextlib import redirect_stdout, suppress
 from dataclasses import asdict
 from datetime import timedelta
@@ -22,7 +23,7 @@ from paxos.cli.params import json_option
 from paxos.cli.target import STEP_TIMEOUT, NotRunning, Operator, RequestFailed, Target, own_node
 from paxos.errors import group_title, listed
 from paxos.offline import id_of, restore
-from paxos.offline.backups.archive_catalog import ArchiveInfo, choose_cluster, has_cluster, list_archive
+from paxos.offline.backups.archive_catalog import ArchiveInfo, archive_ids, choose_cluster, has_cluster, list_archive
 from paxos.offline.moments import time_text
 from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.offline.replay import StoredGroup
@@ -71,8 +72,8 @@ def verify_archive(archive: str, cluster_id: str | None, trial: bool, as_json: b
     print_archive(found, as_json)
     if any(each.damage for each in found):
         raise PaxosError("the archive is damaged. Make a single backup now: paxos backup create")
-    if not all(group.current for each in found for group in each.groups):
-        raise PaxosError("the archive cannot restore the newest state of each group. `paxos status` says why")
+    if old := [group_title(group.name) for each in found for group in each.groups if not group.current]:
+        raise PaxosError(f"the archive cannot restore the newest state of {listed(old)}. `paxos status` says why")
     click.echo("all objects verify", err=True)
     for each in found:
         conclusion = (
@@ -82,7 +83,7 @@ def verify_archive(archive: str, cluster_id: str | None, trial: bool, as_json: b
         )
         click.echo(f"cluster {each.cluster_id}: {conclusion}", err=True)
     if trial:  # run the trial even if the cluster is down: the operator may soon need a real restore
-        try_restore(archive, cluster_id)
+        try_restore([archive], cluster_id)
     if doubt:
         raise PaxosError(doubt)
 
@@ -120,13 +121,11 @@ def _lacking(archive: str, node: Target, cluster_id: str) -> list[str]:
     while True:
         is_last = time.monotonic() - begun >= ARRIVES_WITHIN
         if has_cluster(archive, cluster_id):
-            unconfirmed = node.run(partial(_unconfirmed, begun))
+            needed = node.run(partial(_uploaded, begun, archive_ids(archive, cluster_id), chosen))
             (found,) = list_archive(archive, cluster_id=cluster_id)
             ends = {each.id: each.periods[-1].last for each in found.groups if each.periods}
             living = {0: ""} | {each.id: each.name for each in node.run(Operator.groups)}
-            lacking = [
-                name for id_, name in living.items() if ends.get(id_, 0) < chosen.get(id_, 0) or id_ in unconfirmed
-            ]
+            lacking = [name for id_, name in living.items() if ends.get(id_, 0) < needed.get(id_, 0)]
             if is_last or not lacking:
                 return lacking
         elif is_last:
@@ -137,32 +136,38 @@ def _lacking(archive: str, node: Target, cluster_id: str) -> list[str]:
         time.sleep(ARRIVES_WITHIN / 20)
 
 
-async def _chosen(client: Operator) -> dict[int, int]:
-    """Returns the chosen watermarks by group id. Groups that only other nodes hold get the value 1."""
+async def _chosen(client: Operator) -> dict[int, float]:
+    """Returns the chosen watermarks by group id. The value is infinite if only other nodes know it."""
     await client.ask("CATCHUP")  # a partitioned node may be as stale as the archive
-    chosen = {0: (await client.status()).chosen}
+    status = await client.status()
+    chosen: dict[int, float] = {0: status.chosen}
     for each in await client.groups():
-        chosen[each.id], group = 1, client.group(each.name)
-        if each.instance is not None:
+        chosen[each.id], group = math.inf, client.group(each.name)
+        if each.instance is not None and status.node_id in {*each.voters} - {*each.leaving}:
             with suppress(UnknownGroup):  # the group has just been dropped
                 await group.wait_ready(STEP_TIMEOUT)  # this group may lack a majority, although the first group has one
                 chosen[each.id] = (await group.status()).chosen
     return chosen
 
 
-async def _unconfirmed(begun: float, client: Operator) -> set[int]:
-    """Returns the ids of groups held only by other nodes, unless a voter reports their writes before ``begun`` as archived."""
-    if not (elsewhere := [each for each in await client.groups() if each.instance is None]):
-        return set()
+async def _uploaded(
+    begun: float, numbers: Container[int], chosen: dict[int, float], client: Operator
+) -> dict[int, float]:
+    """Fills in ``chosen`` for the groups whose nodes have put all writes before ``begun`` into an archive with these ids."""
+    if not (elsewhere := [each for each in await client.groups() if chosen.get(each.id) == math.inf]):
+        return chosen
     waited = time.monotonic() - begun - NOTICED_WITHIN
-    lags = {
-        each["node_id"]: each["archive_lag"] for each in (await client.ask("OVERVIEW", every_group=False))["members"]
+    members = (await client.ask("OVERVIEW", every_group=False))["members"]
+    lags = {each["node_id"]: each["archive_lag"] for each in members if each["archive_id"] in numbers}
+    ends = dict(await client.ask("ARCHIVED"))  # an old copy of the archive has the same id, but ends earlier
+    return chosen | {
+        each.id: ends.get(each.id) or 1
+        for each in elsewhere
+        if max((lags[node] for node in each.voters + each.joining if node in lags), default=math.inf) <= waited
     }
-    current = {node for node, lag in lags.items() if lag is not None and lag <= waited}
-    return {each.id for each in elsewhere if current.isdisjoint(each.voters)}
 
 
-def try_restore(location: str, cluster_id: str | None) -> None:
+def try_restore(locations: Sequence[str], cluster_id: str | None) -> None:
     """Restores the newest state to a temporary folder, and builds each group with the code in the settings. No node starts."""
     with (
         exit_on_sigterm(),
@@ -172,7 +177,13 @@ def try_restore(location: str, cluster_id: str | None) -> None:
     ):
         code = partial(app_of, required=False)
         made = restore(
-            location, to=Path(folder, "new"), nodes=[1], copy=True, cluster_id=cluster_id, code=code, progress=progress
+            *locations,
+            to=Path(folder, "new"),
+            nodes=[1],
+            copy=True,
+            cluster_id=cluster_id,
+            code=code,
+            progress=progress,
         )
         with StoppedNode(made.directories[1]) as node:
             first = StoredGroup(node, "", progress)

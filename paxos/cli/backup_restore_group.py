@@ -33,7 +33,7 @@ def group_options(command: Callable[..., Any]) -> Callable[..., Any]:
         revision_option,
         app_option,
         click.option("--voters", metavar="1,2,…", callback=parsed(parse_nodes),
-                     help="The nodes of the new group.  [default: those of the old one]"),
+                     help="The nodes of the new group.  [default: those of the old one, if it was pinned]"),
         click.option("--kind", help="The kind of the new group.  [default: that of the old one]"),
         before_option,
         click.option("--as", "new_name", metavar="NAME", help="Bring one group back under this new name."),

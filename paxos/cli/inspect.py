@@ -320,16 +320,17 @@ Examples:
   paxos inspect verify --trial -c node.toml
 """,
 )
-@click.argument("location", metavar="[DIR|FILE|ARCHIVE]", required=False)
+@click.argument("locations", metavar="[DIR | ARCHIVE | FILE...]", nargs=-1)
 @click.option("--trial", is_flag=True, help="Also restore the backup or the archive in $TMPDIR, and build each state.")
 @cluster_id_option
 @config_options
 @json_option
-def verify_(location: str | None, trial: bool, cluster_id: str | None, as_json: bool) -> None:
+def verify_(locations: tuple[str, ...], trial: bool, cluster_id: str | None, as_json: bool) -> None:
     """Check every byte of a stopped node's data directory, a backup or an archive.
 
     The default is the data directory in the settings, or with --trial their archive. The command changes nothing.
-    For each problem the command prints the location, the effect at the next start, and what to do.
+    For each problem the command prints the location, the effect at the next start, and what to do. With --trial, it also
+    checks that several partial backups have all groups between them.
 
     \b
     Exit status:
@@ -337,7 +338,14 @@ def verify_(location: str | None, trial: bool, cluster_id: str | None, as_json: 
       1  something is damaged, or after 10 s an archive still lacks writes of the node in the settings
       2  DIR cannot be checked, for example because a node runs on it
     """
-    location = location or (setting("archive", "ARCHIVE or FILE") if trial or cluster_id else str(data_directory(None)))
+    if len(locations) > 1:
+        if not trial:
+            raise click.UsageError("several backups are checked together: give --trial")
+        try_restore(locations, cluster_id)
+        return
+    (location,) = locations or [
+        setting("archive", "ARCHIVE or FILE") if trial or cluster_id else str(data_directory(None))
+    ]
     if is_archive(location):
         verify_archive(location, cluster_id, trial, as_json)
         return
@@ -348,7 +356,7 @@ def verify_(location: str | None, trial: bool, cluster_id: str | None, as_json: 
             info = verify_backup(path, progress)
         print_backup(location, info, as_json)
         if trial:
-            try_restore(location, None)
+            try_restore([location], None)
         return
     with refusing(), showing_progress() as progress:
         report = verify(path, progress)

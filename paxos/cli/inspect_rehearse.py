@@ -61,6 +61,8 @@ def _rehearse(
             reports.append(rehearse(source, app or app_of(source.kind, here_first=True), revision))
     if lacking := set(names) - {each.group for each in reports}:
         raise UnknownGroup(f"the backup lacks {group_title(min(lacking))}. Use a backup of a node that holds it")
+    if not reports and (away := [name for name, each in first.kinds.items() if each == kind]):
+        return _rehearse(first, locations, app, revision, "", (away[0],))  # its error names the nodes to ask
     if not reports:
         known = listed([repr(each) for each in sorted(set(first.kinds.values()))]) or "none"
         raise UnknownGroup(f"there is no group of {kind_title(kind)} here. The kinds of the cluster: {known}")

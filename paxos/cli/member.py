@@ -6,21 +6,29 @@ import asyncio
 import functools
 import json
 import shlex
-from collections.abc import Awaitable, Callable
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import asdict
 from typing import Any, Final
 
 import click
 
-from paxos import ConfigError, Members, PaxosError
+from paxos import ConfigError, GroupInfo, Members, PaxosError
 from paxos.cli.config_option import settings
+from paxos.cli.files import showing_progress
 from paxos.cli.output import columns, member_cells
 from paxos.cli.params import check_address, json_option, node_id, parse_nodes, parsed
 from paxos.cli.run_settings import REDIS
 from paxos.cli.target import Operator, Target, at_option
+from paxos.errors import listed
+from paxos.group.members.placement import RebalancePlan, tolerated_losses
 
 #: Seconds between two polls for the reasons why a change is still pending.
 ASK_EVERY: Final = 3.0
+#: Seconds for which a plan waits for nodes that join, and seconds after which a rebalancing says what its moves wait for.
+PLANNING, SLOW_MOVE = 30.0, 20.0
+#: The number of moves that a plan lists before it asks.
+MOVES_SHOWN: Final = 30
 
 EXAMPLES: Final = """\
 paxos member add 4 10.0.0.4:7101 -c node.toml
@@ -33,6 +41,9 @@ paxos member promote 6 -c node.toml
 paxos member move 4 10.0.1.4:7101 -c node.toml
 paxos member voters shop 1,2,5 -c node.toml
 paxos member voters shop all -c node.toml
+paxos member rebalance --replicas 3 -c node.toml         # three copies of each group, spread over all nodes
+paxos member rebalance --dry-run -c node.toml
+paxos member rebalance --unpin shop --yes -c node.toml
 """
 
 
@@ -75,10 +86,10 @@ async def _waiting(client: Operator) -> list[str] | None:
         return None
 
 
-async def _show_waiting(client: Operator) -> None:
-    """Polls for the reasons why membership changes are pending, and prints each reason once."""
+async def _show_waiting(client: Operator, after: float = 0.0) -> None:
+    """Polls for the reasons why membership changes are pending, and prints each reason once. Begins ``after`` seconds later."""
     shown: set[str] = set()
-    await asyncio.sleep(ASK_EVERY)
+    await asyncio.sleep(after + ASK_EVERY)
     while (sentences := await _waiting(client)) is not None:
         for sentence in sentences:
             if sentence not in shown:
@@ -205,9 +216,107 @@ async def move(client: Operator, timeout: float, id_: int, address: str) -> Memb
 async def voters(client: Operator, timeout: float, group: str, ids: tuple[int, ...] | None) -> Members:
     """Give a group other voters, and wait until it has them. The word all means all voters of the cluster.
 
-    From now on the cluster keeps this number of voters for the group, as far as it has nodes.
+    From now on the cluster keeps this number of voters for the group, as far as it has nodes. The group is pinned: `paxos
+    member rebalance` leaves it where it is.
     """
     if ids is not None:
         await protect_keys(client, group, "So the group must stay on all nodes: add or remove nodes instead")
     await client.admin.set_voters(group, ids, timeout=timeout)
     return await client.members()
+
+
+def _replicas(text: str) -> int:
+    if text.lower() != "all" and not (text.isdecimal() and int(text)):
+        raise ValueError(f"{text!r} must be a number of voters, such as 3, or the word all")
+    return int(text) if text.isdecimal() else 0
+
+
+def _plan_lines(plan: RebalancePlan, groups: list[GroupInfo], members: Members, most: int | None) -> Iterator[str]:
+    """Describes a plan, with at ``most`` this many of its moves."""
+    moves = [move for move in plan.moves if move.before != move.after]
+    new = {move.id: move.after for move in moves}
+    now = Counter(node for group in groups for node in group.voters)
+    then = Counter(node for group in groups for node in new.get(group.id, group.voters))
+    if moves:
+        rows = [(move.name, *(",".join(map(str, ids)) for ids in (move.before, move.after))) for move in moves[:most]]
+        yield from columns([("group", "voters now", "afterwards"), *rows])
+        yield f"and {len(moves) - len(rows)} more, which --dry-run lists\n" if len(rows) < len(moves) else ""
+    nodes = [(str(node), zone, str(now[node]), str(then[node])) for node, zone in plan.zones.items()]
+    yield from columns([("node", "zone", "groups now", "afterwards"), *nodes])
+    copies = sum(len({*move.after} - {*move.before}) for move in moves)
+    yield f"\nreplicas: {plan.replicas or 'all'}; groups to move: {len(moves)} of {len(groups)}; copies to make: {copies}"
+    if plan.pinned:
+        yield f"pinned, so not moved: {listed(plan.pinned)}"
+    losses = Counter((tolerated_losses(len(move.before)), tolerated_losses(len(move.after))) for move in moves)
+    for (before, after), count in sorted(losses.items()):
+        if after < before:
+            yield f"warning: {count} of the groups will survive fewer losses of nodes: {after} instead of {before}"
+    if not plan.replicas:
+        yield "note: groups are on all nodes, so more nodes add no capacity. --replicas 3 changes that"
+    elif members.observers:
+        yield "warning: observers follow only the groups that stay on all nodes"
+    if plan.replicas and any(len(move.after) < len(plan.zones) for move in moves):
+        yield "note: a node serves only its own groups. Programs reach all groups with paxos.connect"
+
+
+async def _carry_out(client: Operator, plan: RebalancePlan, timeout: float) -> None:
+    finished = 0
+
+    async def step(**arguments: object) -> list[int]:
+        nonlocal finished
+        progress("moving groups", finished, len(plan.moves))
+        reasons = asyncio.create_task(_show_waiting(client, after=SLOW_MOVE))
+        try:
+            ended: list[int] = await client.ask("MOVEGROUPS", timeout, **arguments)
+        finally:
+            reasons.cancel()
+        finished += len(ended)
+        return ended
+
+    try:
+        with showing_progress() as progress:
+            await plan.carry_out(step)
+    finally:
+        if finished < len(plan.moves):
+            text = "Moves that have begun go on. Repeat the command for the rest"
+            click.echo(f"stopped after {finished} of {len(plan.moves)} groups. {text}", err=True)
+
+
+@command.command(epilog=_examples("paxos member rebalance"))
+@at_option
+@click.option("--replicas", metavar="N", callback=parsed(_replicas),
+              help="The number of voters for old and new groups, or the word all. The cluster records it.")  # fmt: skip
+@click.option("--unpin", metavar="GROUP", multiple=True, help="Let the cluster place this group. May be repeated.")
+@click.option("--dry-run", is_flag=True, help="Only print the plan, with all its moves.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--timeout", type=click.FloatRange(0.001, 86400), default=600.0, show_default=True,
+              help="Seconds within which the next group must finish its move.")  # fmt: skip
+@json_option
+def rebalance(
+    at: Target, replicas: int | None, unpin: tuple[str, ...], dry_run: bool, yes: bool, timeout: float, as_json: bool
+) -> None:
+    """Spread the groups evenly over the zones and nodes. Shows its plan, asks, and moves a few groups at a time.
+
+    All groups take writes meanwhile. You may interrupt the command, and repeat it. It refuses while a member is down, or a
+    deployment is open. See docs/how-to/grow.md.
+    """
+
+    async def show_plan(client: Operator) -> RebalancePlan:
+        plan: RebalancePlan = await client.ask("PLANMOVES", min(timeout, PLANNING), replicas=replicas, unpin=unpin)
+        lines = _plan_lines(plan, await client.groups(), await client.members(), None if dry_run else MOVES_SHOWN)
+        click.echo("\n".join(lines), err=as_json)
+        return plan
+
+    async def move_groups(client: Operator) -> None:
+        if replicas is not None:
+            await client.admin.set_replicas(replicas or None)
+        await _carry_out(client, plan, timeout)
+
+    plan = at.run(show_plan)
+    if not dry_run:
+        if plan.moves and not yes:
+            click.confirm("Carry out this plan? (--yes skips this question)", abort=True, err=True)
+        at.run(move_groups)
+        click.echo("the groups are in place", err=as_json)
+    if as_json:
+        click.echo(json.dumps(asdict(plan)))

@@ -79,7 +79,9 @@ def _groups(report: RecoveryReport) -> Iterator[str]:
     """Describes the other groups. Groups that may lose something come first."""
     for lost in report.lost_groups:
         yield f"  LOST {f'{lost.name!r}: ' if lost.name else ''}{lost.why}"
-    worst = sorted(report.groups, key=lambda group: (group.certainly_lost is None, group.may_be_lost_from is None))
+    worst = sorted(
+        report.groups, key=lambda group: (not (group.certainly_lost or group.moved_to), group.may_be_lost_from is None)
+    )
     for group in worst[:SHOWN]:
         kept = f"{_range(0, group.kept)}" + (f", certain below {group.certain}" if group.certain < group.kept else "")
         yield f"  {group.group!r}: kept {kept}"
@@ -89,6 +91,8 @@ def _groups(report: RecoveryReport) -> Iterator[str]:
 
 
 def _losses(report: RecoveryReport) -> Iterator[str]:
+    if report.moved_to:
+        yield f"LOST          all writes since the group has moved to the nodes {report.moved_to}"
     if report.certainly_lost is not None:
         first, end = report.certainly_lost
         yield f"LOST          {_range(first, end)}: were chosen, but their values are in none of these directories"

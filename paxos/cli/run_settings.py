@@ -281,6 +281,11 @@ def read(file: Path | None, flags: Mapping[str, str] | None) -> dict[str, _Given
     given = dict(_from_file(file) if file else ()) | dict(_from_environment())
     given |= {key: _Given(text, "the command line") for key, text in (flags or {}).items()}
     for key, each in given.items():
+        if key == "replicas":
+            raise ConfigError(
+                f"{each.source} has replicas, which the cluster records for all nodes. Leave it out, and run "
+                "`paxos member rebalance --replicas N` once"
+            )
         if key not in KEYS:
             nearest = _nearest(key)
             if each.source == str(file) and key.partition(".")[2] == nearest:  # a top-level key inside a table

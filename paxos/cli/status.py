@@ -77,7 +77,7 @@ def _nodes(ids: Collection[int]) -> str:
 def _members(told: dict[str, Any]) -> list[str]:
     rows = [
         ["node", "role", "address", "data directory", "release", "lag", "free", "log write", "leads", "certificate",
-         "archive lag", "comparison lag"]
+         "archive lag", "comparison lag", "zone"]
     ]  # fmt: skip
     for member in told["members"]:
         row = member_cells(member)
@@ -91,9 +91,10 @@ def _members(told: dict[str, Any]) -> list[str]:
                 "" if left is None else f"{_duration(left)} left" if left > 0 else "EXPIRED",
                 "" if member["archive_lag"] is None else f"{member['archive_lag']:.0f} s",
                 _duration(member["comparison_lag"]) if member["comparison_lag"] >= 60 else "",  # a short lag is normal
+                "" if member["zone"] == member["address"].rpartition(":")[0].strip("[]") else member["zone"],
             ]  # fmt: skip
         else:
-            row += ["NO ANSWER" if member["connected"] else "NO CONNECTION", *[""] * 7]
+            row += ["NO ANSWER" if member["connected"] else "NO CONNECTION", *[""] * 8]
         rows.append(row)
     used = [column for column in zip(*rows, strict=True) if any(column[1:])]
     return columns(list(zip(*used, strict=True)))

@@ -26,6 +26,7 @@ from paxos.remote.client import link
 from paxos.remote.client.admin_calls import ask
 from paxos.remote.client.backups import FetchedBackup
 from paxos.remote.client.link_thread import LinkThread
+from paxos.remote.client.routes import Routes
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
 from paxos.remote.rpc.login import Login
@@ -131,7 +132,7 @@ class Target:
         return RequestFailed(f"{self.address}: {error}. {advice}")
 
     async def _connect(self) -> link.ClientLink:
-        made = link.ClientLink(self.address, ClusterIdentity(), self.login, STEP_TIMEOUT)
+        made = link.ClientLink(self.address, ClusterIdentity(), self.login, STEP_TIMEOUT).follow_groups(Routes)
         try:
             return await made.reached(5 * STEP_TIMEOUT)
         except (NotAvailable, AccessDenied) as error:

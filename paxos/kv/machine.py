@@ -99,6 +99,8 @@ class KvStateMachine(StateMachine):
     :param clock: the clocks of this process, which only queries use. A simulation passes simulated clocks.
     """
 
+    _paxos_on_all_nodes = True
+
     #: After the first release, a new operation needs a new version here: see docs/internals/changes.md.
     versions = (1,)
 

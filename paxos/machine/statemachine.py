@@ -142,6 +142,7 @@ class StateMachine:
 
     #: The class whose commands and queries this state machine accepts, or None if it accepts raw bytes.
     commands_of: ClassVar[type | None] = None
+    _paxos_on_all_nodes: ClassVar[bool] = False  # see `belongs_on_all_nodes`
 
     # Private methods have a prefix, so that no helper of a subclass replaces them by accident.
     # docs/internals/architecture.md lists those that recipes, sql and kv may use.
@@ -408,6 +409,11 @@ def unwrapped(machine: StateMachine) -> StateMachine:
 def limits_of(machine: StateMachine) -> Sequence[tuple[str, int, int]]:
     """Returns the name, the current use and the maximum for each limit of a state machine."""
     return unwrapped(machine)._paxos_limits()
+
+
+def belongs_on_all_nodes(cls: type[StateMachine]) -> bool:
+    """Whether programs expect this state at their own node, so that the setting ``replicas`` does not apply."""
+    return cls._paxos_on_all_nodes
 
 
 def start_hook(machine: StateMachine) -> Callable[..., None]:

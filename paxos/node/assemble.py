@@ -8,7 +8,7 @@ from functools import partial
 from operator import call
 
 from paxos.alarm import Alarms
-from paxos.config import Options
+from paxos.config import Options, parse_address
 from paxos.group.applying.applier import Applier
 from paxos.group.applying.deaths import Deaths
 from paxos.group.applying.fetcher import Fetcher
@@ -34,7 +34,7 @@ from paxos.group.members.current_members import KnownMembers
 from paxos.group.members.known_leader import Leadership
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.folders import Folders
-from paxos.group.system.group_table import GroupRow, GroupTable
+from paxos.group.system.group_table import GroupRow, GroupTable, Site
 from paxos.group.system.machines import Machines
 from paxos.group.system.marks import MarkedMachines
 from paxos.group.system.results import Results
@@ -62,6 +62,7 @@ from paxos.node.cluster.dropped_files import DroppedFiles
 from paxos.node.cluster.groups import Groups, TableChanges
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.cluster.leader_scores import Scores
+from paxos.node.cluster.moved_groups import MovedGroups
 from paxos.node.hangs import Hangs
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
@@ -94,12 +95,18 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         joins=options.join is not None,
     )
     files = DroppedFiles(engine, table, first.tasks, platform.directory)
-    groups = Groups(engine, running, table, changes, builder, versions, files)
+    moves = MovedGroups(
+        engine, table, files, lambda group: backlog is None or backlog.of(group.id).restorable >= group.engine.chosen()
+    )
+    groups = Groups(engine, running, table, changes, builder, versions, files, moves)
+    address = platform.addresses.get(engine.node_id)  # a simulated node has none
+    site = Site(options.zone or (parse_address(address)[0].lower() if address else ""), options.priority == 0)
     cluster = ClusterRuntime(
         groups,
         versions,
         tasks,
-        tuple(sorted(kinds.versions)),
+        kinds,
+        site,
         platform.addresses,
         platform.wall_clock,
         platform.restore_stride,
@@ -118,6 +125,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         lambda: None if backlog is None else backlog.age(),
         lambda: None if archiver is None else archiver.archive_id(),
         lambda: comparisons.lag,
+        site.zone,
     )
     scrub = Scrub(
         first.engine, first.tasks, first.checkpoints, options.tuning.scrub_rate, alarms,

@@ -13,6 +13,7 @@ from typing import Any, Final, Self
 from typing_extensions import Buffer
 
 from paxos.errors import ConfigError
+from paxos.group.checkpoints.files import freed_at
 from paxos.group.system.group_table import files_of_group
 from paxos.group.system.records import Check
 from paxos.native.engine._replay import Replay
@@ -322,6 +323,10 @@ class StoppedNode:
         """Returns whether the log says that a group was dropped."""
         self._of_groups()
         return self._is_dropped(group)
+
+    def has_freed(self, group: int) -> bool:
+        """Returns whether the node has given up the state of a group that has moved away (rule 80)."""
+        return (files := self.checkpoint_files(group)) is not None and freed_at(files) is not None
 
     def numbered(self, group: int, progress: Progress = silent) -> Iterator[tuple[int, Record]]:
         """The records of a group in log order, each with its number. The first group also gets the node-wide records."""

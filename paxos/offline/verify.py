@@ -276,6 +276,10 @@ class _CheckpointsCheck:
                 what = f"{self._size(files, name)} bytes of a group that was dropped"
                 self.report.find(f"{self.prefix}{name}", None, "left over", what, "Removed after the next start.")
             return
+        if self.node.has_freed(self.group):
+            for name in sorted(files.names()):
+                self.report.check(f"{self.prefix}{name}", 0, "not checked", "the group has moved to other nodes")
+            return
         self._check_unapplied(files)
         store = CheckpointStore(files)
         there = store.list()

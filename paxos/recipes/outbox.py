@@ -29,6 +29,7 @@ from paxos import (
     VersionRefused,
     command,
 )
+from paxos.errors import NotHere
 from paxos.machine.codec.hints import choices_of
 from paxos.machine.codec.texts import brief
 from paxos.recipes.base import named_classes
@@ -212,7 +213,7 @@ class _Delivery:
         self._tenants: dict[int, _Tenant] = {}  # by the id of the group
         self._posted: deque[Callable[[], object]] = deque()
         self._news, self._idle = self._runner.flag(), self._runner.flag()
-        self._stopped = False
+        self._stopped = self._told_of_others = False
         self._due: deque[_Tenant] = deque()
         self._visits: dict[object, asyncio.Task[Any] | None] = {}
         self._young: dict[object, float] = {}  # the visits that count towards _VISITS, and until when
@@ -243,6 +244,12 @@ class _Delivery:
                     confirmed = True
                 infos = await result(self._node.groups())
                 held = [each for each in infos if each.instance is not None or not self._node.in_process]
+                if len(held) < len(infos) and not self._told_of_others:
+                    self._told_of_others = True
+                    logger.info(
+                        "run_outbox() at a node skips the groups that only other nodes hold. Run it at every node, or give "
+                        "it a client of paxos.connect()"
+                    )
                 self._post(partial(self._follow, {0: ""} | {each.id: each.name for each in held}))
                 if not confirmed:
                     return False
@@ -377,7 +384,7 @@ class _Delivery:
             tenant.events = tenant.worker = None
             if isinstance(error, UnknownGroup) and tenant.name:
                 tenant.group = self._node.group(tenant.name)  # after a restore, the handle is out of date
-            elif not tenant.failures and not isinstance(error, EventsLost | NodeClosed):
+            elif not tenant.failures and not isinstance(error, EventsLost | NodeClosed | NotHere):
                 logger.warning("the outbox of the group %r waits, and tries again: %r", tenant.name, error)
             pause = min(_PAUSES[0] * 2 ** min(tenant.failures, 20), _PAUSES[1])
             tenant.failures += 1

@@ -116,6 +116,7 @@ class Database(paxos.Replicated):
     """
 
     emits = WriteLock
+    _paxos_on_all_nodes = True
     _paxos_upkeep = True  # a dead writer must lose the write lock in a paused group, too
 
     # Both exist only between `open_files` and `close_files`.

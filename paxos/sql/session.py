@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgspec
 
 import paxos
+from paxos.api.client import stay_at_node
 from paxos.errors import WHY_LITTLE_ROOM, ConfigError, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
 from paxos.kernel import boot_name, has_greenlets
 from paxos.remote.rpc.missing_rights import SHARE, missing_right
@@ -215,6 +216,7 @@ class _Process:
         # A node that does not answer must not hold up the connections to others. So no lock is held during a call.
         if (client := self._clients.get(node)) is None:
             new = paxos.connect_sync(address, **options)
+            stay_at_node(new)  # a session reads the files of its node
             if (client := self._clients.setdefault(node, new)) is not new:
                 new.close()
         shared = _Shared(self, client, address, name, limit)

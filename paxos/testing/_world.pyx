@@ -142,6 +142,11 @@ cdef const GroupQueue *_leased(const SimNode *n, uint32_t group) noexcept nogil:
     return q if q != NULL and q.leased_until != 0 and world_local(n) < q.leased_until else NULL
 
 
+cdef bint _chosen_from(const Judge *j, uint64_t first) noexcept nogil:
+    """Returns whether a value is chosen at `first` or later. The gap below an initial checkpoint has no values (rule 73)."""
+    return first < j.chosen_count and (j.chosen[first].value != NULL or j.chosen[j.chosen_count - 1].value != NULL)
+
+
 cdef bint _check_lease(World *w, Judge *j) noexcept nogil:
     """Returns whether a node holds the lease of a group."""
     cdef const GroupQueue *q
@@ -153,7 +158,7 @@ cdef bint _check_lease(World *w, Judge *j) noexcept nogil:
             continue
         if one:
             judge_found(j, "two nodes hold a lease at the same time (rule 21)", i, 0)
-        elif q.leased_chosen < j.chosen_count:
+        elif _chosen_from(j, q.leased_chosen):
             judge_found(j, "a node holds a lease, but does not know all chosen values (rule 21)", i, q.leased_chosen)
         one = True
     return one

@@ -22,12 +22,14 @@ from paxos.alarm import Alarm, Alarms
 from paxos.config import MAX_MEMBERS, ArchiveUrl, Options, Tuning
 from paxos.errors import DamagedLog, PaxosError, StorageError, error_parts
 from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.files import freed_at
 from paxos.group.checkpoints.maker import AppliedState
 from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.group import GroupRuntime
 from paxos.group.members.known_leader import Leader
+from paxos.group.members.member_table import MembershipTable
 from paxos.group.system.group_table import GroupRow
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import Completion
@@ -251,7 +253,43 @@ def watched(replica: SimReplica, key: tuple[int, int], machine: StateMachine) ->
 
 class _Manager(CheckpointManager):
     """A checkpoint manager for watched state machines. If a checkpoint fails with a Violation, the manager raises this
-    error, so that the run fails."""
+    error, so that the run fails. It also judges rule 80."""
+
+    _returned_at: int | None = None  # the watermark of a freed group, until it has a checkpoint again
+
+    @property
+    def _verified(self) -> dict[int, int]:
+        machine = next(each for each in self._state.by_id.values() if isinstance(each, Watched))
+        return machine.replica.cluster.verified.setdefault(self._engine.id, {})
+
+    def _note_verified(self) -> None:
+        node = self._engine.node.node_id
+        self._verified[node] = max(self._verified.get(node, 0), self.newest)
+
+    def open(self, last: Mapping[int, int], restore: bool) -> int:
+        first_instance = super().open(last, restore)
+        self._note_verified()
+        if self._engine.id and freed_at(self.store.files) is not None:
+            self._returned_at = self._engine.chosen()
+        return first_instance
+
+    def _keep(self, manifest: Manifest) -> None:
+        if self._returned_at not in (None, self._engine.chosen()):
+            raise Violation(f"node {self._engine.node.node_id} took part in group {self._engine.id} without a state")
+        self._returned_at = None
+        super()._keep(manifest)
+        self._note_verified()
+
+    def hand_over(self) -> None:
+        node, members = self._engine.node.node_id, MembershipTable.decode(self._engine.membership())
+        have = [
+            each for each in members.voters if self._verified.get(each, 0) >= max(self.newest, self._engine.chosen())
+        ]
+        if members.find(node) is not None or 2 * len(have) <= len(members.voters):
+            raise Violation(
+                f"node {node} deletes group {self._engine.id} too early: only {have} of {members} have its state"
+            )
+        super().hand_over()
 
     def restore(self, manifest: Manifest, machines: list[int]) -> None:
         super().restore(manifest, machines)
@@ -361,6 +399,7 @@ class SimReplica:
         cluster = self.cluster
         assert not self.up, f"node {self.id} runs already"
         options = cluster.options | cluster.own.get(self.id, {})
+        zone = options.pop("zone", None)
         try:
             handle = SimEngine(cluster.world, self.index, **options)
         except (StorageError, OSError) as error:
@@ -375,6 +414,8 @@ class SimReplica:
             node_options = replace(node_options, max_value=max_value, tuning=tuning | Tuning(**shared))
         if options.get("priority", 1) != node_options.priority:
             node_options = replace(node_options, priority=options.get("priority", 1))
+        if zone is not None:
+            node_options = replace(node_options, zone=zone)
         try:
             self.runtime = assemble(self._platform(handle, node_options), node_options, _Kinds(self), alarms)
             self.handle, self.group = handle, self.runtime.first
@@ -528,6 +569,8 @@ class Cluster:
         self.histories: dict[tuple[int, int], list[tuple[Sequence[bytes], Sequence[object]]]] = {}
         #: for each group and version of its leadership: the id of the leader
         self.leaders: dict[tuple[int, int], int] = {}
+        #: for each group and node: the instance of the newest checkpoint that the node has ever verified
+        self.verified: dict[int, dict[int, int]] = {}
         self._restored = bool(disks)
         for node, files in (disks or {}).items():
             self.world.unjudged()

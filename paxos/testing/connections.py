@@ -17,8 +17,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final, cast
 
 from paxos.api.client import Client, connect
-from paxos.api.node import Node, server_of
+from paxos.api.node import Node, name_address, server_of
 from paxos.errors import PaxosError
+from paxos.remote.client.link import Wire
 from paxos.remote.server.endpoint import ServeGate
 from paxos.remote.server.server import Server
 from paxos.testing.cluster import Violation
@@ -37,6 +38,7 @@ FAULTS: Final = {"broken": 5, "half open": 4, "stalled": 2, "silent": 1}
 #: comparison, a call with a short timeout expires after about 10 seconds.
 STALLS: Final = 0.02, 0.3, 4.0
 LATE: Final = 0.01, 0.3, 3.0, 20.0
+_SERVES: Final = "/simulated/node"
 
 
 @dataclass(slots=True)
@@ -216,6 +218,7 @@ class Connections:
     def started(self, id_: int, node: Node) -> None:
         """Lets a new process accept connections."""
         self._ports[id_] = _Port(node)
+        name_address(node, f"unix:{_SERVES}{id_}")
 
     def ended(self, id_: int, end_calls: Callable[[], object], *, killed: bool) -> None:
         """Ends the connections of a process, and calls ``end_calls``. Only a node that was not killed sends the last replies."""
@@ -232,9 +235,13 @@ class Connections:
     # -- the connections
 
     async def _connect(self, make: Callable[[], asyncio.BaseProtocol], path: str) -> tuple[Any, Any] | None:
-        if path not in self._endpoints:
+        if path.startswith(_SERVES):  # all clients learn the same address, but each has its own faults
+            given = cast("Wire", make()).link.addresses[0].removeprefix("unix:")
+            client, node = self._endpoints[given][0], int(path.removeprefix(_SERVES))
+        elif path in self._endpoints:
+            client, node = self._endpoints[path]
+        else:
             return None
-        client, node = self._endpoints[path]
         await asyncio.sleep(self.dice.uniform(*DELAY) + (client.link.round_trip if client.link else 0))
         if (port := self._ports.get(node)) is None:
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))

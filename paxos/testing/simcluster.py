@@ -237,6 +237,7 @@ class SimCluster:
     :param links: a :class:`Link` for all pairs of nodes, or links by pairs of ids, such as ``{(1, 3): Link(rate=250_000)}``.
         A pair applies to both directions, unless the reverse pair is also listed. Other pairs get ``Link()``. Without ``links``,
         bandwidth is unlimited, and faults lose, duplicate and reorder single frames.
+    :param zones: the option ``zone`` by node id. Each other node is a zone of its own.
     :param allow_half_done: lets a command or ``wake`` raise an exception after changing the state or emitting an event.
     :param options: as for :meth:`paxos.Node.open`, except ``require_mount``, ``tuning.spin`` and those for ports and TLS.
         If ``tuning`` does not name ``window``, ``batch_bytes`` or ``direct_io``, the seed decides them. By default, values
@@ -259,6 +260,7 @@ class SimCluster:
         limit: float | None = None,
         schedule: Sequence[Fault] | None = None,
         links: Links | None = None,
+        zones: Mapping[int, str] | None = None,
         allow_half_done: bool = False,
         **options: Unpack[NodeOptions],
     ) -> None:
@@ -285,6 +287,8 @@ class SimCluster:
         self._with_copies: list[type] = []  # the classes to which this cluster has attached frozen copies
         direct, drifts, below = self._below(nodes, options)
         below["allow_half_done"] = allow_half_done
+        for node, zone in (zones or {}).items():
+            below.setdefault("own", {}).setdefault(node, {})["zone"] = Options(zone=zone).zone
         self.cluster = _Cluster(self, nodes=nodes, seed=seed * 0x9E3779B1 + 1, direct=direct, links=links, **below)
         self.loop = SimLoop(self.cluster.world)
         self.loop.on_iteration(self._raise_failure)

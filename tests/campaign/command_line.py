@@ -170,8 +170,11 @@ def _print(options: SimOptions, total: Outcome, played: int, wall: float) -> Non
         console.print("clients: " + ", ".join(f"{name} {total.operations[name]:,}" for name in names))
     if lives := total.world["lives with links"]:
         console.print(f"links: lives {lives:,}, bursts judged {total.operations['bursts judged']:,}")
-    if archive := [f"{name[9:]} {n:,}" for name, n in report["operations"].items() if name.startswith("archive: ")]:
-        console.print("archive: " + ", ".join(archive))
+    for title in "archive: ", "zones: ":
+        if counts := [
+            f"{name.removeprefix(title)} {n:,}" for name, n in report["operations"].items() if name.startswith(title)
+        ]:
+            console.print(title + ", ".join(counts))
     if not total.chosen:
         console.print("[bold]nothing was chosen, so these simulations have tested nothing[/bold]")
 
@@ -329,7 +332,7 @@ Examples:
               show_default=True,
               help="Number of groups besides the first one, at most 20. mixed: a part of the seeds has groups.")  # fmt: skip
 @click.option("--workload", type=click.Choice(["registers", "service", "clients", "events", "files", "sql", "traffic",
-                                               "archives", "mixed"]),
+                                               "archives", "zones", "mixed"]),
               default="mixed", show_default=True,
               help="registers: clients propose bytes. service: clients execute typed commands in groups, with keys, timers, "
               "large values and a rolling upgrade. clients: every call that writes, over connections that break. "
@@ -337,6 +340,7 @@ Examples:
               "files: the service with its state on disk. sql: writers of a replicated database. "
               "traffic: large values and a burst in one group, on thin and long links. "
               "archives: short runs of registers with an archive. "
+              "zones: the service on nine nodes in three zones, with groups that move. "
               "mixed: one of them, depending on the seed.")  # fmt: skip
 @click.option("--links", type=click.Choice(["all", "none", "mixed"]), default="mixed", show_default=True,
               help="Which seeds have links with a rate and a delay, which behave like TCP. mixed: a fifth.")  # fmt: skip
@@ -375,6 +379,8 @@ def command(**given: Any) -> None:
         raise click.UsageError(f"--trace {options.trace}: there is no folder {options.trace.parent}")
     if options.workload == "traffic" and (options.links == "none" or options.spares):
         raise click.UsageError("--workload traffic always has links, and no spares")
+    if options.workload == "zones" and options.spares:
+        raise click.UsageError("--workload zones always has nine nodes, and no spares")
     if options.ray_address is not None and not options.ray:
         raise click.UsageError("--ray-address goes with --ray")
     if not simulate(options):

@@ -38,8 +38,9 @@ from paxos.testing.faults import GROUPS
 
 __all__ = ["restore_archive", "run_with_restore"]
 
-#: The share of the runs with a backup and a restore.
+#: The share of the runs with a backup and a restore. Few runs have zones, so their share is higher.
 SHARE: Final = 0.1
+SHARE_WITH_ZONES: Final = 0.3
 #: How often the operator tries to make a backup.
 ATTEMPTS: Final = 6
 #: The faults of the old cluster that hit the new one again.
@@ -49,7 +50,7 @@ AGAIN: Final = (*GROUPS["crash"], *GROUPS["partition"], *GROUPS["pause"], "loss"
 def run_with_restore(sim: ServiceCluster, service: Service, work: Coroutine[Any, Any, None]) -> None:
     """Runs ``work``, which runs the ``service``. In some runs, also makes backups, restores them, and judges the new cluster."""
     dice = random.Random(f"backups {sim.seed}")
-    if dice.random() >= SHARE:
+    if dice.random() >= (SHARE_WITH_ZONES if sim.zones else SHARE):
         sim.run(work)
         return
 
@@ -61,7 +62,7 @@ def run_with_restore(sim: ServiceCluster, service: Service, work: Coroutine[Any,
     task = sim.run(begin())
     acknowledged = {group: service.answers[group].length for group in service.groups}
     backups: list[bytes] = []
-    count = dice.choice([1, 2])
+    count = dice.choice([2, 4] if sim.zones else [1, 2])
     for _ in range(ATTEMPTS):
         if len(backups) < count and not task.done():
             try:
@@ -73,13 +74,15 @@ def run_with_restore(sim: ServiceCluster, service: Service, work: Coroutine[Any,
             sim.run(asyncio.sleep(0.3))
     sim.run(asyncio.wait_for(task, None))
     if backups:
-        _restore(sim, service, [*map(io.BytesIO, backups)], acknowledged, dice.choice([1, 2, 3]))
+        _restore(
+            sim, service, [*map(io.BytesIO, backups)], acknowledged, dice.choice([3, 6, 9] if sim.zones else [1, 2, 3])
+        )
 
 
 def restore_archive(sim: ServiceCluster, service: Service, archives: Archives) -> None:
     """In some runs, makes a new cluster from a random moment of the archive, and judges it."""
     dice = random.Random(f"restored archive {sim.seed}")
-    if dice.random() >= SHARE or sim.cluster.newest() is None:
+    if dice.random() >= (SHARE_WITH_ZONES if sim.zones else SHARE) or sim.cluster.newest() is None:
         return
     groups = {each.name: each for each in list_archive(sim.archive)[0].groups}
     moment = archives.moment_in(groups[FIRST])
@@ -92,7 +95,7 @@ def restore_archive(sim: ServiceCluster, service: Service, archives: Archives) -
             lengths[name] = max((each.place + 1 for each in results if isinstance(each, Entry)), default=0)
     # The other tenants may not exist at that moment.
     kept = {name: length for name, length in lengths.items() if length or name == FIRST or moment is None}
-    _restore(sim, service, [sim.archive], kept, dice.choice([1, 2, 3]), moment)
+    _restore(sim, service, [sim.archive], kept, dice.choice([3, 6, 9] if sim.zones else [1, 2, 3]), moment)
     archives.hits["new clusters"] += 1
 
 
@@ -144,11 +147,13 @@ def _restore(
         )
         disks = {node: _files(Path(directory)) for node, directory in made.directories.items()}
     kept = {group: n for group, n in acknowledged.items() if group in service.groups and group not in made.lost_groups}
-    schedule = [replace(fault, target=min(fault.target, 4)) for fault in old.schedule if fault.kind in AGAIN]
+    kept |= dict.fromkeys(kept.keys() & made.cut_short if old.zones else (), 0)  # the restore has named these losses
+    nodes = max(count, 4)
+    schedule = [replace(fault, target=min(fault.target, nodes)) for fault in old.schedule if fault.kind in AGAIN]
     release = service.deployments.versions[-1].release
     with ServiceCluster(
         old.seed,
-        4,
+        nodes,
         count,
         old.seconds,
         schedule,
@@ -156,6 +161,7 @@ def _restore(
         on_disk=old.on_disk,
         release=release,
         fee=service.settings.fee,
+        zones=old.zones and {node: zone for node, zone in old.zones.items() if node <= nodes},
     ) as sim:
         sim.connections.follow(old.connections)  # the backup has the results for the ids of the old clients
         for replica in sim.cluster.replicas:

@@ -7,7 +7,7 @@
 last fault, each node must get a value chosen and all nodes must catch up, both within a limited time. At the end,
 ``Workload.judge`` checks all answers to clients.
 
-There are eight workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
+There are nine workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
 ``service`` uses the features above the protocol together, through the public API: see :mod:`campaign.service`.
 ``clients`` makes every call that writes over connections that break: see :mod:`campaign.client_calls`.
 ``events`` runs subscriptions and the recipes over such connections: see :mod:`campaign.events`.
@@ -15,6 +15,7 @@ There are eight workloads. ``registers`` proposes bytes below the public API, an
 ``sql`` has writers of a replicated database: see :mod:`campaign.sql_writers`.
 ``traffic`` is ``registers`` with large values on thin and long links, and ends with a burst: see :mod:`campaign.traffic`.
 ``archives`` is ``registers`` with an archive, and without the slow checks of the calm cluster: see :mod:`campaign.archives`.
+``zones`` is the service on nine nodes in three zones, with groups that move: see :mod:`campaign.zones`.
 
 A run in which nothing happens proves nothing, so an outcome also reports what happened.
 """
@@ -52,6 +53,7 @@ from campaign.sql_writers import SqlCluster, SqlWriters
 from campaign.traffic import Meter, judge_burst
 from campaign.undone_calls import straining_hosts
 from campaign.workload import Probe, Registers, Workload, machine_for
+from campaign.zones import ZONES, ZonedService, with_lost_zones
 from paxos import Tuning
 from paxos.alarm import Alarm
 from paxos.config import Options
@@ -275,6 +277,8 @@ def workload_of(plan: Plan, seed: int) -> str:
     """The workload of a seed. It is never "mixed"."""
     if plan.workload != "mixed":
         return plan.workload
+    if seed % 50 == 47 and plan.nodes in (0, 3, len(ZONES)) and plan.groups != 0 and not plan.spares:
+        return "zones"
     dice = random.Random(f"workload {seed}")
     workload = dice.choice(["registers", "service"])
     workload = "clients" if dice.random() < 0.2 else workload
@@ -282,6 +286,15 @@ def workload_of(plan: Plan, seed: int) -> str:
     if workload == "registers" and _has_links(plan, seed) and not plan.spares and dice.random() < 0.5:
         workload = "traffic"
     return {14: "files", 15: "sql"}.get(seed % 20, workload)
+
+
+def _fitted(plan: Plan, seed: int) -> Plan:
+    """Gives the workload "zones" its nodes. They cost three times as much, so a mixed campaign gives them less time."""
+    if workload_of(plan, seed) != "zones":
+        return plan
+    return replace(
+        plan, workload="zones", nodes=len(ZONES), seconds=plan.seconds / (3 if plan.workload == "mixed" else 1)
+    )
 
 
 def _has_links(plan: Plan, seed: int) -> bool:
@@ -315,7 +328,7 @@ def draw_for_formation(dice: random.Random, nodes: int, kinds: Sequence[str]) ->
 
 def schedule_of(plan: Plan, seed: int) -> list[Fault]:
     """The faults of a seed."""
-    dice = random.Random(seed)
+    plan, dice = _fitted(plan, seed), random.Random(seed)
     life = _life(plan, dice)
     faults = draw(random.Random(seed * 2 + 1), len(life.modes), int(plan.seconds * SECOND), plan.kinds, life.gap)
     # The faults of a service begin after the formation.
@@ -325,7 +338,7 @@ def schedule_of(plan: Plan, seed: int) -> list[Fault]:
     if lease_of(seed) is not None:
         # Leases are not safe if a clock jumps ahead while no real time passes.
         faults = [fault for fault in faults if fault.kind != "jump"]
-    return faults
+    return list(with_lost_zones(seed, faults)) if plan.workload == "zones" else faults
 
 
 def run(
@@ -339,7 +352,7 @@ def run(
     At the end of the run, ``inspect`` is called with the cluster and its faults, even if the run has failed. For example,
     ``inspect`` can write a timeline.
     """
-    begun = perf_counter()
+    plan, begun = _fitted(plan, seed), perf_counter()
     outcome = Outcome(seed, schedule=list(schedule_of(plan, seed) if schedule is None else schedule))
     collecting = gc.isenabled()
     if collecting:
@@ -359,6 +372,7 @@ def run(
                 "traffic": _run_traffic,
                 "service": _run_service,
                 "files": _run_service,
+                "zones": _run_service,
                 "clients": _run_clients,
                 "events": _run_clients,
                 "sql": _run_clients,
@@ -403,7 +417,8 @@ def _count_changes(outcome: Outcome, moves: Moves | None, leases: Leases | None)
 def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives: Archives | None) -> None:
     seed = outcome.seed
     first = _life(plan, random.Random(seed)).nodes
-    on_disk = workload_of(plan, seed) == "files"
+    zoned = plan.workload == "zones"
+    on_disk = workload_of(plan, seed) == "files" or (zoned and random.Random(f"zones on disk {seed}").random() < 0.2)
     links = _links(plan, seed, first)
     with ServiceCluster(
         seed,
@@ -414,11 +429,14 @@ def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
         on_disk=on_disk,
         links=links,
         archive=_url(archives),
+        zones=ZONES if zoned else None,
     ) as sim:
         leases = lease_of(seed)
         moves = Operator(seed, sim.cluster, sim.faults) if plan.spares else None
-        tenants = sim.random.choice([1, 2, 3]) if plan.groups is None else plan.groups
-        service = Service(sim, tenants=tenants, rate=plan.rate, changing=moves is not None, leased=leases is not None)
+        tenants = sim.random.choice([2, 3, 5] if zoned else [1, 2, 3]) if plan.groups is None else plan.groups
+        service = (ZonedService if zoned else Service)(
+            sim, tenants=tenants, rate=plan.rate, changing=moves is not None, leased=leases is not None
+        )
 
         async def live() -> None:
             if archives is not None:

@@ -174,11 +174,12 @@ class ServiceCluster(SimCluster):
         fee: int | None = 0,
         links: Links | None = None,
         archive: str | None = None,
+        zones: Mapping[int, str] | None = None,
     ) -> None:
         dice = random.Random(f"service options {seed}")
         code = Release(release)
         self.code = dict.fromkeys(range(1, nodes + 1), code)
-        self.on_disk = on_disk
+        self.on_disk, self.zones = on_disk, zones
         #: Whether a node may get an older state of its disk.
         self.disks_go_back = any(fault.kind == "rollback" for fault in schedule)
         #: Whether the ledgers have tables from release 2 on.
@@ -211,6 +212,7 @@ class ServiceCluster(SimCluster):
             schedule=schedule,
             links=links,
             archive=archive,
+            zones=zones,
             check_results=dice.random() < 0.9,
             on_alarm=self._reopen_if_asked,
             log_budget=1 << (24 if long_log else 20),
@@ -300,6 +302,7 @@ class Service:
         self.state_faults = StateFaults(sim, self.hits, damage_ledger)
         self.deployments = Deployments(sim, partial(self._repeat, FIRST), self.real_time, self.hits, changing=changing)
         self._connected: Client | None = None
+        self._known = list(sim.code)  # the nodes whose addresses the client is given
         self._calm_since = sim.seconds  # the time of the last fault, or of the last step of an operator
 
     async def run(self) -> None:
@@ -358,7 +361,7 @@ class Service:
         if self._remote is None or self._remote.random() < 0.5:
             return self._handle(node, group), self._sim.releases[self._sim.code[node]].plain
         if self._connected is None:
-            self._connected = await self._sim.connect(breaks=0.1)
+            self._connected = await self._sim.connect(*self._known, breaks=0.1)
         self.hits["calls through a client"] += 1
         return self._connected if group == FIRST else self._connected.group(group), AnyLedger  # it fits each node
 

@@ -227,9 +227,7 @@ async def test_commands_name_the_nodes_of_a_group_that_is_elsewhere(site: Site) 
     async with site.running(2) as node:
         await node.create_group("far", kind="words", voters=[2], timeout=DEADLINE)
         for words in (["checkpoint"], ["skip", 1, 0, "00000000"]):
-            assert "is not on this node, but on the nodes [2]" in await site.paxos(
-                "admin", *words, "--group", "far", status=1
-            )
+            assert "on the nodes [2]" in await site.paxos("admin", *words, "--group", "far", status=1)
         assert "groups that do not run on node 1 (1): 'far'\n" in await site.paxos("admin", "checkpoint")
         assert "has not failed at the value" in await site.paxos("admin", "skip", 1, 0, "00000000", status=1)
 

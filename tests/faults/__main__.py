@@ -23,8 +23,8 @@ import netns
 import shim
 from faults import judge
 from faults.life import Life
-from faults.machines import Machines, make_releases
-from faults.rounds import FAULTS, PARTITIONS, PROCEDURES, play
+from faults.machines import ZONES, Machines, make_releases
+from faults.rounds import FAULTS, NEED_ZONES, PARTITIONS, PROCEDURES, play
 
 #: A cluster is judged after so many seconds, or when it has no addresses left for new machines. Then a new one begins.
 LIFE = 180
@@ -92,6 +92,9 @@ def run(folder: Path, given: argparse.Namespace, counts: Mapping[str, Counter[st
         print(f"cluster {number}: {voters} voters, the log {'with' if direct else 'without'} O_DIRECT", flush=True)
         with living(base, given.seed * 1000 + number, counts, direct=direct) as life:
             life.begin(voters)
+            if "lost_zone" in given.faults:  # in a drawn round, another fault may excuse the other zones from writing
+                play(life, ["lost_zone"])
+                print("healed", flush=True)
             for played in itertools.count():
                 print(f"{time.monotonic() - began:5.0f} s, {time.strftime('%X')}: ", end="", flush=True)
                 play(life, deck.draw(life.cluster.release, played < 2))
@@ -131,13 +134,18 @@ def main() -> None:
     parser.add_argument(
         "--seed", type=int, default=random.randrange(1 << 20), help="draws the same faults; the timing differs"
     )
-    parser.add_argument(
+    sizes = parser.add_mutually_exclusive_group()
+    sizes.add_argument("--zones", action="store_true", help="six nodes in three zones, with groups that move")
+    sizes.add_argument(
         "--voters", type=int, nargs="+", choices=[3, 5], default=[3, 5], help="of one cluster after the other"
     )
-    parser.add_argument(
-        "--faults", nargs="+", choices=names, default=names, metavar="NAME", help=f"of {', '.join(names)}"
-    )
+    parser.add_argument("--faults", nargs="+", choices=names, metavar="NAME", help=f"of {', '.join(names)}")
     given = parser.parse_args()
+    unfit = ("resize",) if given.zones else NEED_ZONES
+    for name in set(given.faults or ()).intersection(unfit):
+        parser.error(f"{name} works only {'without' if given.zones else 'with'} --zones")
+    given.faults = given.faults or [name for name in names if name not in unfit]
+    given.voters = [len(ZONES)] if given.zones else given.voters
     if not shutil.which("go"):
         parser.error("the command go is missing (Debian/Ubuntu: apt-get install golang-go)")
     if reason := netns.missing():

@@ -10,13 +10,13 @@ import signal
 import sqlite3
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 import paxos.sql
 from faults import judge, sql_callers
 from faults.history import ACKNOWLEDGED, FINAL, HOLD, SLOW, History, present_part
-from faults.machines import CALLERS, DEADLINE, GROUPS, ROLES, Machine, Machines, group_of, kill
+from faults.machines import CALLERS, DEADLINE, GROUPS, PLACED, ROLES, ZONES, Machine, Machines, group_of, kill
 from paxos.group.system.marks import REPAIRS
 from paxos.sql import session
 
@@ -28,6 +28,7 @@ class Life:
         self.history = History(cluster.base)
         #: The leader of each group, after the last healing.
         self.leaders: dict[str, int] = {}
+        self.zoned = False
         self._first_part = present_part() - sql_callers.LOOK_BACK
 
     @property
@@ -35,10 +36,13 @@ class Life:
         return list(self.cluster)
 
     def begin(self, voters: int) -> None:
-        for roles in ROLES[:voters]:
-            self.cluster.add(roles)
+        self.zoned = voters == len(ZONES)
+        for roles, zone in zip(ROLES[:voters], ZONES, strict=False):
+            self.cluster.add(roles, zone if self.zoned else "")
         self.cluster.start()
-        for name in "tables", "lock":
+        if self.zoned:
+            self.operate("the replicas are set", lambda client: client.admin.set_replicas(3))
+        for name in PLACED:
             self.operate(f"the group {name} is made", lambda client, name=name: client.create_group(name, kind=name))
         self.wait(self.without_vote, "all nodes vote")
         for name in "", "tables", "sql":
@@ -79,7 +83,7 @@ class Life:
         self.retry_long_calls(found)
         missing = [f"node {machine.id}" for machine, statuses in found.items() if not statuses]
         for machine, statuses in found.items():
-            for name, one in zip(GROUPS, statuses, strict=False):
+            for name, one in statuses.items():
                 self.leaders[name] = one.leader_id
                 if not one.votes or one.leader_id not in self.cluster.nodes or one.state_machine_error:
                     missing.append(
@@ -87,19 +91,19 @@ class Life:
                     )
         return missing
 
-    def restart_damaged(self, found: Mapping[Machine, list[paxos.NodeStatus]]) -> None:
+    def restart_damaged(self, found: Mapping[Machine, dict[str, paxos.NodeStatus]]) -> None:
         for machine, statuses in found.items():
             if not machine.full.exists() and any(
-                f"built again {REPAIRS} times" in (one.state_machine_error or "") for one in statuses
+                f"built again {REPAIRS} times" in (one.state_machine_error or "") for one in statuses.values()
             ):
                 self.counts["other"]["restarts after much damage"] += 1
                 kill([machine])
                 machine.start()
 
-    def retry_long_calls(self, found: Mapping[Machine, list[paxos.NodeStatus]]) -> None:
+    def retry_long_calls(self, found: Mapping[Machine, dict[str, paxos.NodeStatus]]) -> None:
         """Follows the last alarm of a node that has stopped at a call. A skip could overrule an acknowledgement (rule 33)."""
         for machine, statuses in found.items():
-            if statuses and statuses[GROUPS.index("tables")].state_machine_error:
+            if "tables" in statuses and statuses["tables"].state_machine_error:
                 for instance, index, checksum in re.findall(
                     r"admin skip (\d+) (\d+) (\w+)", machine.output.read_text()
                 )[-1:]:
@@ -108,10 +112,13 @@ class Life:
                         lambda client, value=value: client.group("tables").admin.skip(*value, retry=True, timeout=3)
                     )
 
-    def without_write(self, machines: Iterable[Machine], only: Iterable[str] = ()) -> set[tuple[str, str]]:
+    def without_write(self, machines: Collection[Machine], only: Iterable[str] = ()) -> set[tuple[str, str]]:
         wanted = {
             (name, caller) for machine in machines for role, name in machine.names.items() for caller in CALLERS[role]
         }
+        for machine in machines:
+            if self.zoned and "embedded" in machine.roles and machine.statuses() and "tables" in machine.lacks:
+                wanted.discard((machine.names["embedded"], "tables at a node"))
         wanted -= {(call.process, call.caller) for call in self.history.read() if call.writes}
         return {each for each in wanted if not only or each[1] in only}
 
@@ -135,8 +142,9 @@ class Life:
             return len(self.machines) not in states.values() and f"more audits than {audits}"
 
         def other_values() -> set[str]:
-            for name, *statuses in zip(GROUPS, *map(Machine.statuses, self.machines), strict=False):
-                states = {(one.applied, one.checksum) for one in statuses}
+            found = [machine.statuses() for machine in self.machines]
+            for name in GROUPS if all(found) else ():
+                states = {(each[name].applied, each[name].checksum) for each in found if name in each}
                 assert len(states) == len(dict(states)), f"the nodes have diverged in the group {name!r}: {states}"
                 if len(states) == 1:
                     groups.discard(name)
@@ -155,6 +163,8 @@ class Life:
         def idle() -> set[str]:
             self.history.read()
             done = {call.caller for call in self.history.calls.values() if call.writes and call.outcome == ACKNOWLEDGED}
+            if all("lock" in machine.lacks for machine in self.machines if "embedded" in machine.roles):
+                done.add("lock at a node")
             return {"lock at a node", "lock by a client", "sqlite3, in chains"} - done
 
         self.wait(idle, "the callers have written for which no round waits")

@@ -27,6 +27,9 @@ from process_cluster import TOP, Cluster, Node, wait_until
 #: Seconds for each wait. Only a cluster that is stuck needs them, also on a busy machine.
 DEADLINE = 300.0
 GROUPS = ("", "tables", "lock", "sql", "redis")
+#: With zones, these groups have one voter in each zone. The others are on all nodes.
+PLACED = ("tables", "lock")
+ZONES = "aabbcc"
 #: The callers in a process of each role. See process.py.
 CALLERS = {
     "embedded": ("objects at a node", "tables at a node"),
@@ -41,12 +44,13 @@ CALLERS = {
     "sqlalchemy": ("SQLAlchemy", "SQLAlchemy async"),
     "django": ("Django",),
 }
-#: The roles on the first to the fifth machine. A machine without "embedded" has ``paxos run``.
+#: The roles on the first to the sixth machine. A machine without "embedded" has ``paxos run``.
 ROLES = (
     ("clients", "sqlalchemy"),
     ("clients", "embedded", "django"),
     ("clients",),
     ("clients", "embedded"),
+    ("clients",),
     ("clients",),
 )
 #: With these limits, the nodes make a checkpoint every few seconds, and a node that was away must often fetch one.
@@ -103,14 +107,16 @@ def end(processes: Iterable[subprocess.Popen[bytes]]) -> None:
 
 
 class Machine(Node):
-    def __init__(self, cluster: Machines, node_id: int, roles: tuple[str, ...]) -> None:
+    def __init__(self, cluster: Machines, node_id: int, roles: tuple[str, ...], zone: str) -> None:
         host = cluster.network.hosts[node_id] if cluster.network else "127.0.0.1"
         super().__init__(cluster, node_id, host, free_port(), free_port())
-        self.roles, self.release = roles, cluster.release
+        self.roles, self.zone, self.release = roles, zone, cluster.release
         self.full, self.clock = self.base / "full", self.base / "clock"
         #: By their roles: the processes beside the node, and the names of all processes with callers.
         self.callers: dict[str, subprocess.Popen[bytes]] = {}
         self.names: dict[str, str] = {}
+        #: The groups that were on other nodes at the last call of ``statuses``.
+        self.lacks: set[str] = set()
         self.clock.write_bytes(bytes(8))
         (self.base / "secret").write_text("5e" * 32)
         (self.base / "password").write_text(PASSWORD)
@@ -129,7 +135,7 @@ class Machine(Node):
     def arguments(self) -> list[str]:
         members = ", ".join(f'{node.id} = "{node.address}"' for node in self.cluster)
         own = f'node_id = {self.id}\ncluster = {{ {members} }}\nserve = "{self.serve}"\nredis.bind = "{self.host}:{self.resp}"\n'
-        (self.base / "node.toml").write_text(SETTINGS + own)
+        (self.base / "node.toml").write_text(SETTINGS + own + (self.zone and f'zone = "{self.zone}"\n'))
         return self.program("embedded") if "embedded" in self.roles else ["-m", "paxos", "run", "node.toml"]
 
     def start_callers(self) -> None:
@@ -166,8 +172,16 @@ class Machine(Node):
             self.cluster.last_error = f"node {self.id}: {error!r}"
             return False
 
-    def statuses(self) -> list[paxos.NodeStatus]:
-        return self.ask(lambda client: [group_of(client, name).status() for name in GROUPS]) or []
+    def statuses(self) -> dict[str, paxos.NodeStatus]:
+        """Returns the statuses of the groups that this node must hold, or nothing."""
+
+        def ask_all(client: paxos.SyncClient) -> dict[str, paxos.NodeStatus]:
+            placed = [each for each in client.groups() if each.name in PLACED] if self.zone else []
+            self.lacks = {each.name for each in placed if self.id not in (*each.voters, *each.joining)}
+            return {name: group_of(client, name).status() for name in GROUPS if name not in self.lacks}
+
+        found = self.ask(ask_all) or {}
+        return found if all(each.node_id == self.id for each in found.values()) else {}
 
 
 def group_of(client: paxos.SyncClient, name: str) -> Any:
@@ -197,8 +211,8 @@ class Machines(Cluster):
         #: Also those that are no members any more.
         self.made: list[Machine] = []
 
-    def add(self, roles: tuple[str, ...]) -> Machine:
-        self.made.append(machine := Machine(self, len(self.made) + 1, roles))
+    def add(self, roles: tuple[str, ...], zone: str = "") -> Machine:
+        self.made.append(machine := Machine(self, len(self.made) + 1, roles, zone))
         self.nodes[machine.id] = machine
         return machine
 

@@ -12,13 +12,14 @@ import random
 import shutil
 import signal
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 
+import paxos
 import shim
 from faults.history import LONG_CALLS
 from faults.life import Life
-from faults.machines import DEADLINE, GROUPS, ROLES, Machine, end, group_of, kill
+from faults.machines import DEADLINE, GROUPS, PLACED, ROLES, Machine, end, group_of, kill
 from paxos.sql.protocol import PAGE
 
 Victims = Sequence[Machine]
@@ -178,7 +179,7 @@ def restart(life: Life, machines: Victims) -> None:
         assert machine.process.wait(DEADLINE) == 0, machine.last_words()
         machine.process, machine.release = None, life.cluster.release
         machine.start()
-        if number % (len(life.machines) // 2) == 0 or number == len(machines):  # a minority may be away
+        if number % ((len(life.machines) - 1) // 2) == 0 or number == len(machines):  # a minority may be away
             life.wait(life.without_vote, "a restarted node votes")
 
 
@@ -215,7 +216,7 @@ def retire(life: Life, machine: Machine) -> Iterator[None]:
 
 def replace(life: Life) -> Iterator[None]:
     old = life.choose.choice(life.machines)
-    new = life.cluster.add(old.roles)
+    new = life.cluster.add(old.roles, old.zone)
     life.operate("a node is replaced", lambda client: client.admin.replace(old.id, new.id, new.address))
     join(life, new)
     yield from retire(life, old)
@@ -223,11 +224,11 @@ def replace(life: Life) -> Iterator[None]:
 
 def resize(life: Life) -> Iterator[None]:
     """Goes from three voters to five, or from five to three."""
-    for roles in ROLES[3:] if (grows := len(life.machines) == 3) else ():
+    for roles in ROLES[3:5] if (grows := len(life.machines) == 3) else ():
         new = life.cluster.add(roles)
         life.operate("a node is added", lambda client, new=new: client.admin.add(new.id, new.address))
         join(life, new)
-    for roles in () if grows else ROLES[3:]:
+    for roles in () if grows else ROLES[3:5]:
         old = next(machine for machine in life.machines if machine.roles == roles)
         with contextlib.contextmanager(retire)(life, old):
             life.operate("a node is removed", lambda client, old=old: client.admin.remove(old.id))
@@ -235,6 +236,54 @@ def resize(life: Life) -> Iterator[None]:
     life.operate("the change is complete", lambda client: not client.members().pending)
 
 
+def places(life: Life) -> dict[str, tuple[int, ...]]:
+    """Waits until no group moves. Returns the voters of the placed groups, which must be in different zones."""
+    found = {}
+
+    def look(client: paxos.SyncClient) -> bool:
+        client.read_many(())
+        groups = [each for each in client.groups() if each.name in PLACED]
+        found.update({each.name: each.voters for each in groups})
+        return not any(each.joining or each.leaving for each in groups)
+
+    life.operate("no group moves", look)
+    for voters in found.values():
+        assert sorted(life.cluster.nodes[node].zone for node in voters) == [*"abc"], f"a group lacks a zone: {found}"
+    return found
+
+
+def pin(life: Life, wanted: Mapping[str, Sequence[int]], *, wait: bool = True) -> None:
+    def order(name: str, client: paxos.SyncClient) -> None:
+        with contextlib.nullcontext() if wait else contextlib.suppress(paxos.OutcomeUnknown):
+            client.admin.set_voters(name, wanted[name], timeout=10 if wait else 0.1)
+
+    for name in wanted:
+        life.operate(f"the group {name} moves", partial(order, name))
+        life.counts["other"]["moves of groups"] += wait
+
+
+def move(life: Life, *, back: bool = False) -> Iterator[None]:
+    """Gives each placed group the other node of each zone. With ``back``, the faults hit the groups on their way home."""
+    home = places(life)
+    away = {name: sorted(life.cluster.nodes.keys() - voters) for name, voters in home.items()}
+    if back:
+        pin(life, away)
+        time.sleep(life.choose.choice([0, 1, 3]))  # the old nodes may have deleted their copies by then
+    pin(life, home if back else away, wait=False)
+    yield
+    pin(life, home if back else away)
+
+
+def rebalance(life: Life) -> Iterator[None]:
+    """Crowds the placed groups on three nodes. The faults hit the rebalancing that spreads them again."""
+    pin(life, dict.fromkeys(PLACED, places(life)[life.choose.choice(PLACED)]))
+    life.machines[0].ask(lambda client: client.admin.rebalance(unpin=PLACED, timeout=0.3))
+    yield
+    life.operate("the rebalancing", lambda client: client.admin.rebalance(unpin=PLACED, timeout=10))
+    assert set().union(*(found := places(life)).values()) == life.cluster.nodes.keys(), f"a node is idle: {found}"
+
+
+MOVES = {"move": move, "move_back": partial(move, back=True), "rebalance": rebalance}
 PARTITIONS = {
     "isolate": partition,
     "mute": partial(partition, back=False),
@@ -259,10 +308,12 @@ FAULTS = {
     "kill": killing,
     "kill_all": killing,
     "power_loss": power_loss,
+    "lost_zone": power_loss,
     "blackout": power_loss,
     "lost_disk": lost_disk,
 }
-PROCEDURES = {each.__name__: each for each in (hand_over, deploy, rollback, replace, resize)}
+PROCEDURES = {each.__name__: each for each in (hand_over, deploy, rollback, replace, resize)} | MOVES
+NEED_ZONES = ("lost_zone", *MOVES)
 
 
 def play(life: Life, names: Sequence[str]) -> None:
@@ -271,9 +322,11 @@ def play(life: Life, names: Sequence[str]) -> None:
         for name in PROCEDURES.keys() & names:
             print(name, end="; ", flush=True)
             procedures.enter_context(contextlib.contextmanager(PROCEDURES[name])(life))
-        order, minority = life.choose.sample(life.machines, len(life.machines)), len(life.machines) // 2
+        order, minority = life.choose.sample(life.machines, len(life.machines)), (len(life.machines) - 1) // 2
         leader = life.leaders[life.choose.choice([*GROUPS, "sql"])]
         order.sort(key=lambda machine: machine.id != leader)
+        zones = [machine.zone for machine in order]
+        order.sort(key=lambda machine: zones.index(machine.zone))  # a minority at either end is then one zone
         hit: set[Machine] = set()
         with contextlib.ExitStack() as faults:
             for name in [name for name in FAULTS if name in names]:
@@ -282,14 +335,22 @@ def play(life: Life, names: Sequence[str]) -> None:
                 most = {"lost_disk": minority, "split": len(order) - 1}.get(name, count)
                 count = len(order) if name in ("kill_all", "blackout", "long_calls") else min(count, most)
                 victims = order[:: life.choose.choice([1, 1, 1, -1])][:count]
+                if "lost_zone" in names and name not in ("kill_all", "blackout", "long_calls"):
+                    victims = order[:minority]  # the other zones must go on
                 print(f"{name} at {sorted(machine.id for machine in victims)}", end="; ", flush=True)
                 faults.enter_context(contextlib.contextmanager(FAULTS[name])(life, victims))
                 hit.update(victims)
             life.history.forget()
             time.sleep(life.choose.choice([0, 0.3, 1, 3]))
-            if len(hit) <= minority and not {"replace", "resize"} & set(names):  # a new node may have no vote yet
-                life.wait(lambda: life.without_write(set(order) - hit, LOCAL), "the majority writes during the faults")
+            tolerated = len(hit) <= minority and len({machine.zone for machine in hit}) <= 1
+            callers = (*LOCAL, "tables by a client") if "lost_zone" in names else LOCAL
+            if tolerated and not {"replace", "resize"} & set(names):  # a new node may have no vote yet
+                life.wait(
+                    lambda: life.without_write(set(order) - hit, callers), "the majority writes during the faults"
+                )
                 life.counts["other"]["rounds in which a majority had to write"] += 1
+                if "lost_zone" in names:
+                    life.counts["other"]["rounds in which two zones had to write"] += 1
         life.revive()
     life.heal()
     life.counts["rounds"][f"with {len(life.machines)} voters"] += 1

@@ -9,7 +9,8 @@ import pytest
 
 from nodes import Journal
 from paxos.group.applying.applier import TURN
-from paxos.node.runtime import LONGEST_TURN
+from paxos.node.runtime import LONGEST_TURN, VALUES_OF_MANY
+from paxos.testing import SimCluster
 from scripted_engine import Script, chosen, group
 
 
@@ -71,3 +72,34 @@ def test_the_files_of_unapplied_values_are_applied_in_turns() -> None:
     files.values = lambda first: [(instance, 7, [(0, [b"v"])]) for instance in range(first, 5)]
     node.first.applier.suspend()
     assert [node.turn() for _ in range(3)] == [2, 2, 1]
+
+
+@pytest.mark.parametrize("behind", ["a", "ab"])
+def test_other_groups_pass_the_groups_that_catch_up(behind: str) -> None:
+    applied: list[bytes] = []
+
+    class Noting(Journal):
+        def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
+            applied.extend(values if self in watched else ())
+            return super().apply_batch(instance, values)
+
+    async def story() -> None:
+        for name in "abcd":
+            await sim.node(1).create_group(name, kind="noting")
+        await sim.settle()
+        watched.extend(sim.machine(3, group=name) for name in "abcd")
+        sim.cluster.world.pause_python(2, True)
+        for name in (behind * 5 + "cd") * 2:
+            values = [f"{name}{len(sent)}".encode()] * (VALUES_OF_MANY // 2 if name in behind else 1)
+            sent.extend(values)
+            await sim.node(1).group(name).propose_many(values)
+        await sim.sleep(0.2)
+        sim.cluster.world.pause_python(2, False)
+        await sim.settle()
+
+    watched, sent = list[Noting](), list[bytes]()
+    with SimCluster(Journal, kinds={"noting": Noting}, seed=1) as sim:
+        sim.run(story())
+    assert sorted(applied, key=lambda value: value[0]) == sorted(sent, key=lambda value: value[0])
+    assert applied[0] == sent[0], "the oldest values must not starve"
+    assert max(at for at, value in enumerate(applied) if value[0] in b"cd") < 2 * VALUES_OF_MANY

@@ -22,8 +22,9 @@ def output(*command: str | Path) -> str:
 
 
 @pytest.mark.programs
-def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
-    unit = tmp_path / "paxos.service"
+@pytest.mark.parametrize("name", ["paxos.service", "paxos@.service"])
+def test_systemd_accepts_the_unit(tmp_path: Path, name: str) -> None:
+    unit = tmp_path / name
     text = (EXAMPLES / "systemd" / unit.name).read_text()
     unit.write_text(text.replace("/opt/paxos/bin", str(BIN)).replace("#Assert", "Assert"))
     assert unit.name not in output("systemd-analyze", "verify", unit)  # a misspelt setting causes only a warning

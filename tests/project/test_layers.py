@@ -171,6 +171,7 @@ FOR_CLI = {
     "paxos.remote.server",
     "paxos.remote.metrics.health",
     "paxos.status.FailedValue",  # the answer to NEXTFAILURE
+    "paxos.group.members.placement",  # the answer to PLANMOVES
 }
 #: An import of Python or Cython, which may have several lines.
 IMPORT = re.compile(

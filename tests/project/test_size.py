@@ -12,7 +12,7 @@ import paxos
 from paxos.cli.app import SUBCOMMANDS
 
 COUNTS = {
-    "options": 29,
+    "options": 30,
     "options for tuning": 13,
     "public errors": 28,
     "public names": 70,

@@ -25,6 +25,7 @@ from proof.mutants_leadership import LEADERSHIP
 from proof.mutants_lock import LOCK
 from proof.mutants_marks import MARKS
 from proof.mutants_members import MEMBERS
+from proof.mutants_moves import MOVES
 from proof.mutants_pages import PAGES
 from proof.mutants_queue import QUEUE
 from proof.mutants_reads import READING
@@ -726,6 +727,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *DISK,
     *COPIES,
     *SEEDS,
+    *MOVES,
     *ARCHIVE,
     *EXPIRY,
     *LOCK,

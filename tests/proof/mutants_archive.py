@@ -10,6 +10,22 @@ __all__ = ["ARCHIVE"]
 
 ARCHIVE: Final[tuple[Mutant, ...]] = (
     Mutant(
+        "archive-hides-a-move",
+        "74: a restore takes the state before a move for the newest one",
+        "offline/backups/archive_reader.py:has_gap",
+        "bool(self.moved_to)",
+        "False",
+        hunt="test node/archive/test_moves.py::test_no_restore_gives_the_state_from_before_a_move",
+    ),
+    Mutant(
+        "archive-skips-the-old-nodes",
+        "74: the new node of a group leaves a gap, although an old node has the values",
+        "node/archive/uploaders.py:uploads",
+        "seeks and id_ not in news.declined",
+        "False",
+        hunt="test node/archive/test_moves.py::test_a_shared_archive_has_no_gap_after_moves",
+    ),
+    Mutant(
         "archive-hides-a-gap",
         "74: a restore takes the state before a gap for a later one",
         "offline/backups/archive_reader.py:has_gap",

@@ -90,8 +90,8 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
         "link-stays-after-a-refusal",
         "liveness: a client subscribes again at the node that is cut off",
         "remote/client/link.py:answered",
-        "if closed or len(self.addresses) > 1:",
-        "if closed or (len(self.addresses) > 1 and not call.watches):",
+        "nodes > 1 and not routes",
+        "nodes > 1 and not routes and not call.watches",
     ),
     _events(
         "backlog-beyond-the-room-lost",

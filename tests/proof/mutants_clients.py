@@ -10,6 +10,22 @@ __all__ = ["CLIENTS"]
 
 CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
+        "password-for-any-node",
+        "82: a client logs in at whatever answers at a learned address",
+        "remote/client/link.py:reach",
+        "if node and",
+        "if False and",
+        hunt="test remote/client/test_routes.py::test_only_the_expected_node_gets_the_password",
+    ),
+    Mutant(
+        "any-learned-address",
+        "82: a client dials a learned address of any kind",
+        "remote/client/routes.py:_connect",
+        " and not self._objection(node)",
+        "",
+        hunt="test remote/client/test_routes.py::test_only_the_expected_node_gets_the_password",
+    ),
+    Mutant(
         "line-forgets-its-attempt",
         "39: the link does not hear of an attempt on the direct connection",
         "remote/client/write_attempts.py:go_on_after",
@@ -53,7 +69,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "line-stays-behind",
         "39: the direct connection stays at a node that the link has left",
         "remote/client/direct.py:_take",
-        "conn.wire is not self._link.wire or not conn.wire.open",
+        "conn.wire is not (self._routed or self._link.wire) or not conn.wire.open",
         "False",
         hunt="test remote/client/test_direct.py::test_a_read_goes_on_at_the_next_node",
     ),

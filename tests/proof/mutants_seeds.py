@@ -13,7 +13,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         "seed-is-missing-at-the-leader",
         "73: a node without the initial checkpoint leads",
         "group/life_cycle/state.py:await_initial_checkpoint",
-        "self._awaits_checkpoint = waits",
+        "self.awaits_checkpoint = waits",
         "pass",
         hunt="test offline/backups/test_restore_group_simulated.py::test_a_late_node_never_shows_the_empty_state",
     ),

@@ -148,3 +148,20 @@ def test_an_entry_of_code_that_was_not_in_force_is_found(release: int, asked: fl
     judge_releases("shop", versions, [FIRST, SECOND_ENTRY], {"b": 22}, {1: 30})
     with pytest.raises(Violation, match="not in force"):
         judge_releases("shop", versions, [FIRST, SECOND_ENTRY._replace(release=release)], {"b": asked}, {1: answered})
+
+
+def test_few_seeds_of_a_mixed_campaign_have_zones() -> None:
+    assert [seed for seed in range(100) if workload_of(Plan(workload="mixed", groups=None), seed) == "zones"] == [
+        47,
+        97,
+    ]
+
+
+@pytest.mark.proof
+@pytest.mark.nightly
+def test_groups_that_have_moved_serve_without_any_one_zone() -> None:
+    outcome = run(Plan(workload="zones", seconds=6, groups=None, links=None, archive=True), 12)
+    assert outcome.violation is None
+    assert outcome.operations["zones: losses judged"] == 3
+    assert outcome.operations["zones: moves away and back"]
+    assert outcome.operations["restores"]

@@ -164,12 +164,12 @@ class Fetcher:
         self._catching_up = self._tasks.start(self._fetch(lambda: needed, urgent=self._is_behind()), ended)
         await ended
 
-    # -- a group that is being restored (rule 73)
+    # -- a group that is being restored (rule 73), or returns to this node (rule 80)
 
-    def look_for(self, start: int) -> None:
-        """Fetches the initial checkpoint, if another node has it by now."""
+    def look_for(self, start: int, *, urgent: bool = False) -> None:
+        """Fetches a checkpoint of instance ``start`` or later, if another node has one. For ``urgent``, see ``_fetch``."""
         if self._may_fetch():
-            self._catching_up = self._tasks.start(self._fetch(lambda: start, urgent=False))
+            self._catching_up = self._tasks.start(self._fetch(lambda: start, urgent))
 
     def take(self, initial: Manifest) -> None:
         """Installs the initial checkpoint that a tool has sent."""
@@ -323,11 +323,12 @@ class Fetcher:
         newest, chosen = self._retention.server.newest, self._engine.chosen()
         copied = min(self._checkpoints.unapplied.end(newest), chosen)
         table = self._engine.membership() if copied > newest and not self._applier.differs else b""
+        proven = self._retention.proven and not self._applier.state.awaits_checkpoint
         # The requester can vote only once it has all instances up to this membership. So offer it only if they are chosen here.
         if table and true_from(table) <= chosen:
-            self._peers.send(node, Offer(question, leader, newest, copied, table))
+            self._peers.send(node, Offer(question, leader, newest, copied, table, proven))
         else:
-            self._peers.send(node, Offer(question, leader, newest))
+            self._peers.send(node, Offer(question, leader, newest, proven=proven))
 
     def _send_copy(self, node: int, question: AskCopy) -> None:
         if not self._applier.differs:

@@ -215,6 +215,9 @@ class GroupRecovery:
             elif isinstance(error, SchemaPending):
                 self._await_schema(error.version)  # afterwards the replay restores the checkpoint
                 error = None
+            elif self._applier.damaged(error):  # the new files are damaged, not the checkpoint (rule 58)
+                self._machines.system.note_partial_restore()
+                error = None  # after the repair, the replay restores the checkpoint
             elif self._applier.suspended and self._checkpoints.newest > manifest.instance:
                 # The node has fetched a newer checkpoint during a hang, and may have deleted this one.
                 self._alarms.log(

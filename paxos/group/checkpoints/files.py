@@ -22,6 +22,8 @@ PART: Final = "part"
 MANIFEST: Final = "manifest"
 MANIFEST_NEW: Final = "manifest.new"
 MANIFEST_PART: Final = "manifest.part"
+#: An empty file with this prefix and a placement says that the node deletes or has deleted the state of a group (rule 80).
+FREED: Final = "freed-"
 _NAME: Final = re.compile(r"([0-9a-f]{16})(?:-(0|[1-9][0-9]{0,9})\.(data|part)|\.(manifest(?:\.new|\.part)?))")
 
 SYNC_BYTES: Final = 4 << 20
@@ -59,6 +61,13 @@ def found(files: Files) -> dict[int, dict[Name, str]]:
         if (name := parse_name(text)) is not None:
             there.setdefault(name.instance, {})[name] = text
     return there
+
+
+def freed_at(files: Files) -> int | None:
+    """Returns the ``GroupRow.placement`` under which a group has left its node. None: the node has not freed the group."""
+    return max(
+        [int(match[1]) for name in files.names() if (match := re.fullmatch(FREED + "([0-9]+)", name))], default=None
+    )
 
 
 def erase(files: Files, instance: int) -> list[str]:

@@ -618,6 +618,12 @@ class CheckpointManager:
 
     # -- the end
 
+    def hand_over(self) -> None:
+        """Call this before the state is deleted because the group has moved away. The simulator checks rule 80 here."""
+        self._alarms.log(logging.INFO, "the new voters have checkpoints, so this node deletes its state of the group")
+        self.failures.clear()
+        self._tell_engine()
+
     def close(self) -> None:
         """Stops making checkpoints, and sending them to other nodes."""
         self.closed = True

@@ -11,6 +11,7 @@ from paxos.errors import (
     Diverged,
     NodeClosed,
     NotAvailable,
+    NotHere,
     OutcomeUnknown,
     PaxosError,
     StateMachineFailed,
@@ -107,6 +108,11 @@ def dropped(name: str) -> UnknownGroup:
     return UnknownGroup(f"group {name!r} has been dropped")
 
 
+def moved_from(node_id: int) -> str:
+    """Returns ``GroupState.outside`` for a node that has left the group, but not the cluster."""
+    return f"the group has moved away from node {node_id}"
+
+
 class GroupState:
     """The state of one group, with its cause. Only ``change`` changes them. Any thread may read the attributes.
 
@@ -117,7 +123,7 @@ class GroupState:
     """
 
     __slots__ = (
-        "_awaits_checkpoint", "_engine", "_last_resort", "_listeners", "_machines", "_may_lead", "cause", "closed", "gone",
+        "_engine", "_last_resort", "_listeners", "_machines", "_may_lead", "awaits_checkpoint", "cause", "closed", "gone",
         "hangs", "log_end", "lost_majority", "moved_away", "name", "node_id", "outside", "serves", "stopped", "table_at", "value",
         "waits_for",
     )  # fmt: skip
@@ -149,7 +155,7 @@ class GroupState:
         self.moved_away = False
         #: Whether a method of a state machine has run on its own thread for longer than ``stuck_limit``.
         self.hangs = False
-        self._last_resort = self._awaits_checkpoint = False
+        self._last_resort = self.awaits_checkpoint = False
         self._may_lead = True  # the last value passed to `engine.allow_leading`
         #: Returns the error for calls after the group was closed.
         self.gone: Callable[[], PaxosError] = node_closed
@@ -208,7 +214,7 @@ class GroupState:
         """Tells the engine whether this node may lead the group."""
         works = self.error is None and not self.hangs
         may_lead = not self.needs_checkpoint if works else self._last_resort and not self.differs
-        may_lead &= not self._awaits_checkpoint
+        may_lead &= not self.awaits_checkpoint
         if may_lead != self._may_lead and not self.closed:
             self._may_lead = may_lead
             self._engine.allow_leading(may_lead)
@@ -217,7 +223,7 @@ class GroupState:
 
     def await_initial_checkpoint(self, waits: bool) -> None:
         """Keeps this node from leading. A leader that cannot fetch the initial checkpoint would block the group (rule 73)."""
-        self._awaits_checkpoint = waits
+        self.awaits_checkpoint = waits
         self._tell_engine()
 
     def set_hanging(self, hangs: bool) -> None:
@@ -275,7 +281,10 @@ class GroupState:
         if self.value is State.DROPPED:
             return dropped(self.name)
         if self.outside is not None:
-            return NotAvailable(f"{self.outside}, so it is not a member: {do} at another node")
+            kind = NotHere if self.outside == moved_from(self.node_id) else NotAvailable
+            return kind(
+                f"{self.outside}, so it is not a member: {do} at another node, for example with paxos.connect()"
+            )
         if self.cause.error is not None:
             why = "differs from others" if isinstance(self.error, Diverged) else "has failed"
             error = NotAvailable(

@@ -11,6 +11,7 @@ table before it adds the learner. The removal of a node waits for all groups tha
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import Final
 
@@ -34,24 +35,6 @@ def staying_voters(cluster: Members, leaving: Mapping[int, int]) -> frozenset[in
 def wanted_everywhere(cluster: Members, leaving: Mapping[int, int]) -> int:
     """Returns the target number of voters for a group that runs on all nodes."""
     return len(staying_voters(cluster, leaving)) + sum(member.replaces is not None for member in cluster.members)
-
-
-def wanted_hosts(
-    staying: Collection[int],
-    hosts: Collection[int],
-    count: int,
-    load: Mapping[int, int],
-    down: Collection[int] = (),
-    successors: Collection[int] = (),
-) -> frozenset[int]:
-    """Returns the nodes that should host a group: ``count`` nodes, or fewer if too few nodes are ``staying``.
-
-    The group keeps those of its ``hosts`` that stay. Each vacancy goes to one of the ``successors`` of the leaving hosts, or else
-    to the node with the lowest ``load``. Nodes that are ``down`` are picked last, because the group would have to wait for them.
-    """
-    stay = frozenset(staying).intersection(hosts)
-    free = sorted(set(staying) - stay, key=lambda node: (node in down, node not in successors, load.get(node, 0), node))
-    return stay | frozenset(free[: max(count - len(stay), 0)])
 
 
 def wanted_voters(group: MembershipTable, cluster: MembershipTable, leaving: Mapping[int, int]) -> frozenset[int]:
@@ -103,14 +86,21 @@ def next_members(
     following: Collection[int] | None = (),
     spare: int = 0,
     down: Collection[int] = (),
+    zones: Mapping[int, str] = {},
 ) -> MembershipTable | None:
     """Returns the next table of members of a group, or None if the group already has the ``wanted`` voters and the observers
     in ``following``. If ``following`` is None, the group must have no observers.
 
     New voters are added first, each replacing a voter that must leave. So the group never has fewer voters than before.
     The voter ``spare`` does not wait for its successor: see :func:`dispensable`. A voter stays as long as too many of the other
-    voters are ``down`` to form a majority.
+    voters are ``down`` to form a majority. Voters leave the fullest of the ``zones`` first, so that the group stays spread
+    between the steps (rule 81).
     """
+
+    def fullest_first(rows: list[Row], *new: int) -> list[Row]:
+        count = Counter(zones.get(node, node) for node in (*group.voters, *new))
+        return sorted(rows, key=lambda row: -count[zones.get(row.node, row.node)])
+
     # Non-voters that have left the cluster are removed before any node is added, because the table may be full. An observer
     # that is being promoted has another role in the cluster for a while. It stays until the group promotes it.
     for row in group.rows:
@@ -120,10 +110,12 @@ def next_members(
             return group.without(row.node)
     unwanted = [row for row in group.rows if row.node and row.role in (VOTER, LEARNER) and row.node not in wanted]
     replaced = {row.instead for row in group.rows if row.instead}
-    for node in sorted(wanted):
+    vacated = {zones.get(row.node) for row in unwanted}
+    for node in sorted(wanted, key=lambda node: (zones.get(node) not in vacated, node)):
         there, known = group.find(node), cluster.find(node)
         if (there is None or there.role == OBSERVER) and known is not None and known.incarnation:
-            instead = next((row.node for row in unwanted if row.role == VOTER and row.node not in replaced), 0)
+            free = [row for row in unwanted if row.role == VOTER and row.node not in replaced]
+            instead = fullest_first(free, node)[0].node if free else 0
             return group.put(Row(node, LEARNER, known.inc_hi, known.inc_lo, instead=instead))
     if needless := group.learners.difference(wanted):  # remove unwanted learners even if a wanted one is down
         return group.without(min(needless))
@@ -133,7 +125,7 @@ def next_members(
         if not (group.learners.issubset(down) and len(group.voters) > ENOUGH):
             return None  # the next step comes after the learner has caught up, and has become a voter
         unwanted = [row for row in unwanted if row.node not in replaced]  # a replaced voter waits for its learner
-    for row in unwanted:
+    for row in fullest_first(unwanted):
         if _keeps_majority(group, cluster, row.node, down):
             return group.without(row.node)
     for node in sorted(set(following or ()) - {row.node for row in group.rows}):

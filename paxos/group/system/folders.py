@@ -8,7 +8,6 @@ group-<id>/state/<machine>/   a state machine of a named group
 .../<machine>.room            exists for a moment, to find out whether a full disk has room again
 set-aside/<number>/           a folder that the node no longer trusts, as state/, with the reason in why.txt
 .../<number>/replaced         says that a repair has built all of that state again, so the next repair may delete it
-discarded/<number>/           a folder of a group that has left this node, until it is deleted
 """
 
 from __future__ import annotations
@@ -26,7 +25,6 @@ from paxos.native.log.freeing import remove_tree
 
 STATE: Final = "state"
 SET_ASIDE: Final = "set-aside"
-DISCARDED: Final = "discarded"
 #: A full disk has room again when a file of this many bytes fits.
 ROOM: Final = 8 << 20
 _NO_LEASE: Final = bytes(24)
@@ -142,7 +140,7 @@ class Folders:
 
     def set_aside(self, folder: Path, why: str) -> Path:
         """Moves a folder away, and leaves an empty one. Returns the new path."""
-        target = self._new_folder(SET_ASIDE)
+        target = self._new_folder()
         (target / "why.txt").write_text(f"{folder.relative_to(self.root)}: {why}\n", "utf-8", "replace")
         sync_path(target / "why.txt")
         sync_path(target.parent)
@@ -164,13 +162,8 @@ class Folders:
                     remove_tree(aside / "state", self._freeing)  # first, so that the marker file survives a crash
                     remove_tree(aside, self._freeing)
 
-    def discard(self, folder: Path) -> None:
-        """Moves a folder to the directory that is deleted later. Deleting it now would take too long."""
-        folder.rename(self._new_folder(DISCARDED) / "state")
-        sync_path(folder.parent)  # the rename must be durable before the deletion
-
-    def _new_folder(self, name: str) -> Path:
-        top = self.root / name
+    def _new_folder(self) -> Path:
+        top = self.root / SET_ASIDE
         self._make(top)
         number = max([int(each) for each in os.listdir(top) if each.isdecimal()], default=0)
         while True:  # retry, because the thread of another group may claim the same number

@@ -13,20 +13,21 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 from msgspec.structs import replace
 
 from paxos.errors import ConfigError
 from paxos.group.members.member_table import VOTER, MembershipTable, Row
+from paxos.group.members.placement import Placement
 from paxos.group.system import records as r
 from paxos.group.system.group_names import checked_name
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter
 from paxos.native.log._python_files import Files
 
 #: The version of the snapshot.
-VERSION: Final = 3
+VERSION: Final = 4
 #: The largest number of groups of a cluster.
 MAX_GROUPS: Final = 65_536
 #: Users other than operators share this many groups. They never get the last ``RESERVED`` groups of the cluster.
@@ -64,12 +65,23 @@ class GroupRow(msgspec.Struct, frozen=True):
     """The instance of the checkpoint from which the group was restored. Earlier instances are ignored (rule 73)."""
     restoring: bool = False
     """Whether the group still refuses calls, because a majority may lack its initial checkpoint."""
+    pinned: bool = False
+    """Whether a rebalancing leaves the group where it is."""
+
+    @property
+    def selected(self) -> tuple[int, ...]:
+        """The hosts, or nothing if the group is on all nodes."""
+        return () if self.everywhere else self.hosts
 
     def taken(self) -> str:
         """Returns the error text for a restore that would reuse this group's name, or for a call during its restore."""
         if self.restoring:
             return f"it is being restored. If that restore was broken off, use `paxos admin drop {self.name}`"
         return "it exists already, and a restore overwrites nothing. Choose another name"
+
+    def is_on(self, *nodes: int) -> bool:
+        """Whether one of these nodes should hold the group. Other nodes have at most an old copy, once a move is complete."""
+        return self.everywhere or any(node in self.hosts for node in nodes)
 
     def awaits(self, node: int) -> bool:
         """Whether this voter of the cluster should vote in the group, but is not among its reported voters."""
@@ -79,6 +91,13 @@ class GroupRow(msgspec.Struct, frozen=True):
         """Returns the first table of members of the group, as the engine encodes it. Only a restored group has a ``start``."""
         rows = [Row(node, VOTER, int(inc[:16], 16), int(inc[16:], 16)) for node, inc in self.members]
         return MembershipTable(1, 0, tuple(rows)).first(start)
+
+
+class Site(NamedTuple):
+    """The settings of a node that decide which groups it gets. An empty ``zone`` is not known."""
+
+    zone: str = ""
+    never_leads: bool = False
 
 
 class GroupAnswer(msgspec.Struct, frozen=True):
@@ -113,7 +132,9 @@ class _Saved(msgspec.Struct):
     rows: list[GroupRow]
     dropping: list[int]
     dropped_epoch: int
-    removed: list[int] = []
+    removed: list[int]
+    replicas: int
+    sites: dict[int, Site]
 
 
 #: Called before a kind gets its first group, with the kind, the group's voters, all nodes that know the kind, and the creator.
@@ -139,6 +160,9 @@ class GroupTable:
         self.names: dict[str, int] = {}
         #: The kinds that each node knows, as the node has last reported them.
         self.kinds: dict[int, tuple[str, ...]] = {}
+        self.sites: dict[int, Site] = {}
+        #: The number of voters that a new group gets. 0: all voters of the cluster.
+        self.replicas = 0
         #: The nodes that are to leave the cluster, each with the node that takes its place (0: none).
         self.leaving: dict[int, int] = {}
         #: The ids of all nodes whose removal has ever begun. Only an operator can add these ids again.
@@ -157,8 +181,9 @@ class GroupTable:
         #: Rises with each record and each restore in this process. An unchanged revision means an unchanged table.
         self.revision = 0
         self._owned: Counter[str] = Counter()  # the number of groups, by owner
+        self._load: Counter[int] = Counter()  # the number of groups that have selected each node
         self._dropped_epoch = 0  # the highest epoch of all dropped groups
-        self._left = -1  # the last instance at which a node has left
+        self._left = -1  # the last instance at which a node has left, or `replicas` has changed
 
     def find(self, name: str) -> GroupRow | None:
         """Returns the group with this name, or None."""
@@ -194,6 +219,12 @@ class GroupTable:
         """Returns the nodes that have reported this kind."""
         return [node for node, kinds in self.kinds.items() if kind in kinds]
 
+    def placement(self) -> Placement:
+        """Returns a copy of the facts that decide where groups go. May be called on any thread."""
+        sites = self.sites.copy()
+        zones = {node: site.zone for node, site in sites.items() if site.zone}
+        return Placement(zones, {node for node, site in sites.items() if site.never_leads}, self._load.copy())
+
     @property
     def newest(self) -> int:
         """The highest id that a group has had so far, or 0."""
@@ -202,7 +233,7 @@ class GroupTable:
     @property
     def unused(self) -> bool:
         """Whether no record about groups has ever changed the table."""
-        return self.next_id == 1 and not self.kinds and not self.leaving
+        return self.next_id == 1 and not self.kinds and not self.leaving and not self.replicas
 
     def was_dropped(self, group: int) -> bool:
         """Returns whether a group with this id once existed, and was dropped.
@@ -229,6 +260,11 @@ class GroupTable:
                 return self._drop(record.name, record.group)
             case r.KnownKinds():
                 self.kinds[record.node] = record.kinds
+                self.sites[record.node] = Site(record.zone, record.never_leads)
+                return GroupAnswer()
+            case r.SetReplicas():
+                if record.replicas != self.replicas:
+                    self.replicas, self._left = record.replicas, instance
                 return GroupAnswer()
             case r.NodeLeaving():
                 return self._note_leaving(instance, record.node, record.instead)
@@ -238,7 +274,7 @@ class GroupTable:
             case r.SetHosts():
                 return self._set_hosts(record.group, record.hosts, record.placement)
             case r.SetVoters():
-                return self._want_voters(record.group, record.voters)
+                return self._want_voters(record)
             case r.NodeJoining():
                 return self._note_joining(record.group, record.version, record.node)
             case r.ReportVoters():
@@ -273,6 +309,7 @@ class GroupTable:
             return GroupAnswer(refusal=f"the nodes {list(leaving)} are leaving the cluster", missing=leaving)
         if seen is not None and seen < self._left:
             # A voter may have left, and come back with another disk. The old incarnation of that voter would never vote.
+            # Or the creator has chosen the voters for an old number of replicas.
             return GroupAnswer(refusal="the members have changed meanwhile", missing=tuple(node for node, _ in voters))
         # A restore (no creator) ignores the user quotas. Its groups fitted once, but might not fit if created in another order.
         if why := self.lacks_room(record.owner if record.creator else ""):
@@ -281,7 +318,7 @@ class GroupTable:
         row = GroupRow(self.next_id, name, kind, instance, voters, record.everywhere, ids, ids)
         epoch = max(record.epoch, self._dropped_epoch + 1)
         row = replace(row, epoch=epoch, first_epoch=epoch if record.first_epoch is None else record.first_epoch)
-        row = replace(row, wanted=record.wanted or len(ids), owner=record.owner)
+        row = replace(row, wanted=record.wanted or len(ids), owner=record.owner, pinned=record.pinned)
         if isinstance(record, r.RestoreGroup):
             row = replace(row, start=record.start, restoring=record.restoring)
         if row.restoring:
@@ -291,6 +328,7 @@ class GroupTable:
         self.rows[row.id] = row
         self.names[name] = row.id
         self._owned[row.owner] += 1
+        self._load.update(row.selected)
         self.next_id += 1  # last, so that `was_dropped` is right on other threads, too
         if self.listener is not None:
             self.listener.made(row)
@@ -317,6 +355,7 @@ class GroupTable:
             return GroupAnswer(refusal=f"there is no group {name!r}")
         del self.rows[row.id], self.names[name]
         self._owned[row.owner] -= 1
+        self._load.subtract(row.selected)
         self.dropping.pop(row.id, None)
         self.restoring.pop(row.id, None)
         self._dropped_epoch = max(self._dropped_epoch, row.epoch)
@@ -331,6 +370,7 @@ class GroupTable:
             self._left = instance
             self.leaving.pop(node, None)
             self.kinds.pop(node, None)  # so a lagging node cannot create groups on the node that has left
+            self.sites.pop(node, None)
         elif self.leaving.keys() - {node}:
             # If several nodes left at once, a group could lose most of its voters, and then its data.
             return GroupAnswer(refusal=f"node {min(self.leaving)} leaves first")
@@ -351,21 +391,26 @@ class GroupTable:
             return GroupAnswer(row)
         return self._set_placement(replace(row, hosts=tuple(hosts)))
 
-    def _want_voters(self, group: int, voters: Sequence[int] | None) -> GroupAnswer:
-        row = self.rows.get(group)
+    def _want_voters(self, record: r.SetVoters) -> GroupAnswer:
+        row, voters = self.rows.get(record.group), record.voters
         if row is None:
             return GroupAnswer(refusal="it has been dropped")
         if row.restoring:
             return GroupAnswer(refusal=row.taken())
+        if record.placement not in (None, row.placement):
+            return GroupAnswer(refusal="it was given other voters meanwhile")
+        row = replace(row, pinned=record.placement is None)
         if voters is None:
             return self._set_placement(replace(row, everywhere=True))
         if not (hosts := tuple(sorted(set(voters)))):
             return GroupAnswer(refusal="it needs at least one voter")
         if (refusal := self._check_kind(row.kind, hosts)) is not None:
             return refusal
-        return self._set_placement(replace(row, everywhere=False, hosts=hosts, wanted=len(hosts)))
+        return self._set_placement(replace(row, everywhere=False, hosts=hosts, wanted=record.wanted or len(hosts)))
 
     def _set_placement(self, row: GroupRow) -> GroupAnswer:
+        self._load.subtract(self.rows[row.id].selected)
+        self._load.update(row.selected)
         row = self.rows[row.id] = replace(row, placement=row.placement + 1)
         if self.listener is not None:
             self.listener.made(row)
@@ -405,6 +450,8 @@ class GroupTable:
             list(self.dropping),
             self._dropped_epoch,
             sorted(self.removed),
+            self.replicas,
+            self.sites,
         )
         writer.write(bytes([VERSION]) + msgspec.json.encode(saved))
 
@@ -422,4 +469,5 @@ class GroupTable:
         self.dropping, self._dropped_epoch = dict.fromkeys(saved.dropping), saved.dropped_epoch
         self.kinds, self.leaving, self.versions = saved.kinds, saved.leaving, saved.versions
         self.joining, self.next_id, self._left = saved.joining, saved.next_id, saved.left
-        self.removed = set(saved.removed)
+        self.removed, self.replicas, self.sites = set(saved.removed), saved.replicas, saved.sites
+        self._load = Counter(node for row in saved.rows for node in row.selected)

@@ -655,11 +655,6 @@ class MarkedMachines(Machines):
         with self._lock:
             self._holders += 1
 
-    def discard(self) -> None:
-        """Moves the folders away for later deletion. The files must be closed."""
-        for files in self._files.values():
-            self._folders.discard(files.folder)
-
     def close(self) -> None:
         """Closes the files, as soon as nobody holds them."""
         with self._lock:

@@ -430,6 +430,7 @@ class CreateGroup(TableRecord, frozen=True):
     creator: int = 0
     """The node that supplies the schema if the kind has none yet. 0: a tool re-creates the group, and binds no schema."""
     owner: str = ""
+    pinned: bool = False
 
 
 class RestoreGroup(CreateGroup, frozen=True):
@@ -462,10 +463,19 @@ class DropGroup(TableRecord, frozen=True):
 
 
 class KnownKinds(TableRecord, frozen=True):
-    """Says which kinds a node knows, in alphabetical order."""
+    """Says which kinds a node knows, in alphabetical order, and what else decides whether it gets a group."""
 
     node: int
     kinds: tuple[str, ...]
+    zone: str = ""
+    """Empty: not known."""
+    never_leads: bool = False
+
+
+class SetReplicas(TableRecord, frozen=True):
+    """Sets the number of voters for new groups. 0: all voters of the cluster."""
+
+    replicas: _Unsigned32
 
 
 class NodeLeaving(TableRecord, frozen=True):
@@ -497,6 +507,10 @@ class SetVoters(TableRecord, frozen=True):
     group: int
     voters: list[int] | None
     """None: all voters of the cluster."""
+    wanted: _Unsigned32 = 0
+    """0: as many as there are ``voters``."""
+    placement: int | None = None
+    """None: the record pins the group. Otherwise a rebalancing has chosen the voters, and this is as in :class:`SetHosts`."""
 
 
 class NodeJoining(TableRecord, frozen=True):
@@ -522,7 +536,7 @@ _Rare = (
     Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch | RestoreGroup | EndRestore
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
     | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Verdict | Resume | CheckAgain | Rollback | ConvertAgain
-    | Failing | Failed | TryAgain
+    | Failing | Failed | TryAgain | SetReplicas
 )  # fmt: skip
 Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | _Rare
 

@@ -118,6 +118,10 @@ class SystemMachine(StateMachine):
         self.torn = False
         return step
 
+    def note_partial_restore(self) -> None:
+        """Sets ``torn``, because the table of groups may now be ahead of the applied instance."""
+        self.torn = True
+
     def _take_batches(self, run: list[bytes], step: Step) -> None:
         """Processes the values for the id ``CALLS``: each record is followed by the values of its batch."""
         answers: dict[int, Answer | Given | GivenMany] = {}

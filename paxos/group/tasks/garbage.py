@@ -7,7 +7,7 @@ import sys
 import time
 from typing import Final
 
-from paxos.kernel import available_memory, peak_memory
+from paxos.kernel import available_memory, peak_memory, trim_heap
 
 #: If a full collection takes at least this many CPU seconds, the surviving objects are frozen with ``gc.freeze``.
 SLOW: Final = 0.01
@@ -39,3 +39,10 @@ def unfreeze() -> None:
     if freeze_if_slow in gc.callbacks:
         _blocks, _freezes_at = 0, time.monotonic() + CLEANUP
         gc.unfreeze()
+
+
+def collect() -> None:
+    """Frees the states of closed groups in ``paxos run``. An idle process would never begin a full collection."""
+    if freeze_if_slow in gc.callbacks:
+        gc.collect()
+        trim_heap()

@@ -53,6 +53,7 @@ class Offer(AnswerMessage, frozen=True):
     instance: U64  # 0: the sender has no checkpoint
     copied: U64 = 0  # the sender has files with the values from `instance` up to this instance; 0: it has none
     table: Data = b""  # with `copied`: the members, encoded as in the log
+    proven: bool = False  # whether the sender has verified the checkpoint, and keeps it after a restart (rule 80)
 
 
 class AskManifestPart(Message, frozen=True):
@@ -310,6 +311,14 @@ class SpareMe(Message, frozen=True):
     """The sender has handed over all its groups, and wants no leaderships for a while."""
 
 
+class LeadsElsewhere(Message, frozen=True):
+    """Counts the named groups that the sender leads, and in which the receiver does not vote."""
+
+    groups: U32
+    busy: U32
+    priority: U32  # of the sender
+
+
 class Appointed(Message, frozen=True):
     """An operator hands a leadership over to the receiver."""
 
@@ -329,6 +338,19 @@ class Delays(Message, frozen=True):
 
 class AskDelays(Delays, frozen=True):
     """Asks for the delays of the receiver, and contains those of the sender."""
+
+
+# -- the way of a client to a group: node/cluster/locator.py
+
+
+class AskHosting(Message, frozen=True):
+    group: U32
+
+
+class Hosting(AnswerMessage, frozen=True):
+    question: AskHosting
+    address: Text  # for clients; empty: the sender has none
+    rank: U32  # how well the sender can serve the group; 0: not at all
 
 
 # -- the overview of the cluster: node/status/survey.py
@@ -383,6 +405,7 @@ class Facts(Message, frozen=True):
     archive_id: U64 | None = None  # see `Uploaders.archive`
     comparison_lag: Seconds = 0  # see `NodeStatus.comparison_lag`
     limits: Annotated[list[Limit], Meta(max_length=MOST_FACTS)] = []  # each limit, for the group closest to reaching it
+    zone: Text = ""  # the table of groups knows the zones only if there are named groups
 
 
 class RoomLeft(Message, frozen=True):
@@ -419,11 +442,12 @@ ALL: Final = (
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes, Appointed, AskDelays, Delays,
     RoomLeft, ArchiveNews, LatestChecksums, AskConversions, ConversionReply,
+    AskHosting, Hosting, LeadsElsewhere,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them even while a method of its state machines hangs.
 WITHOUT_STATE: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskCopy, CopyPart, AskMembers, MemberTable, AskFacts, Facts,
-    ArchiveNews, LatestChecksums,
+    ArchiveNews, LatestChecksums, AskHosting, Hosting,
 )  # fmt: skip
 _DECODER: Final = msgspec.msgpack.Decoder(functools.reduce(operator.or_, ALL))
 

@@ -234,8 +234,8 @@ class GroupEngine:
     def set_lease(self, lease_ns: int) -> None:
         """Asks the cluster to change the length of leases; 0 switches leases off. An event reports the chosen
         length."""
-    def abstain(self) -> None:
-        """Makes this node neither vote nor learn in this group, until it restarts. The node must not lead the group."""
+    def abstain(self, abstains: bool) -> None:
+        """Sets whether this process neither votes nor learns in this group. The node must not lead the group."""
 
     def allow_leading(self, may_lead: bool) -> None:
         """Sets whether this node may lead this group.
@@ -281,7 +281,7 @@ class GroupEngine:
         """Returns the present membership in its encoded form, for the manifest of a checkpoint."""
     @property
     def alone(self) -> bool:
-        """Whether the group has only one member."""
+        """Whether this node is the only member of the group."""
     def change_members(self, table: bytes) -> None:
         """Asks for a new table of members. ``table`` is encoded as in a value that changes the membership.
 

@@ -662,9 +662,9 @@ cdef class GroupEngine:
         self.ensure_open()
         self.order(ORDER_ALLOW_LEADING, may_lead, 0, 0, NULL)
 
-    def abstain(self):
+    def abstain(self, bint abstains):
         if not self.node.stopped:
-            self.order(ORDER_ABSTAIN, 0, 0, 0, NULL)
+            self.order(ORDER_ABSTAIN, abstains, 0, 0, NULL)
 
     # -- checkpoints and the log
 
@@ -730,7 +730,7 @@ cdef class GroupEngine:
         if self.id == 0:                # the members of this group are known even before the cluster is formed
             return popcount(self.host.formation.members.present) == 1
         self.members(&m)
-        return popcount(m.present) == 1
+        return popcount(m.present) == 1 and membership_index(&m, self.host.options.node) != NOWHERE
 
     def change_members(self, bytes table not None):
         cdef Membership m

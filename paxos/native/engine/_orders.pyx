@@ -105,7 +105,7 @@ cdef void _for_group(Host *h, HostedGroup *g, const Order *o) noexcept nogil:
         g.may_lead = o.node != 0
         group_stand(h, g)
     elif o.type == ORDER_ABSTAIN:
-        g.abstains = True
+        g.abstains = o.node != 0
     elif o.type == ORDER_PATIENT:
         g.patient = o.node != 0
     elif o.type == ORDER_TIMESTAMPS:

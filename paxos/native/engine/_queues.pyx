@@ -45,6 +45,8 @@ cdef enum:
     DELAY_FACTOR = 10
     LEASE_BYTES = 24                # size of the file that publishes a lease to other processes
     COALESCE = 4096                 # if more events than this are queued, a new EVENT_LEADER replaces the previous one
+    PASS_EVERY = 50000000           # ns between two calls of _pass_backlogs, which reads the whole queue
+    BUCKETS = 1024                  # _pass_backlogs treats groups as one if their ids are equal modulo this number
 
 
 cdef int64_t _boottime(void *context) noexcept nogil:
@@ -598,8 +600,48 @@ cdef void queues_status(Queues *d, uint32_t group, Status *status) noexcept nogi
     unlock(d)
 
 
-cdef size_t queues_pop(Queues *d, int64_t now, size_t most, Event **events) noexcept nogil:
+cdef inline size_t _values_in(const Event *e) noexcept nogil:
+    return e.value.count if e.type == EVENT_CHOSEN and e.value != NULL and e.value.count else 1
+
+
+cdef inline size_t _take_event(Queues *d, const Event *e, Event *taken) noexcept nogil:
+    """Copies an event that leaves the queue. Returns the number of its values."""
+    taken[0] = e[0]
+    if e.type == EVENT_CHOSEN or e.type == EVENT_PEER_MESSAGE:
+        d.bytes -= EVENT_WEIGHT + (e.value.size if e.value != NULL else 0)
+    return _values_in(e)
+
+
+cdef size_t _pass_backlogs(Queues *d, size_t most, Event **events, size_t count) noexcept nogil:
+    """Lets about `most` values pass the groups that have more than `most` in the queue. Each group keeps its own order.
+
+    Otherwise all groups would wait for one that catches up. Appends to the `count` events, and returns their new number.
+    """
+    cdef size_t queued[BUCKETS]
+    cdef size_t values = 0, longest = 0
+    cdef uint64_t n, kept = d.head
     cdef Event *e
+    memset(queued, 0, sizeof(queued))
+    for n in range(d.head, d.tail):
+        e = &d.ring[n & (d.ring_size - 1)]
+        queued[e.group % BUCKETS] += _values_in(e)
+        longest = max(longest, queued[e.group % BUCKETS])
+    if longest <= most:
+        return count
+    events[0] = <Event *>xrealloc(events[0], (count + most) * sizeof(Event))
+    for n in range(d.head, d.tail):
+        e = &d.ring[n & (d.ring_size - 1)]
+        if values < most and queued[e.group % BUCKETS] <= most:
+            values += _take_event(d, e, &events[0][count])
+            count += 1
+        else:
+            d.ring[kept & (d.ring_size - 1)] = e[0]
+            kept += 1
+    d.tail, d.leader_event = kept, 0    # the events have new positions
+    return count
+
+
+cdef size_t queues_pop(Queues *d, int64_t now, size_t most, Event **events) noexcept nogil:
     cdef size_t count = 0, values = 0
     cdef size_t capacity
     cdef bint wake = False
@@ -608,18 +650,12 @@ cdef size_t queues_pop(Queues *d, int64_t now, size_t most, Event **events) noex
     capacity = min(d.tail - d.head, most)
     events[0] = <Event *>xalloc(capacity * sizeof(Event))
     while count < capacity and values < most:
-        e = &d.ring[d.head & (d.ring_size - 1)]
+        values += _take_event(d, &d.ring[d.head & (d.ring_size - 1)], &events[0][count])
         d.head += 1
-        events[0][count] = e[0]
         count += 1
-        if e.type == EVENT_CHOSEN:
-            d.bytes -= EVENT_WEIGHT + (e.value.size if e.value != NULL else 0)
-            values += e.value.count if e.value != NULL and e.value.count else 1
-        elif e.type == EVENT_PEER_MESSAGE:
-            d.bytes -= EVENT_WEIGHT + e.value.size
-            values += 1
-        else:
-            values += 1
+    if d.head != d.tail and d.others.count and now - d.signalled_at >= PASS_EVERY:
+        d.signalled_at = now        # the signal stays set, so it counts as a new one
+        count = _pass_backlogs(d, most, events, count)
     # Also clear the signal if there were no events: it is sent outside the mutex, so it may arrive after they were drained.
     if d.head == d.tail and (d.signalled or count == 0):
         d.signalled = False

@@ -20,7 +20,7 @@ The replicas and the formation make all decisions. This module makes sure that e
 - Python gets each instance once and in order. If Python has fallen behind, the instances come from the log.
 """
 from libc.errno cimport ENOENT
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset, strerror
@@ -625,7 +625,7 @@ cdef bint round_steps(Host *h) noexcept nogil:
         if g.id != 0:
             group_stand(h, g)   # this node may have lost its membership. A change of the members makes all groups busy
         busy_delay_election(h, g)
-        if h.now >= replica_deadline(g.replica):
+        if h.now >= _due(g):
             replica_tick(g.replica, h.now)
             execute_effects(h, &g.replica.out, g)
             g.status_changed = True  # heartbeats also change status fields that no event reports
@@ -646,6 +646,11 @@ cdef bint quiet(const HostedGroup *g) noexcept nogil:
                 or g.reading)
 
 
+cdef inline int64_t _due(HostedGroup *g) noexcept nogil:
+    """A replica that abstains has no timers. If it asked for values, a leader could take it for a learner that has caught up."""
+    return INT64_MAX if g.abstains else replica_deadline(g.replica)
+
+
 cdef void rest(Host *h) noexcept nogil:
     """Removes the quiet groups from the busy list. Frees memory that a group does not need while it sleeps."""
     cdef HostedGroup *g
@@ -654,7 +659,7 @@ cdef void rest(Host *h) noexcept nogil:
         k -= 1
         g = h.busy[k]
         if g.id != 0 and quiet(g):
-            busy_rest(h, k, replica_deadline(g.replica))
+            busy_rest(h, k, _due(g))
             if g.replica.asleep:
                 cache_free(g)
                 held_free(&g.held)
@@ -719,7 +724,7 @@ cdef int64_t round_deadline(Host *h) noexcept nogil:
         g = h.busy[i]
         if g.replica == NULL:
             continue
-        when = min(when, replica_deadline(g.replica))
+        when = min(when, _due(g))
         if cache_behind(g) and queues_room(&h.queues):
             return h.now
         for k in range(h.formation.members.count if g.reading else 0):

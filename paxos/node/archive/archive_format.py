@@ -112,6 +112,8 @@ class ArchiveIndex(msgspec.Struct, omit_defaults=True):
     """The skipped values, each with the instance of its decision."""
     reached: dict[int, int] = {}
     """Chosen watermarks of groups that the uploader does not hold. ``GONE``: the group is dropped."""
+    nodes: list[int] = []
+    """The nodes that are known to use this archive. It gets no writes of a group that has left all of them."""
 
     def add(self, later: ArchiveIndex) -> None:
         """Adds the index of a later pack."""
@@ -120,6 +122,7 @@ class ArchiveIndex(msgspec.Struct, omit_defaults=True):
         self.rows |= later.rows
         self.skips |= later.skips
         self.reached |= later.reached
+        self.nodes = later.nodes
         for group, spans in later.spans.items():
             known = self.spans.setdefault(group, [])
             for span in spans:

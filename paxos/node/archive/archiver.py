@@ -14,7 +14,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from paxos.errors import StorageError, group_title, listed
+from paxos.errors import PaxosError, StorageError, group_title, listed
+from paxos.group.system.records import EMPTY
+from paxos.group.tasks.completion import NOBODY
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.native.log._log_tail import LogTail
 from paxos.node.archive.archive_format import PACKS, Run, Volume
@@ -58,7 +60,8 @@ class Archiver:
         self._volumes: dict[bool, Volume] = {}  # keyed by whether their values can expire
         self._claim_at = self._stepped_at = 0
         self._audit_at = tasks.now() + int(requests.window * AUDIT_EVERY * 1e8)
-        self._behind = False
+        self._noted = 0  # the archive knows the moves up to this revision of the table of groups
+        self._behind = self._unreadable = False
         self._unrenewed: list[int] = []  # the groups that keep the alarm archive-unrenewed active
         self._flush: tuple[int, dict[int, int]] | None = None  # the end of the wait, and the watermarks to wait for
 
@@ -106,7 +109,9 @@ class Archiver:
             # The tail may still hold values that the log has lost, but it cannot upload them while a request is stuck.
             reads = self._tail is not None and self._tail.follows(id_) and not self._requests.stuck
             lacks = not reads and group.engine.first_instance() > self.backlog.of(id_).end
-            if lacks or group.error is not None or group.state.outside is not None:
+            if self.backlog.hands_over(id_) and not (lacks or self._unreadable):
+                self._uploaders.accept(id_)
+            elif lacks or group.error is not None or group.state.outside is not None:
                 self._uploaders.decline(id_)
 
     def _check_age(self) -> None:
@@ -137,6 +142,7 @@ class Archiver:
         if self._uploaders.uploads(0):  # a node may upload the record of a schema before it has applied it
             with suppress(OSError):  # the upload of the next pack reports the error
                 await self._requests.put_schemas()
+            self._note_moves()
         at_end = False
         while not at_end and (own := self._own()) and not self._groups.starting:
             if (tail := self._tail) is None or any(tail.follows(id_) is False for id_ in own):
@@ -146,7 +152,9 @@ class Archiver:
             try:
                 at_end = await self._read(tail, own)
                 await self._put(runs := [Run(*each) for each in tail.take()])
+                self._unreadable = False
             except OSError as error:
+                self._unreadable = True
                 if runs:  # the tail would not return these runs again
                     self._tail = None
                 self._uploaders.step_back()
@@ -159,6 +167,15 @@ class Archiver:
                 self._report_gap([id_ for id_ in dropped if id_ in self.backlog.pending], "it was dropped meanwhile")
                 for id_ in dropped:
                     self.backlog.forget(id_)
+
+    def _note_moves(self) -> None:
+        """Causes a pack if groups have left all nodes of this archive. Only a pack can say so, and these nodes may be idle."""
+        revision = self._groups.table.revision
+        if self._noted != revision and self.backlog.moved_from(self._uploaders.windows):
+            with suppress(PaxosError):  # the next call tries again
+                self._groups.first.proposals.submit_cluster_record(NOBODY, EMPTY, 1.0)
+        else:
+            self._noted = revision
 
     def _start_of(self, id_: int) -> tuple[int, int] | None:
         has = self.backlog.of(id_)
@@ -201,7 +218,9 @@ class Archiver:
         is_full = volume is None or volume.packs == PACKS or volume.size >= VOLUME_BYTES
         if volume is None or is_full or date.steady - volume.begun.steady > self._requests.window * LATEST * 1000:
             volume = self._volumes[expires] = Volume(self._requests.unique(), date)
-        head = index_of([groups[run.group] for run in runs], date.steady)
+        head = index_of([groups[run.group] for run in runs], date.steady, self._uploaders.windows)
+        self._noted = self._groups.table.revision
+        head.rows.update(self.backlog.moved_from(head.nodes))
         name, head = volume.add(runs, replace(head, reached=self.backlog.reached()))
         # Report a gap before the upload: this process may end before the store answers, and no other node would notice it.
         self._report_gap(self._gaps(runs), "the log no longer had these values")

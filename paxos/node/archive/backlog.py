@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 
 from paxos.group.group import GroupRuntime
@@ -110,6 +110,11 @@ class Tracked:
         #: Chosen watermarks that are not restorable yet, each with the earliest time in ns at which its wait may have begun.
         self.waiting: deque[tuple[int, int]] = deque()
 
+    @property
+    def leaves(self) -> bool:
+        """Whether the group moves away from this node, or has done so."""
+        return self.row is not None and not self.row.is_on(self.group.node_id)
+
     def chosen(self) -> int:
         """Returns the end of the values that this node can upload. The last row of a dropped group may be out of date."""
         if self.row and self.row.restoring:
@@ -165,13 +170,22 @@ class Backlog:
 
     def note_chosen(self, id_: int, chosen: int) -> None:
         """Records the chosen watermark of another node, which may be unable to upload its values to this archive."""
-        if id_ not in self.groups and id_ in self._coverage:
+        if id_ in self._coverage and (id_ not in self.groups or self.groups[id_].leaves):
             self._reached[id_] = max(self._reached.get(id_, 0), chosen)
 
     def reached(self) -> dict[int, int]:
         """Returns ``ArchiveIndex.reached``. It tells a restore whether a group is idle, or its uploads have stopped."""
         lacking = {id_: end for id_, end in self._reached.items() if end > self.of(id_).end}
         return lacking | dict.fromkeys(filter(self._table.was_dropped, self._coverage.keys() - self._table.rows), GONE)
+
+    def moved_from(self, nodes: Collection[int]) -> dict[int, GroupRow]:
+        """Returns the rows of the archived groups that are on none of these nodes any more."""
+        rows = self._table.rows.copy().items()
+        return {id_: row for id_, row in rows if row.placement and id_ in self._coverage and not row.is_on(*nodes)}
+
+    def hands_over(self, id_: int) -> bool:
+        """Returns whether a leaving group has unarchived values here. Its new nodes may have only a checkpoint of them."""
+        return (tracked := self.groups.get(id_)) is not None and tracked.leaves and tracked.chosen() > self.of(id_).end
 
     def is_foreign(self, tracked: Tracked) -> bool:
         """Returns whether the archive is ahead of the group's leader. If this persists, their histories differ."""

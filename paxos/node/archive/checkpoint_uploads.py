@@ -40,10 +40,11 @@ AT_ONCE: Final = 16
 CONFIRMED_WITHIN: Final = 120 * 10**9
 
 
-def index_of(groups: list[Tracked], steady: int) -> ArchiveIndex:
-    """Returns the head of an object with data of these groups."""
+def index_of(groups: list[Tracked], steady: int, nodes: Iterable[int]) -> ArchiveIndex:
+    """Returns the head of an object with data of these groups. ``nodes`` share the archive."""
     signature = groups[0].group.engine.node.signature()
-    index = ArchiveIndex(signature, steady, copy=any(each.group.agreed.is_copy(signature) for each in groups))
+    is_copy = any(each.group.agreed.is_copy(signature) for each in groups)
+    index = ArchiveIndex(signature, steady, copy=is_copy, nodes=sorted(nodes))
     for each in groups:
         if each.row is not None:
             index.rows[each.row.id] = each.row
@@ -217,7 +218,7 @@ class CheckpointUploads:
             group.checkpoints.on_damage(manifest.instance, str(error))
             raise
         await self._requests.put_schemas()
-        head = index_of([tracked], date.steady)
+        head = index_of([tracked], date.steady, self._uploaders.windows)
 
         def publish(archive: ClusterArchive) -> bool:
             """Each attempt counts the parts, because a rule of the bucket may delete them during a long outage (rule 76)."""

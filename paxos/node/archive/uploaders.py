@@ -66,16 +66,22 @@ class Uploaders:
         """Leaves a group to the other nodes for a while, unless they decline it, too."""
         self._declined[id_] = self._engine.now() + DECLINED
 
+    def accept(self, id_: int) -> None:
+        """Takes :meth:`decline` back."""
+        self._declined.pop(id_, None)
+
     def uploads(self, id_: int) -> bool:
         """Returns whether this node is the uploader of a group. Thread-safe."""
         tracked = self._backlog.groups.get(id_)
         if tracked is None or self.archive is None or tracked.group.state.differs:
             return False
         row, own = tracked.row, (id_ in self._declined, self._rank, self._engine.node_id)
+        # After a move, any node may have the values that this one lacks. Those that lack them, too, decline them when overdue.
+        seeks = row is not None and row.placement and id_ in self._declined
         return not (row and row.restoring) and not any(
             (id_ in news.declined, news.rank, node) < own
             for node, news in self._others().items()
-            if (row is None or row.everywhere or node in row.hosts) and id_ not in news.unable
+            if (row is None or row.is_on(node) or (seeks and id_ not in news.declined)) and id_ not in news.unable
         )
 
     def uploaded(self, id_: int, coverage: Coverage) -> None:
@@ -120,6 +126,8 @@ class Uploaders:
         for id_, chosen in news.overdue.items():
             if self._backlog.of(id_).end >= chosen:
                 self._untold[id_] = None
+            elif self._backlog.hands_over(id_):
+                continue
             elif (tracked := self._backlog.groups.get(id_)) is None or tracked.chosen() < chosen:
                 self.decline(id_)
                 self._lacking[id_] = None

@@ -22,6 +22,7 @@ from paxos.errors import (
     DamagedCheckpoint,
     NodeClosed,
     NotAvailable,
+    NotHere,
     PaxosError,
     UnknownGroup,
     error_repr,
@@ -152,7 +153,7 @@ class _Taking:
         """Raises PaxosError if this node lacks groups, so that the caller need not wait for a useless copy."""
         node, rows = self._groups.first.node_id, self._groups.table.rows.copy().values()
         staying = [row for row in rows if row.id not in self._groups.table.dropping and not row.restoring]
-        if away := [row for row in staying if not row.everywhere and node not in row.hosts]:
+        if away := [row for row in staying if not row.is_on(node)]:
             named = listed([f"{row.name!r} is on the nodes {list(row.hosts)}" for row in away])
             raise PaxosError(f"node {node} lacks {len(away)} of {len(rows)} groups: {named}. {_PARTIAL}")
 
@@ -165,6 +166,9 @@ class _Taking:
             return GroupHead(row.id, row.name, "dropped")
         if not self._partial:
             raise PaxosError(f"{error}. To leave this group out, use --partial or partial=True") from error
+        if isinstance(error, NotHere):  # its own advice is for callers of the group
+            hosts = table.rows.get(row.id, row).hosts
+            return GroupHead(row.id, row.name, "missing", f"also back up one of the nodes {list(hosts)}")
         return GroupHead(row.id, row.name, "missing", "".join(filter(str.isprintable, str(error)[:1000])))
 
     def _catch_up(self, group: GroupRuntime) -> None:

@@ -124,7 +124,8 @@ def _records(
     skipped = [pair for each in skips.instances.values() for pair in each.items()]
     schemas = with_accepted_code(groups.first.agreed.versions.schemas, groups.first.engine.files(), node.signature())
     rows = [] if name else [each for each in list(groups.table.rows.values()) if not each.restoring]
-    kinds, held = {each.name: each.kind for each in rows}, {each.name for each in rows if each.id in groups.running}
+    kinds = {each.name: each.kind for each in rows}
+    held = {each.name for each in rows if each.id in groups.running and each.is_on(node.node_id)}
     manifests = [each.encode() for each in starts]
     yield _encode(
         Head(row, schemas, skipped, skips.rulings.items(), manifests, oldest, status.chosen, kinds, held, earliest)

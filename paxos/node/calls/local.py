@@ -15,6 +15,7 @@ from paxos.group.group import GroupRuntime
 from paxos.group.leader_calls import hand_over, set_lease
 from paxos.group.members.known_leader import Leader, lease_not_chosen, no_leader, not_taken_over
 from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
+from paxos.group.members.placement import GroupMove
 from paxos.group.system.outcome import required_key
 from paxos.group.system.records import EVENT_LIMITS, EventLimit, KeyLimit, Lifetime, Quota, Record, ResetTime, Resume
 from paxos.group.system.skip_list import value_id
@@ -482,6 +483,18 @@ class LocalNode(LocalGroup):
 
     def set_voters(self, done: Completion, timeout: float, *, name: str, voters: Sequence[int] | None) -> None:
         self._runtime.cluster.set_voters(done, name, voters, timeout)
+
+    def set_replicas(self, done: Completion, timeout: float, *, replicas: int) -> None:
+        tasks = self._runtime.tasks
+        tasks.start(self._runtime.cluster.placer.set_replicas(replicas, tasks.now() + nanoseconds(timeout)), done)
+
+    def plan_moves(self, done: Completion, timeout: float, *, replicas: int | None, unpin: list[str]) -> None:
+        tasks = self._runtime.tasks
+        tasks.start(self._runtime.cluster.placer.plan(replicas, unpin, tasks.now() + nanoseconds(timeout)), done)
+
+    def move_groups(self, done: Completion, timeout: float, *, replicas: int, moves: list[GroupMove]) -> None:
+        tasks = self._runtime.tasks
+        tasks.start(self._runtime.cluster.placer.step(replicas, moves, tasks.now() + nanoseconds(timeout)), done)
 
     def upgrade(self, done: Completion, timeout: float, *, kind: str | None) -> None:
         self._runtime.cluster.versions.upgrade(done, timeout, kind)

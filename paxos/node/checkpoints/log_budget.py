@@ -73,7 +73,7 @@ class LogBudget:
             if group.state.differs and size > share and group.id not in self._abstaining:
                 # The other nodes go on writing. For them, this node is now down in this group, which is always safe.
                 self._abstaining.add(group.id)
-                group.engine.abstain()
+                group.engine.abstain(True)
                 told.pop(group.id, None)
                 text = ABSTAINS.format(size=size, share=share)
             elif group.error is not None:

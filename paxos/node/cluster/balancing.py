@@ -1,12 +1,15 @@
 """Spreads the leaderships of the groups over the nodes, and moves them away from a node with high latency or a slow disk.
 
 Each node hands over only groups that it leads itself, and never to a node with a lower priority. First the busy groups are
-spread. Then the other groups are moved to even out the totals. Only groups with the same voters are counted together. Otherwise
-each node would believe that it leads the most, because it sees only the leaders of its own groups.
+spread. Then the other groups are moved to even out the totals. A node sees only the leaders of its own groups. So if groups have
+different voters, the nodes tell each other how many other groups they lead.
+
+A node gives away at most half of a difference. So it never falls below the taker, and the hand-overs come to an end.
 """
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Mapping
 from typing import Final
@@ -15,7 +18,7 @@ from paxos.errors import ConfigError, NotAvailable, group_title
 from paxos.group.group import GroupRuntime
 from paxos.group.system.group_table import GroupTable
 from paxos.group.tasks.completion import Completion, nanoseconds
-from paxos.group.tasks.messages import Appointed, SpareMe
+from paxos.group.tasks.messages import Appointed, LeadsElsewhere, SpareMe
 from paxos.group.tasks.runner import Tasks
 from paxos.logger import logger
 from paxos.node.cluster.leader_scores import Scores, Voters, beats
@@ -50,14 +53,17 @@ class Balancer:
         self._appointed: dict[int, tuple[int, float]] = {}
         self._offers: dict[int, tuple[int, int]] = {}  # by group: hand-over attempts so far, and the time of the next
         self._balanced_for: object = None  # the candidates when the leaderships were last found well spread
-        # By (voters, busy), then by node: how many such groups the node led when it was offered more, and the time of the offer.
-        self._given: dict[tuple[Voters, bool], dict[int, tuple[int, int]]] = {}
+        # By busy, then by node: how many such groups the node led when it was offered more, and the time of the offer.
+        self._given: dict[bool, dict[int, tuple[int, int]]] = {False: {}, True: {}}
+        self._told: dict[int, LeadsElsewhere] = {}  # by node
+        self._heard: dict[int, LeadsElsewhere] = {}
         self._spared: dict[int, int] = {}  # by node: until when it wants no groups
         self._busy: set[int] = set()
         self._applied: dict[int, int] = {}
         self._measure_at = 0
         first.peers.on(SpareMe, lambda node, message: self._spared.update({node: engine.now() + SPARED}))
         first.peers.on(Appointed, self._note_appointment)
+        first.peers.on(LeadsElsewhere, self._note_counts)
 
     def note_second(self, active: bool) -> None:
         """Call this every second. ``active`` says whether a leadership may have changed."""
@@ -73,18 +79,35 @@ class Balancer:
         now, active = self._engine.now(), False
         if now >= self._measure_at:
             self._measure_at = now + PERIOD
-            active = self._measure()
+            active = self._measure() or bool(self._told or self._heard)
+            self._told = {}  # a message may have been lost
         up, declining = self._willing(), self._scores.declining()
         if (up, declining) != self._balanced_for or active:
             self._balanced_for = up, declining
-            pools: dict[Voters, dict[int, GroupRuntime]] = {}
-            for id_, group in self._groups.items():
-                if id_ in self._table.rows:
-                    pools.setdefault(self._table.rows[id_].voters, {})[id_] = group
-            for voters, pool in pools.items():
-                takers = [node for node in up if (node, voters) not in declining]
-                if not (self._busy and self._give(voters, pool, takers, busy=True)):
-                    self._give(voters, pool, takers, busy=False)
+            rows, me = self._table.rows, self._first.node_id
+            own = {id_: group for id_, group in self._groups.items() if id_ in rows and me in rows[id_].voters}
+            if len({row.voters for row in rows.values()}) > 1:
+                self._tell_counts({id_ for id_, group in own.items() if group.leads()}, up)
+                up = [
+                    node for node in up if node in self._heard and self._heard[node].priority >= self._scores.priority
+                ]
+            else:
+                self._told, self._heard = {}, {}
+            if not (self._busy and self._give(own, up, busy=True)):
+                self._give(own, up, busy=False)
+
+    def _tell_counts(self, led: set[int], nodes: list[int]) -> None:
+        """Tells each node how many of the groups ``led`` it does not see, if that has changed."""
+        busy, before, self._told = led & self._busy, self._told, {}
+        seen, seen_busy = (Counter(node for id_ in ids for node in self._voters(id_)) for ids in (led, busy))
+        for node in nodes:
+            self._told[node] = LeadsElsewhere(len(led) - seen[node], len(busy) - seen_busy[node], self._scores.priority)
+            if self._told[node] != before.get(node):
+                self._first.peers.send(node, self._told[node])
+
+    def _note_counts(self, node: int, message: LeadsElsewhere) -> None:
+        if message != self._heard.get(node):
+            self._heard[node], self._balanced_for = message, None
 
     def _voters(self, id_: int) -> Voters:
         row = self._table.rows.get(id_)
@@ -134,24 +157,30 @@ class Balancer:
                 self._busy.add(id_)
         return self._busy != was
 
-    def _give(self, voters: Voters, pool: Mapping[int, GroupRuntime], up: list[int], busy: bool) -> bool:
+    def _give(self, own: Mapping[int, GroupRuntime], up: list[int], busy: bool) -> bool:
         """Hands some groups over to the voter that leads the fewest, if this node leads clearly more. Returns whether it did."""
         now, me = self._engine.now(), self._first.node_id
-        counted = {id_: group for id_, group in pool.items() if id_ in self._busy or not busy}
+        counted = {id_: group for id_, group in own.items() if id_ in self._busy or not busy}
         led = Counter(leader.node_id for group in counted.values() if (leader := group.leadership.now) is not None)
-        mine = [group for id_, group in counted.items() if (id_ in self._busy) == busy and self._may_give(id_)]
+        led.update({node: heard.busy if busy else heard.groups for node, heard in self._heard.items()})
+        mine = {id_: self._voters(id_) for id_ in counted if (id_ in self._busy) == busy and self._may_give(id_)}
+        takers = {(node, voters) for voters in set(mine.values()) for node in voters} - self._scores.declining()
         # Some nodes take no groups, for example because of their priority. Others get the groups meanwhile.
-        given = self._given.setdefault((voters, busy), {})
-        vain = {node for node, (had, at) in given.items() if led[node] <= had and now < at + GIVE_AGAIN}
-        to = min(set(up).intersection(voters) - vain, key=lambda node: (led[node], node), default=me)
+        vain = {node for node, (had, at) in self._given[busy].items() if led[node] <= had and now < at + GIVE_AGAIN}
+        nodes = sorted({node for node, _ in takers if node in up} - vain)
+        fewest = [node for node in nodes if led[node] == min(led[each] for each in nodes)] or [me]
+        to = fewest[me % len(fewest) if self._heard else 0]  # many givers must not all choose the same taker
         surplus = (led[me] - led[to]) // 2
-        gives = bool(mine) and surplus > len(counted) // 20
+        # A small difference is not worth a change. With many nodes, it is measured by the groups of three of them.
+        gives = surplus > min(len(counted), 3 * max(led.values(), default=0)) // 20
         if gives or vain:
             self._balanced_for = None
         if gives:
-            given[to] = led[to], now
-            for group in mine[: min(surplus, MOST)]:
-                group.engine.transfer(to, False)
+            self._given[busy][to] = led[to], now
+            shared = [id_ for id_, voters in mine.items() if (to, voters) in takers]
+            # The leaders of the taker's other groups give at the same time, so this node gives only its part.
+            for id_ in shared[: min(math.ceil(surplus * len(shared) / len(mine)), MOST)]:
+                own[id_].engine.transfer(to, False)
         return gives
 
     def _willing(self) -> list[int]:

@@ -6,7 +6,7 @@ The cluster keeps these facts in the first group, and uses that group as any pro
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Final
 
@@ -29,7 +29,7 @@ from paxos.group.members.own_membership import OwnMembership
 from paxos.group.members.wait_reasons import group_waits_for
 from paxos.group.system.epochs import epoch_at
 from paxos.group.system.group_names import checked_name
-from paxos.group.system.group_table import GroupAnswer, GroupRow
+from paxos.group.system.group_table import GroupAnswer, GroupRow, Site
 from paxos.group.system.records import EMPTY, CreateGroup, KnownKinds, RestoreGroup, SetVoters
 from paxos.group.tasks.callbacks import Subscriptions
 from paxos.group.tasks.completion import Completion, nanoseconds
@@ -40,8 +40,11 @@ from paxos.node.cluster.deploy.versions import Versions
 from paxos.node.cluster.drops import Drops
 from paxos.node.cluster.group_member_steps import MemberSteps
 from paxos.node.cluster.groups import Groups
+from paxos.node.cluster.kinds import Kinds
+from paxos.node.cluster.locator import Locator
 from paxos.node.cluster.lost_majorities import LostMajorities
 from paxos.node.cluster.missing_voters import MissingVoters
+from paxos.node.cluster.placing import Placer
 from paxos.node.cluster.restore_group import STRIDE, GroupRestorer
 from paxos.status import GroupInfo
 
@@ -57,7 +60,7 @@ CLOCKS_AGREE: Final = 250_000_000
 class ClusterRuntime:
     """The cluster, as one node sees it. Use it on the applying thread only, except where a method says otherwise.
 
-    ``tasks`` are those of the node. ``kinds`` are the kinds of groups that this node knows, in sorted order. ``addresses``
+    ``tasks`` are those of the node. ``kinds`` are the kinds of groups that this node knows. ``addresses``
     are those in ``cluster=``. ``wall`` returns the wall clock in ns.
     """
 
@@ -66,7 +69,8 @@ class ClusterRuntime:
         groups: Groups,
         versions: Versions,
         tasks: Tasks,
-        kinds: tuple[str, ...],
+        kinds: Kinds,
+        site: Site,
         addresses: Mapping[int, str],
         wall: Callable[[], int],
         stride: int = STRIDE,
@@ -80,8 +84,8 @@ class ClusterRuntime:
         self._table = groups.table
         self.versions = versions
         self._tasks = tasks
-        self.kinds = kinds
-        self._reported = ("", *kinds)  # only a restore makes a named group of the first group's kind
+        self.kinds = tuple(sorted(kinds.versions))
+        self.placer = Placer(groups, versions, tasks, site, kinds.needs_all_nodes)
         self._wall = wall
         self.steps = MemberSteps(first, groups.table, groups.running, groups.infos)
         self.missing_voters = MissingVoters(first, groups.table)
@@ -96,6 +100,7 @@ class ClusterRuntime:
         #: The addresses in ``cluster=``, by node.
         self.addresses = addresses
         admit_nodes(first.engine, first.peers, tasks, self.changes, addresses)
+        self.locator = Locator(groups, tasks, addresses)
         self._drops = Drops(groups, tasks)
         self.restorer = GroupRestorer(groups, tasks, self._reported, self._create, stride)
         self.deployment = Deployment(groups, versions, tasks)
@@ -176,16 +181,23 @@ class ClusterRuntime:
 
     # -- the kinds of this node
 
+    @property
+    def _reported(self) -> tuple[str, ...]:
+        return ("", *self.kinds)  # only a restore makes a named group of the first group's kind
+
     def _must_report_kinds(self) -> bool:
         """Whether the table needs the kinds of this node. Only named groups need them, so an unused ``kinds=`` is free."""
-        if not self.steps.any() or self._table.kinds.get(self._first.node_id) == self._reported:
+        if not self.steps.any():
+            return False
+        table, own = self._table, self._first.node_id
+        if table.kinds.get(own) == self._reported and table.sites.get(own) == self.placer.site:
             return False
         # Report the versions first, because the first group of a kind begins with the highest version that its nodes know.
         return self._first.leadership.settled and self.versions.reported
 
     async def _report_kinds(self) -> None:
         while self._must_report_kinds():
-            self.steps.propose_once(KnownKinds(self._first.node_id, self._reported).encode())
+            self.steps.propose_once(KnownKinds(self._first.node_id, self._reported, *self.placer.site).encode())
             await self._tasks.sleep(REPORT_AGAIN)
 
     # -- calls of the program: any thread
@@ -263,7 +275,8 @@ class ClusterRuntime:
         first, table = self._first, self._table
         make = partial(RestoreGroup, start=start) if start else CreateGroup
         repeat_until = deadline - min(LAST_ATTEMPT, (deadline - self._tasks.now()) // 2)
-        with _about_group(name):
+        pinned = voters is not None or self.placer.needs_all_nodes(kind)
+        with _about_group(name), ExitStack() as reservation:
             obstacle: PaxosError
             async for _ in self._tasks.attempts(deadline, first=0.02):
                 if not first.members.present().voters:
@@ -274,12 +287,18 @@ class ClusterRuntime:
                 asked = self._first_voters(name, voters)
                 leaving = self._leaving(asked, kind)
                 members = [member for member in asked if member[0] not in leaving]
+                if replicas := 0 if pinned else table.replicas:
+                    reservation.close()
+                    hosts = reservation.enter_context(self.placer.reserve(name, kind, dict(members), here=bool(start)))
+                    members = [member for member in members if member[0] in hosts]
                 removed = {*first.members.present().leaving, *(n for n, new in table.leaving.items() if not new)}
                 if not members or removed.intersection(voters or ()):
                     obstacle = ChangeRefused(f"group {name!r}: the nodes {leaving} are leaving the cluster")
                 elif early:
                     # Until the leader has reported its kinds, it may begin a membership change that ignores groups.
                     obstacle = NotAvailable("no leader has answered in time")
+                elif replicas and table.find(name) is None and (silent := self.placer.unreported()):
+                    obstacle = NotAvailable(f"the nodes {silent} have not reported their zones in time")
                 elif (hindrance := self._check_first_of_kind(name, kind, members)) is not None:
                     obstacle = hindrance
                 else:
@@ -288,12 +307,13 @@ class ClusterRuntime:
                         name,
                         kind,
                         members,
-                        voters is None,
+                        voters is None and not replicas,
                         seen,
-                        len(asked),
+                        replicas or len(asked),
                         max(epoch, least),
                         creator=first.node_id,
                         owner=owner,
+                        pinned=pinned,
                     )
                     answer = await self._commit(record.encode(), deadline)
                     if not answer.refusal:

@@ -1,16 +1,21 @@
-"""Deletes the files of dropped groups."""
+"""Deletes the files of dropped groups, and the states of groups that have moved away."""
 
 from __future__ import annotations
 
 import contextlib
+import sys
 from functools import partial
 from pathlib import Path
 from typing import Final
 
-from paxos.group.system.folders import DISCARDED
-from paxos.group.system.group_table import GroupTable, group_of_file
+from paxos.group.checkpoints.checkpoint import SUSPECT
+from paxos.group.checkpoints.files import FREED, MANIFEST, freed_at, parse_name
+from paxos.group.checkpoints.unapplied import FILE
+from paxos.group.system.group_table import GroupTable, files_of_group, group_of_file
 from paxos.group.system.marks import MarkedMachines
+from paxos.group.tasks.garbage import CLEANUP, collect
 from paxos.group.tasks.runner import Task, Tasks
+from paxos.kernel import sync_path
 from paxos.logger import logger
 from paxos.native.engine._node_engine import NodeEngine
 from paxos.native.log.freeing import remove_tree
@@ -32,22 +37,35 @@ class DroppedFiles:
         self._tasks = tasks
         self._directory = directory
         self._erasing: Task | None = None
+        self._collecting: Task | None = None
         self._requested = False  # whether `erase` was called after the present pass over the files began
-        self._open: dict[int, MarkedMachines] = {}  # the dropped groups that may still use their files
+        self._open: dict[int, MarkedMachines] = {}  # the closed groups that may still use their files
+        #: The groups whose states are not deleted yet, each with the placement under which it has left. They must not start.
+        self.freeing: dict[int, int] = {}
 
     def wait_for(self, id_: int, machines: MarkedMachines) -> None:
-        """Keeps the files of a dropped group until its state machines have closed them (rule 61)."""
+        """Keeps the files of a closed group until its state machines have closed them (rule 61)."""
         self._open[id_] = machines
 
     def erase(self) -> None:
         """Deletes the files of all dropped groups soon. By then, the log says that they were dropped.
 
-        Also deletes the stored states of the groups that have left this node.
+        Also deletes the states of the groups in ``freeing``.
         """
-        if self._table.newest > len(self._table.rows) or any(self._directory.glob(f"{DISCARDED}/*/*")):
+        if self._table.newest > len(self._table.rows) or self.freeing:
             self._requested = True
             if self._erasing is None or self._erasing.done():
                 self._erasing = self._tasks.start(self._erase_until_none_is_left())
+
+    def free_memory(self) -> None:
+        """Frees the memory of closed groups soon. That pauses the node, so a series of moves ends with only one collection."""
+        if self._collecting is not None:
+            self._collecting.cancel()
+        self._collecting = self._tasks.start(self._collect())
+
+    async def _collect(self) -> None:
+        await self._tasks.sleep(CLEANUP)
+        collect()
 
     async def _erase_until_none_is_left(self) -> None:
         pause = AFTER
@@ -56,28 +74,42 @@ class DroppedFiles:
             self._open = {id_: machines for id_, machines in self._open.items() if not machines.ended}
             self._requested, pause = bool(self._open), AFTER
             alive = frozenset([*self._table.rows, *self._open])
-            deleting = self._tasks.submit(partial(self._delete, self._table.newest, alive))
+            freeing = {id_: at for id_, at in self.freeing.items() if id_ not in self._open}
+            deleting = self._tasks.submit(partial(self._delete, self._table.newest, alive, freeing))
             if (error := await deleting.error()) is not None:
-                logger.warning("the files of a dropped group could not be removed: %s", error)
+                logger.warning("the files of a dropped or moved group could not be removed: %s", error)
                 self._requested, pause = True, AGAIN
-            elif deleting.result():
-                self._requested = True  # work that was under way may have written more files
+                continue
+            self._requested |= bool(deleting.result())  # work that was under way may have written more files
+            for id_ in sorted(freeing.keys() & self._engine.group_ids()):
+                self._engine.group(id_).trim_log_below(sys.maxsize)  # the engine keeps the records of rule 15
+            for id_ in freeing.keys() - deleting.result():
+                del self.freeing[id_]
 
-    def _delete(self, newest: int, alive: frozenset[int]) -> int:
-        """Runs on a background thread. Returns the number of deleted files in the data directory."""
+    def _delete(self, newest: int, alive: frozenset[int], freeing: dict[int, int]) -> set[int]:
+        """Runs on a background thread. Returns the groups that had anything to delete."""
 
         def gone(group: int) -> bool:
             return 0 < group <= newest and group not in alive
 
+        def is_freed(name: str) -> bool:
+            own = name.partition("-")[2]
+            return group_of_file(name) in freeing and (parse_name(own) is not None or own.startswith((SUSPECT, FILE)))
+
         files = self._engine.group(0).files()
-        names = [name for name in files.names() if gone(group_of_file(name))]
-        for name in names:
+        for id_, placement in freeing.items():
+            if not gone(id_) and freed_at(part := files_of_group(files, id_)) != placement:
+                part.create(f"{FREED}{placement}").close()
+        if freeing:
+            files.sync_directory()  # after a crash, the node must know that it lacks these states (rule 80)
+        names = [name for name in files.names() if gone(group_of_file(name)) or is_freed(name)]
+        for name in sorted(names, key=lambda name: MANIFEST not in name):
             with contextlib.suppress(FileNotFoundError):  # a checkpoint that was under way removes its own files
                 files.remove_in_steps(name)
+        found = set(map(group_of_file, names))
         for folder in self._directory.glob("group-*"):
-            if folder.name[6:].isdecimal() and gone(int(folder.name[6:])):
+            if folder.name[6:].isdecimal() and (gone(id_ := int(folder.name[6:])) or id_ in freeing):
                 remove_tree(folder, lambda: files.hurried)
-                names.append(folder.name)
-        for folder in list(self._directory.glob(f"{DISCARDED}/*/*")):  # skips empty parents: a move may be in progress
-            remove_tree(folder.parent, lambda: files.hurried)
-        return len(names)
+                sync_path(self._directory)  # a group that returns must not find a part of its old state
+                found.add(id_)
+        return found

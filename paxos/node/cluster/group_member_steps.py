@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import contextlib
-from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
@@ -17,10 +16,10 @@ from paxos.group.members.group_members import (
     next_members,
     observers,
     staying_voters,
-    wanted_hosts,
     wanted_voters,
 )
 from paxos.group.members.member_table import LEAVING, VOTER, MembershipTable, node_names
+from paxos.group.members.placement import Placement
 from paxos.group.members.wait_reasons import waits_for
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.group.system.records import NodeJoining, NodeLeaving, NodeRemoved, ReportVoters, SetHosts
@@ -96,7 +95,7 @@ class MemberSteps:
         self._down_since = {node: self._down_since.get(node, now) for node in down}
         leaving = dict.fromkeys(cluster.departing, 0) | self._table.leaving
         staying = staying_voters(cluster.members(0), leaving)
-        rows, groups = self._table.rows, self._running
+        rows, groups, placement = self._table.rows, self._running, self._table.placement()
         # Forget groups led by other nodes: a new leadership causes an event. Keep groups busy applying, whose events are delayed.
         there = [id_ for id_ in self._unfit if id_ in rows and id_ in groups]
         self._unfit = {id_: None for id_ in there if groups[id_].leads() or groups[id_].applier.applying}
@@ -109,12 +108,17 @@ class MemberSteps:
             if row.restoring:  # the initial checkpoint would undo a change (rule 73)
                 continue
             members, chosen = group.members.read()
-            wanted = wanted_voters(members, cluster, leaving) if row.everywhere else self._hosts(row, members, staying)
+            wanted = (
+                wanted_voters(members, cluster, leaving)
+                if row.everywhere
+                else self._hosts(row, members, staying, placement)
+            )
             if wanted is None:
                 changes += 1
                 continue
             spare = dispensable(members.voters, leaving, down) if members.learners <= down else 0
-            after = next_members(members, cluster, wanted, observers(cluster) if row.everywhere else None, spare, down)
+            following = observers(cluster) if row.everywhere else None
+            after = next_members(members, cluster, wanted, following, spare, down, placement.zones)
             if members.pending(chosen):
                 continue
             joining = self._table.joining.get(id_, {})
@@ -147,7 +151,9 @@ class MemberSteps:
                 return False
         return True
 
-    def _hosts(self, row: GroupRow, members: MembershipTable, staying: frozenset[int]) -> frozenset[int] | None:
+    def _hosts(
+        self, row: GroupRow, members: MembershipTable, staying: frozenset[int], placement: Placement
+    ) -> frozenset[int] | None:
         """Returns the desired voters of a group with selected hosts, or None if its hosts in the table must change first."""
         hosts = keep = frozenset(row.hosts)
         unable = {node for node in staying if row.kind not in self._table.kinds.get(node, (row.kind,))}
@@ -159,11 +165,11 @@ class MemberSteps:
                 keep -= dead
         if keep == hosts <= staying and len(hosts) >= min(row.wanted, len(staying)):
             return hosts
-        load = Counter(node for each in self._table.rows.values() for node in each.hosts)
         successors = [self._table.leaving.get(node, 0) for node in hosts]
-        wanted = wanted_hosts(staying, keep, row.wanted, load, unable, successors)
+        wanted = placement.choose(row.name, row.wanted, staying, keep=keep, prefer=successors, down=unable)
         if wanted == hosts:
             return hosts
+        placement.load.update(wanted - hosts)
         # The new host makes the group before it becomes a member.
         self.propose_once(SetHosts(row.id, sorted(wanted), row.placement).encode())
         return None

@@ -9,20 +9,24 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Protocol
+from typing import Final, Protocol
 
 from paxos.alarm import ends_process
-from paxos.errors import NotAvailable, PaxosError, SchemaDiffers, UnknownGroup, error_repr
+from paxos.errors import NotAvailable, NotHere, PaxosError, SchemaDiffers, UnknownGroup, error_repr
 from paxos.group.applying.applier import TURN, Applier
 from paxos.group.group import GroupRuntime
-from paxos.group.life_cycle.state import StateChange, dropped
+from paxos.group.life_cycle.state import StateChange, dropped, moved_from
 from paxos.group.members.group_members import staying_voters, wanted_everywhere
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.logger import logger
 from paxos.native.engine._node_engine import NodeEngine
 from paxos.node.cluster.deploy.versions import Versions
 from paxos.node.cluster.dropped_files import DroppedFiles
+from paxos.node.cluster.moved_groups import MovedGroups
 from paxos.status import GroupInfo
+
+#: The largest number of groups that begin to leave a node, or are freed, in one second.
+MOST_FREED: Final = 100
 
 
 class TableChanges:
@@ -61,6 +65,7 @@ class Groups:
         builder: Builder,
         versions: Versions,
         files: DroppedFiles,
+        moves: MovedGroups,
     ) -> None:
         self._engine = engine
         #: The groups that run on this node, by id.
@@ -73,6 +78,7 @@ class Groups:
         self._builder = builder
         self._versions = versions
         self._files = files
+        self._moves = moves
         self._following = False  # whether a change has left the queue, but is not carried out yet
         self._restores = 0  # the number of restores of the first group that this object has handled
         # The groups in a checkpoint that are not started yet. Meanwhile, the engine votes in them.
@@ -81,8 +87,7 @@ class Groups:
         self.failed: dict[int, BaseException] = {}
         self._lock = threading.Lock()  # protects `running` and `failed`, which other threads use
         self._thread = threading.get_ident()  # the applying thread
-        self._logged = set(engine.group_ids())  # the log may still need a checkpoint of these groups
-        self._moved: dict[int, None] = {}  # groups that have moved away, or never were here
+        self._moved: dict[int, None] = {}  # groups that have moved away, never were here, or wait to return
         self._changed: dict[int, None] = {}  # groups whose rows have changed since `take_changed`
         self._early = False  # whether the table has groups that must wait until this node has joined the cluster
         self.first.state.watch(self._follow_own_membership)
@@ -159,12 +164,13 @@ class Groups:
         """Starts the group if this node should host it."""
         self._unstarted.pop(row.id, None)
         self._changed[row.id] = None
-        if not self._lives_here(row):
+        # Keep running a group that is moving away: this node may still lead it, and must then change its members.
+        wanted = self._lives_here(row) or self.first.node_id in row.voters
+        if not self._lives_here(row) or row.id in self._files.freeing:
             self._moved[row.id] = None
-            # Keep running a group that is moving away: this node may still lead it, and must then change its members.
-            if self.first.node_id not in row.voters and row.id not in self._logged:
-                return
-        if row.id in self.running:
+        if row.id in self.running or not (wanted or row.id in self._moves.stored):
+            return
+        if row.id in self._files.freeing or self._moves.stays_away(row, wanted):
             return
         if row.restoring and (self.first.node_id, self._engine.incarnation) not in row.members:
             return  # after a lost disk, this node would rejoin the group, and the initial checkpoint would undo that (rule 73)
@@ -198,18 +204,19 @@ class Groups:
         except BaseException:
             group.close()
             raise
-        group.members.after_each_read(partial(_check_membership, self.first, group))
+        group.members.after_each_read(partial(_check_membership, self, group))
         if self.first.state.outside is not None:
-            _check_membership(self.first, group)
+            _check_membership(self, group)
         with self._lock:
             self.running[group.id], self.appliers[group.id] = group, group.applier
+        self._moves.admit(group)
 
     def _follow_own_membership(self, change: StateChange) -> None:
         """Stops all groups after this node has been removed or replaced. Such a node never hears of a drop or a re-creation."""
         if change is StateChange.LEAVE:
             for group in self.snapshot().values():
                 if group.id:
-                    _check_membership(self.first, group)
+                    _check_membership(self, group)
 
     def _run_stand_in(self, row: GroupRow, error: BaseException) -> None:
         """Starts a group that applies nothing, after its kind has raised ``error``.
@@ -230,8 +237,6 @@ class Groups:
         self._unstarted.pop(id_, None)
         if (group := self.running.get(id_)) is not None:
             self._close(group, partial(dropped, group.name))
-            if (marked := group.applier.marked) is not None:
-                self._files.wait_for(id_, marked)
         with self._lock:
             self.failed.pop(id_, None)
         self._engine.drop_group(id_)
@@ -242,41 +247,40 @@ class Groups:
             del self.running[group.id], self.appliers[group.id]
         self._versions.timestamps.forget(group)
         group.close(gone)
+        self._moves.stop_asking(group)
+        if (marked := group.applier.marked) is not None:
+            self._files.wait_for(group.id, marked)
 
     def free_moved(self) -> None:
-        """Frees the groups that have moved away, as soon as a checkpoint covers all their locally known values.
-
-        If such a group returns, this node continues with the checkpoint.
-        """
-        oldest = self.table.rows.get(self._engine.oldest_log_user() or 0)
-        if oldest is not None and oldest.id not in self.running and oldest.id not in self.failed:
-            self._start(oldest)  # the engine has learned values of the group after the group was freed
-        for id_ in list(self._moved):
+        """Frees the groups that have moved away (rule 80). Starts those that have returned during their deletion."""
+        steps = 0
+        for id_ in [id_ for id_ in self._moved if id_ not in self._files.freeing]:
             row, group = self.table.rows.get(id_), self.running.get(id_)
+            if group is not None and not self.has_moved(id_):
+                self._moves.stop_asking(group)
             if row is None or group is None or self._lives_here(row):
                 del self._moved[id_]
+                if row is not None and group is None and not self.has_moved(id_) and id_ not in self.failed:
+                    self._start(row)
             elif (
-                self.first.node_id not in row.voters
+                steps < MOST_FREED
+                and self.has_moved(id_)
                 and group.members.now.version >= self.table.versions.get(id_, 0)
-                and not (group.leads() or group.applier.applying)
-                and group.checkpoints.able
-                and group.checkpoints.may_make()
             ):
-                if group.checkpoints.newest <= group.applied:
-                    group.checkpoints.make(lambda manifest, error: None)
-                    continue
-                if group.applied + 1 < group.engine.chosen():
-                    continue
-                del self._moved[id_]
-                group.engine.trim_log_below(group.checkpoints.newest)  # the checkpoint may be older than this process
-                self._logged.add(id_)
-                text = f"group {row.name!r} has moved away from this node: propose at another node of the group"
-                group.state.move_away()
-                self._close(group, partial(NotAvailable, text))
-                group.engine.pause_delivery()
-                if group.applier.marked is not None:
-                    group.applier.marked.discard()
-                    self._files.erase()
+                asked = id_ in self._moves.asking
+                if self._moves.may_free(group):
+                    self._free(row, group)
+                steps += asked != (id_ in self._moves.asking)
+
+    def _free(self, row: GroupRow, group: GroupRuntime) -> None:
+        text = f"group {row.name!r} has moved away from this node: propose at another node of the group"
+        group.checkpoints.hand_over()
+        group.state.move_away()
+        self._close(group, partial(NotHere, text))
+        group.engine.pause_delivery()
+        with self._lock:
+            self.failed.pop(row.id, None)
+        self._moves.free(row)
 
     # -- any thread
 
@@ -310,6 +314,30 @@ class Groups:
             if self.table.was_dropped(id_):
                 raise
             return None  # the table has just changed on another thread
+
+    def takes_calls(self, row: GroupRow) -> bool:
+        """Whether a group's calls belong here. An old voter serves while new ones fetch the state.
+
+        It stops when its own successor begins, because a removed node does not hear the outcome of its calls.
+        """
+        if self._lives_here(row) or (group := self.running.get(row.id)) is None:
+            return self._lives_here(row)
+        voters = self._voters(row)
+        is_next = len(voters) > 1 and any(each.replaces == group.node_id for each in group.members.now.members)
+        return group.node_id in voters and not is_next and not set(row.hosts).issubset(voters)
+
+    def is_arriving(self, row: GroupRow) -> bool:
+        """Whether a group is moving to this node, which may still lack the state."""
+        if row.everywhere and not row.placement:  # clients need no routes while groups have always been on all nodes
+            return False
+        hosts = self.first.members.now.voters if row.everywhere else row.hosts
+        return self.first.node_id in hosts and self.first.node_id not in self._voters(row)
+
+    def _voters(self, row: GroupRow) -> tuple[int, ...]:
+        """Returns the newest voters that this node knows. The table hears of them only at the end of a move."""
+        group = self.running.get(row.id)
+        is_newer = group is not None and group.members.now.version > self.table.versions.get(row.id, 1)
+        return group.members.now.voters if group is not None and is_newer else row.voters
 
     def has_followed(self, name: str) -> bool:
         """Whether this node has tried to start the group with this name, or does not need to."""
@@ -358,8 +386,11 @@ class Groups:
         self._start_now(row)
         with self._lock:
             group, failed = self.running.get(row.id), self.failed.get(row.id)
-        if not self._lives_here(row):
-            raise NotAvailable(f"group {name!r} is not on this node, but on the nodes {list(row.hosts)}: call them")
+        if not self.takes_calls(row):
+            raise NotHere(
+                f"group {name!r} is not on this node, but on the nodes {list(row.hosts)}: call them. A client of "
+                "paxos.connect() finds them by itself, except for SQL and for calls that concern one node"
+            )
         if failed is not None:
             error = NotAvailable(
                 f"group {name!r} does not run on this node, because its kind raised {failed!r}. Use another node, or correct "
@@ -399,8 +430,10 @@ class Groups:
         )  # fmt: skip
 
 
-def _check_membership(first: GroupRuntime, group: GroupRuntime) -> None:
+def _check_membership(groups: Groups, group: GroupRuntime) -> None:
     """Notes whether a named group has left this node. The group may come back, so this is no reason for an alarm."""
-    gone = group.members.now.get(group.node_id) is None and group.engine.replaced()
-    moved = f"the group has moved away from node {group.node_id}" if gone else None
-    group.state.set_outside(first.state.outside or moved)
+    # The engine may learn only much later that the removal is in force. Reads and subscribers must not wait for that.
+    unwanted = (row := groups.table.rows.get(group.id)) is not None and not groups._lives_here(row)
+    gone = group.members.now.get(group.node_id) is None and (unwanted or group.engine.replaced())
+    moved = moved_from(group.node_id) if gone else None
+    group.state.set_outside(groups.first.state.outside or moved)

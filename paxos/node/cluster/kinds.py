@@ -15,7 +15,9 @@ from paxos.machine.statemachine import (
     NoMachine,
     StateMachine,
     StateMachineFactory,
+    belongs_on_all_nodes,
     make_machines,
+    unwrapped,
 )
 
 
@@ -50,6 +52,7 @@ class Kinds:
         #: The schemas of each kind; see :meth:`learn`. None: the factory has raised an exception.
         self.codes: dict[str, LiveCode | None] = dict.fromkeys(named)
         self._spare: dict[str, dict[int, StateMachine]] = {}
+        self._made_classes: dict[str, list[type[StateMachine]]] = {}  # a factory shows them only in its objects
         self._of_first: dict[int, StateMachine] = {}
 
     def learn_all(self) -> None:
@@ -76,6 +79,13 @@ class Kinds:
         machines = make_machines(source)
         self.check_versions(kind, self._factories[kind], machines)
         self.codes[kind], self._spare[kind] = code_of(machines), machines
+        self._made_classes[kind] = [type(unwrapped(machine)) for machine in machines.values()]
+
+    def needs_all_nodes(self, kind: str) -> bool:
+        """Whether programs expect the groups of a kind at their own node. Raises ConfigError if this node lacks the kind."""
+        self.factory(kind)
+        classes = [*_classes(self._source(kind)), *self._made_classes.get(kind, ())]
+        return any(each is not None and belongs_on_all_nodes(each) for each in classes)
 
     def objects(self, kind: str) -> Mapping[int, StateMachine]:
         """Returns state machines of a kind that belong to no group. Propagates any exception from the user's factory."""

@@ -44,7 +44,7 @@ class Scores:
         self._engine = first.engine.node
         self._node_id = first.node_id
         self._peers = first.peers
-        self._priority = priority
+        self.priority = priority
         self._compare_at = 0
         self._trips: dict[int, float] = {}  # by connected node, in seconds
         self._written = 0, 0.0  # the number and the seconds of all log writes
@@ -130,7 +130,7 @@ class Scores:
         # Use only the best second, because a burst or a busy processor does not make a disk slow.
         write = min(self._writes, default=math.inf)
         declines = {*self._losses, *(voters for voters, (end, _) in self._rests.items() if now < end)}
-        return kind(self._priority, self._trips, write if write < math.inf else None, sorted(declines))
+        return kind(self.priority, self._trips, write if write < math.inf else None, sorted(declines))
 
     def _receive(self, node: int, delays: Delays) -> None:
         self._heard[node] = self._engine.now(), delays

@@ -78,6 +78,8 @@ def take_snapshot(runtime: NodeRuntime, *, named: bool = True) -> NodeSnapshot |
     first, starting = GroupSnapshot(runtime.first, runtime.reports), runtime.groups.starting
     groups = runtime.groups.snapshot() if named else {}
     others = {id_: GroupSnapshot(group, runtime.reports) for id_, group in groups.items() if id_}
+    for id_ in filter(runtime.groups.has_moved, others):  # the engine may never hear that its removal is in force
+        others[id_].outside = True
     return NodeSnapshot(
         status=runtime.status(runtime.first),
         stuck=runtime.engine.stuck(),

@@ -5,6 +5,7 @@ docs/how-to/monitor.md describes their form in JSON. All texts are printable, bu
 
 from __future__ import annotations
 
+import functools
 import shlex
 from collections import defaultdict
 from collections.abc import Collection, Iterator
@@ -14,9 +15,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from paxos.alarm import HELP, Help, Limit, kind_of
-from paxos.errors import IF_MAJORITY_LOST, NodeClosed, group_title, no_cluster_advice
+from paxos.errors import IF_MAJORITY_LOST, NodeClosed, group_title, listed, no_cluster_advice
 from paxos.group.calls.slow import CAUSES
+from paxos.group.members.group_members import ENOUGH, staying_voters
 from paxos.group.members.member_table import Member, node_names
+from paxos.group.members.placement import Placement
 from paxos.group.members.wait_reasons import waits_for
 from paxos.group.system.group_table import GroupRow
 from paxos.group.tasks.messages import MOST_FACTS, Facts, LinkFact
@@ -62,6 +65,7 @@ class MemberView(Struct, frozen=True):
     archive_id: int | None = None  #: equal for members that share an archive; also None until the member reaches it
     comparison_lag: float | None = None  #: seconds
     limits: list[Limit] | None = None  #: each limit, for the group that is closest to it
+    zone: str | None = None
 
 
 class GroupView(Struct, frozen=True):
@@ -154,6 +158,8 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
     )
     outages = list(_outages(runtime, leader, facts, reached, native))
     problems = outages + list(_problems(own, views, facts, native, python))
+    problems += _unarchived(runtime.groups.table.rows.copy().values(), views)
+    problems += _fatal_zones(runtime.groups, facts)
     alarms = sorted(_alarms(facts), key=lambda alarm: (not alarm.active, alarm.age))
     # Ignore the alarm `insecure`: only an option causes it, so the operator has accepted the risk.
     degraded = problems or any(g.problems for g in groups) or any(a.active and a.kind != "insecure" for a in alarms)
@@ -198,6 +204,7 @@ def _member(member: Member, configured: str, connected: bool, facts: Facts | Non
         facts.certificate_expires or None, facts.code and [*map(printable, facts.code)], facts.links, facts.archive_lag,
         facts.archive_id, facts.comparison_lag,
         [replace(limit, name=printable(limit.name), group=printable(limit.group)) for limit in facts.limits],
+        printable(facts.zone),
     )  # fmt: skip
 
 
@@ -304,6 +311,20 @@ def _problems(
             yield from _problems_of(node, told, facts.keys() - {own}, slow_disk)
 
 
+def _unarchived(rows: Collection[GroupRow], members: list[MemberView]) -> Iterator[Problem]:
+    """Yields the archives that no node of some group uses. Compares their ids, because one path may name several folders."""
+    unknown = [
+        each.node_id for each in members if not each.answers or (each.archive_lag is not None and not each.archive_id)
+    ]
+    for archive in dict.fromkeys(each.archive_id for each in members if each.archive_id):
+        nodes = [each.node_id for each in members if each.archive_id == archive]
+        if lacking := [printable(group_title(row.name)) for row in rows if not row.is_on(*nodes, *unknown)]:
+            yield Problem(
+                f"the archive of {node_names(nodes)} gets no writes of {listed(lacking)}",
+                "Groups on some of the nodes need one shared archive. Give all nodes the same bucket or network folder",
+            )
+
+
 def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk: float) -> Iterator[Problem]:
     if apart := [other for other in facts.unreached if other in answering and other not in facts.obstacles]:
         yield Problem(f"node {node} cannot reach {node_names(apart)}", _CHECK_NETWORK)
@@ -319,6 +340,37 @@ def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk:
     elif facts.lag > MAX_LAG and not {FAILED, HANGS}.intersection(facts.troubles.values()):
         yield Problem(
             f"node {node} is {facts.lag} instances behind", "Wait. If the lag grows, check its processor and its disk"
+        )
+
+
+def _fatal_zones(groups: Groups, facts: dict[int, Facts]) -> Iterator[Problem]:
+    """Yields the zones whose loss would stop a group, although the cluster has the nodes for a better placement."""
+    table, known = groups.table, groups.table.placement()
+    zones = {**known.zones, **{node: told.zone for node, told in facts.items() if told.zone}}
+    placement = Placement(zones, known.never_lead, known.load)
+    voters = staying_voters(groups.first.members.now, table.leaving.copy())
+    spread = {zones[node] for node in voters if node in zones}
+    if len(spread) >= ENOUGH and (zone := placement.fatal_zone(voters, voters, ENOUGH)):
+        yield Problem(
+            f"the loss of zone {printable(zone)} would stop the cluster, because at least half of all voters are there",
+            "Add nodes in other zones, or remove nodes of this one; see docs/how-to/grow.md",
+        )
+
+    @functools.cache
+    def fatal_zone(hosts: tuple[int, ...], kind: str) -> str | None:
+        able = {node for node in voters if kind in table.kinds.get(node, ())}
+        return placement.fatal_zone(hosts, able, len(hosts))
+
+    exposed: defaultdict[tuple[str, bool], list[str]] = defaultdict(list)
+    for row in table.rows.copy().values() if len(spread) > 1 else ():
+        if not row.everywhere and (zone := fatal_zone(row.hosts, row.kind)):
+            exposed[zone, row.pinned].append(repr(row.name))
+    for (zone, pinned), names in sorted(exposed.items()):
+        yield Problem(
+            printable(f"the loss of zone {zone} would stop these groups: {listed(names)}"),
+            "They are pinned. Use `paxos member voters`, or `paxos member rebalance --unpin GROUP`"
+            if pinned
+            else "Run `paxos member rebalance`",
         )
 
 

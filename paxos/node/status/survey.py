@@ -70,7 +70,9 @@ class Survey:
         archive_lag: Callable[[], float | None],
         archive_id: Callable[[], int | None],
         comparison_lag: Callable[[], float],
+        zone: str,
     ) -> None:
+        self._zone = zone
         self.archive_lag, self._archive_id, self._comparison_lag = archive_lag, archive_id, comparison_lag
         self._engine = groups.first.engine.node
         self._free_space = free_space
@@ -156,7 +158,7 @@ class Survey:
         paused = []
         for id_, group in self._groups.snapshot().items():  # this loop must be fast enough for 10,000 groups
             state, leadership = group.state, group.leadership
-            if state.outside is not None or state.tombstoned:
+            if state.outside is not None or state.tombstoned or self._groups.has_moved(id_):
                 continue
             lag = group.engine.backlog()[0] - group.applier.applied - 1
             most_lag = max(most_lag, lag)
@@ -178,7 +180,7 @@ class Survey:
             {id_: troubles[id_] for id_ in worst}, len(troubles), self._slow(), self._code(),
             [LinkFact(to, link.round_trip / 1e9 or None, link.queued) for to, link in links if link.connected],
             self._obstacles(), sorted(paused)[:MOST_FACTS], self.archive_lag(), self._archive_id(), self._comparison_lag(),
-            limits=fullest(self._groups.snapshot().values()),
+            limits=fullest(self._groups.snapshot().values()), zone=self._zone,
         )  # fmt: skip
 
     def _code(self) -> list[str] | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import glob
 import os
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
@@ -72,7 +72,7 @@ class ArchivedGroup:
     periods: list[Period]
     """Oldest first. Consecutive periods are separated by a gap."""
     current: bool
-    """False: the group still exists, and is known to have newer values than the last period."""
+    """False: the group still exists, and has newer values than the last period, or has left the nodes of this archive."""
     dropped: bool
 
 
@@ -123,6 +123,11 @@ def has_cluster(archive: ArchivePlace, id_: str) -> bool:
     return id_ in Archive.at(archive).clusters()
 
 
+def archive_ids(archive: ArchivePlace, cluster_id: str) -> set[int]:
+    """Returns the numbers by which the nodes of a cluster know this archive."""
+    return {*ClusterArchive(Archive.at(archive), cluster_id).identities([])}
+
+
 def choose_cluster(archive: ArchivePlace, id_: str | None) -> str:
     """Returns the id of the named cluster, or of the only one. Raises ConfigError."""
     archive = Archive.at(archive)
@@ -154,6 +159,7 @@ class Catalog:
         self.skips: dict[int, SkipList] = defaultdict(SkipList)
         #: See ``ArchiveIndex.reached``.
         self.reached: dict[int, int] = defaultdict(int)
+        self._nodes: set[int] = set()  # see ``ArchiveIndex.nodes``
         #: Both are ordered by instance.
         self.spans: dict[int, list[Located]] = defaultdict(list)
         self.checkpoints: dict[int, list[Saved]] = defaultdict(list)
@@ -193,7 +199,10 @@ class Catalog:
     def _note(self, index: ArchiveIndex) -> None:
         self.copy |= index.copy
         self.signature = self.signature or index.signature
-        self.rows |= {id_: row for id_, row in index.rows.items() if self._floors.get(id_) != GONE}
+        self._nodes.update(index.nodes)
+        for id_, row in index.rows.items():  # the volumes of several nodes overlap in time
+            if self._floors.get(id_) != GONE and row.placement >= self.rows.get(id_, row).placement:
+                self.rows[id_] = row
         for group, end in index.reached.items():
             self.reached[group] = max(self.reached[group], end)
         for group, skips in index.skips.items():
@@ -237,6 +246,14 @@ class Catalog:
             [0, *(each.span.end for each in self.spans[id_]), *(each.instance for each in self.checkpoints[id_])]
         )
 
+    def misses(self, nodes: Collection[int]) -> bool:
+        """Returns whether none of these nodes uses this archive."""
+        return bool(self._nodes) and self._nodes.isdisjoint(nodes)
+
+    def moved_to(self, row: GroupRow | None) -> tuple[int, ...]:
+        """Returns the nodes of a group, if none of them uses this archive."""
+        return row.hosts if row and not row.everywhere and self.misses(row.hosts) else ()
+
     def describe(self, id_: int) -> ArchivedGroup:
         periods: list[Period] = []
         for start in self.starts(id_):
@@ -249,7 +266,8 @@ class Catalog:
                         period = Period(first, span.end, *times)
                 periods.append(replace(period, set_back_to=self._set_back_to(id_, period)))
         dropped = self.reached[id_] == GONE
-        current = dropped or (bool(periods) and periods[-1].last >= max(self.end_of(id_), self.reached[id_]))
+        has_all = bool(periods) and periods[-1].last >= max(self.end_of(id_), self.reached[id_])
+        current = dropped or (has_all and not self.moved_to(self.rows.get(id_)))
         return ArchivedGroup(id_, self.name_of(id_), self.rows[id_].kind if id_ else "", periods, current, dropped)
 
     def _set_back_to(self, id_: int, period: Period) -> int:

@@ -53,6 +53,9 @@ class ArchivedCluster:
         self.lost += [
             row for id_, row in catalog.rows.items() if id_ > self._table.newest and self._had_begun(id_, limit)
         ]
+        for row in rows:
+            if row.id in self._sources:
+                self._sources[row.id].locate(row)
         living = {0, *(row.id for row in rows)}
         self._sources = {id_: each for id_, each in self._sources.items() if id_ in living and not each.dropped}
 
@@ -106,10 +109,9 @@ class ArchivedCluster:
         """Raises RecoveryRefused if the new cluster would lack something that the old one had at the restore point."""
         advice = ". Choose another moment, or accept the loss (--accept-loss)"
         for each in self._sources.values():
-            if each.has_gap:
-                raise self._catalog.refusal(each.id, f"the archive has a gap from instance {each.end} on in", advice)
+            each.refuse_gap(advice)
         if self.lost:
-            names = listed([repr(row.name) for row in self.lost])
+            names = listed([f"{row.name!r} (on the nodes {list(row.voters)})" for row in self.lost])
             raise RecoveryRefused(
                 f"for this moment, the archive lacks the groups {names}; see `paxos backup list`{advice}"
             )

@@ -17,6 +17,7 @@ from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.system.agreed import PAUSED
 from paxos.group.system.answers import Runs
 from paxos.group.system.failed_calls import as_verdict, comparisons_in
+from paxos.group.system.group_table import GroupRow
 from paxos.group.system.records import SKIPS, Skip, Tombstone, decode
 from paxos.group.system.skip_list import record_in
 from paxos.native.log._log_tail import values_of_run
@@ -80,6 +81,8 @@ class ArchiveSource(GroupSource):
         self.changes: list[Value] = []
         #: Whether the archive is known to have everything before the limit, and whether the group was dropped before it.
         self.complete = self.dropped = False
+        #: The nodes of the group, if none of them uses this archive.
+        self.moved_to = catalog.moved_to(self.row)
 
     def begin_with_state(self) -> bool:
         """Fetches the newest intact checkpoint before the limit. Returns False if no replay can begin."""
@@ -192,7 +195,19 @@ class ArchiveSource(GroupSource):
     def has_gap(self) -> bool:
         """Whether values before the limit may be missing, other than those that no node has uploaded yet."""
         goes_on = self.end < self._catalog.end_of(self.id) or self.end < self._catalog.reached[self.id]
-        return not self.complete and (goes_on or self._catalog.lacks_heads)
+        return not self.complete and (goes_on or bool(self.moved_to) or self._catalog.lacks_heads)
+
+    def locate(self, row: GroupRow) -> None:
+        """Takes the group's row at the limit, in place of its newest one. The group may have been on its way back."""
+        is_away = not row.everywhere and self._catalog.misses(row.voters)
+        self.moved_to = row.voters if is_away else self._catalog.moved_to(row)
+
+    def refuse_gap(self, advice: str = "") -> None:
+        """Raises RecoveryRefused if values before the limit may be missing."""
+        if self.moved_to:
+            advice = f". The group has moved to the nodes {[*self.moved_to]}, which do not use this archive{advice}"
+        if self.has_gap:
+            raise self._catalog.refusal(self.id, f"the archive has a gap from instance {self.end} on in", advice)
 
     def require_moment(self) -> None:
         """Raises RecoveryRefused if the limit is before the first write, or is an instance that the archive never had."""
@@ -262,6 +277,5 @@ def group_in_archive(
         fetch_values(catalog, [source], spool)
         if since is None:
             source.require_moment()
-            if source.has_gap:
-                raise catalog.refusal(id_, f"the archive has a gap from instance {source.end} on in")
+            source.refuse_gap()
         yield source

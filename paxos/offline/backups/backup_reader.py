@@ -14,6 +14,7 @@ import msgspec
 from paxos.errors import StorageError, UnknownGroup, group_title
 from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.system.answers import Runs
+from paxos.group.system.group_table import GroupRow
 from paxos.group.system.skip_list import SkipList
 from paxos.node.backups.excerpt import Head
 from paxos.offline.backups.restore import Backup, opened_backup
@@ -80,9 +81,15 @@ def _records(stream: IO[bytes]) -> Iterator[bytes]:
 
 def groups_in_backup(backup: Backup, names: Collection[str], progress: Progress = silent) -> Generator[GroupSource]:
     """Yields the wanted groups of a backup, each valid until the next is yielded. For errors, see :func:`group_in_backup`."""
+    rows: dict[str, GroupRow] = {}
     with opened_backup(backup, progress) as reader:
         for section in reader.sections():
             head, manifest = section.head, section.manifest
+            if head.state == "missing" and {*names} == {head.name} and head.name in rows:
+                nodes = list(rows[head.name].voters)
+                raise UnknownGroup(
+                    f"the backup lacks {group_title(head.name)}. Use a backup of one of the nodes {nodes}"
+                )
             if manifest is None or (head.id and head.name not in names):
                 continue
             with ExitStack() as stack:

@@ -11,6 +11,7 @@ import os
 import shutil
 import struct
 import tempfile
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
@@ -84,7 +85,7 @@ def restore(
         None: the newest state.
     :param cluster_id: chooses one of several clusters in an archive.
     :param code: returns the state machines of a kind, or None. The kind of the first group is the empty string.
-    :param accept_loss: leave out the groups that are missing, and end a group at a gap of the archive. The result names them.
+    :param accept_loss: leave out the groups that are missing, and end a group at a gap or a move. The result names them.
     :raises UnknownVersion: ``code`` cannot apply the values in the archive.
     :raises ConfigError: a file cannot be opened, ``to`` is not empty, or the node ids cannot be used.
     :raises StorageError: a backup is damaged or incomplete. Or groups are missing, or the backups belong to different clusters.
@@ -149,12 +150,18 @@ def _unpack(readers: Sequence[BackupReader], files: Files, accept_loss: bool) ->
         )
     newest: dict[int, SalvagedGroup] = {}
     dropped: set[int] = set()
+    savers: dict[int, list[BackupReader]] = defaultdict(list)  # by group
+    tables: dict[BackupReader, int] = {}  # the instance of each backup's table of groups
     for reader in readers:
         for section in reader.sections():
             id_, manifest = section.head.id, section.manifest
             if section.head.state == "dropped":
                 dropped.add(id_)
-            if manifest is None or (id_ in newest and newest[id_].end >= manifest.instance):
+            if manifest is None:
+                continue
+            savers[id_].append(reader)
+            tables.setdefault(reader, manifest.instance)  # the first group comes first
+            if id_ in newest and newest[id_].end >= manifest.instance:
                 continue
             numbers = _numbers(reader, manifest)
             # Even the first group gets a prefix, so no node can find a checkpoint here.
@@ -169,14 +176,24 @@ def _unpack(readers: Sequence[BackupReader], files: Files, accept_loss: bool) ->
                 membership = numbers["version"] + 1
     known = {*newest, *dropped, *table.restoring}
     lost = [row for id_, row in table.rows.items() if id_ not in known]
-    if lost and not accept_loss:
-        named = listed([f"{row.name!r} (on the nodes {list(row.voters)})" for row in lost])
-        raise RecoveryRefused(
-            f"the new cluster would lack these groups: {named}. Also name backups of the nodes that have them. If none "
-            "exist, accept the loss (--accept-loss)"
-        )
     groups = {id_: recovered for id_, recovered in newest.items() if id_ and id_ not in dropped}
-    return Origin(signature, newest[0], groups, table, membership, lost_groups=tuple(row.name for row in lost))
+    moved = [
+        row for id_, row in table.rows.items()
+        if id_ in groups and not any(tables[each] == newest[0].end or row.is_on(each.head.node) for each in savers[id_])
+    ]  # fmt: skip
+    for rows, what in (lost, "these groups"), (moved, "the later writes of groups that have moved since their backup"):
+        if rows and not accept_loss:
+            named = listed(
+                [f"{row.name!r} (on the nodes {list(row.voters if row.everywhere else row.hosts)})" for row in rows]
+            )
+            raise RecoveryRefused(
+                f"the new cluster would lack {what}: {named}. Also name backups of the nodes that have them. If none "
+                "exist, accept the loss (--accept-loss)"
+            )
+    return Origin(
+        signature, newest[0], groups, table, membership, lost_groups=tuple(row.name for row in lost),
+        cut_short={row.name: int(max(each.head.time for each in savers[row.id]) * 1e9) for row in moved},
+    )  # fmt: skip
 
 
 def _check(reader: BackupReader, section: Section) -> None:

@@ -66,7 +66,7 @@ def restore_group(
     :func:`paxos.connect`. After an error or an interrupt, the unfinished group is dropped. If that fails, the error has a note.
 
     :param kind: the kind of the new group. Default: the kind of the old group. The first group has the empty kind.
-    :param voters: the nodes of the new group. Default: those of the old one.
+    :param voters: the nodes of the new group. Default: those of the old one if it was pinned, or else as for a new group.
     :param timeout: how many seconds to wait until a majority of the voters has fetched the state.
     :raises ChangeRefused: the name is taken.
     :raises ConfigError: the code does not fit, or has no checkpoints.
@@ -103,7 +103,7 @@ class GroupRestore:
         voters: Sequence[int] | None = None,
     ) -> None:
         self._call, self._source, self._name, self._kind = call, source, name, kind or source.kind
-        if voters is None and source.row is not None and not source.row.everywhere:
+        if voters is None and source.row is not None and source.row.pinned and not source.row.everywhere:
             voters = source.row.hosts  # the data may have to stay on these nodes
         self._target = {"name": name, "kind": self._kind, "voters": None if voters is None else list(voters)}
         self._ticket, self._group = secrets.token_hex(8), 0

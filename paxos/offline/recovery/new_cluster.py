@@ -17,7 +17,6 @@ import json
 import os
 import shutil
 import time
-from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, field
@@ -32,10 +31,9 @@ from paxos.errors import ConfigError, DirectoryInUse, RecoveryRefused, StorageEr
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.checkpoints.manifest import PIECE, UNCOMPRESSED, Manifest, ManifestEntry
 from paxos.group.checkpoints.snapshot import TABLE_FILE
-from paxos.group.members.group_members import wanted_hosts
 from paxos.group.members.member_table import ALPHA, VOTER, MembershipTable, Row
 from paxos.group.system.epochs import epoch_at
-from paxos.group.system.group_table import GroupRow, GroupTable, files_of_group
+from paxos.group.system.group_table import GroupRow, GroupTable, Site, files_of_group
 from paxos.group.system.records import (
     SKIPS,
     SYSTEM,
@@ -104,7 +102,7 @@ class NewCluster:
     lost_groups: tuple[str, ...] = ()
     """The names of the groups whose loss was accepted."""
     cut_short: dict[str, int] = field(default_factory=dict)
-    """The groups that end at a gap of the archive, each with the time of its last write in ns since 1970."""
+    """The groups that end at a gap or a move, each with the time of its last write or backup in ns since 1970."""
     time: int = 0
     """From an archive: the time of the last write, in ns since 1970."""
     code: dict[str, dict[int, str]] = field(default_factory=dict)
@@ -229,6 +227,11 @@ def make_cluster(
             "without any old data, start nodes with new directories"
         )
     for report in () if accept_loss else (recovery.report, *recovery.report.groups):
+        if report.moved_to:
+            raise RecoveryRefused(
+                f"group {report.group!r} has moved to the nodes {report.moved_to}, and these directories have only an old "
+                "copy. Name a directory of those nodes. If none exists, accept the loss (--accept-loss)"
+            )
         if (lost := report.certainly_lost) is not None:
             raise RecoveryRefused(
                 f"{f'group {report.group!r}: ' if report.group else ''}instances {lost[0]} to {lost[1] - 1} were chosen, "
@@ -360,15 +363,17 @@ def renewed_groups(
     for node in sorted(table.leaving):
         add(NodeLeaving(node, None))
     for node in incarnations if old else ():
-        add(KnownKinds(node, kinds))  # each node reports its own kinds after its start
+        add(KnownKinds(node, kinds, *table.sites.get(node, Site())))  # each node reports its own after its start
     cluster = MembershipTable(rows=tuple(Row(node, VOTER) for node in sorted(incarnations)))
-    load: Counter[int] = Counter()
+    placement = table.placement()
     for row in old:
         add(DropGroup(row.name))
     for row in old:
         if (recovered := origin.groups.get(row.id)) is not None:
-            hosts = cluster.voters if row.everywhere else wanted_hosts(cluster.voters, row.hosts, row.wanted, load)
-            load.update(hosts)
+            hosts = cluster.voters
+            if not row.everywhere:
+                hosts = placement.choose(row.name, row.wanted, hosts, keep=row.hosts)
+                placement.load.update(hosts.difference(row.hosts))
             members = [(node, incarnation_text(*incarnations[node])) for node in sorted(hosts)]
             make = partial(RestoreGroup, start=row.start, restoring=False) if row.start else CreateGroup
             new = add(
@@ -381,6 +386,7 @@ def renewed_groups(
                     epoch=epoch,
                     first_epoch=row.first_epoch,
                     owner=row.owner,
+                    pinned=row.pinned,
                 )
             )
             assert new is not None

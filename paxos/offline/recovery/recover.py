@@ -178,20 +178,25 @@ class Recovery:
         report = self.first.judge()
         self._read_table()
         for row, judgement in self._other_groups():
+            where = "" if row.everywhere else f". It was on the nodes {list(row.voters)}"
             try:
                 judgement.check_agreement()
                 found = judgement.judge()
             except NoBeginning as error:
-                report.lost_groups.append(LostGroup(row.name, str(error)))
+                freed = any(survivor.log.has_freed(row.id) for survivor in self.survivors)
+                moved = f"it has moved to the nodes {list(row.hosts)}, and no directory here has a usable state of it"
+                report.lost_groups.append(LostGroup(row.name, moved if freed else f"{error}{where}"))
                 continue
             except RecoveryRefused as error:
                 raise RecoveryRefused(f"group {row.name!r}: {error}") from error
             if row.restoring and found.kept <= row.start:
                 continue  # a group with later instances is kept: the first group may have lost its `EndRestore`
             if found.kept < row.start or (found.kept == 0 and found.may_be_lost_from is not None):
-                report.lost_groups.append(LostGroup(row.name, "its values are in none of these directories"))
+                report.lost_groups.append(LostGroup(row.name, f"its values are in none of these directories{where}"))
                 continue
-            found.group = row.name
+            found.group, found.moved_to = row.name, self._moved_to(row, judgement)
+            if found.moved_to:
+                found.may_be_lost_from = found.certain
             report.groups.append(found)
             report.bytes += found.bytes
             self.groups[row.id] = judgement
@@ -200,6 +205,14 @@ class Recovery:
                 why = f"the logs have values of group {group}, but not the record of the first group that names it"
                 report.lost_groups.append(LostGroup("", why))
         return report
+
+    def _moved_to(self, row: GroupRow, judgement: Judgement) -> list[int]:
+        """Returns the voters of a group, if it has left all nodes whose directories have data of it."""
+        # A node that was down during the move still finds itself among the members. The table of groups may know better.
+        is_old = self.table.versions.get(row.id, 0) > judgement.known.version
+        voters = list(row.voters) if is_old else judgement.report.voters
+        holders = {each.id for each in judgement.survivors if each.has_values or each.checkpoints}
+        return voters if row.placement and holders and holders.isdisjoint(voters) else []
 
     def _advice_for_groups(self) -> str:
         """Returns advice about the groups that lack a majority, for the case that the first group has a majority."""

@@ -219,6 +219,8 @@ class RecoveryReport:
     """Approximate size of one new directory: the checkpoint and the values in the log."""
     group: str = ""
     """The name of the group; empty for the first group."""
+    moved_to: list[int] = field(default_factory=list)
+    """The nodes of the group, if the directories have only a copy from before its move to them."""
     groups: list[RecoveryReport] = field(default_factory=list)
     """The reports of all other groups. Only the report of the first group has them."""
     lost_groups: list[LostGroup] = field(default_factory=list)

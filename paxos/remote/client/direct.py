@@ -1,6 +1,6 @@
 """Lets a waiting thread make its call on a second connection, without a hand-over to the thread of the link (rule 39).
 
-This *direct connection* goes to the link's current node, and carries one call at a time. It makes only the first
+This *direct connection* goes to a node that the link uses, and carries one call at a time. It makes only the first
 attempt, and handles only success. Every other outcome goes to the link, which continues as if it had made that attempt itself.
 """
 
@@ -140,6 +140,19 @@ class Direct:
         self._conn: Callable[[], _DirectConnection | None] = lambda: None
         self._calls = 0
         self._shared_until = self._dial_at = 0.0
+        self._routed: Wire | None = None  # the connection of the link that this one doubles, if that is not `link.wire`
+        self._others: dict[int, Direct] = {}  # by node
+
+    def of(self, group: TargetGroup) -> Direct | None:
+        """Returns the direct connection to the node of a group. None: the link must find that node first."""
+        if (routes := self._link.routes) is None or not group.wire_name:
+            return self
+        if (wire := routes.wire_of(group, 1)) is None or wire is self._link.wire:
+            return self if wire else None
+        if (other := self._others.get(wire.node_id)) is None:
+            other = self._others.setdefault(wire.node_id, Direct(self._link, self._resume))
+        other._routed, other._pid = wire, self._pid
+        return other
 
     def _take(self, group: TargetGroup, size: int) -> _DirectConnection | None:
         """Returns the connection, if a call of this size can use it now."""
@@ -155,7 +168,7 @@ class Direct:
         except IndexError:
             self._missed()
             return None
-        if conn.wire is not self._link.wire or not conn.wire.open:
+        if conn.wire is not (self._routed or self._link.wire) or not conn.wire.open:
             conn.socket.close()
         elif size > conn.room or group.moves != conn.moves:
             self._give_back(conn)
@@ -170,7 +183,7 @@ class Direct:
 
     def _missed(self) -> None:
         self._calls += 1
-        if self.sockets():
+        if self._own_socket():
             self._shared_until = monotonic() + SHARED
         elif self._calls >= WARM and monotonic() >= self._dial_at:
             self._calls, self._dial_at = 0, monotonic() + _DIAL
@@ -179,10 +192,10 @@ class Direct:
 
     def _dial(self) -> None:
         """Runs in the loop of the link. No call waits for the new connection."""
-        wire, monkey = self._link.wire, sys.modules.get("gevent.monkey")
+        wire, monkey = self._routed or self._link.wire, sys.modules.get("gevent.monkey")
         if monkey is not None and monkey.is_anything_patched():  # has_greenlets() would miss patched sockets
             return  # greenlets share a thread with the link, so there is no hand-over to save
-        if wire is not None and wire.open and wire.node_id and not self.sockets():
+        if wire is not None and wire.open and wire.node_id and not self._own_socket():
             with suppress(OSError, RuntimeError):  # if descriptors or threads run out, the link makes all calls
                 self._conn = weakref.ref(conn := _DirectConnection(self._link, wire))
                 threading.Thread(target=self._connect, args=[conn], name="paxos-dial", daemon=True).start()
@@ -263,11 +276,17 @@ class Direct:
         return True
 
     def sockets(self) -> list[object]:
+        """Returns the open sockets of all direct connections."""
+        return [each for direct in (self, *self._others.values()) for each in direct._own_socket()]
+
+    def _own_socket(self) -> list[object]:
         """Returns the socket of the connection, if it is open."""
         return [conn.socket] if (conn := self._conn()) is not None and conn.socket.fileno() >= 0 else []
 
     def close(self) -> None:
         """Closes the idle connection. Call this after the link has ended. A thread that is using the connection closes it."""
+        for other in list(self._others.values()):
+            other.close()
         with suppress(IndexError):
             while True:
                 self._idle.pop().socket.close()

@@ -1,7 +1,7 @@
 """Connects a client to one of several nodes. When that node is gone, the client continues at another node.
 
 A call is retried only if it was certainly not executed, or if it changes nothing. It is never retried in another
-cluster (rule 47). All objects belong to one event loop.
+cluster (rule 47). All objects belong to one event loop. :mod:`paxos.remote.client.routes` finds groups on other nodes.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from asyncio import _get_running_loop  # asyncio exports it; it returns None out
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 import hiredis
 
@@ -27,6 +27,7 @@ from paxos.errors import (
     DiskFull,
     NodeClosed,
     NotAvailable,
+    NotHere,
     OutcomeUnknown,
     Overloaded,
     PaxosError,
@@ -40,10 +41,11 @@ from paxos.group.tasks.runner import Future
 from paxos.kernel import keep_alive
 from paxos.logger import logger
 from paxos.remote.rpc.addresses import parse_endpoint
-from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity
+from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity, node_tag
 from paxos.remote.rpc.login import Login
 from paxos.remote.rpc.replies import VERSION, Limits, Raised, decode_error
 from paxos.remote.rpc.tls_contexts import NEEDS_TLS, reason_of
+from paxos.remote.rpc.verbs import VERBS, Place
 
 #: A call waits this many seconds beyond its timeout for the node's answer, because the node knows the outcome best.
 GRACE: Final = 0.5
@@ -179,6 +181,7 @@ class Call:
     mixed: bool = False  # whether the node must refuse the write at once if it has no leader or no room
     watches: bool = False  # whether the call waits for a change; such a call does not keep a dropped client alive
     refused: bool = False  # whether the last node has answered that it cannot serve the call
+    stays: bool = False  # whether the call concerns one node, and so must not follow its group
     follows: Call | None = None  # an earlier call; this call must use the same connection
     wire: Wire | None = None  # with `watches`: the connection on which the call was last sent
 
@@ -190,6 +193,11 @@ class Call:
         args: Any = "CALL", number, self.group.wire_name, self.name, limit, *self.arguments
         data: bytes = hiredis.pack_command(args)
         return data
+
+    def refuse(self, error: PaxosError) -> None:
+        """Ends a call that no node can serve."""
+        self.refused = True
+        self.end(error)
 
     def end(self, outcome: object) -> None:
         if not isinstance(outcome, Exception):
@@ -204,6 +212,26 @@ class Call:
             complete_with(self.completion, error)
         else:
             complete_with(self.completion, outcome)
+
+
+@dataclass(slots=True)
+class DialFailures:
+    """The failures of a link's last attempts to connect, by address."""
+
+    reasons: dict[str, str] = field(default_factory=dict)  # why there is no connection
+    foreign: dict[str, str] = field(default_factory=dict)  # the last foreign cluster that was logged
+    denied: set[str] = field(default_factory=set)  # these nodes have refused the login
+
+
+class Router(Protocol):
+    """The methods of :class:`paxos.remote.client.routes.Routes`."""
+
+    def wire_of(self, group: TargetGroup, requests: int = 0) -> Wire | None: ...
+    def send(self, call: Call, timeout: float) -> None: ...
+    def avoid(self, group: TargetGroup, wire: Wire) -> int: ...
+    def waiting(self) -> list[Call]: ...
+    def end_late(self, now: float) -> None: ...
+    def end(self) -> list[asyncio.Task[None]]: ...
 
 
 class ClientLink:
@@ -245,12 +273,18 @@ class ClientLink:
         self.wire: Wire | None = None  # the connection for new calls
         self._wires: dict[Wire, None] = {}  # ordered, so that simulations are reproducible
         self._waiting: dict[Call, None] = {}  # calls that were not sent, in order
-        self._reasons: dict[str, str] = {}  # why there is no connection, by address
-        self._refusals: dict[str, str] = {}  # the last foreign cluster that was logged, by address
-        self._denied: set[str] = set()  # the addresses whose nodes have refused the login at the last attempt
+        self.failures = DialFailures()
         self._dialling: asyncio.Task[None] | None = None
         self._checking = False  # whether `_end_late_calls` will be called
         self.closed = False
+        #: None until a node has said that a group is elsewhere.
+        self.routes: Router | None = None
+        self._new_routes: Callable[[ClientLink, bool], Router] | None = None
+
+    def follow_groups(self, new_routes: Callable[[ClientLink, bool], Router] | None) -> ClientLink:
+        """Lets this link follow groups to other nodes, unless ``new_routes`` is None. Returns the link."""
+        self._new_routes = new_routes
+        return self
 
     # -- calls
 
@@ -270,10 +304,28 @@ class ClientLink:
             self._check_soon()
         if call.follows is not None:
             self._send_after(call, call.follows.wire)
+        elif self.routes and (routes := self._routes_for(call)) and call.name != "STATUS":
+            routes.send(call, call.timeout)  # a status describes a node, so the given node is asked first
         elif self.wire is not None:
             self.wire.send(call, call.timeout)
         else:
             self._wait(call)
+
+    def _routes_for(self, call: Call) -> Router | None:
+        return self.routes if call.group.wire_name and not call.stays else None
+
+    async def locate(self, wire: Wire, name: str) -> Place:
+        """Asks the node of ``wire``, and no other one, where a group is. A group that the user may not see has no nodes."""
+        verb, reply, until = VERBS["LOCATE"], self.loop.create_future(), self.loop.time() + _DIAL
+        args = (verb.encode({"name": name}),)
+        wire.send(Call(reply, TargetGroup(), "LOCATE", _DIAL, args, False, until, len(self.addresses)), _DIAL)
+        if not self._checking:
+            self._check_soon()
+        try:
+            place: Place = verb.decode(await reply)
+        except AccessDenied:
+            return Place()
+        return place
 
     def _check_soon(self) -> None:
         self._checking = True
@@ -364,6 +416,15 @@ class ClientLink:
         """Whether a new call is sent at once."""
         return self.wire is not None and self.wire.open
 
+    def reaches(self, group: TargetGroup) -> bool:
+        """Whether a new call of a group is sent at once. May be called on any thread."""
+        wire = self.routes.wire_of(group) if self.routes and group.wire_name else self.wire
+        return wire is not None and wire.open
+
+    def wires(self) -> dict[int, Wire]:
+        """Returns the connections that take new calls, by node."""
+        return {wire.node_id: wire for wire in reversed(self._wires) if wire.open and wire.node_id and not wire.left}
+
     def _check_loop(self) -> None:
         """Raises RuntimeError unless the caller runs in the loop of this link, or between two runs of that loop."""
         if is_foreign(self.loop):
@@ -374,6 +435,9 @@ class ClientLink:
 
     def _wait(self, call: Call) -> None:
         """Sends a call as soon as there is a connection."""
+        if routes := self._routes_for(call):
+            routes.send(call, max(call.until - self.loop.time(), 0))
+            return
         if self.wire is not None and self.wire.open:  # the call has failed on an earlier connection
             self.wire.send(call, max(call.until - self.loop.time(), 0))
             return
@@ -388,13 +452,18 @@ class ClientLink:
             del self._waiting[call]
             call.end(NotAvailable(f"no node could be reached in time ({self.all_reasons()})"))
         now -= self._step_timeout
+        if self.routes:
+            self.routes.end_late(now)
         for wire in list(self._wires):
             late = [number for number, call in wire.calls.items() if now > call.until and wire.is_late(call, now)]
             for number in late:
                 self._end_late(wire, wire.calls.pop(number), now < wire.moved_at + GRACE)
-        self._checking = bool(self._waiting or any(wire.calls for wire in self._wires))
+        self._checking = bool(self._unsent() or any(wire.calls for wire in self._wires))
         if self._checking:
             self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
+
+    def _unsent(self) -> list[Call]:
+        return [*self._waiting, *(self.routes.waiting() if self.routes else ())]
 
     def _end_late(self, wire: Wire, call: Call, thin: bool) -> None:
         kind = OutcomeUnknown if call.changes else NotAvailable
@@ -404,7 +473,9 @@ class ClientLink:
 
     def all_reasons(self) -> str:
         """Says for each address why there is no connection."""
-        reasons = [f"{address}: {self._reasons.get(address, 'no connection yet')}" for address in self.addresses]
+        reasons = [
+            f"{address}: {self.failures.reasons.get(address, 'no connection yet')}" for address in self.addresses
+        ]
         return "; ".join(reasons)
 
     # -- events of connections
@@ -420,12 +491,12 @@ class ClientLink:
         if wire.cluster and not node.signature:
             return  # a stale HELLO result: a newer reply has already named the cluster
         if refusal := self.cluster_identity.refusal(node):
-            if self._refusals.get(wire.address) != node.signature:
-                self._refusals[wire.address] = node.signature
+            if self.failures.foreign.get(wire.address) != node.signature:
+                self.failures.foreign[wire.address] = node.signature
                 logger.warning("a client does not use the node at %s: %s", wire.address, refusal)
             wire.end(refusal)
             return
-        self._refusals.pop(wire.address, None)
+        self.failures.foreign.pop(wire.address, None)
         wire.cluster, wire.node_id = node.signature, node.node_id
         self.cluster_identity.enter(node, wire.address)
         for other in list(self._wires):
@@ -441,10 +512,14 @@ class ClientLink:
         # After these errors, the call was not executed, so another node may try. Most results are lists.
         if type(result) is not list and isinstance(result, DiskFull | NodeClosed | NotAvailable) and not call.mixed:
             closed = isinstance(result, NodeClosed)
-            if closed or len(self.addresses) > 1:
+            if (elsewhere := isinstance(result, NotHere)) and self._new_routes and not self.routes:
+                self.routes = self._new_routes(self, bool(self._step_timeout))
+            routes = self._routes_for(call)
+            nodes = routes.avoid(call.group, wire) if routes else len(self.addresses)
+            if closed or (nodes > 1 and not routes):  # with routes, other groups still need the connection
                 self._leave(wire)
-            call.tried += not closed
-            if call.tried < len(self.addresses) and self.loop.time() < call.until and not (self.closed or call.follows):
+            call.tried += not (closed or (elsewhere and routes))  # during a move, all nodes may refuse for a moment
+            if call.tried < nodes and self.loop.time() < call.until and not (self.closed or call.follows):
                 self._wait(call)
                 return
             call.refused = not closed
@@ -461,7 +536,8 @@ class ClientLink:
         self._leave(wire)
         for call in calls:
             call.tried += 1
-            if call.changes or self.closed or call.follows or call.tried > len(self.addresses):
+            nodes = routes.avoid(call.group, wire) if (routes := self._routes_for(call)) else len(self.addresses)
+            if call.changes or self.closed or call.follows or call.tried > nodes:
                 kind = OutcomeUnknown if call.changes else NotAvailable
                 error = kind(f"the connection to the node at {wire.address} has ended during the call: {why}")
                 error.__cause__ = ConnectionError(why)
@@ -495,7 +571,7 @@ class ClientLink:
         try:
             while self._waiting:
                 for _ in self.addresses:
-                    wire = await self._reach(self._next)
+                    wire = await self.reach(self.addresses[self._next])
                     if wire is not None:
                         self.wire = wire
                         waiting, self._waiting = self._waiting, {}
@@ -506,7 +582,9 @@ class ClientLink:
                                 wire.send(call, max(call.until - self.loop.time(), 0))
                         return
                     self._next = (self._next + 1) % len(self.addresses)
-                denied = self._denied.issuperset(self.addresses)  # every node refused the login, so do not retry
+                denied = self.failures.denied.issuperset(
+                    self.addresses
+                )  # every node refused the login, so do not retry
                 if denied or self._step_timeout:
                     waiting, self._waiting = self._waiting, {}
                     for call in waiting:
@@ -520,14 +598,13 @@ class ClientLink:
 
     def _step(self) -> float:
         """Returns the timeout for a step of connecting. Behind a proxy or a tunnel, one step takes two round trips."""
-        return self._step_timeout or _DIAL * (2 if _SILENT in self._reasons.values() else 1)
+        return self._step_timeout or _DIAL * (2 if _SILENT in self.failures.reasons.values() else 1)
 
-    async def _reach(self, index: int) -> Wire | None:
-        """Returns a connection to a node, or None."""
-        address = self.addresses[index]
+    async def reach(self, address: str, node: int = 0) -> Wire | None:
+        """Returns a connection to a node, or None. A learned address comes with the ``node`` that must answer there."""
         endpoint = parse_endpoint(address)
         wire = Wire(self, address)
-        self._denied.discard(address)
+        self.failures.denied.discard(address)
         try:
             context, begun = None if isinstance(endpoint, str) else self.login.context(), self.loop.time()
             async with asyncio.timeout(self._step()):
@@ -540,6 +617,8 @@ class ClientLink:
             if context is not None:
                 async with asyncio.timeout(self._step() + 2 * wire.round_trip):  # TLS 1.2 needs two round trips
                     await wire.start_tls(context, endpoint[0])
+            if node and await self._greet(wire, "PING", "TAG") != node_tag(self.cluster_identity.signature, node):
+                raise PaxosError("another node answers there")  # it must not get the password (rule 82)
             if not isinstance(endpoint, str) and (args := self.login.args()):
                 # PING comes first, so that a forgotten tls_ca= does not send the password unencrypted.
                 await self._greet(wire, "PING")
@@ -548,20 +627,22 @@ class ClientLink:
             self.named(wire, Identity.of(await self._greet(wire, "HELLO", VERSION)))
             wire.round_trip = self.loop.time() - begun  # measure again: a nearby proxy may have accepted the connect
         except TimeoutError:
-            self._reasons[address] = _SILENT
+            self.failures.reasons[address] = _SILENT
         except ssl.SSLError as error:
-            self._reasons[address] = f"TLS has failed: {reason_of(error)}. Check tls_ca=, and access.tls of the node"
+            self.failures.reasons[address] = (
+                f"TLS has failed: {reason_of(error)}. Check tls_ca=, and access.tls of the node"
+            )
         except OSError as error:
-            self._reasons[address] = os.strerror(error.errno) if error.errno else str(error)
+            self.failures.reasons[address] = os.strerror(error.errno) if error.errno else str(error)
         except PaxosError as error:
-            self._reasons[address] = wire.why or str(error)
+            self.failures.reasons[address] = wire.why or str(error)
             if isinstance(error, AccessDenied) or wire.why == _NO_TLS:
-                self._denied.add(address)
+                self.failures.denied.add(address)
         else:
             if wire.open:
-                self._reasons.pop(address, None)
+                self.failures.reasons.pop(address, None)
                 return wire
-            self._reasons[address] = wire.why or "the node has closed the connection"
+            self.failures.reasons[address] = wire.why or "the node has closed the connection"
         finally:
             if wire.cluster is None:
                 wire.end()
@@ -582,7 +663,7 @@ class ClientLink:
 
     def when_idle(self, then: Callable[[], object]) -> None:
         """Calls ``then`` as soon as nobody waits for a call."""
-        calls = [*self._waiting, *[call for wire in self._wires for call in wire.calls.values()]]
+        calls = [*self._unsent(), *[call for wire in self._wires for call in wire.calls.values()]]
         if not (self.collected or self._pausing) and all(call.watches or call.completion.done() for call in calls):
             then()
         else:
@@ -594,6 +675,8 @@ class ClientLink:
         self.end()
         if self._dialling is not None:
             await asyncio.wait([self._dialling])
+        if self.routes and (tasks := self.routes.end()):
+            await asyncio.wait(tasks)
         while self._wires:
             await asyncio.sleep(0)
         for link in self._aparts:
@@ -605,6 +688,8 @@ class ClientLink:
         self._send_collected()  # the link is closed, so `begin` fails the collected calls
         if self._dialling is not None:
             self._dialling.cancel()
+        if self.routes:
+            self.routes.end()
         waiting, self._waiting = self._waiting, {}
         for call in waiting:
             call.end(NodeClosed("this client was closed"))
@@ -625,7 +710,7 @@ class Wire(asyncio.BufferedProtocol):
     """A connection to one node."""
 
     def __init__(self, link: ClientLink, address: str) -> None:
-        self._link = link
+        self.link = link
         self.address = address
         self.calls: dict[int, Call] = {}
         self._number = 0  # the number of the newest call
@@ -633,7 +718,7 @@ class Wire(asyncio.BufferedProtocol):
         self._parser: Any = hiredis.Reader(replyError=decode_error)
         self._buffer = memoryview(bytearray(_RECEIVED))  # the TLS transport writes into slices of it
         self._out: list[bytes] = []  # calls that `_flush` will send
-        self._left = False
+        self.left = False  # whether the connection takes no new calls
         self.heard_at = -math.inf  # the time of the last result of a call that follows another one
         self.moved_at = -math.inf  # the time of the last sign of life, or of the last part of an incomplete reply
         self._received_at = -math.inf  # the time of the last byte
@@ -646,16 +731,16 @@ class Wire(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport
         self.open = True
-        self._link.opened(self)
+        self.link.opened(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.open = False
-        self._link.lost(self, self.why or (str(exc) if exc is not None else "the node has closed it"))
+        self.link.lost(self, self.why or (str(exc) if exc is not None else "the node has closed it"))
 
     async def start_tls(self, context: ssl.SSLContext, host: str) -> None:
         """Performs the TLS handshake. It is a separate step, so that its time limit can depend on the round-trip time."""
         try:
-            secure = self.open and await self._link.loop.start_tls(self.transport, self, context, server_hostname=host)
+            secure = self.open and await self.link.loop.start_tls(self.transport, self, context, server_hostname=host)
             if not (secure and self.open):
                 raise ConnectionError("the node has closed the connection")
             self.transport = secure
@@ -672,7 +757,7 @@ class Wire(asyncio.BufferedProtocol):
         return now >= max(until, call.until) + call.hold + GRACE + self.round_trip
 
     def send(self, call: Call, timeout: float) -> None:
-        moves, group = self._link.cluster_identity.moves, call.group
+        moves, group = self.link.cluster_identity.moves, call.group
         if call.moves is None:
             call.moves = moves
         elif call.moves != moves:
@@ -696,7 +781,7 @@ class Wire(asyncio.BufferedProtocol):
             self.transport.write(data)
         else:  # calls of the same iteration of the event loop share a write
             if not self._out:
-                self._link.loop.call_soon(self._flush)
+                self.link.loop.call_soon(self._flush)
             self._out.append(data)
         self.calls[self._number] = call
         if call.watches:
@@ -712,16 +797,16 @@ class Wire(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         self._parser.feed(self._buffer, 0, nbytes)
-        self._received_at = self._link.loop.time()
+        self._received_at = self.link.loop.time()
         while self.open and (reply := self._reply()) is not False:
             if type(reply) is list and 2 <= len(reply) <= 3:
                 call = self.calls.pop(reply[0], None)
                 if call is not None:
                     if len(reply) == 3:
                         call.group.bind(reply[2])
-                    self._link.answered(self, call, reply[1])
+                    self.link.answered(self, call, reply[1])
                 elif reply[0] == 0:
-                    self._link.named(self, Identity.of(reply[1]))
+                    self.link.named(self, Identity.of(reply[1]))
             elif type(reply) is int:  # see paxos.remote.server.life_signs
                 if reply == 0:
                     self.moved_at = self._received_at
@@ -735,7 +820,7 @@ class Wire(asyncio.BufferedProtocol):
                 self.end(f"this is not a node that was opened with serve=; its answer is {reply!r:.200}")
         if self._parser.has_data():
             self.moved_at = self._received_at
-        if self._left and not self.calls:
+        if self.left and not self.calls:
             self.end()
 
     def _reply(self) -> Any:
@@ -747,7 +832,7 @@ class Wire(asyncio.BufferedProtocol):
 
     def leave(self) -> None:
         """Ends the connection after the last answer."""
-        self._left = True
+        self.left = True
         if not self.calls:
             self.end()
 

@@ -15,7 +15,7 @@ from collections.abc import Container, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, Refused, ValueTooLarge, error_repr
+from paxos.errors import NotAvailable, NotHere, OutcomeUnknown, PaxosError, Refused, ValueTooLarge, error_repr
 from paxos.group.calls.caller_numbers import LONGEST, MARGIN, Ticket
 from paxos.group.tasks.completion import BatchRefused, Completion
 from paxos.group.tasks.retry import Retry
@@ -98,7 +98,8 @@ class Attempts:
     def _is_current(self, heard: Heard) -> bool:
         link, limits = self.link, heard.limits
         # Without a connection, ask for new limits: the next node may be in a restored cluster, where an unsent write can run.
-        if not link.connected or heard.moves != link.cluster_identity.moves or self.moves not in (None, heard.moves):
+        up = link.reaches(self.group)
+        if not up or heard.moves != link.cluster_identity.moves or self.moves not in (None, heard.moves):
             return False
         return not self._keyed or 2e9 * (link.loop.time() - heard.at) < limits.key_expiry - limits.now
 
@@ -175,7 +176,7 @@ class Attempts:
         unexpected = type(error.__cause__) is PaxosError  # the next attempt would meet the same fault
         broken = isinstance(error.__cause__, ConnectionError)  # no node has refused the call
         # The node retries internally. So an early refusal means that waiting does not help.
-        early = not (late or broken or isinstance(error, OutcomeUnknown))
+        early = not (late or broken or isinstance(error, OutcomeUnknown | NotHere))
         outdated = isinstance(error, ValueTooLarge) or (early and isinstance(error, NotAvailable))
         if outdated and not (moved or unexpected) and self._may_renew(now):
             self.close()

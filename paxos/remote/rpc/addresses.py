@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterable
 from typing import Any, Final
 
-from paxos.config import parse_address
+from paxos.config import parse_address, reachable_from
 from paxos.errors import ConfigError
 from paxos.kernel import LONGEST_SOCKET_PATH
 
@@ -33,6 +33,22 @@ def parse_endpoint(text: str) -> str | tuple[str, int]:
             f"address {text!r}: the path of a socket has at most {LONGEST_SOCKET_PATH} bytes: choose a shorter one"
         )
     return path
+
+
+def objection_to(learned: str, given: Iterable[str], tls: bool) -> str:
+    """Returns why a client with the addresses ``given`` must not use one that a node has named, or "" (rule 82)."""
+
+    def kind(address: str) -> str:
+        return _UNIX if isinstance(endpoint := parse_endpoint(address), str) else reachable_from(endpoint[0])
+
+    try:
+        if kind(learned) in map(kind, given):
+            return ""
+    except ConfigError as error:
+        return str(error) if learned else "it was opened without serve="
+    if kind(learned) == _UNIX:
+        return "a Unix socket has no login, and this client was given none"
+    return "" if tls else "without TLS, a client uses only addresses of the kind that it was given"
 
 
 def give_up(sockets: Iterable[Any]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import dataclass
 from typing import Any
 
@@ -9,6 +10,11 @@ import msgspec
 
 from paxos.errors import PaxosError
 from paxos.logger import logger
+
+
+def node_tag(signature: str, node_id: int) -> bytes:
+    """Returns the bytes by which a client recognizes a node before the login. They tell a stranger nothing (rule 82)."""
+    return hashlib.sha256(f"node {node_id} of {signature}".encode()).digest()
 
 
 class Identity(msgspec.Struct, frozen=True):

@@ -16,6 +16,7 @@ import msgspec
 
 from paxos.errors import ConfigError
 from paxos.group.members.member_table import ChangeKind, Members
+from paxos.group.members.placement import GroupMove, RebalancePlan
 from paxos.remote.rpc.rights import ANY_USER, CREATE, STATUS
 from paxos.status import FailedValue, GroupInfo, Leader, NodeStatus
 
@@ -81,6 +82,14 @@ class Verb:
             raise ConfigError(f"the arguments {data!r:.300} are not valid: {error}") from None
 
 
+class Place(msgspec.Struct, frozen=True):
+    """The result of LOCATE. ``nodes`` hold the group, and the best one comes first. An unknown group has no nodes."""
+
+    nodes: list[int] = []
+    addresses: dict[int, str] = {}
+    everywhere: bool = False
+
+
 def _watch(method: str, scope: Scope, value: Any) -> Verb:
     """Returns a call that answers as soon as a value is not in the list ``known``, or after ``HOLD`` seconds."""
     return Verb(method, ANY_USER, scope, VerbEffect.NONE, {"known": list[value]}, value, HOLD)
@@ -100,6 +109,8 @@ _CHANGE: Final = {
     "give_up": list[str],
 }
 _VOTERS: Final = list[int] | None
+_PLAN: Final = {"replicas": int | None, "unpin": list[str]}
+_MOVES: Final = {"replicas": int, "moves": list[GroupMove]}
 
 VERBS: Final[dict[str, Verb]] = {
     "READY": Verb("wait_ready", ANY_USER, _GROUP),
@@ -107,6 +118,7 @@ VERBS: Final[dict[str, Verb]] = {
     "LEADER": Verb("leader", ANY_USER, _KNOWN, result=Leader | None),
     "MEMBERS": Verb("members", ANY_USER, _NODE, result=Members),
     "GROUPS": Verb("groups", ANY_USER, _NODE, result=list[GroupInfo]),
+    "LOCATE": Verb("locate", ANY_USER, _NODE, VerbEffect.NONE, {"name": str}, Place),
     "NEXTLEADER": _watch("leaders", _GROUP, Leader | None),
     "NEXTMEMBERS": _watch("memberships", _NODE, Members),
     "NEXTGROUPS": _watch("group_changes", _NODE, int),
@@ -118,6 +130,9 @@ VERBS: Final[dict[str, Verb]] = {
     "SETVOTERS": Verb(
         "set_voters", b"PAXOS.MEMBER", _NODE, VerbEffect.CLUSTER, {"name": str, "voters": _VOTERS}, GroupInfo
     ),
+    "SETREPLICAS": Verb("set_replicas", b"PAXOS.MEMBER", _NODE, VerbEffect.CLUSTER, {"replicas": int}),
+    "PLANMOVES": Verb("plan_moves", b"PAXOS.MEMBER", _NODE, VerbEffect.NONE, _PLAN, RebalancePlan, math.inf),
+    "MOVEGROUPS": Verb("move_groups", b"PAXOS.MEMBER", _NODE, VerbEffect.CLUSTER, _MOVES, list[int]),
     "UPGRADE": Verb("upgrade", b"PAXOS.UPGRADE", _NODE, VerbEffect.CLUSTER, {"kind": str | None}, int),
     "ROLLBACK": Verb(
         "rollback", b"PAXOS.UPGRADE", _NODE, VerbEffect.CLUSTER, {"drop": list[str]}, dict[str, int], math.inf
@@ -140,6 +155,7 @@ VERBS: Final[dict[str, Verb]] = {
     "NEXTFAILURE": Verb(
         "next_failure", b"PAXOS.SKIP", _NODE, VerbEffect.NODE, {"name": str, "before": int}, FailedValue | None
     ),
+    "ARCHIVED": Verb("archived", STATUS, _NODE, result=list[tuple[int, int]]),
     "WAITING": Verb("waiting", ANY_USER, _NODE, result=list[str]),
     "CATCHUP": Verb("catch_up", ANY_USER, _NODE),
     "TRYUPGRADE": Verb(

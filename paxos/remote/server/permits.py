@@ -27,7 +27,7 @@ _SHARED: Final = frozenset(
     {"HELLO", "READY", "STATUS", "LEADER", "NEXTLEADER", "MEMBERS", "NEXTMEMBERS", "GROUPS", "NEXTGROUPS", "CATCHUP"}
 )
 #: These calls concern only the group in their argument ``name``. Any other call about the whole node needs the right ``~*``.
-_BY_ARGUMENT: Final = frozenset({"CREATEGROUP", "DROPGROUP", "SETVOTERS"})
+_BY_ARGUMENT: Final = frozenset({"CREATEGROUP", "DROPGROUP", "SETVOTERS", "LOCATE"})
 
 
 def lacking_group(user: User, call: str, group: str, arguments: dict[str, Any]) -> str | None:

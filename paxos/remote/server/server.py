@@ -42,6 +42,7 @@ from paxos.errors import (
     Applied,
     ConfigError,
     NodeClosed,
+    NotHere,
     PartialOutcome,
     PaxosError,
     ValueTooLarge,
@@ -55,7 +56,7 @@ from paxos.node.calls.expiry import Proposing
 from paxos.node.calls.local import LocalNode
 from paxos.node.cluster.lookups import Reference
 from paxos.remote.rpc.addresses import give_up
-from paxos.remote.rpc.cluster_identity import Identity
+from paxos.remote.rpc.cluster_identity import Identity, node_tag
 from paxos.remote.rpc.replies import LARGEST, VERSION, Outcomes, Raised, encode, final, size_of, unsent
 from paxos.remote.rpc.rights import ANY_USER, CREATE, EVERYBODY, FOR_PROGRAMS, READ, WRITE
 from paxos.remote.rpc.verbs import VERBS, Scope, Verb
@@ -64,7 +65,7 @@ from paxos.remote.server._resp_parser import ProtocolError
 from paxos.remote.server.access import Gate
 from paxos.remote.server.backups import BackupSender
 from paxos.remote.server.budgets import BYTE, MANY, Share
-from paxos.remote.server.endpoint import Endpoint
+from paxos.remote.server.endpoint import Endpoint, ShareGate
 from paxos.remote.server.events import Channels
 from paxos.remote.server.life_signs import LifeSigns
 from paxos.remote.server.new_groups import NewGroups
@@ -426,7 +427,9 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         """Runs a call for a named group; see :mod:`paxos.node.cluster.lookups`."""
         runtime, call, timeout = self.server.runtime, _CALLS[args[3]].run, float(args[4])
         name, _, number = args[2].decode().partition("\0")
-        id_ = int(number or 0)
+        id_, row = int(number or 0), runtime.groups.table.find(name)
+        if row and row.placement and runtime.groups.is_arriving(row) and args[3].decode() not in VERBS:
+            raise NotHere(f"group {name!r} is still moving to this node: call the nodes {list(row.voters)}")
         if args[3] in _LOCAL or (args[3] == b"READ" and args[7:9] == [b"stale", b""]):
             local = runtime.groups.get(name, id_)
             reply.tell(Reference(name, local.id))
@@ -785,6 +788,8 @@ def _verb(verb: Verb) -> _Call:
             share = client.account.share
             client.server.spawn(client.server.new_groups.create(reply, share, timeout, **verb.parse(arguments)))
             return
+        if verb.method == "locate" and isinstance(client.gate, ShareGate):
+            raise AccessDenied("a shared socket does not lead to other sockets, which would give more rights")
         serve_verb(verb, client.user, client.server.calls.of(group), reply, timeout, arguments)
 
     return _Call(verb.right, run)
@@ -813,6 +818,10 @@ def _hello(client: _Connection, group: GroupRuntime, reply: Completion, timeout:
     reply.set_result(client.greet())
 
 
+def _ping(client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, tag: bytes = b"") -> None:
+    reply.set_result(node_tag(_identity(client.server).signature, group.node_id) if tag else None)
+
+
 def _auth(
     client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, name: bytes, password: bytes
 ) -> None:
@@ -833,7 +842,7 @@ _LOCAL: Final = frozenset(
     {b"BACKUP", *(name.encode() for name, verb in VERBS.items() if verb.scope is not Scope.GROUP)}
 )
 _CALLS: Final[dict[bytes, _Call]] = {
-    b"PING": _Call(EVERYBODY, lambda client, group, reply, timeout: reply.set_result(None)),
+    b"PING": _Call(EVERYBODY, _ping),
     b"AUTH": _Call(EVERYBODY, _auth),
     b"HELLO": _Call(ANY_USER, _hello),
     b"PROPOSE": _Call(WRITE, _propose),

@@ -18,7 +18,7 @@ from paxos.group.tasks.completion import Completion, Then, complete, complete_ra
 from paxos.node.calls.local import LocalGroup, LocalNode
 from paxos.node.runtime import RUNTIMES
 from paxos.node.status.overview import Problem, take_overview
-from paxos.remote.rpc.verbs import HOLD, Scope, Verb
+from paxos.remote.rpc.verbs import HOLD, Place, Scope, Verb
 from paxos.remote.server.permits import shown_to
 from paxos.remote.server.users import User
 
@@ -70,6 +70,10 @@ def _watch(method: str, calls: LocalGroup, done: Completion, known: list[object]
     first.add_done_callback(answer)
 
 
+def _locate(calls: LocalNode, done: Completion, name: str, timeout: float) -> None:
+    calls.runtime.tasks.start(calls.runtime.cluster.locator.locate(name), Then(done, lambda found: Place(*found)))
+
+
 def _catch_up(calls: LocalNode, done: Completion, timeout: float) -> None:
     calls.group.reads.submit(done, (), False, calls.group.proposals.machine, "linearizable", None, timeout)
 
@@ -93,6 +97,11 @@ def _waiting(calls: LocalNode, done: Completion, timeout: float) -> None:
     engine = calls.runtime.engine
     reached = {engine.node_id, *(peer for peer, up in engine.peers().items() if up)}
     complete(done, waits_for(calls.group.members.present(), calls.runtime.groups.infos(), reached))
+
+
+def _archived(calls: LocalNode, done: Completion, timeout: float) -> None:
+    archiver, ids = calls.runtime.archiver, calls.runtime.groups.table.rows.copy()
+    complete(done, [(id_, archiver.backlog.of(id_).end) for id_ in ids] if archiver else [])
 
 
 def problems_of(node: object) -> list[Problem]:
@@ -128,10 +137,12 @@ def _restore_step(step: str, calls: LocalNode, done: Completion, timeout: float,
 #: Handlers for the methods that the backend lacks, or that take different arguments in the backend.
 _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "create_group": _create_group,
+    "locate": _locate,
     "catch_up": _catch_up,
     "try_upgrade": _try_upgrade,
     "try_rollback": _try_rollback,
     "next_failure": _next_failure,
+    "archived": _archived,
     "waiting": _waiting,
     "overview": _overview,
     **{

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
 
 from paxos.config import MAX_MEMBERS
-from paxos.group.members.group_members import next_members, observers, staying_voters, wanted_hosts, wanted_voters
+from paxos.group.members.group_members import next_members, observers, staying_voters, wanted_voters
 from paxos.group.members.member_table import LEARNER, LEAVING, OBSERVER, VOTER, MembershipTable, Row
+from paxos.group.members.placement import Placement
 
 
 def table(**roles: int) -> MembershipTable:
@@ -97,8 +100,9 @@ def test_a_node_that_has_not_joined_the_cluster_joins_no_group() -> None:
 
 def test_a_group_on_some_nodes_keeps_its_size_when_a_node_leaves() -> None:
     cluster = table(n1=VOTER, n2=VOTER, n3=VOTER, n4=VOTER, n5=VOTER, n6=OBSERVER)
-    assert wanted_hosts(staying_voters(cluster.members(0), {3: 0}), (1, 2, 3), 3, {4: 9, 5: 2}) == {1, 2, 5}
-    assert wanted_hosts({1, 2}, (1, 2, 3), 3, {}) == {1, 2}
+    choose = Placement({}, (), Counter({4: 9, 5: 2})).choose
+    assert choose("a", 3, staying_voters(cluster.members(0), {3: 0}), keep=(1, 2, 3)) == {1, 2, 5}
+    assert choose("a", 3, {1, 2}, keep=(1, 2, 3)) == {1, 2}
 
 
 def test_a_replaced_node_votes_until_the_new_one_does() -> None:

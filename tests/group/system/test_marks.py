@@ -126,7 +126,7 @@ def test_each_group_has_a_folder_that_goes_with_it() -> None:
         assert await (await node.create_group("alice", kind="table", timeout=WAIT)).read(None, timeout=WAIT) == []
 
         await node.admin.set_voters("bob", [2, 3], timeout=WAIT)
-        await until(sim, lambda: not bob.directory.exists() and not any(root(sim, 1).glob("discarded/*")))
+        await until(sim, lambda: not bob.directory.exists())
         await node.admin.set_voters("bob", [1, 2, 3], timeout=WAIT)
         assert await node.group("bob").read(None, timeout=WAIT) == [b"bob"]
         assert not set_aside(sim, 1)
@@ -756,6 +756,46 @@ def test_a_damaged_state_is_built_again(machine: Any, method: str, nodes: int, c
         await same_system_states(sim)
 
     simulate(story, machine, kinds={"notes": machine}, nodes=nodes)
+
+
+@pytest.mark.parametrize(
+    ("machine", "name", "times"), [(Table, "", 1), *proofs((ThreadTable, "g", 2), (Table, "g", 3), (Table, "", 9))]
+)
+def test_damage_during_the_restore_of_a_fetched_checkpoint(machine: Any, name: str, times: int) -> None:
+    class Unlucky(machine):  # type: ignore[misc]
+        left = 0
+
+        def restore(self, reader: paxos.SnapshotReader) -> None:
+            super().restore(reader)
+            if self.left:
+                self.left -= 1
+                self.insert(b"garbage")
+                raise paxos.DamagedState("the disk has lost a write")
+
+    async def story(sim: SimCluster) -> None:
+        await sim.node(1).create_group("g", kind="unlucky", timeout=WAIT)
+        await sim.settle()
+        *others, late = [node.group(name) if name else node for node in sim.nodes]
+        sim.partition([1, 2], [3])
+        await sim.sleep(3)
+        await sim.node(1).create_group("missed", kind="unlucky", timeout=WAIT)
+        for node in others:
+            while (await node.status()).first_instance <= (await late.status()).chosen:
+                await node.execute_many([bytes(60_000)] * 5, timeout=WAIT)
+                await node.admin.checkpoint()
+        sim.machine(3, group=name).left = times
+        sim.heal()
+        if times > marks.REPAIRS:
+            sim.cluster.may_raise = (paxos.DamagedState,)
+            await until(sim, lambda: "state-damaged" in alarms(sim, 3))
+            late = await sim.deploy(3)
+        assert await late.read(None, timeout=WAIT) == await others[0].read(None, timeout=WAIT)
+        assert len(set_aside(sim, 3)) == 1
+        assert await sim.node(3).group("missed").execute(b"a", timeout=WAIT) == 1
+        assert not side(sim, 3, name).applier.machines.system.torn
+        await same_system_states(sim, name)
+
+    simulate(story, Unlucky, kinds={"unlucky": Unlucky})
 
 
 def test_damage_ends_the_replay_of_unapplied_values() -> None:

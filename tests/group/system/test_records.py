@@ -45,22 +45,23 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.Skip(1, 2, "0000abcd"), tagged('{"type":"Skip","instance":1,"index":2,"checksum":"0000abcd"}')),
     (r.CreateGroup("a", "k", [(1, "ab")], True, 4), tagged(
         '{"type":"CreateGroup","name":"a","kind":"k","members":[[1,"ab"]],"everywhere":true,"seen":4,"wanted":0,'
-        '"epoch":0,"first_epoch":null,"creator":0,"owner":""}')),
+        '"epoch":0,"first_epoch":null,"creator":0,"owner":"","pinned":false}')),
     (r.RestoreGroup("a", "k", [(1, "ab")], True, start=9), tagged(
         '{"type":"RestoreGroup","name":"a","kind":"k","members":[[1,"ab"]],"everywhere":true,"seen":null,"wanted":0,'
-        '"epoch":0,"first_epoch":null,"creator":0,"owner":"","start":9,"restoring":true}')),
+        '"epoch":0,"first_epoch":null,"creator":0,"owner":"","pinned":false,"start":9,"restoring":true}')),
     (r.EndRestore(7, True), tagged('{"type":"EndRestore","group":7,"keep":true}')),
     (r.DropGroup("a", 7), tagged('{"type":"DropGroup","name":"a","group":7}')),
     (r.BeginDrop("a"), tagged('{"type":"BeginDrop","name":"a"}')),
     (r.NewEpoch(7), tagged('{"type":"NewEpoch","least":7}')),
     (r.NewEpoch(7, "ab"), tagged('{"type":"NewEpoch","least":7,"parent":"ab"}')),
     (r.Tombstone(7), tagged('{"type":"Tombstone","group":7}')),
-    (r.KnownKinds(1, ("k",)), tagged('{"type":"KnownKinds","node":1,"kinds":["k"]}')),
+    (r.KnownKinds(1, ("k",)), tagged('{"type":"KnownKinds","node":1,"kinds":["k"],"zone":"","never_leads":false}')),
+    (r.SetReplicas(3), tagged('{"type":"SetReplicas","replicas":3}')),
     (r.NodeLeaving(1, None), tagged('{"type":"NodeLeaving","node":1,"instead":null}')),
     (r.NodeRemoved(1), tagged('{"type":"NodeRemoved","node":1}')),
     (r.Verdict(1, 3, [r.Failure(2, 7, "x")]), tagged('{"type":"Verdict","first":1,"end":3,"failures":[[2,7,"x",[],false]]}')),
     (r.SetHosts(1, [2]), tagged('{"type":"SetHosts","group":1,"hosts":[2],"placement":0}')),
-    (r.SetVoters(1, None), tagged('{"type":"SetVoters","group":1,"voters":null}')),
+    (r.SetVoters(1, None), tagged('{"type":"SetVoters","group":1,"voters":null,"wanted":0,"placement":null}')),
     (r.NewEpoch(7, "", True, "cd"), tagged('{"type":"NewEpoch","least":7,"paused":true,"cluster":"cd"}')),
     (r.Rollback({"": 2}, ("a",)), tagged('{"type":"Rollback","versions":{"":2},"drop":["a"]}')),
     (r.ConvertAgain(7), tagged('{"type":"ConvertAgain","failed_at":7}')),

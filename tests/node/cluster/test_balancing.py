@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import random
+from collections import Counter
 from types import SimpleNamespace as Fake
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
+from marks import proofs
 from paxos.group.tasks.messages import Appointed, SpareMe
 from paxos.node.cluster import balancing
 from paxos.status import Leader
@@ -56,7 +59,7 @@ def test_the_offers_of_each_second(leaders: str, case: Any, expected: str, monke
     groups = {at + 1: group(chr(ord("a") + at), int(leader)) for at, leader in enumerate(leaders)}
     engine = Fake(now=lambda: offers.count("|") * S, node=Fake(peers=lambda: {2: True, 3: True, 4: True, 5: False}))
     first = Mock(node_id=1, engine=engine, peers=Fake(on=handlers.setdefault), leads=lambda: False)
-    scores = Mock(better=case.get("better", {}), declining=lambda: case.get("declining", ()))
+    scores = Mock(better=case.get("better", {}), declining=lambda: case.get("declining", set()))
     scores.present, scores.lost_with = lambda _: 0.1, lambda _: (0.1, case.get("lost", 0))
     balancer = balancing.Balancer(first, Mock(rows=dict.fromkeys(groups, Fake(voters=VOTERS))), groups, Mock(), scores)
     handlers[Appointed](3, Appointed(1 if "appointed" in case else 99, case.get("appointed", 1)))
@@ -68,3 +71,48 @@ def test_the_offers_of_each_second(leaders: str, case: Any, expected: str, monke
         balancer.balance(first)
         offers.append("|")
     assert "".join(offers).rstrip("|") == expected
+
+
+@pytest.mark.parametrize(
+    ("nodes", "count", "loss", "spread", "most"),
+    [(9, 27, 0.3, 2, 27), *proofs((30, 90, 0.1, 2, 90), (30, 3000, 0, 40, 600))],
+)
+def test_the_balancers_of_many_nodes_come_to_rest(nodes: int, count: int, loss: float, spread: int, most: int) -> None:
+    """The last three nodes lead nothing at first. All nodes act at once, and messages take a second or are lost."""
+    dice, ids, second = random.Random(1), range(1, nodes + 1), 0
+    places = [node for _ in range(3 * count // nodes) for node in dice.sample(ids, nodes)]
+    rows = {at + 1: Fake(voters=tuple(sorted(places[3 * at : 3 * at + 3]))) for at in range(count)}
+    led = {
+        id_: Fake(now=Leader(dice.choice([n for n in row.voters if n <= nodes - 3] or row.voters), 1))
+        for id_, row in rows.items()
+    }
+    handlers: dict[int, dict[type, Any]] = {node: {} for node in ids}
+    mail, moves = list[Any](), list[tuple[int, int, int]]()
+
+    def group(me: int, id_: int) -> Any:
+        engine = Fake(transfer=lambda to, forced: moves.append((second, id_, to)))
+        return Fake(applied=0, leadership=led[id_], engine=engine, leads=lambda: led[id_].now.node_id == me)
+
+    def balancer(me: int) -> Any:
+        engine = Fake(now=lambda: second * S, node=Fake(peers=lambda: {node: True for node in ids if node != me}))
+        peers = Fake(on=handlers[me].setdefault, send=lambda to, message: mail.append((me, to, message)))
+        groups = {id_: group(me, id_) for id_, row in rows.items() if me in row.voters}
+        scores = Mock(better={}, declining=set, priority=1, measure=bool)
+        return balancing.Balancer(Mock(node_id=me, engine=engine, peers=peers), Mock(rows=rows), groups, Mock(), scores)
+
+    balancers = {node: balancer(node) for node in ids}
+    for second in range(100):
+        for each in balancers.values():
+            each.balance(None)
+        for sender, to, message in mail:
+            if dice.random() >= loss:
+                handlers[to][type(message)](sender, message)
+        mail.clear()
+        for _, id_, to in [move for move in moves if move[0] == second]:
+            led[id_].now = Leader(to, 1)
+            for node in rows[id_].voters:
+                balancers[node].note_second(True)
+    counts = Counter(each.now.node_id for each in led.values())
+    assert max(counts.values()) - min(counts[node] for node in ids) <= spread
+    assert moves[-1][0] < 50
+    assert len(moves) <= most

@@ -137,10 +137,11 @@ async def test_a_group_warns_again_after_each_further_loss(sim: Sim) -> None:
 async def test_a_group_does_not_wait_for_a_dead_new_host_if_another_node_runs(sim: Sim) -> None:
     await sim.make("shop", [1, 2, 3])
     removal = asyncio.create_task(sim.node(1).admin.remove(3, timeout=60))
-    await sim.until(lambda: sim.node(1).groups().result()[0].joining == (4,))
-    await sim.crash(4)
+    await sim.until(lambda: sim.node(1).groups().result()[0].joining)
+    (dead,) = sim.node(1).groups().result()[0].joining
+    await sim.crash(dead)
     await removal
-    assert sim.voters("shop") == (1, 2, 5)
+    assert {*sim.voters("shop")} == {1, 2, 4, 5} - {dead}
 
 
 # ---- an operator changes the voters ----

@@ -17,7 +17,7 @@ from banks import Bank
 from calls import leader_of
 from campaign.callback import Callback
 from campaign.workload import Registers
-from marks import proofs
+from marks import nightly, proofs
 from paxos.group.leader_calls import hand_over
 from paxos.node.cluster.leader_scores import Scores
 from paxos.node.status.overview import take_overview
@@ -108,6 +108,47 @@ def test_groups_with_different_voters_come_to_rest() -> None:
         assert (set(led(cluster, groups).values()), len(cluster.leaders)) == ({3}, before)
 
 
+def triples(cluster: Cluster, *steps: tuple[int, int]) -> list[int]:
+    """Makes groups with different voters. Each node votes in equally many, and the lowest voter leads."""
+    nodes, rows = len(cluster.replicas), list[Any]()
+    for at, step in itertools.product(range(nodes), steps):
+        voters = sorted((at + each) % nodes + 1 for each in (0, *step))
+        leader_of(cluster).runtime.cluster.create_group(Callback(rows.append), f"{voters}", "registers", voters, 10)
+    assert cluster.run_until(lambda: len(rows) == nodes * len(steps), 10)
+    cluster.run(2)
+    for row in rows:
+        if leader := cluster.leader(row.id):
+            leader.groups.running[row.id].engine.transfer(row.voters[0])
+    return [row.id for row in rows]
+
+
+@pytest.mark.parametrize("nodes", [*proofs(9), *nightly(30)])
+def test_leaders_spread_although_no_two_groups_have_the_same_voters(nodes: int) -> None:
+    with cluster_of(nodes=nodes) as cluster:
+        groups = triples(cluster, (1, 2), (1, 4), (2, 5))
+        cluster.run(15)
+        before, counts = len(cluster.leaders), led(cluster, groups)
+        cluster.run(25)
+        assert {counts[node + 1] for node in range(nodes)} <= {2, 3, 4}
+        assert len(cluster.leaders) == before
+
+
+@pytest.mark.proof
+def test_busy_groups_with_different_voters_spread_but_avoid_a_low_priority() -> None:
+    with cluster_of(nodes=7, own={7: {"priority": 0}}) as cluster:
+        groups = triples(cluster, (1, 2), (1, 3), (2, 4))
+        cluster.run(15)
+        busy, changes = [group for group in groups if cluster.leader(group) is cluster.replicas[0]], []
+        for _ in range(800):
+            for group in busy:
+                cluster.replicas[0].submit(Callback(), b"set:k:v:", group=group)
+            cluster.run(0.07)
+            changes.append(len(cluster.leaders))
+        assert len(led(cluster, busy)) == len(busy) > 2
+        assert sorted(led(cluster, groups).values()) == [3, 3, 3, 4, 4, 4]
+        assert changes[500] == changes[-1]
+
+
 def far(node: int, nodes: int = 3, round_trip: float = 0.1) -> dict[tuple[int, int], Link]:
     return {(node, other): Link(round_trip=round_trip) for other in range(1, nodes + 1) if other != node}
 
@@ -153,8 +194,8 @@ def test_a_far_node_loses_its_groups_unless_their_other_voters_are_as_far() -> N
         cluster.run(15)
         before = len(cluster.leaders)
         cluster.run(30)
-        assert led(cluster, everywhere) == {2: 2, 3: 2, 4: 2}
-        assert (led(cluster, three), led(cluster, two), len(cluster.leaders)) == ({2: 2, 3: 2}, {1: 1, 2: 1}, before)
+        assert sorted(led(cluster, everywhere + three).values()) == [3, 3, 4]
+        assert (led(cluster, two), len(cluster.leaders)) == ({1: 2}, before)
 
 
 def test_only_a_disk_that_stays_slow_loses_the_leadership() -> None:

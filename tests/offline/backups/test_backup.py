@@ -155,7 +155,7 @@ def test_groups_on_other_nodes_are_never_left_out_silently(tmp_path: Path) -> No
             node.create_group(f"on {id_}", kind="listed", voters=[id_], timeout=DEADLINE).execute(b"%d" % id_)
         with pytest.raises(paxos.PaxosError, match=r"node 1 lacks 1 of 2 groups: 'on 2' is on the nodes \[2\]"):
             nodes[0].admin.backup(one)
-        assert list(nodes[0].admin.backup(one, partial=True).missing) == ["on 2"]
+        assert nodes[0].admin.backup(one, partial=True).missing == {"on 2": "also back up one of the nodes [2]"}
         with pytest.raises(paxos.UnknownGroup, match="the backup lacks"), group_in_backup(one, "on 2"):
             pass
         nodes[1].execute(b"newer")
@@ -172,6 +172,32 @@ def test_groups_on_other_nodes_are_never_left_out_silently(tmp_path: Path) -> No
     restore(one, two, one, to=tmp_path / "all", nodes=[1], copy=False)
     with running(tmp_path / "all") as (node,):
         assert state(node) == {"": [b"newer"], "on 1": [b"1"], "on 2": [b"2"]}
+
+
+@pytest.mark.proof
+def test_a_backup_from_before_a_move_does_not_fill_in_for_a_missing_one(tmp_path: Path) -> None:
+    before, during, there, new = (tmp_path / name for name in ("before", "during", "there", "new"))
+    with running(tmp_path / "old", 2) as (one, two):
+        one.create_group("far", kind="listed", voters=[1], timeout=DEADLINE).execute(b"old", timeout=DEADLINE)
+        one.admin.backup(before)
+        with one.admin.open_backup() as whole, one.admin.open_backup(partial=True) as part:
+            _, head = whole.read(20), part.read(20)
+            for node in one, two:
+                node.admin.set_voters("far", [2], timeout=DEADLINE)
+            with pytest.raises(paxos.PaxosError, match=r"'far'.* the nodes \[2\]"):
+                whole.read()
+            during.write_bytes(head + part.read())
+        assert [*verify_backup(during).missing] == ["far"]
+        two.group("far").execute(b"new", timeout=DEADLINE)
+        one.admin.backup(after := tmp_path / "after", partial=True)
+        two.admin.backup(there)
+    for files in (before, after), (after, before):
+        with pytest.raises(RecoveryRefused, match=r"moved.*'far' \(on the nodes \[2\]\)"):
+            restore(*files, to=new, nodes=[1], copy=False)
+    assert [*restore(before, after, to=tmp_path / "part", nodes=[1], copy=False, accept_loss=True).cut_short] == ["far"]
+    restore(before, during, there, after, to=new, nodes=[1], copy=False)
+    with running(new) as (node,):
+        assert state(node)["far"] == [b"old", b"new"]
 
 
 def test_a_group_that_is_dropped_meanwhile_is_not_confused_with_its_successor(tmp_path: Path) -> None:

@@ -59,7 +59,10 @@ def test_the_head_of_a_later_group_is_checked(number: int, why: str) -> None:
         missing(number, why)
 
 
-TABLE = b'\3{"next_id":1,"left":-1,"kinds":{},"leaving":{},"versions":{},"joining":{},"rows":[],"dropping":[],"dropped_epoch":0}'
+TABLE = (
+    b'\4{"next_id":1,"left":-1,"kinds":{},"leaving":{},"versions":{},"joining":{},"rows":[],"dropping":[],"dropped_epoch":0,'
+    b'"removed":[],"replicas":0,"sites":{}}'
+)
 IN_TABLE: dict[str, Any] = {"machine": SYSTEM, "path": "groups"}
 HOSTILE = {
     "announces 4294967295 bytes": MAGIC + b"\xff" * 8,

@@ -197,6 +197,25 @@ def test_a_late_node_never_shows_the_empty_state(world: World, late: int) -> Non
     world.run(main())
 
 
+@pytest.mark.parametrize("cut_off", [False, *proofs(True)])
+def test_the_empty_group_may_have_a_lease_when_the_seed_arrives(world: World, cut_off: bool) -> None:
+    async def lease() -> None:
+        await world.sleep(0.2)
+        engine = world.cluster.replicas[1].groups.running[2].engine
+        engine.set_lease(5 * 10**9)
+        await world.sleep(0.2)
+        assert engine.status().lease_ns
+        if cut_off:
+            world.partition([1, 3], [2])
+
+    async def main() -> None:
+        await world.restore(await world.source(), SEEDPIECE=lease)
+        world.heal()
+        assert await world.balances() == {7}
+
+    world.run(main())
+
+
 def test_a_node_that_loses_its_disk_joins_after_the_seed(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         GroupState, "await_initial_checkpoint", lambda *_: None

@@ -193,7 +193,7 @@ def test_groups_whose_values_are_all_lost_must_be_accepted(tmp_path: Path, capsy
     run(tmp_path / "old", live, **OPTIONS)
     with Recovery([tmp_path / "old" / "3"]) as recovery:
         assert [(group.name, group.why) for group in recovery.report.lost_groups] == [
-            ("far", "its values are in none of these directories")
+            ("far", "its values are in none of these directories. It was on the nodes [1, 2]")
         ]
         assert recovery.report.groups[0].may_be_lost_from is None
         with pytest.raises(RecoveryRefused, match=r"would lack these groups: 'far'.*--accept-loss"):

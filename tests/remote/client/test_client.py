@@ -582,7 +582,7 @@ def test_calls_of_a_closed_client_end_at_once(tmp_path: Path) -> None:
         async with paxos.connect(f"unix:{tmp_path}/node.sock") as other:
             await node.close()
             waiting = other.propose(b"a", timeout=DEADLINE)
-            await until(lambda: other._link._reasons, "an attempt to connect again")
+            await until(lambda: other._link.failures.reasons, "an attempt to connect again")
         with pytest.raises(paxos.NodeClosed, match="this client was closed"):
             await waiting
 

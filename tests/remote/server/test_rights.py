@@ -98,17 +98,19 @@ def test_each_call_and_command_needs_its_right() -> None:
         b"NEXTGROUPS",
         b"WAITING",
         b"CATCHUP",
+        b"LOCATE",
     }
     admin = set(
         b"BACKUP CHANGEMEMBERS CHECKPOINT DROPGROUP RESETTIME SETEVENTLIMIT SETKEYLIFETIME SETKEYLIMIT SETLEASE SETQUOTA "
-        b"PLANRESTORE BEGINRESTORE SEEDMANIFEST SEEDPIECE ENDRESTORE CANCELRESTORE "
+        b"ARCHIVED PLANRESTORE BEGINRESTORE SEEDMANIFEST SEEDPIECE ENDRESTORE CANCELRESTORE "
+        b"SETREPLICAS PLANMOVES MOVEGROUPS "
         b"NEXTFAILURE RESUME ROLLBACK SETVOTERS SKIP TRANSFER TRANSFERALL TRYROLLBACK TRYUPGRADE UPGRADE OVERVIEW".split()
     )
     calls = set(server._CALLS) - {b"PING", b"AUTH"}
     writes = calls - harmless - admin - {b"READ", b"EVENTS"}
     allowed = {
-        "": set(), "keyless": harmless - {b"WAITING"}, "reader": harmless | {b"READ", b"EVENTS"}, "writer": harmless | writes,
-        "app": calls - admin, "operator": harmless | admin,
+        "": set(), "keyless": harmless - {b"WAITING", b"LOCATE"}, "reader": harmless | {b"READ", b"EVENTS"},
+        "writer": harmless | writes, "app": calls - admin, "operator": harmless | admin,
     }  # fmt: skip
     with serving(access=paxos.Access(acl_file="acl")) as port:
         for user, names in allowed.items():

@@ -6,7 +6,7 @@ One node of each group answers for it; see :mod:`paxos.node.cluster.deploy.own_c
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -138,13 +138,19 @@ class Trials:
 
     # -- the questions
 
-    def _groups(self, kind: str) -> dict[int, tuple[str, int]]:
-        """Returns the name and the number of voters of each group of a kind that takes calls, by its id."""
+    def _groups(self, kind: str) -> dict[int, tuple[str, Collection[int]]]:
+        """Returns the name and the voters of each group of a kind that takes calls, by its id."""
         table = self._first.applier.machines.system.table
         assert table is not None
         rows = [row for row in table.rows.copy().values() if not (row.restoring or row.id in table.dropping)]
-        first = {0: ("", len(self._first.members.now.voters))} if kind == FIRST else {}
-        return first | {row.id: (row.name, len(row.voters)) for row in rows if row.kind == kind}
+        first = {0: ("", self._first.members.now.voters)} if kind == FIRST else {}
+        return first | {row.id: (row.name, row.voters) for row in rows if row.kind == kind}
+
+    def _has_left(self, id_: int, node: int) -> bool:
+        """Whether a node has at most an old copy of a group. The node itself may not know that yet."""
+        table = self._first.applier.machines.system.table
+        row = table.rows.get(id_) if table else None
+        return row is not None and not row.is_on(node) and node not in row.voters
 
     def _titles(self, kind: str, ids: Iterable[int]) -> str:
         groups = self._groups(kind)
@@ -158,13 +164,14 @@ class Trials:
         while True:
             stops = Counter[int]()
             for node in own, *[node for node, up in self._first.engine.node.peers().items() if up]:
-                ids = tuple(id_ for id_ in self._groups(question.kind) if id_ not in heard)
+                groups = self._groups(question.kind)
+                ids = tuple(id_ for id_ in groups if id_ not in heard and not self._has_left(id_, node))
                 asked = replace(question, groups=ids, asked=self._tasks.now())
                 if not ids or not (
                     answer := await (self.own.answer(asked) if node == own else self._ask(node, asked, deadline))
                 ):
                     continue
-                stops.update(() if strict else answer.stopped)
+                stops.update(id_ for id_ in answer.stopped if not strict and id_ in groups and node in groups[id_][1])
                 if answer.passed or answer.failed:
                     answers.append(answer)
                     heard.update(answer.passed, answer.failed)
@@ -173,7 +180,7 @@ class Trials:
                     return answers, ""
             # A group that has stopped cannot answer, and the new code may be its repair.
             groups = self._groups(question.kind)
-            silent = [id_ for id_, (_, voters) in groups.items() if id_ not in heard and 2 * stops[id_] <= voters]
+            silent = [id_ for id_, (_, voters) in groups.items() if id_ not in heard and 2 * stops[id_] <= len(voters)]
             if not silent or self._tasks.now() >= deadline:
                 return answers, self._titles(question.kind, silent)
             await self._tasks.sleep(pause := min(2 * pause, AGAIN))

@@ -726,9 +726,14 @@ def test_calls_wait_until_all_members_have_the_new_code(release: Release, kind: 
     play(story, old, kind)
 
 
-def test_a_group_that_waits_for_its_code_holds_no_log(release: Release, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("freed", [False, pytest.param(True, marks=pytest.mark.proof)])
+def test_a_group_that_waits_for_its_code_holds_no_log(
+    release: Release, monkeypatch: pytest.MonkeyPatch, freed: bool
+) -> None:
     """The group has moved away before the upgrade. So on this node, it never gets the new version."""
     old, new = release(), release(1)
+    if not freed:  # as if the new voters could make no checkpoint
+        monkeypatch.setattr("paxos.node.cluster.moved_groups.MovedGroups.may_free", lambda self, group: False)
 
     async def story(sim: Failing) -> None:
         for node in (1, 2, 3):
@@ -736,7 +741,7 @@ def test_a_group_that_waits_for_its_code_holds_no_log(release: Release, monkeypa
         await sim.node(1).create_group("a", kind="bank", voters=[1, 2, 3])
         await sim.at(1, "a").execute(old.deposit(7))
         await sim.at(1, "a").admin.checkpoint()
-        with monkeypatch.context() as patch:  # the node ends before its last checkpoint of the group
+        with monkeypatch.context() as patch:  # the node ends before it frees the group
             patch.setattr("paxos.node.cluster.groups.Groups.free_moved", lambda self: None)
             await sim.node(2).admin.set_voters("a", [2, 3])
             await sim.crash(1)
@@ -746,7 +751,7 @@ def test_a_group_that_waits_for_its_code_holds_no_log(release: Release, monkeypa
             await sim.deploy(node, kinds={"bank": new})
         assert await sim.at(2, "a").execute(new.deposit(10), timeout=30) == 16
         await fill(sim, "", 2.5)
-        assert copied(sim, 1)
+        assert bool(copied(sim, 1)) != freed
         await sim.node(2).admin.set_voters("a", [1, 2, 3])
         assert await sim.at(1, "a").read(new.get(), timeout=30) == 16
         await sim.until(lambda: not copied(sim, 1))

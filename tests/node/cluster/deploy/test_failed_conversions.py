@@ -24,6 +24,7 @@ from paxos.group.system.deploy import code_in_force
 from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.group.tasks.runner import Future
 from paxos.node.cluster.deploy.versions import Versions
+from paxos.node.cluster.groups import Groups
 from paxos.offline.backups.restore_group import GroupRestore
 from paxos.recipes import Outbox, run_outbox
 from process_cluster import wait_until
@@ -122,6 +123,43 @@ def test_a_group_that_has_stopped_does_not_hold_up_the_release_that_may_repair_i
         with pytest.raises(paxos.OutcomeUnknown, match="in force in group 'far'"):
             await sim.node(1).admin.upgrade()
         assert await sim.show("near") == ["+a"]
+
+    Shops().play(story)
+
+
+@pytest.mark.parametrize("stopped", [True, *proofs(False)])
+def test_the_old_node_of_a_moved_group_does_not_answer_for_its_trial(stopped: bool) -> None:
+    async def story(sim: Shops) -> None:
+        old = sim.cluster.replicas[1].runtime.groups.get("far")
+        await sim.node(2).admin.set_voters("far", [3])
+        await sim.at(3, "far").execute(Old.put(1, "bad"))
+        if stopped:
+            old.state.fail(Bug(), "the old copy has failed")
+        with pytest.raises(paxos.VersionRefused, match="cannot convert the state of group 'far'"):
+            await sim.node(2).admin.upgrade(kind="shop")
+        await sim.crash(3)
+        with pytest.raises(paxos.VersionRefused, match="no node has tried the code on group 'far'"):
+            await sim.node(2).admin.upgrade(kind="shop", timeout=20)
+
+    with mock.patch.object(Groups, "free_moved"):
+        Shops().play(story)
+
+
+def test_a_group_that_moves_after_its_trial_is_converted_at_its_new_node() -> None:
+    async def story(sim: Shops) -> None:
+        async with await sim.connect(1) as client:
+            await call(client, "TRYUPGRADE", 10, kind="shop")
+            await sim.node(2).admin.set_voters("far", [3])
+            await sim.node(1).admin.upgrade()
+            assert await sim.at(3, "far").read(Old.show()) == ["+a"]
+            await call(client, "TRYROLLBACK", 10, drop=[])
+        await sim.node(2).admin.set_voters("far", [2])
+        await sim.put("far", "no plus")
+        with pytest.raises(paxos.VersionRefused, match="group 'far'"):
+            await sim.node(3).admin.rollback()
+        await sim.put("far", "+b")
+        await sim.node(3).admin.rollback()
+        assert await sim.show("far") == ["a", "b"]
 
     Shops().play(story)
 

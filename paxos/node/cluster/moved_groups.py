@@ -1,0 +1,144 @@
+"""Decides when a node deletes the state of a group that has moved away, and when it votes in that group again (rule 80).
+
+1. The node *abstains*: it neither votes nor learns in the group. It asks the new voters for their checkpoints.
+2. When a majority has one, the node closes the group. It writes the file ``freed-<placement>``, and deletes the state.
+3. If the group returns, the node fetches a checkpoint, removes that file, and stops abstaining.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from paxos.group.checkpoints.files import FREED, freed_at
+from paxos.group.group import GroupRuntime
+from paxos.group.system.group_table import GroupRow, GroupTable, files_of_group, group_of_file
+from paxos.group.tasks.messages import AskOffer, Offer
+from paxos.group.tasks.runner import Task
+from paxos.logger import logger
+from paxos.native.engine._node_engine import NodeEngine
+from paxos.native.log._python_files import Files
+from paxos.node.cluster.dropped_files import DroppedFiles
+
+#: Seconds between two attempts. The pause between the questions to the new voters grows up to ``LONGEST_PAUSE``.
+PAUSE: Final = 0.25
+LONGEST_PAUSE: Final = 10.0
+
+
+class MovedGroups:
+    """The groups that leave one node, or return to it. Make it before the engine starts, and use it on the applying thread.
+
+    ``archived(group)`` says whether the archive needs nothing more of a group from this node.
+    """
+
+    def __init__(
+        self, engine: NodeEngine, table: GroupTable, files: DroppedFiles, archived: Callable[[GroupRuntime], bool]
+    ) -> None:
+        self._table, self._files, self._archived = table, files, archived
+        #: By id: the task that asks the new voters.
+        self.asking: dict[int, Task] = {}
+        self._confirmed: dict[int, tuple[int, int]] = {}  # by id: the `_position` that a majority has confirmed
+        self._unmarking: set[int] = set()
+        folder, logged = engine.group(0).files(), set(engine.group_ids())
+        #: The groups of which the log or the checkpoints had anything at the start.
+        self.stored = logged.union(map(group_of_file, folder.names()))
+        #: By id: the placement under which the state was deleted.
+        self._freed = {id_: at for id_ in self.stored if (at := freed_at(files_of_group(folder, id_))) is not None}
+        files.freeing.update(self._freed)  # an earlier process may have ended in the middle of the deletion
+        for id_ in sorted(logged.intersection(self._freed)):
+            engine.group(id_).abstain(True)
+            engine.group(id_).allow_leading(False)
+
+    def stays_away(self, row: GroupRow, wanted: bool) -> bool:
+        """Whether a freed group must not start. A replay of the first group also brings rows from before the move."""
+        return row.id in self._freed and (row.placement <= self._freed[row.id] or not wanted)
+
+    # -- leaving
+
+    def may_free(self, group: GroupRuntime) -> bool:
+        """Returns whether the state of a group that has moved away may be deleted now. If not, works towards that."""
+        confirmed = self._confirmed.pop(group.id, None)
+        busy = group.leads() or group.applier.applying or group.checkpoints.running or group.id in self._unmarking
+        # The files of a node that differs show which node is right (rule 19).
+        if busy or group.state.differs or not (group.checkpoints.able or group.error) or not self._archived(group):
+            return False
+        if confirmed == _position(group):
+            return True
+        if group.id not in self.asking or self.asking[group.id].done():
+            self.asking[group.id] = group.upkeep.start(self._ask_voters(group))
+        return False
+
+    async def _ask_voters(self, group: GroupRuntime) -> None:
+        for number in itertools.count(1):
+            if (row := self._table.rows.get(group.id)) is None:
+                return
+            members, _ = group.members.read()
+            has_left = members.find(group.node_id) is None  # a voter keeps its row until the change is complete
+            # The engine gets this order before the question. So after an answer, it cannot join the group unnoticed.
+            self._abstain(group, has_left)
+            if has_left:
+                question = AskOffer(number, needed := _position(group)[1])  # an idle voter makes a checkpoint for it
+                deadline = group.peers.deadline(min(number, LONGEST_PAUSE))  # a voter that is busy answers late
+                offers = await group.peers.ask(sorted(members.voters), question, Offer, deadline)
+                have = [offer for offer in offers.values() if offer.proven and offer.instance >= needed]
+                if 2 * len(have) > len(members.voters):
+                    self._confirmed[group.id] = members.version, needed
+                    return
+            group.members.ask(row.voters[number % len(row.voters)])  # nobody tells a node that has left
+            await group.upkeep.sleep(min(number * PAUSE, LONGEST_PAUSE))
+
+    def _abstain(self, group: GroupRuntime, abstains: bool) -> None:
+        if not (group.closed or group.state.differs or group.id in self._freed):
+            group.engine.abstain(abstains)
+
+    def stop_asking(self, group: GroupRuntime) -> None:
+        """Call this if a group is closed, or wanted here again."""
+        self._confirmed.pop(group.id, None)
+        if (task := self.asking.pop(group.id, None)) is not None:
+            task.cancel()
+            self._abstain(group, False)
+
+    def free(self, row: GroupRow) -> None:
+        """Deletes the state of a closed group soon."""
+        self._freed[row.id] = self._files.freeing[row.id] = max(row.placement, self._freed.get(row.id, 0))
+        self._files.erase()
+        self._files.free_memory()
+
+    # -- returning
+
+    def admit(self, group: GroupRuntime) -> None:
+        """Call this after a group has started."""
+        if group.id in self._freed:
+            group.engine.abstain(True)  # after the loss of the log, the replica is new
+            group.state.await_initial_checkpoint(True)
+            group.upkeep.start(self._vote_after_checkpoint(group))
+
+    async def _vote_after_checkpoint(self, group: GroupRuntime) -> None:
+        checkpoints = group.checkpoints
+        while checkpoints.unapplied.end(checkpoints.newest) < (needed := max(group.engine.chosen(), 1)):
+            group.fetcher.look_for(needed, urgent=True)
+            await group.upkeep.sleep(PAUSE)
+        self._unmarking.add(group.id)
+        while (error := await group.upkeep.submit(partial(_unmark, group.engine.files())).error()) is not None:
+            logger.error("this node cannot vote in group %r until it can remove a file: %s", group.name, error)
+            await group.upkeep.sleep(LONGEST_PAUSE)
+        self._unmarking.remove(group.id)
+        del self._freed[group.id]
+        self.stop_asking(group)
+        self._abstain(group, False)
+        group.state.await_initial_checkpoint(False)
+
+
+def _position(group: GroupRuntime) -> tuple[int, int]:
+    """Returns the version of the members, and the instance of a checkpoint that would cover all that this node has."""
+    members, chosen = group.members.read()
+    return members.version, max(1, chosen, group.checkpoints.newest, max(group.applier.last().values()) + 1)
+
+
+def _unmark(files: Files) -> None:
+    for name in files.names():
+        if name.startswith(FREED):
+            files.remove(name)
+    files.sync_directory()  # or the next start would delete a state with which this node has voted

@@ -1,0 +1,181 @@
+"""Places new groups, plans a rebalancing, and does its steps (rule 81). :mod:`paxos.group.members.placement` has the rules.
+
+The caller of a rebalancing keeps the plan, and asks for each step. So no further group moves after the caller has gone, and any
+node can do the next step.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+from paxos.errors import ChangeRefused, ConfigError, OutcomeUnknown, Overloaded, UnknownGroup
+from paxos.group.members.member_table import node_names
+from paxos.group.members.placement import GroupMove, Movable, RebalancePlan, tolerated_losses
+from paxos.group.members.wait_reasons import group_waits_for
+from paxos.group.system.group_table import GroupAnswer, GroupRow, Site
+from paxos.group.system.records import EMPTY, SetReplicas, SetVoters
+from paxos.group.tasks.retry import Retry
+from paxos.group.tasks.runner import Tasks
+from paxos.node.cluster.deploy.versions import Versions
+from paxos.node.cluster.groups import Groups
+
+#: A rebalancing waits this long for a connection to a node that has just been added.
+CONNECTING_NS: Final = 15 * 10**9
+
+
+class Placer:
+    """Places groups from one node. The coroutines run as its ``tasks``. Deadlines are in ns, and 0 replicas mean all nodes.
+
+    ``site`` describes this node. ``needs_all_nodes`` says whether the groups of a kind belong on all nodes.
+    """
+
+    def __init__(
+        self, groups: Groups, versions: Versions, tasks: Tasks, site: Site, needs_all_nodes: Callable[[str], bool]
+    ) -> None:
+        self._groups, self._first, self._table = groups, groups.first, groups.table
+        self._versions, self._tasks = versions, tasks
+        self.site, self.needs_all_nodes = site, needs_all_nodes
+        self._reserved: Counter[int] = Counter()  # by node: the groups that this node is about to create there
+
+    @contextmanager
+    def reserve(self, name: str, kind: str, nodes: Collection[int], here: bool) -> Iterator[frozenset[int]]:
+        """Yields the ``nodes`` for a new group, and counts the group there meanwhile. With ``here``, this node is one of them."""
+        placement, count = self._table.placement(), self._table.replicas
+        placement.load.update(self._reserved)
+        able = set(nodes).intersection(self._table.nodes_with(kind))
+        hosts = placement.choose(
+            name,
+            count,
+            able if len(able) >= count else nodes,  # the table then names the nodes that lack the kind
+            keep=[self._first.node_id] if here else [],
+            down=self._down(),
+            may_be_down=tolerated_losses(count),  # a zone may be down for a minute, but the group stays for years
+        )
+        self._reserved.update(hosts)
+        try:
+            yield hosts
+        finally:
+            self._reserved.subtract(hosts)
+
+    def unreported(self) -> list[int]:
+        """Returns the connected voters whose zones the table does not know yet."""
+        return sorted(set(self._first.members.present().voters).difference(self._table.sites, self._down()))
+
+    def _down(self) -> list[int]:
+        up = self._first.engine.node.peers()
+        return [node for node in self._first.members.present().ids if node != self._first.node_id and not up.get(node)]
+
+    async def _commit(self, record: bytes, deadline: int) -> Any:
+        """Proposes a record, and waits out an overload, because an overloaded cluster is the one that must grow."""
+        retry = Retry(deadline / 1e9)
+        while True:
+            try:
+                return await self._first.proposals.commit(record, deadline)
+            except Overloaded as error:
+                await self._tasks.sleep(retry.after(error, self._tasks.now() / 1e9))
+
+    async def set_replicas(self, replicas: int, deadline: int) -> None:
+        """Records the number of voters for new groups."""
+        await self._commit(EMPTY, deadline)  # afterwards this node knows the newest members
+        self._check_replicas(replicas)
+        await self._commit(SetReplicas(replicas).encode(), deadline)
+
+    def _check_replicas(self, replicas: int) -> None:
+        members = self._first.members.present()
+        if not 0 <= replicas <= (most := len(members.voters + members.learners)):
+            raise ConfigError(f"replicas={replicas}: the cluster has {most} voters. Give at most {most}, or add nodes")
+
+    def _check_cluster(self, starting: Collection[int] = ()) -> None:
+        """Raises ChangeRefused if a move could now cost a group its majority, or bring it to a node with other code."""
+        if down := [node for node in self._down() if node not in starting]:
+            raise ChangeRefused(
+                f"a rebalancing needs all members, but node {self._first.node_id} does not reach {node_names(down)}. "
+                "`paxos status` says what to do. Then rebalance again"
+            )
+        for reason in self._versions.waits_for(self._versions.in_use(["", *self._versions.of_kinds()])):
+            raise ChangeRefused(f"a deployment is open: {reason}. Finish it, and then rebalance again")
+
+    async def _settled_voters(self, deadline: int) -> frozenset[int]:
+        """Returns the voters of the cluster, as soon as no node joins or leaves."""
+        await self._commit(EMPTY, deadline)
+        connected_by = self._tasks.now() + CONNECTING_NS
+        async for _ in self._tasks.attempts(deadline, first=0.02):
+            members = self._first.members.present()
+            self._check_cluster(members.learners if self._tasks.now() < connected_by else ())
+            unreported = self.unreported() if self._table.rows else []
+            if not (changing := {*members.learners, *members.leaving, *self._table.leaving, *unreported}):
+                return frozenset(members.voters)
+        raise ChangeRefused(
+            f"the cluster is still adding or removing {node_names(changing)}. `paxos status` says what that waits for"
+        )
+
+    def _check_unpin(self, name: str) -> None:
+        if (row := self._table.find(name)) is None:
+            raise UnknownGroup(f"there is no group {name!r}")
+        if self.needs_all_nodes(row.kind):
+            raise ConfigError(
+                f"group {name!r} has the kind {row.kind!r}, whose programs expect it at their own node. So only "
+                "`paxos member voters` moves it"
+            )
+
+    async def plan(self, replicas: int | None, unpin: Sequence[str], deadline: int) -> RebalancePlan:
+        """Returns a plan for ``replicas``, or for the recorded number if that is None. Changes nothing."""
+        voters, table = await self._settled_voters(deadline), self._table
+        self._check_replicas(replicas or 0)
+        count = table.replicas if replicas is None else replicas
+        for name in unpin:
+            self._check_unpin(name)
+        rows: list[GroupRow] = []
+        fixed: list[GroupRow] = []
+        for row in table.rows.copy().values():
+            stays = (row.pinned and row.name not in unpin) or row.restoring or row.id in table.dropping
+            (fixed if stays else rows).append(row)
+        able = {kind: voters.intersection(table.nodes_with(kind)) for kind in {row.kind for row in rows}}
+        for kind, nodes in sorted(able.items()):
+            if len(nodes) < min(count or len(voters), len(voters)):
+                raise ChangeRefused(f"the kind {kind!r} is not in kinds= of {node_names(voters - nodes)}: add it there")
+        placement = replace(table.placement(), load=Counter(node for row in fixed for node in row.selected))
+        movable = [Movable(row.name, frozenset(row.selected or row.voters), able[row.kind]) for row in rows]
+        places = await self._tasks.submit(partial(placement.rebalance, movable, count)) if count else {}
+        moves = []
+        # Moves that an interrupted rebalancing has begun come first, so that they count among the few at a time.
+        for row in sorted(rows, key=lambda row: row.everywhere or row.hosts == row.voters):
+            move = GroupMove(row.name, row.id, row.placement, row.voters, tuple(sorted(places.get(row.name, voters))))
+            if move.before != move.after or not _has_begun(move, row, count):
+                moves.append(move)
+        zones = {node: placement.zones.get(node, "") for node in sorted(voters)}
+        return RebalancePlan(count, moves, zones, [row.name for row in fixed if row.pinned])
+
+    async def step(self, replicas: int, moves: Sequence[GroupMove], deadline: int) -> list[int]:
+        """Begins these moves, unless they have begun. Waits until at least one has ended, and returns the ids of those."""
+        voters = await self._settled_voters(deadline)
+        if replicas != self._table.replicas or not all(voters.issuperset(move.after) for move in moves):
+            raise ChangeRefused("the members or the replicas have changed since the plan was made. Rebalance again")
+        for move in moves:
+            if (row := self._row(move)) is not None and not _has_begun(move, row, replicas):
+                record = SetVoters(move.id, [*move.after] if replicas else None, replicas, move.placement)
+                answer: GroupAnswer = await self._commit(record.encode(), deadline)
+                if answer.refusal and self._row(move) is not None:
+                    raise ChangeRefused(f"group {move.name!r}: {answer.refusal}. Rebalance again")
+        async for _ in self._tasks.attempts(deadline, first=0.02, most=0.1):
+            infos = self._groups.describe(filter(None, map(self._row, moves)))
+            moving = {info.id for info in infos if info.joining or info.leaving}
+            if (ended := [move.id for move in moves if move.id not in moving]) or not moves:
+                return ended
+            self._check_cluster()
+        raise OutcomeUnknown(
+            f"no group has finished its move in time. The moves that have begun go on: {group_waits_for(infos[0], voters)}"
+        )
+
+    def _row(self, move: GroupMove) -> GroupRow | None:
+        """Returns the row of a group, unless the group was dropped, or is being dropped."""
+        return None if move.id in self._table.dropping else self._table.rows.get(move.id)
+
+
+def _has_begun(move: GroupMove, row: GroupRow, replicas: int) -> bool:
+    return not row.pinned and ((row.selected, row.wanted) == (move.after, replicas) if replicas else row.everywhere)

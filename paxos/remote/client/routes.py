@@ -1,0 +1,229 @@
+"""Leads the calls of a client to the nodes that hold their groups.
+
+Routing begins when a node first answers that a group is elsewhere. Until then, a client has one connection and asks nothing.
+Afterwards it keeps a connection to each node that it needs. A route is only a hint, because each node checks each call.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from paxos.errors import AccessDenied, NodeClosed, NotAvailable, PaxosError
+from paxos.remote.client.link import Call, ClientLink, TargetGroup, Wire
+from paxos.remote.rpc.addresses import objection_to
+from paxos.remote.rpc.verbs import Place
+
+#: A client looks for the leader of a group again when both have passed. So a quiet group causes no questions.
+_RENEW_REQUESTS, _RENEW_SECONDS = 64, 5.0
+_AVOID_SECONDS: Final = 10.0  # a node that has failed a group is the last choice for this long
+_DIAL_SECONDS: Final = 0.3  # after this time, a search tries the next address, while the dialling goes on
+_REDIAL_SECONDS: Final = 0.5
+_PAUSE_SECONDS: Final = 0.02, 0.5  # the shortest and the longest pause of a search
+_MOST_ROUTES: Final = 65_536
+
+
+@dataclass(slots=True, eq=False)
+class _Route:
+    """The way to one group."""
+
+    name: str
+    wire: Wire | None
+    place: Place = field(default_factory=Place)
+    requests: int = 0  # since the last search
+    renew_at: float = 0.0
+    failed_at: dict[int, float] = field(default_factory=dict)  # by node
+    waiting: list[Call] = field(default_factory=list)
+
+
+class Routes:
+    """The routes of the named groups of one link. With ``once``, a search gives up after it has tried each node."""
+
+    def __init__(self, link: ClientLink, once: bool) -> None:
+        self._link, self._once = link, once
+        self._routes: dict[str, _Route] = {}
+        self._searches: dict[_Route, asyncio.Task[None]] = {}
+        self._learned: dict[int, str] = {}  # the addresses that the cluster has named, by node
+        self._dials: dict[tuple[str, int], asyncio.Task[None]] = {}  # by the arguments of `ClientLink.reach`
+        self._redial_at: dict[tuple[str, int], float] = {}
+        self._questions = 0
+
+    def wire_of(self, group: TargetGroup, requests: int = 0) -> Wire | None:
+        """Returns the connection for a group, if it has one, and counts ``requests``. May be called on any thread."""
+        route = self._routes.get(group.wire_name.partition("\0")[0])
+        if route is None or (wire := route.wire) is None or wire.left or not wire.open:
+            return None
+        route.requests += requests
+        if route.requests >= _RENEW_REQUESTS and self._link.loop.time() >= route.renew_at:
+            route.requests = 0
+            with suppress(RuntimeError):  # another thread has closed the loop
+                self._link.loop.call_soon_threadsafe(self._search_soon, route)
+        return wire
+
+    def send(self, call: Call, timeout: float) -> None:
+        """Sends a call to a node of its group, as soon as there is a connection."""
+        if (wire := self.wire_of(call.group, 1)) is None:
+            route = self._route(call.group)
+            if (wire := route.wire) is None or wire.left or not wire.open:
+                if wire is not None:
+                    self.avoid(call.group, wire)
+                route.waiting.append(call)
+                self._search_soon(route)
+                return
+        wire.send(call, timeout)
+
+    def avoid(self, group: TargetGroup, wire: Wire) -> int:
+        """Notes that a node has failed a group. Returns at how many nodes a call may try."""
+        route = self._route(group)
+        if route.wire is wire:
+            route.wire, route.failed_at[wire.node_id] = None, self._link.loop.time()
+        return len(route.place.nodes) or 2  # the search before the second attempt finds the number
+
+    def _route(self, group: TargetGroup) -> _Route:
+        name = group.wire_name.partition("\0")[0]
+        if name not in self._routes:
+            if len(self._routes) >= _MOST_ROUTES:
+                del self._routes[next(iter(self._routes))]
+            self._routes[name] = _Route(name, self._link.wire)
+        return self._routes[name]
+
+    # -- calls without a connection
+
+    def waiting(self) -> list[Call]:
+        """Returns the calls that wait for a connection."""
+        return [call for route in self._searches for call in route.waiting]
+
+    def end_late(self, now: float) -> None:
+        """Ends the waiting calls whose time is over."""
+        for route in list(self._searches):
+            late = [call for call in route.waiting if now >= call.until]
+            route.waiting = [call for call in route.waiting if now < call.until]
+            for call in late:
+                call.end(NotAvailable(self._unreached(route)))
+
+    def end(self) -> list[asyncio.Task[None]]:
+        """Ends all waiting calls. Cancels all tasks, and returns them."""
+        for route in list(self._searches):
+            waiting, route.waiting = route.waiting, []
+            for call in waiting:
+                call.end(NodeClosed("this client was closed"))
+        return [task for task in (*self._searches.values(), *self._dials.values()) if task.cancel()]
+
+    def _unreached(self, route: _Route) -> str:
+        reasons = []
+        for node in sorted(route.place.nodes):
+            address = self._learned.get(node, "")
+            why = self._objection(node) or self._link.failures.reasons.get(address, "no answer for this group")
+            reasons.append(f"node {node}{address and ' at '}{address}: {why}")
+        if not reasons:
+            return f"no node has said in time where group {route.name!r} is ({self._link.all_reasons()})"
+        return (
+            f"group {route.name!r} is on the nodes {sorted(route.place.nodes)}, but none has served this client "
+            f"({'; '.join(reasons)}). If they run, give the client addresses at which it reaches them"
+        )
+
+    # -- the search for a node
+
+    def _search_soon(self, route: _Route) -> None:
+        if route not in self._searches and not self._link.closed:
+            self._searches[route] = self._link.loop.create_task(self._search(route))
+
+    async def _search(self, route: _Route) -> None:
+        (pause, longest), now = _PAUSE_SECONDS, self._link.loop.time
+        try:
+            while (wire := await self._choose(route)) is None and route.waiting and not self._gives_up(route):
+                await asyncio.sleep(pause)
+                pause = min(2 * pause, longest)
+            if wire is not None and wire.node_id in route.failed_at:
+                await asyncio.sleep(pause)  # all nodes refuse, so do not spin
+        finally:
+            del self._searches[route]
+        route.wire, route.requests, route.renew_at = wire or route.wire, 0, now() + _RENEW_SECONDS
+        waiting, route.waiting = route.waiting, []
+        for call in waiting:
+            if wire is None:
+                call.refuse((AccessDenied if self._is_denied(route) else NotAvailable)(self._unreached(route)))
+            elif not call.completion.done():  # the caller may have cancelled it
+                self.send(call, max(call.until - now(), 0))
+
+    def _is_denied(self, route: _Route) -> bool:
+        addresses = [self._learned.get(node, "") for node in route.place.nodes]
+        return self._link.failures.denied.issuperset(
+            addresses if addresses and self._link.wires() else self._link.addresses
+        )
+
+    def _gives_up(self, route: _Route) -> bool:
+        """Returns whether waiting cannot help, because the client has no address left that may lead to the group."""
+        if self._dials:
+            return False
+        hopeless = not self._unused() and all(map(self._objection, route.place.nodes or [0]))
+        return self._once or hopeless or self._is_denied(route)
+
+    async def _choose(self, route: _Route) -> Wire | None:
+        """Asks where the group is, and returns a connection to the best node that the client can reach."""
+        link = self._link
+        since = link.loop.time() - _AVOID_SECONDS
+        route.failed_at = {node: at for node, at in route.failed_at.items() if at > since}
+        # A node that has refused may be removed, and then never hears of a new group. So ask another one.
+        if link.wires().keys() <= route.failed_at.keys():
+            await self._connect(*sorted(self._learned.keys() - link.wires().keys()))
+        if wires := list(link.wires().values()):
+            if not route.place.nodes:
+                wires = [wire for wire in wires if wire.node_id not in route.failed_at] or wires
+            self._questions += 1  # the nodes take turns, because one that is cut off knows only old places
+            asked = wires[self._questions % len(wires)]
+            with suppress(PaxosError):  # the last known place may still be right
+                route.place = await link.locate(asked, route.name)
+                self._learned |= route.place.addresses
+                if not route.place.nodes:
+                    return asked  # this node will catch up, or say why the call is refused
+        # The user has chosen a node, so only the spread of the load is a reason to leave it.
+        own = link.wire
+        stays = own is not None and (route.place.everywhere or self._once or own.address.startswith("unix:"))
+        first = own.node_id if own is not None and stays else 0
+        for node in sorted(route.place.nodes, key=lambda node: (route.failed_at.get(node, -math.inf), node != first)):
+            if node not in link.wires():
+                await self._connect(node)
+            if (wire := link.wires().get(node)) is not None:
+                return wire
+        return None
+
+    # -- connecting
+
+    def _objection(self, node: int) -> str:
+        """Returns why the client must not dial the learned address of a node, if there is a reason (rule 82)."""
+        if node not in self._learned:
+            return ""
+        return objection_to(self._learned[node], self._link.addresses, self._link.login.tls_ca is not None)
+
+    def _unused(self) -> list[str]:
+        used = {wire.address for wire in self._link.wires().values()}
+        return [address for address in self._link.addresses if address not in used]
+
+    async def _connect(self, *nodes: int) -> None:
+        """Tries to reach one of the nodes. Given addresses come first, because a node does not know a translated address."""
+        learned = [(self._learned[node], node) for node in nodes if node in self._learned and not self._objection(node)]
+        await self._dial_all([(address, 0) for address in self._unused()])
+        if self._link.wires().keys().isdisjoint(nodes):
+            await self._dial_all([each for each in learned if each[0] not in self._link.addresses])
+
+    async def _dial_all(self, targets: list[tuple[str, int]]) -> None:
+        loop = self._link.loop
+        for target in targets:
+            if target not in self._dials and loop.time() >= self._redial_at.get(target, 0):
+                self._dials[target] = loop.create_task(self._dial(*target))
+        if dials := [self._dials[target] for target in targets if target in self._dials]:
+            await asyncio.wait(dials, timeout=_DIAL_SECONDS)
+
+    async def _dial(self, address: str, node: int) -> None:
+        try:
+            wire = await self._link.reach(address, node)
+        finally:
+            del self._dials[address, node]
+        if wire is None or self._link.wires().get(wire.node_id) is not wire:
+            self._redial_at[address, node] = self._link.loop.time() + _REDIAL_SECONDS
+            if wire is not None:  # another address has led to the same node
+                wire.leave()

@@ -1,0 +1,57 @@
+"""``paxos member rebalance``. tests/node/cluster/test_placing.py has the moves themselves."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+from pathlib import Path
+
+import pytest
+
+import paxos
+from commands import complaint, printed
+from nodes import DEADLINE, book
+from paxos.cli import main
+from user_machines import Account
+
+
+@pytest.mark.proof
+def test_nothing_changes_before_the_plan_is_accepted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    cluster, command = book(3), ("member", "rebalance", "--at", "unix:1.sock")
+    with contextlib.ExitStack() as stack:
+        nodes = [
+            stack.enter_context(paxos.SyncNode.open(
+                str(id_), node_id=id_, cluster=cluster, kinds={"account": Account}, serve=f"unix:{id_}.sock",
+                zone="far" if id_ == 3 else None, mirror=False, election_timeout=2.0,
+            ))
+            for id_ in cluster
+        ]  # fmt: skip
+        for name, voters in {"a": None, "b": None, "mine": [1, 2, 3]}.items():
+            nodes[0].create_group(name, kind="account", voters=voters, timeout=DEADLINE)
+        plan = printed(0, *command, "--replicas", "2", "--dry-run")
+        assert ["1", "127.0.0.1", "3", "2"] in map(str.split, plan.splitlines())
+        assert ["3", "far", "3", "3"] in map(str.split, plan.splitlines())
+        assert "groups to move: 2 of 3; copies to make: 0\npinned, so not moved: mine\n" in plan
+        assert "2 of the groups will survive fewer losses of nodes: 0 instead of 1" in plan
+        monkeypatch.setattr("sys.stdin", io.StringIO("n\n"))
+        assert main([*command, "--replicas", "2"])
+        assert "replicas: all; groups to move: 0" in printed(0, *command)
+        capsys.readouterr()
+        assert not main([*command, "--replicas", "2", "--yes", "--json"])
+        assert sorted(move["after"] for move in json.loads(capsys.readouterr().out)["moves"]) == [[1, 3], [2, 3]]
+        assert sorted(group.voters for group in nodes[0].groups()) == [(1, 2, 3), (1, 3), (2, 3)]
+        assert "replicas: 2; groups to move: 0" in printed(0, *command)
+
+
+@pytest.mark.parametrize("wrong", ["0", "-1", "three"])
+def test_wrong_replicas_are_refused(wrong: str) -> None:
+    assert "such as 3" in complaint(2, "member", "rebalance", "--at", "unix:nobody", "--replicas", wrong)
+
+
+def test_replicas_in_a_file_name_the_command(tmp_path: Path) -> None:
+    (file := tmp_path / "node.toml").write_text("replicas = 3\n")
+    assert "paxos member rebalance --replicas N" in complaint(2, "run", str(file))

@@ -1,0 +1,275 @@
+"""A client finds the nodes of a group, and follows its moves. It checks the addresses that it learns (rule 82)."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+import paxos
+from kv_certificates import certificate
+from nodes import DEADLINE, Cluster, story
+from paxos.recipes import Effect, Lock, Outbox, run_outbox
+from paxos.remote.rpc.addresses import objection_to
+from paxos.testing import SimCluster
+from ports import free_port
+
+
+class Till(Outbox[int]):
+    emits = (int,)
+    total: int = 0
+
+    @paxos.command
+    def add(self) -> int:
+        self.total += 1
+        self.emit("added", self.total)
+        return self.total
+
+    @paxos.command
+    def mail(self, number: int) -> None:
+        self.add_effect(number)
+
+    @paxos.query
+    def get(self) -> int:
+        return self.total
+
+
+def simulate(main: Callable[[SimCluster[Any]], Awaitable[None]], nodes: int = 7) -> None:
+    with SimCluster(Till, kinds={"till": Till, "locks": Lock}, nodes=nodes, seed=0) as cluster:
+        cluster.run(main(cluster))
+
+
+@pytest.mark.proof
+def test_no_call_fails_while_all_voters_change() -> None:
+    async def main(cluster: SimCluster[Any]) -> None:
+        client = await cluster.connect(1)
+        group = await client.create_group("a", kind="till", voters=[1, 2, 3])
+        totals, keys, mails, handled = [0], itertools.count(), itertools.count(), set()
+
+        async def move() -> None:
+            for voters in ([4, 5, 6], [1, 2, 3], [3, 6, 7]):
+                await asyncio.sleep(0.5)
+                await cluster.node(7).admin.set_voters("a", voters, timeout=60)
+
+        async def repeat(call: Callable[[], Awaitable[object]]) -> None:
+            while not moving.done():
+                await call()
+                await asyncio.sleep(0.1)
+
+        async def write(handle: paxos.Group, **options: Any) -> None:
+            totals.append(await handle.execute(Till.add(), **options))
+
+        async def read() -> None:
+            assert max(totals) <= await group.read(Till.get())
+
+        async def handle(effect: Effect[int]) -> None:
+            handled.add(effect.item)
+
+        outbox = asyncio.create_task(run_outbox(client, Till, handle))
+        async with group.events("added") as events:
+            moving = asyncio.create_task(move())
+            await asyncio.gather(
+                moving,
+                repeat(lambda: write(group)),
+                repeat(lambda: write(group, timeout=9)),
+                repeat(lambda: write(client.group("a"), key=str(next(keys)))),
+                repeat(lambda: group.execute(Till.mail(next(mails)))),
+                repeat(read),
+            )
+            assert sorted(totals) == [*range(await group.read(Till.get()) + 1)]
+            assert [(await anext(events)).value for _ in totals[1:]] == sorted(totals[1:])
+        await asyncio.sleep(1)
+        assert handled == {*range(next(mails))}
+        assert cluster.connections.hits["connections"] <= 7
+        await client.close()
+        await outbox
+
+    simulate(main)
+
+
+def test_groups_on_all_nodes_need_one_connection() -> None:
+    async def main(cluster: SimCluster[Any]) -> None:
+        client = await cluster.connect()
+        group = await client.create_group("a", kind="till")
+        assert await group.execute(Till.add()) == 1
+        assert (cluster.connections.hits["connections"], client._link.routes) == (1, None)
+
+    simulate(main, nodes=3)
+
+
+def test_calls_for_one_node_and_embedded_nodes_name_the_way() -> None:
+    async def main(cluster: SimCluster[Any]) -> None:
+        group = await (await cluster.connect(1)).create_group("a", kind="till", voters=[2])
+        assert await group.read(Till.get(), consistency="stale") == 0
+        await group.admin.set_key_limit(50)
+        assert (await group.status()).node_id == 2
+        with pytest.raises(paxos.NotAvailable, match=r"on the nodes \[2\]"):
+            await group.admin.checkpoint()
+        with pytest.raises(paxos.NotAvailable, match=r"paxos\.connect"):
+            await cluster.node(1).group("a").read(Till.get())
+
+    simulate(main, nodes=2)
+
+
+def test_a_name_leads_to_its_new_group_and_each_wait_ends() -> None:
+    async def main(cluster: SimCluster[Any]) -> None:
+        client = await cluster.connect(1)
+        old = await client.create_group("a", kind="till", voters=[2])
+        await old.execute(Till.add())
+        await client.drop_group("a")
+        await client.create_group("a", kind="till", voters=[3])
+        assert await client.group("a").execute(Till.add()) == 1
+        for unknown in (old, client.group("b")):
+            with pytest.raises(paxos.UnknownGroup):
+                await unknown.execute(Till.add())
+        await cluster.crash(3)
+        await asyncio.sleep(0.1)
+        waiting = asyncio.ensure_future(client.group("a").read(Till.get()))
+        with pytest.raises(paxos.NotAvailable, match=r"node 3 at .*Connection refused"):
+            await client.group("a").execute(Till.add(), timeout=1)
+        await client.close()
+        with pytest.raises(paxos.NodeClosed):
+            await waiting
+
+    simulate(main, nodes=3)
+
+
+@pytest.mark.proof
+def test_a_busy_client_finds_the_leader_and_outlives_its_given_node() -> None:
+    async def main(cluster: SimCluster[Any]) -> None:
+        group = await (await cluster.connect(1)).create_group("a", kind="till", voters=[2, 3, 4])
+        await group.execute(Till.add())
+        await cluster.crash(1)
+        for _ in range(2):
+            for _ in range(80):
+                await group.read(Till.get())
+                await asyncio.sleep(0.1)
+            leader = await group.leader()
+            assert leader is not None
+            assert (await group.status()).node_id == leader.node_id
+            await cluster.crash(leader.node_id)
+            await group.execute(Till.add())
+            await cluster.start(leader.node_id)
+        assert await group.read(Till.get()) == 3
+
+    simulate(main, nodes=5)
+
+
+def test_a_removed_node_does_not_hide_newer_groups() -> None:
+    async def main(cluster: SimCluster[Any]) -> None:
+        client, node = await cluster.connect(1, 2), cluster.node(2)
+        await (await client.create_group("old", kind="till", voters=[2])).execute(Till.add())
+        await node.admin.remove(1, timeout=60)
+        await cluster.crash(2)  # the client keeps only its connection to the removed node
+        node = await cluster.start(2)
+        for name in "abcd":
+            await node.create_group(name, kind="till", voters=[2])
+            assert await client.group(name).read(Till.get()) == 0
+
+    simulate(main, nodes=3)
+
+
+def test_a_node_that_waits_for_a_group_sends_its_clients_on() -> None:
+    async def main(cluster: SimCluster[Any]) -> None:
+        await (await cluster.node(1).create_group("a", kind="till", voters=[1])).execute(Till.add())
+        with pytest.raises(paxos.OutcomeUnknown):
+            await cluster.node(3).admin.set_voters("a", None, timeout=0.3)
+        assert await (await cluster.connect(3)).group("a").read(Till.get(), timeout=0.3) == 1
+
+    simulate(main, nodes=3)
+
+
+@pytest.mark.proof
+def test_a_lock_and_its_waiter_follow_a_move() -> None:
+    async def main(cluster: SimCluster[Any]) -> None:
+        client = await cluster.connect(1)
+        group = await client.create_group("a", kind="locks", voters=[1])
+
+        async def wait() -> None:
+            async with Lock.on(group, "door"):
+                pass
+
+        async with Lock.on(group, "door"):
+            waiter = asyncio.create_task(wait())
+            await client.admin.set_voters("a", [2], timeout=60)
+            await asyncio.sleep(15)
+            assert not waiter.done()
+        await asyncio.wait_for(waiter, 1)
+
+    simulate(main, nodes=2)
+
+
+@pytest.mark.parametrize(
+    ("given", "tls", "allowed"),
+    [("unix:a", False, "u"), ("localhost:1", False, "l"), ("far:1", False, "f"), ("localhost:1", True, "lf")],
+)
+def test_a_learned_address_is_no_less_safe_than_the_given_ones(given: str, tls: bool, allowed: str) -> None:
+    learned = {"u": "unix:/b", "l": "127.0.0.1:2", "f": "10.0.0.4:2", "none": "", "bad": "x"}
+    assert "".join(kind for kind, address in learned.items() if not objection_to(address, [given], tls)) == allowed
+
+
+async def two_nodes(cluster: Cluster, **access: Any) -> list[str]:
+    """Starts nodes with the password "secret", and the group "a" on the second. Returns their addresses for clients."""
+    (file := cluster.path / "password").write_text("secret")
+    file.chmod(0o600)
+    addresses = [f"127.0.0.1:{free_port()}" for _ in range(2)]
+    for id_, address in enumerate(addresses, 1):
+        await cluster.start(id_, serve=address, kinds={"till": Till}, access=paxos.Access(password_file=file, **access))
+    await cluster.nodes[2].create_group("a", kind="till", voters=[2], timeout=DEADLINE)
+    return addresses
+
+
+@pytest.mark.proof
+@story
+async def test_only_the_expected_node_gets_the_password(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, Till, 2, limits={})
+    try:
+        first, second = await two_nodes(cluster)
+        wrong = first.replace("127.0.0.1", "localhost")
+        for named, why in ((wrong, "another node answers"), (f"unix:{tmp_path}/s", "has no login")):
+            cluster.nodes[2]._runtime.cluster.locator.serve_at(named)
+            async with paxos.connect(first, password="secret", timeout=DEADLINE) as client, asyncio.timeout(DEADLINE):
+                error = ""
+                while why not in error:
+                    with pytest.raises(paxos.NotAvailable) as raised:
+                        await client.group("a").read(Till.get(), timeout=0.3)
+                    error = str(raised.value)
+                assert named == wrong or named not in client._link.failures.reasons
+        # A given address works whatever the node names. A wildcard stands for the host in cluster=.
+        for given, named in (([first, second], wrong), ([first], second.replace("127.0.0.1", "0.0.0.0"))):
+            cluster.nodes[2]._runtime.cluster.locator.serve_at(named)
+            async with paxos.connect(given, password="secret", timeout=DEADLINE) as client:
+                assert await client.group("a").read(Till.get(), timeout=DEADLINE) == 0
+    finally:
+        await cluster.stop()
+
+
+@pytest.mark.proof
+@story
+async def test_threads_get_a_direct_connection_to_a_learned_node(tmp_path: Path) -> None:
+    def work(address: str) -> None:
+        with paxos.connect_sync(address, password="secret", tls_ca=authority, timeout=DEADLINE) as client:
+            made: Any = client._thread._made
+            group, total, end = client.group("a"), 0, time.monotonic() + DEADLINE
+            for node in (2, 1):
+                client.admin.set_voters("a", [node], timeout=DEADLINE)
+                posts = 1
+                while posts:
+                    assert time.monotonic() < end
+                    with patch.object(made, "_post", wraps=made._post) as post:
+                        assert group.execute(Till.add(), timeout=DEADLINE) == (total := total + 1)
+                        assert group.read(Till.get(), timeout=DEADLINE) == total
+                    posts = post.call_count
+        assert not made.direct.sockets()
+
+    cluster, authority = Cluster(tmp_path, Till, 2, limits={}), certificate(tmp_path / "tls")[0]
+    try:
+        await asyncio.to_thread(work, (await two_nodes(cluster, tls=tmp_path / "tls"))[0])
+    finally:
+        await cluster.stop()
