@@ -23,7 +23,7 @@ from paxos.status import BackupInfo
 
 T = TypeVar("T")
 
-VERSION: Final = 6
+VERSION: Final = 7
 MAGIC: Final = b"PXBACKUP"
 #: The body of the last record.
 END: Final = b"end"

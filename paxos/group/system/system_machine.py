@@ -28,7 +28,7 @@ from paxos.machine.replicated import emit_into, report_writes_to
 from paxos.machine.statemachine import RESERVED, SnapshotReader, SnapshotWriter, StateMachine, read_exactly, unwrapped
 
 #: The version of the snapshot.
-VERSION: Final = 11
+VERSION: Final = 12
 _VERSION: Final = struct.Struct("<I")
 _COUNT: Final = struct.Struct("<I")
 _SKIPPED: Final = struct.Struct("<QIIQ")  # instance, index, checksum, instance of the record
