@@ -62,6 +62,7 @@ from paxos.node.cluster.dropped_files import DroppedFiles
 from paxos.node.cluster.groups import Groups, TableChanges
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.cluster.leader_scores import Scores
+from paxos.node.cluster.learners import Learners
 from paxos.node.cluster.moved_groups import MovedGroups
 from paxos.node.hangs import Hangs
 from paxos.node.platform import Platform
@@ -98,7 +99,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     moves = MovedGroups(
         engine, table, files, lambda group: backlog is None or backlog.of(group.id).restorable >= group.engine.chosen()
     )
-    groups = Groups(engine, running, table, changes, builder, versions, files, moves)
+    groups = Groups(engine, running, table, changes, builder, versions, files, moves, Learners(table, running))
     address = platform.addresses.get(engine.node_id)  # a simulated node has none
     site = Site(options.zone or (parse_address(address)[0].lower() if address else ""), options.priority == 0)
     cluster = ClusterRuntime(

@@ -170,6 +170,7 @@ class Stage:
         patch.setattr(session, "Database", _Calls())
         patch.setattr(write_lock, "Database", _Calls())
         patch.setattr(session, "_LOCATE", SimpleNamespace(data=("locate",), method=SimpleNamespace(result=bytes)))
+        patch.setattr(session, "stay_at_node", lambda client: None)
         patch.setattr(paxos, "connect_sync", lambda at, **options: self.clients.append((at, options)) or self)
 
     # -- for the test

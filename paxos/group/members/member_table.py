@@ -25,6 +25,8 @@ Role = Literal["voter", "learner", "observer", "leaving"]
 
 ROLES: Final[tuple[Role, ...]] = ("voter", "learner", "observer", "leaving")
 VOTER, LEARNER, OBSERVER, LEAVING = range(4)
+#: No node has this id.
+NO_NODE: Final = 0xFFFF_FFFF
 
 #: A change of the voters is in force after this many instances (rule 7).
 ALPHA: Final = 64

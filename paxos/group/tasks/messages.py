@@ -249,6 +249,14 @@ class MemberTable(Message, frozen=True):
     table: Data  # encoded as in the log
 
 
+class AskPromotion(Message, frozen=True):
+    """From a learner of a named group to its voters, through the first group (rule 83)."""
+
+    group: U32
+    caught_up: bool  # whether the sender has applied the log
+    broken: bool  # whether its state machine has failed, or hangs
+
+
 # -- versions and leaderships: node/
 
 
@@ -442,12 +450,12 @@ ALL: Final = (
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes, Appointed, AskDelays, Delays,
     RoomLeft, ArchiveNews, LatestChecksums, AskConversions, ConversionReply,
-    AskHosting, Hosting, LeadsElsewhere,
+    AskHosting, Hosting, LeadsElsewhere, AskPromotion,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them even while a method of its state machines hangs.
 WITHOUT_STATE: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskCopy, CopyPart, AskMembers, MemberTable, AskFacts, Facts,
-    ArchiveNews, LatestChecksums, AskHosting, Hosting,
+    ArchiveNews, LatestChecksums, AskHosting, Hosting, AskPromotion,
 )  # fmt: skip
 _DECODER: Final = msgspec.msgpack.Decoder(functools.reduce(operator.or_, ALL))
 

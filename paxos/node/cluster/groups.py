@@ -22,6 +22,7 @@ from paxos.logger import logger
 from paxos.native.engine._node_engine import NodeEngine
 from paxos.node.cluster.deploy.versions import Versions
 from paxos.node.cluster.dropped_files import DroppedFiles
+from paxos.node.cluster.learners import Learners
 from paxos.node.cluster.moved_groups import MovedGroups
 from paxos.status import GroupInfo
 
@@ -66,6 +67,7 @@ class Groups:
         versions: Versions,
         files: DroppedFiles,
         moves: MovedGroups,
+        learners: Learners,
     ) -> None:
         self._engine = engine
         #: The groups that run on this node, by id.
@@ -79,6 +81,7 @@ class Groups:
         self._versions = versions
         self._files = files
         self._moves = moves
+        self._learners = learners
         self._following = False  # whether a change has left the queue, but is not carried out yet
         self._restores = 0  # the number of restores of the first group that this object has handled
         # The groups in a checkpoint that are not started yet. Meanwhile, the engine votes in them.
@@ -210,6 +213,7 @@ class Groups:
         with self._lock:
             self.running[group.id], self.appliers[group.id] = group, group.applier
         self._moves.admit(group)
+        self._learners.admit(group)
 
     def _follow_own_membership(self, change: StateChange) -> None:
         """Stops all groups after this node has been removed or replaced. Such a node never hears of a drop or a re-creation."""
@@ -247,6 +251,7 @@ class Groups:
             del self.running[group.id], self.appliers[group.id]
         self._versions.timestamps.forget(group)
         group.close(gone)
+        self._learners.forget(group)
         self._moves.stop_asking(group)
         if (marked := group.applier.marked) is not None:
             self._files.wait_for(group.id, marked)

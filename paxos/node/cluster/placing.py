@@ -169,7 +169,8 @@ class Placer:
                 return ended
             self._check_cluster()
         raise OutcomeUnknown(
-            f"no group has finished its move in time. The moves that have begun go on: {group_waits_for(infos[0], voters)}"
+            f"no group has finished its move in time. The moves that have begun go on. Group {infos[0].name!r}: "
+            f"{group_waits_for(infos[0], voters)}. `paxos status` says what to do. Then rebalance again"
         )
 
     def _row(self, move: GroupMove) -> GroupRow | None:

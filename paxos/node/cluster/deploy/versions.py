@@ -24,7 +24,7 @@ from paxos.errors import (
     listed,
 )
 from paxos.group.group import GroupRuntime
-from paxos.group.members.member_table import node_names
+from paxos.group.members.member_table import NO_NODE, node_names
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.records import EMPTY, Incarnation, Knows, Raise
 from paxos.group.tasks.completion import NOBODY, Completion, nanoseconds
@@ -45,8 +45,6 @@ AGAIN: Final = 0.5
 PAUSE: Final = 0.05
 #: An upgrade waits at most this many ns for members that have just started, or that apply slowly.
 MAX_WAIT: Final = 5 * 10**9
-#: No node has this id.
-NO_NODE: Final = 0xFFFF_FFFF
 
 
 class Versions:
