@@ -159,6 +159,21 @@ def test_a_returning_node_votes_only_with_a_checkpoint(history: str) -> None:
     play(story, nodes=3, log_budget=1 << 26, tuning=paxos.Tuning(log_hold=1000))
 
 
+def test_a_replica_that_abstains_has_no_timers() -> None:
+    async def story(sim: Moving) -> None:
+        await sim.begin(1, 2, 3)
+        await sim.at(1, "shop").propose(b"1")
+        engine = next(side.engine for side in map(sim.side, (1, 2)) if not side.leads())
+        leader = engine.status().leader_id
+        engine.abstain(True)
+        await sim.sleep(5)
+        assert leader
+        assert engine.status().leader_id == leader, "only a timer tells it that the leader is silent"
+        engine.abstain(False)
+
+    play(story, nodes=3)
+
+
 def test_a_group_moves_onward_while_its_old_node_is_down() -> None:
     async def story(sim: Moving) -> None:
         await sim.begin(1, 2, 3)
