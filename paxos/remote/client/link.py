@@ -468,6 +468,11 @@ class ClientLink:
     def _end_late(self, wire: Wire, call: Call, thin: bool) -> None:
         kind = OutcomeUnknown if call.changes else NotAvailable
         self._leave(wire)  # the machine may be dead. Leave first, because the completion may retry at once
+        if self.routes and wire.received_at < (since := self.loop.time() - max(call.timeout, _DIAL)):
+            # A whole zone may be gone. Connect anew to each silent node, or each of them would cost a call its timeout.
+            for other in self.wires().values():
+                if other.received_at < since:
+                    self._leave(other)
         why = _THIN if thin else f"has not answered within {call.timeout:g} s"
         call.end(kind(f"the node at {wire.address} {why}"))
 
@@ -721,7 +726,7 @@ class Wire(asyncio.BufferedProtocol):
         self.left = False  # whether the connection takes no new calls
         self.heard_at = -math.inf  # the time of the last result of a call that follows another one
         self.moved_at = -math.inf  # the time of the last sign of life, or of the last part of an incomplete reply
-        self._received_at = -math.inf  # the time of the last byte
+        self.received_at = -math.inf  # the time of the last byte
         self.round_trip = 0.0
         self.open = False
         self.cluster: str | None = None  # the signature that the node has named; empty if it has no cluster yet
@@ -753,7 +758,7 @@ class Wire(asyncio.BufferedProtocol):
         if call.watches or call.follows:  # an answer to any follow-up call shows that the node works
             until = max(self.moved_at, self.heard_at if call.follows else -math.inf) + call.timeout
         else:
-            until = min(self._received_at + call.timeout, call.until + call.more)
+            until = min(self.received_at + call.timeout, call.until + call.more)
         return now >= max(until, call.until) + call.hold + GRACE + self.round_trip
 
     def send(self, call: Call, timeout: float) -> None:
@@ -797,7 +802,7 @@ class Wire(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         self._parser.feed(self._buffer, 0, nbytes)
-        self._received_at = self.link.loop.time()
+        self.received_at = self.link.loop.time()
         while self.open and (reply := self._reply()) is not False:
             if type(reply) is list and 2 <= len(reply) <= 3:
                 call = self.calls.pop(reply[0], None)
@@ -809,7 +814,7 @@ class Wire(asyncio.BufferedProtocol):
                     self.link.named(self, Identity.of(reply[1]))
             elif type(reply) is int:  # see paxos.remote.server.life_signs
                 if reply == 0:
-                    self.moved_at = self._received_at
+                    self.moved_at = self.received_at
                 elif reply in self.calls:
                     self.calls[reply].more = 0.0
             elif isinstance(reply, AccessDenied | Overloaded):  # the node ends the connection
@@ -819,7 +824,7 @@ class Wire(asyncio.BufferedProtocol):
             else:
                 self.end(f"this is not a node that was opened with serve=; its answer is {reply!r:.200}")
         if self._parser.has_data():
-            self.moved_at = self._received_at
+            self.moved_at = self.received_at
         if self.left and not self.calls:
             self.end()
 

@@ -161,6 +161,25 @@ def test_a_busy_client_finds_the_leader_and_outlives_its_given_node() -> None:
     simulate(main, nodes=5)
 
 
+@pytest.mark.proof
+def test_nodes_that_fall_silent_together_cost_one_timeout() -> None:
+    async def main(cluster: SimCluster[Any]) -> None:
+        client, groups = await cluster.connect(1), []
+        for node in 4, 5:
+            group = await client.create_group(f"at {node}", kind="till", voters=[node])
+            await group.execute(Till.add())
+            await client.admin.set_voters(f"at {node}", [2, 3, node], timeout=60)
+            groups.append(group)
+        for node in 4, 5:
+            client._link.wires()[node].transport.silence()
+            await cluster.crash(node)
+        with pytest.raises(paxos.NotAvailable, match="has not answered"):
+            await groups[0].read(Till.get())
+        assert [await group.read(Till.get()) for group in reversed(groups)] == [1, 1]
+
+    simulate(main, nodes=5)
+
+
 def test_a_removed_node_does_not_hide_newer_groups() -> None:
     async def main(cluster: SimCluster[Any]) -> None:
         client, node = await cluster.connect(1, 2), cluster.node(2)
