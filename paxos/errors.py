@@ -297,6 +297,9 @@ def caught_damage() -> DamagedState | None:
 class NotHere(NotAvailable):
     """Other nodes serve the group. A client then looks for them."""
 
+    #: The end of the text, for callers in the process of the node. It would not help a client or the command line.
+    ADVICE = ". A client of paxos.connect() finds them by itself, except for SQL and for calls that concern one node"
+
 
 class ValueTooLarge(InvalidValue):
     """The value is larger than the option ``max_value`` allows."""

@@ -440,9 +440,9 @@ class FirstGroup(Group):
         :param kind: the state machine of the group: a name in ``kinds`` of :meth:`Node.open`. All nodes that will hold the
             group must know this kind.
         :param voters: the nodes that hold the group, which pins it there. None: as many nodes as :meth:`Admin.set_replicas`
-            says, or else all voters of the cluster, including those added later. The cluster
-            maintains this number of voters, if it has enough nodes. If this node is not among them, the methods of the returned
-            group raise ``NotAvailable``, and name the right nodes. A client of :func:`connect` goes there by itself.
+            says, or else all voters of the cluster, including those added later. The cluster maintains this number of voters, if
+            it has enough nodes. If this node is not among them, the methods of the returned group raise ``NotAvailable``, and
+            name the right nodes. A client of :func:`connect` goes there by itself.
         :raises ConfigError: the name, the kind or the voters are not valid.
         :raises ChangeRefused: the group exists with another kind or is still being dropped, or some nodes do not know the kind.
         :raises OutcomeUnknown, NotAvailable: the group may or may not exist. Call this method again.

@@ -121,6 +121,8 @@ def test_each_command_works_or_names_the_nodes(
                 )
             if status if line in working else not (status and re.search(r"nodes \[2\]|\(node 2: ", said)):
                 wrong.append(f"{line} -> {status}: {said}")
+            if "paxos.connect" in said and line in naming:
+                wrong.append(f"{line} has advice for programs: {said}")
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(backup_list, "ARRIVES_WITHIN", DEADLINE)

@@ -393,8 +393,7 @@ class Groups:
             group, failed = self.running.get(row.id), self.failed.get(row.id)
         if not self.takes_calls(row):
             raise NotHere(
-                f"group {name!r} is not on this node, but on the nodes {list(row.hosts)}: call them. A client of "
-                "paxos.connect() finds them by itself, except for SQL and for calls that concern one node"
+                f"group {name!r} is not on this node, but on the nodes {list(row.hosts)}: call them{NotHere.ADVICE}"
             )
         if failed is not None:
             error = NotAvailable(

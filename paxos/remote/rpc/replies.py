@@ -173,7 +173,7 @@ class Raised(Exception):
 
 
 def _encode_error(error: BaseException) -> bytes:
-    name, text = type(error).__name__, error_text(error)
+    name, text = type(error).__name__, error_text(error).removesuffix(errors.NotHere.ADVICE)
     if _ERRORS.get(name) is not type(error) and type(error) is not Raised:
         name, text = PaxosError.__name__, f"the node has raised {error_repr(error)}"
     if isinstance(error, Overloaded) and error.expected_wait is not None:
