@@ -140,10 +140,11 @@ def _slow(slow: list[dict[str, str]], most: int | None) -> Iterator[str]:
 
 
 def _groups(told: dict[str, Any], most: int | None) -> Iterator[str]:
-    if not told["group_count"]:
+    replicas = f"; replicas: {told['replicas']}" if told.get("replicas") else ""
+    if not (told["group_count"] or replicas):
         return
     yield ""
-    yield f"groups besides the first one: {told['group_count']}, of which need attention: {told['attention']}"
+    yield f"groups besides the first one: {told['group_count']}, of which need attention: {told['attention']}{replicas}"
     rows = [
         (
             group["name"], str(group["leader"] or "none") if group["here"] else "ask a voter",

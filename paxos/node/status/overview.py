@@ -119,6 +119,7 @@ class Overview(Struct, frozen=True):
     slow: list[Problem]  #: the slow commands and calls of the last five minutes; they do not change the health
     cluster_id: str | None = None  #: None while the node has no cluster
     cluster_age: float | None = None  #: seconds since the cluster was formed, restored or recovered
+    replicas: int | None = None  #: the number of voters that a new group gets; None: all
 
 
 def take_overview(runtime: NodeRuntime, wait: float = WAIT, *, every_group: bool = False) -> Overview | None:
@@ -173,6 +174,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
         len(runtime.groups.table.rows), attention, groups if every_group else groups[:MOST_FACTS], _slow(facts),
         cluster_id=id_of(status.signature) if status.formed else None,
         cluster_age=age_of(status.signature) if status.formed else None,
+        replicas=runtime.groups.table.replicas or None,
     )  # fmt: skip
 
 
