@@ -18,7 +18,7 @@ from paxos import BackupInfo, PaxosError
 from paxos.cli.backup_list import list_
 from paxos.cli.backup_restore_group import bring_back, group_options
 from paxos.cli.config_option import app_of, setting
-from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
+from paxos.cli.files import advise_on_zones, exit_on_sigterm, refusing, showing_progress
 from paxos.cli.inspect_sources import cluster_id_option, running_cluster
 from paxos.cli.params import Commands, json_option, parse_cluster, parsed
 from paxos.cli.target import Target, at_option
@@ -169,7 +169,7 @@ def restore_(
     backups = [sys.stdin.buffer if file == "-" else file for file in files] or [setting("archive", "ARCHIVE or FILE")]
     with exit_on_sigterm(), refusing(), redirect_stdout(sys.stderr), showing_progress() as progress:
         made = restore(
-            *backups, to=to, nodes=list(cluster), copy=copy, before=before, group=group or "", cluster_id=cluster_id,
+            *backups, to=to, nodes=cluster, copy=copy, before=before, group=group or "", cluster_id=cluster_id,
             code=partial(app_of, required=False), accept_loss=accept_loss, progress=progress,
         )  # fmt: skip
     if as_json:
@@ -201,3 +201,4 @@ def restore_(
         f"  paxos run {'copy' if copy else 'node'}.toml --node-id ID --cluster {addresses} --path DIRECTORY\n"
         "On several machines, the nodes need the setting secret or tls. No backup has their files: `paxos certs` makes new ones."
     )
+    advise_on_zones(made.placed)

@@ -64,3 +64,9 @@ def exit_on_sigterm() -> Iterator[None]:
     finally:
         for each, handler in before.items():
             signal.signal(each, handler)
+
+
+def advise_on_zones(placed: int) -> None:
+    """Prints advice for a new cluster, if it has ``placed`` groups on only some of its nodes."""
+    if placed:
+        click.echo("Only the new nodes know their zones. When all of them run, use: paxos member rebalance")

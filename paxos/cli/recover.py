@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from paxos.cli.files import refusing, showing_progress
+from paxos.cli.files import advise_on_zones, refusing, showing_progress
 from paxos.cli.params import parse_nodes, parsed
 from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, id_of, make_cluster
 from paxos.offline.recovery.new_cluster import check_target
@@ -214,6 +214,7 @@ def command(
         elif made is not None:
             for line in _made(made, nodes):
                 click.echo(line)
+            advise_on_zones(made.placed)
         else:
             click.echo(
                 "\nNothing was changed or made. To make the new cluster, add --new-cluster --to DIR. DIR must be a new "

@@ -13,6 +13,7 @@ import paxos
 from commands import complaint, printed
 from nodes import DEADLINE, book
 from paxos.cli import main
+from paxos.offline.stopped_node import StoppedNode
 from user_machines import Account
 
 
@@ -45,6 +46,14 @@ def test_nothing_changes_before_the_plan_is_accepted(
         assert sorted(move["after"] for move in json.loads(capsys.readouterr().out)["moves"]) == [[1, 3], [2, 3]]
         assert sorted(group.voters for group in nodes[0].groups()) == [(1, 2, 3), (1, 3), (2, 3)]
         assert "replicas: 2; groups to move: 0" in printed(0, *command)
+        main(["status", "--at", "unix:1.sock"])  # a slow disk may make the cluster degraded
+        assert "; replicas: 2\n" in capsys.readouterr().out
+        nodes[2].admin.backup("saved")
+    new = "4=one:4,5=ONE:5,6=one:6,7=two:7"
+    said = printed(0, "backup", "restore", "saved", "--copy", "--cluster", new, "--to", "new")
+    assert "paxos member rebalance" in said
+    with StoppedNode("new/7") as alone:
+        assert len(alone.groups()) == 3
 
 
 @pytest.mark.parametrize("wrong", ["0", "-1", "three"])

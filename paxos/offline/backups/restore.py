@@ -12,7 +12,7 @@ import shutil
 import struct
 import tempfile
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from functools import partial
@@ -65,7 +65,7 @@ def verify_backup(backup: Backup, progress: Progress = silent) -> BackupInfo:
 def restore(
     *backups: Backup | ArchivePlace,
     to: str | os.PathLike[str],
-    nodes: Sequence[int],
+    nodes: Sequence[int] | Mapping[int, str],
     copy: bool,
     before: Moment | None = None,
     group: str = "",
@@ -79,6 +79,7 @@ def restore(
     A backup is a path, or a stream that is read to its end. From several backups of one cluster, each group gets its newest
     state. The directory ``to`` appears only after the new cluster is complete and verified. May be called on any thread.
 
+    :param nodes: the ids of the new nodes, or their addresses by id. The addresses keep the majority of a group off one host.
     :param copy: False: the new cluster replaces the old one, whose clients move to it. True: no client moves to it, and its
         groups are paused until :meth:`paxos.Admin.resume`.
     :param before: for an archive: a past time with a zone, or an instance of ``group``, at whose time all other groups end.
@@ -93,7 +94,7 @@ def restore(
     """
     if not backups:
         raise ConfigError("no backup was named: name a file that `paxos backup create` has written")
-    target = free_target(to, nodes, filter(has_log, Path(os.path.realpath(to)).parents))
+    target = free_target(to, list(nodes), filter(has_log, Path(os.path.realpath(to)).parents))
     room = f"The restore needs {len(nodes) + 1} times the size of the backup, and a segment of the log for each node"
     with ExitStack() as stack:
         catalog, readers = None, []

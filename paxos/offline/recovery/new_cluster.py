@@ -17,9 +17,9 @@ import json
 import os
 import shutil
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -88,6 +88,7 @@ RECORDS: Final = 256
 NOTHING: Final = Value(0, 0, b"")
 
 Incarnations = dict[int, tuple[int, int]]
+NewNodes = Sequence[int] | Mapping[int, str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +108,8 @@ class NewCluster:
     """From an archive: the time of the last write, in ns since 1970."""
     code: dict[str, dict[int, str]] = field(default_factory=dict)
     """From an archive: the checksums of the code that the nodes need, by kind and version."""
+    placed: int = 0
+    """The number of groups that are on only some nodes. Their nodes were chosen without the new settings ``zone``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -342,7 +345,7 @@ def _write_report(recovery: Recovery, made: NewCluster, folder: Path, target: Pa
 
 
 def renewed_groups(
-    origin: Origin, incarnations: Incarnations, epoch: int
+    origin: Origin, incarnations: Incarnations, epoch: int, addresses: Mapping[int, str]
 ) -> tuple[list[bytes], GroupTable, list[tuple[GroupRow, SalvagedGroup]]]:
     """Gives each group a new id, new members and an epoch from ``epoch`` on, in the table of groups.
 
@@ -366,6 +369,8 @@ def renewed_groups(
         add(KnownKinds(node, kinds, *table.sites.get(node, Site())))  # each node reports its own after its start
     cluster = MembershipTable(rows=tuple(Row(node, VOTER) for node in sorted(incarnations)))
     placement = table.placement()
+    # The old zones may be out of date, and only the new nodes know theirs. But nodes on one machine always fail together.
+    machines = replace(placement, zones={node: at.rpartition(":")[0].lower() for node, at in addresses.items()})
     for row in old:
         add(DropGroup(row.name))
     for row in old:
@@ -373,7 +378,11 @@ def renewed_groups(
             hosts = cluster.voters
             if not row.everywhere:
                 hosts = placement.choose(row.name, row.wanted, hosts, keep=row.hosts)
-                placement.load.update(hosts.difference(row.hosts))
+                placement.load.subtract(row.hosts)
+                if machines.fatal_zone(hosts, cluster.voters, len(hosts)):
+                    pinned = row.hosts if row.pinned else ()
+                    hosts = machines.choose(row.name, row.wanted, cluster.voters, keep=pinned, prefer=row.hosts)
+                placement.load.update(hosts)
             members = [(node, incarnation_text(*incarnations[node])) for node in sorted(hosts)]
             make = partial(RestoreGroup, start=row.start, restoring=False) if row.start else CreateGroup
             new = add(
@@ -417,10 +426,11 @@ class ClusterMaker:
     the group's log.
     """
 
-    def __init__(self, origin: Origin, folder: Path, nodes: Sequence[int], progress: Progress) -> None:
+    def __init__(self, origin: Origin, folder: Path, nodes: NewNodes, progress: Progress) -> None:
         self.origin = origin
         self.folder = folder
         self.nodes = sorted(nodes)
+        self.addresses = nodes if isinstance(nodes, Mapping) else {}
         self.progress = progress
         self.signature = new_signature()
         self.incarnations: Incarnations = {}
@@ -442,7 +452,7 @@ class ClusterMaker:
             self.incarnations = {node: (log.incarnation_hi, log.incarnation_lo) for node, log in logs.items()}
             before = self.origin.table.newest
             epoch = epoch_at(time.time_ns())
-            records, table, groups = renewed_groups(self.origin, self.incarnations, epoch)
+            records, table, groups = renewed_groups(self.origin, self.incarnations, epoch, self.addresses)
             parent = "" if self.origin.copy else self.origin.signature
             raised = [NewEpoch(epoch, parent, self.origin.copy, self.signature.hex()).encode()]
             recovered = self.origin.first
@@ -471,6 +481,7 @@ class ClusterMaker:
         return NewCluster(
             self.signature.hex(), {node: str(target / str(node)) for node in self.nodes}, first.end, first.chain,
             origin.lost_groups, origin.cut_short, origin.time, origin.code,
+            placed=sum(len(row.hosts) < len(self.nodes) for row, _ in groups),
         )  # fmt: skip
 
     def _membership(self) -> bytes:

@@ -268,9 +268,30 @@ async def test_a_restore_to_fewer_nodes_keeps_zones_pins_and_replicas(sim: Zoned
     sim.table.snapshot(saved := io.BytesIO())
     (old := GroupTable()).restore(io.BytesIO(saved.getvalue()))
     origin = Mock(table=old, groups=old.rows, first=Mock(end=1000))
-    _, table, _ = renewed_groups(origin, {node: (node, node) for node in (1, 2, 3, 4)}, 1)
+    _, table, _ = renewed_groups(origin, {node: (node, node) for node in (1, 2, 3, 4)}, 1, {})
     assert all({2, 3} < {*row.voters} for row in table.rows.values())
     assert ([row.name for row in table.rows.values() if row.pinned], table.replicas) == (["mine"], 3)
+
+
+@zoned("abcabc")
+async def test_a_restore_puts_no_majority_on_one_host(sim: Zoned) -> None:
+    def restored(first: int, hosts: str) -> list[tuple[int, ...]]:
+        addresses = {node: f"{host}:{node}" for node, host in enumerate(hosts, first)}
+        _, table, _ = renewed_groups(origin, {node: (node, node) for node in addresses}, 1, addresses)
+        return [row.hosts for row in table.rows.values()]
+
+    await sim.admin.set_replicas(3)
+    await sim.node(1).create_group("mine", kind="account", voters=[1, 2, 3])
+    await sim.make(5)
+    sim.table.snapshot(saved := io.BytesIO())
+    (old := GroupTable()).restore(io.BytesIO(saved.getvalue()))
+    origin = Mock(table=old, groups=old.rows, first=Mock(end=1000))
+    for hosts in "abcabc", "uvwxyz", "xxxxxx":
+        assert restored(1, hosts) == [row.hosts for row in old.rows.values()]
+    (pinned, *others), renamed = restored(1, "xxyyzz"), restored(11, "xxyyzz")
+    assert pinned == (1, 2, 3)
+    assert all(len({(node - 1) // 2 for node in voters}) == 3 for voters in others + renamed)
+    assert {*Counter(node for voters in renamed for node in voters).values()} == {3}
 
 
 def test_databases_and_the_redis_service_need_all_nodes() -> None:
