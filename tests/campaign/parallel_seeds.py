@@ -82,7 +82,7 @@ def _undisturbed() -> Iterator[None]:
 def local(plan: Plan, first: int, end: int, jobs: int) -> Iterator[Lot]:
     """Runs the seeds in ``jobs`` processes, and yields the result of each lot as soon as it is complete.
 
-    If the caller closes the generator early, the generator still waits for the lots that are already running.
+    If the generator ends early, it kills the workers, because their lots may take minutes.
     """
     todo = lots(first, end)
     if jobs == 1:
@@ -90,9 +90,10 @@ def local(plan: Plan, first: int, end: int, jobs: int) -> Iterator[Lot]:
             yield play(plan, seeds)
         return
     context = multiprocessing.get_context("forkserver")
-    pool = ProcessPoolExecutor(jobs, mp_context=context, initializer=_quiet_worker)
+    with _undisturbed():
+        pool = ProcessPoolExecutor(jobs, mp_context=context, initializer=_quiet_worker)
+    waiting: set[Future[Lot]] = set()
     try:
-        waiting: set[Future[Lot]] = set()
         left = iter(todo)
         while True:
             # Submit only a few lots in advance, so that the generator can end early.
@@ -105,7 +106,9 @@ def local(plan: Plan, first: int, end: int, jobs: int) -> Iterator[Lot]:
             for future in done:
                 yield future.result()
     finally:
-        pool.shutdown(wait=True, cancel_futures=True)
+        for worker in [*pool._processes.values()] if waiting else ():
+            worker.kill()
+        pool.shutdown()
 
 
 def _reach(address: str) -> None:

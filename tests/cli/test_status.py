@@ -108,13 +108,14 @@ def test_the_whole_screen(monkeypatch: pytest.MonkeyPatch) -> None:
         (1, True, True, 1 + 2 * day, 0.5, 7, 60), (2, True, True, 1, None, None, 59), (3, True, True, 7201, 0, 0, 120, 4),
         (4, False, True, 1 + status.SOON), (5, False, False, None),
         role="voter", address="", incarnation="", replaces=None, release="1", lag=6, leads=8, disk_free=3 << 29,
-        limits=None, links=None,
+        limits=None, links=None, zone="",
     )  # fmt: skip
     members[0]["links"] = rows("to round_trip queued", (2, 0.4, 3072), (3, None, 0))
     members[0]["limits"] = rows(
         limit, ("keys", "", 2, 50), ("groups", "", 10, 101), ("database-bytes", "", 3 << 20, 1 << 30)
     )
     members[1] |= {"limits": rows(limit, ("keys", "a", 100, 1000)), "address": "b:1", "incarnation": "0123456789"}
+    members[1]["zone"] = "b"  # the default needs no column
     told = {
         "health": "degraded", "node_id": 1, "leader": 2, "cluster_id": "c1", "cluster_age": 2 * day - 1, "members": members,
         "problems": rows("text advice", ("it is bad", "Mend it")), "waiting": ["for node 3"], "group_count": 9, "attention": 4,

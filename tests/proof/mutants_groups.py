@@ -683,4 +683,12 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "False",
         hunt="test node/cluster/test_placing.py::test_a_rebalancing_undoes_no_choice_of_an_operator",
     ),
+    Mutant(
+        "votes-before-applying",
+        "83: a learner replaces a voter as soon as it has the log",
+        "node/cluster/learners.py:_grant",
+        "message.caught_up or",
+        "True or",
+        hunt="test node/cluster/test_learners.py::test_the_old_voter_serves_until_the_new_one_has_the_state",
+    ),
 )

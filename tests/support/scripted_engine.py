@@ -85,7 +85,10 @@ class Script(StubEngine):
 
     def files(self) -> Any:
         """The data directory is empty."""
-        return Mock(names=list)
+        return Mock(names=list, part=lambda prefix: self.files())
+
+    def promote_only(self, node: int) -> None:
+        """This engine promotes nobody."""
 
     def allow_leading(self, may_lead: bool) -> None:
         self.may_lead.append(may_lead)

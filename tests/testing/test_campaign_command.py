@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
 import signal
@@ -150,7 +149,7 @@ def test_ctrl_c_stops_a_campaign_with_a_partial_report() -> None:
         "--seeds",
         "0:1000000",
         "--minutes",
-        "0.05",
+        "600",  # no seed ends by itself
         "--jobs",
         "2",
         "--json",
@@ -159,8 +158,7 @@ def test_ctrl_c_stops_a_campaign_with_a_partial_report() -> None:
         command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, cwd=TOP / "tests", start_new_session=True
     )
     try:
-        # The worker processes exist, so the campaign is running.
-        while not _children(child.pid):
+        while not any(_children(int(server)) for server in _children(child.pid)):  # the fork server has a worker
             assert child.poll() is None
         child.send_signal(signal.SIGINT)
         out, err = child.communicate(timeout=60)
@@ -169,8 +167,7 @@ def test_ctrl_c_stops_a_campaign_with_a_partial_report() -> None:
             os.killpg(child.pid, signal.SIGKILL)
     assert child.returncode == 130, err
     assert "Traceback" not in err
-    with contextlib.suppress(json.JSONDecodeError):  # it may have been too early for a report
-        assert json.loads(out)["stopped"]
+    assert json.loads(out)["stopped"]
 
 
 @pytest.mark.parametrize("threads", [0, 1])

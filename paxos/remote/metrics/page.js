@@ -97,6 +97,7 @@ function draw(facts) {
       m.node_id === facts.leader ? make("b", {}, m.role === "voter" ? "leader" : `${m.role}, leader`) : m.role,
       m.replaces === null ? "" : `, for node ${m.replaces}`),
     "Address": (m) => m.address || NONE,
+    "Zone": (m) => m.zone || NONE,
     "Data directory": (m) => m.incarnation.slice(0, 8) || "not joined yet",
     "Release": (m) => m.release ?? NONE,
     "Lag": (m) => known(m.lag, number),

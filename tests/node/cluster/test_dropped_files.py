@@ -15,7 +15,7 @@ from virtual_time import VirtualTime
 
 def test_only_the_files_of_dropped_groups_go_also_after_errors_and_late_writes(tmp_path: Path) -> None:
     """Rule 41. Group 3 is newer than the table, as after a start from an old checkpoint of the first group."""
-    table, time, engine = GroupTable(), VirtualTime(), Mock()
+    table, time, engine = GroupTable(), VirtualTime(), Mock(group_ids=list)
     made = [CreateGroup(name, "kind", [(1, "01" * 16)], True) for name in "ab"]
     for record in (KnownKinds(1, ("kind",)), *made, DropGroup("a")):
         table.change(0, record)

@@ -62,7 +62,7 @@ def mock_group(row: GroupRow) -> Any:
     side.checkpoints.start_if_due.return_value = True
     side.checkpoints.under_way = False
     side.checkpoints.unapplied.size = 0
-    side.members.now.members = ()
+    side.members.now.members = side.members.now.learners = ()
     side.agreed.keys = KeyTable()
     side.agreed.times.time = side.agreed.times.wall = 0
     side.members.read.return_value = (MembershipTable.decode(table((1, 0))), 5)

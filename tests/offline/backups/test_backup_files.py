@@ -84,7 +84,7 @@ HOSTILE = {
     "instance = 18446744073709551615": framed(bodies(instance=2**64 - 1)),
     "leadership = ": framed(bodies(members=membership_bytes(1, {1: (1, 1)}, leadership=2**64 - 1, settled=0))),
     "members are not valid": framed(bodies(members=b"short")),
-    "table of groups is not valid: Rec": framed(bodies(b'\3{"deep":' + b"[" * 500_000, **IN_TABLE)),
+    "table of groups is not valid: Rec": framed(bodies(TABLE[:1] + b'{"deep":' + b"[" * 500_000, **IN_TABLE)),
     "table of groups is not valid: Validation": framed(bodies(TABLE.replace(b":1", b":1.5"), **IN_TABLE)),
     "number of groups is wrong": framed(bodies(TABLE.replace(b":1", b":9999999999"), **IN_TABLE)),
 }

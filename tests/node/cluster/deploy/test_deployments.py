@@ -1030,6 +1030,20 @@ def test_after_a_stop_the_old_code_serves_the_other_groups_despite_a_permission(
         assert bank.status().version == 1
 
 
+def test_a_stop_just_before_the_close_is_recorded(
+    release: Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """On a busy node, the failure uses up the turn, and the close may come before the next one."""
+    old, path = release(0, STOPS), tmp_path / "node"
+    with opened(path, old, "bank") as (node, bank):
+        bank.execute(old.deposit(7), timeout=DEADLINE)
+        notice = (versions := node._runtime.cluster.versions).notice
+        monkeypatch.setattr(versions, "notice", lambda group: group.error or notice(group))
+        with pytest.raises(paxos.PaxosError, match="AssertionError"):
+            bank.execute(old.spoil(), timeout=DEADLINE)
+    assert "acknowledged writes stay" in accept(path)
+
+
 def test_a_start_with_the_old_code_takes_the_permission_back(release: Release, tmp_path: Path) -> None:
     old = release()
     for _ in range(2):
