@@ -58,6 +58,7 @@ def test_the_old_voter_serves_until_the_new_one_has_the_state() -> None:
 def test_a_broken_node_replaces_only_a_voter_that_is_down() -> None:
     async def story(sim: Failing) -> None:
         await sim.install(4, no_machine, Sum)
+        await sim.sleep(2)
         with pytest.raises(paxos.OutcomeUnknown, match="waiting for node 4"):
             await sim.node(1).admin.set_voters("shop", [1, 2, 4], timeout=8)
         await sim.crash(3)
@@ -69,6 +70,7 @@ def test_a_broken_node_replaces_only_a_voter_that_is_down() -> None:
 def test_a_broken_node_votes_in_a_group_on_all_nodes() -> None:
     async def story(sim: Failing) -> None:
         await sim.install(3, no_machine, Sum)
+        await sim.sleep(2)
         await sim.node(1).admin.set_voters("shop", None)
 
     play(story, Sum, [1, 2], 3)
