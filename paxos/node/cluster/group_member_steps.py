@@ -156,13 +156,13 @@ class MemberSteps:
     ) -> frozenset[int] | None:
         """Returns the desired voters of a group with selected hosts, or None if its hosts in the table must change first."""
         hosts = keep = frozenset(row.hosts)
-        unable = {node for node in staying if row.kind not in self._table.kinds.get(node, (row.kind,))}
-        unable |= self._down_since.keys()
+        lacking = {node for node in staying if row.kind not in self._table.kinds.get(node, (row.kind,))}
+        unable = lacking | self._down_since.keys()
         if len(members.voters & staying) < row.wanted:
             now = self._first.engine.now()
-            dead = {node for node, since in self._down_since.items() if now - since >= HOST_DOWN} - members.voters
+            dead = {node for node, since in self._down_since.items() if now - since >= HOST_DOWN}
             if staying - hosts - unable:
-                keep -= dead
+                keep -= (dead | lacking) - members.voters  # these would never get their votes (rule 83)
         if keep == hosts <= staying and len(hosts) >= min(row.wanted, len(staying)):
             return hosts
         successors = [self._table.leaving.get(node, 0) for node in hosts]

@@ -237,6 +237,21 @@ async def test_a_rebalancing_waits_for_the_end_of_a_deployment(sim: Zoned) -> No
         await sim.admin.rebalance()
 
 
+@zoned("abab")
+async def test_a_vacancy_goes_to_the_first_node_that_gets_the_kind(sim: Zoned) -> None:
+    """Node 4 has the better zone. But it lacks the kind, so it never gets its vote (rule 83)."""
+    sim.cluster.may_raise = (paxos.ConfigError,)
+    kinds = KINDS | {"new": Account}
+    for node in (1, 2):
+        await sim.deploy(node, kinds=kinds)
+    await sim.node(1).create_group("shop", kind="new", voters=[1, 2], timeout=30)
+    with pytest.raises(paxos.OutcomeUnknown, match="waiting for node 4"):
+        await sim.admin.remove(2, timeout=10)
+    await sim.deploy(3, kinds=kinds)
+    await sim.admin.remove(2, timeout=30)
+    assert sim.places() == {"shop": (1, 3)}
+
+
 @zoned("aabc", "b")
 async def test_the_status_warns_of_a_zone_that_the_first_group_needs(sim: Zoned) -> None:
     (warning,) = await sim.warnings()
