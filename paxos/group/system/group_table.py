@@ -181,6 +181,7 @@ class GroupTable:
         #: Rises with each record and each restore in this process. An unchanged revision means an unchanged table.
         self.revision = 0
         self._owned: Counter[str] = Counter()  # the number of groups, by owner
+        self._of_kind: Counter[str] = Counter()  # the number of groups, by kind
         self._load: Counter[int] = Counter()  # the number of groups that have selected each node
         self._dropped_epoch = 0  # the highest epoch of all dropped groups
         self._left = -1  # the last instance at which a node has left, or `replicas` has changed
@@ -191,7 +192,7 @@ class GroupTable:
 
     def has_groups(self, kind: str) -> bool:
         """Returns whether any group has this kind. The first group and its restored copies have the empty kind."""
-        return not kind or any(row.kind == kind for row in reversed(self.rows.values()))
+        return not kind or self._of_kind[kind] > 0
 
     def lacks_room(self, owner: str) -> str:
         """Returns why this owner may not create another group, or an empty string."""
@@ -328,6 +329,7 @@ class GroupTable:
         self.rows[row.id] = row
         self.names[name] = row.id
         self._owned[row.owner] += 1
+        self._of_kind[kind] += 1
         self._load.update(row.selected)
         self.next_id += 1  # last, so that `was_dropped` is right on other threads, too
         if self.listener is not None:
@@ -355,6 +357,7 @@ class GroupTable:
             return GroupAnswer(refusal=f"there is no group {name!r}")
         del self.rows[row.id], self.names[name]
         self._owned[row.owner] -= 1
+        self._of_kind[row.kind] -= 1
         self._load.subtract(row.selected)
         self.dropping.pop(row.id, None)
         self.restoring.pop(row.id, None)
@@ -466,6 +469,7 @@ class GroupTable:
         self.names = {row.name: row.id for row in saved.rows}
         self.restoring = {row.id: row.start for row in saved.rows if row.restoring}
         self._owned = Counter(row.owner for row in saved.rows)
+        self._of_kind = Counter(row.kind for row in saved.rows)
         self.dropping, self._dropped_epoch = dict.fromkeys(saved.dropping), saved.dropped_epoch
         self.kinds, self.leaving, self.versions = saved.kinds, saved.leaving, saved.versions
         self.joining, self.next_id, self._left = saved.joining, saved.next_id, saved.left

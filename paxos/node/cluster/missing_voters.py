@@ -66,10 +66,10 @@ class MissingVoters:
         found = {}
         for id_, row in self._table.rows.items():
             # A group that was given up still lists voters that have left the cluster.
-            count = Shortage(len(ids.intersection(row.voters)), everywhere if row.everywhere else row.wanted)
-            if count.present < count.wanted:
-                found[id_] = count
-                if id_ not in self.groups or count.present < self.groups[id_].present:
+            present, wanted = len(ids.intersection(row.voters)), everywhere if row.everywhere else row.wanted
+            if present < wanted:
+                found[id_] = Shortage(present, wanted)
+                if id_ not in self.groups or present < self.groups[id_].present:
                     self._since.setdefault(id_, now)
         self._since = {id_: since for id_, since in self._since.items() if id_ in found}
         self.groups = found

@@ -213,3 +213,14 @@ def test_each_user_leaves_groups_to_the_others_and_to_operators(monkeypatch: pyt
     assert [fill(owner) for owner in ("greedy", "second", "third", "")] == [1, 3, 1, 14]
     table.change(9, DropGroup("g1"))
     assert (fill("late"), fill("restored", creator=0)) == (0, 1)
+
+
+def test_a_kind_has_groups_until_the_last_is_dropped() -> None:
+    table = table_with("ledger", "queue")
+    for name in ("one", "one", "two"):
+        table.change(10, CreateGroup(name, "ledger", MEMBERS, True))
+    for each in (copy_of(table), table):
+        for name in ("one", "one", "two"):
+            assert (each.has_groups("ledger"), each.has_groups("queue")) == (True, False)
+            each.change(11, DropGroup(name))
+        assert not each.has_groups("ledger")
