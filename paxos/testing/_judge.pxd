@@ -76,7 +76,7 @@ cdef struct Judge:
     uint64_t sig_lo
     uint32_t changes                # version of the membership: the number of chosen changes that took effect
     uint32_t alpha                  # the alpha in the group's first log record
-    bint leases                     # true once the group has chosen a non-zero lease length
+    bint leases                     # true once the group has chosen a non-zero lease length; in group 0: once any group has
     Epoch *epochs                   # ranges of instances with their voters, in ascending order
     size_t epoch_count
     uint64_t ballots                # number of ballots with which nodes stood for election

@@ -616,6 +616,8 @@ cdef void reigned(Judge *j, uint64_t instance, const Value *value) noexcept nogi
     else:
         r.lease = body.number
         j.leases = j.leases or body.number != 0
+        if j.leases and j.group != 0:
+            j.main.leases = True
 
 
 cdef void judge_leadership(Judge *j, uint32_t index, uint32_t leader, uint64_t version, uint64_t lease) noexcept nogil:

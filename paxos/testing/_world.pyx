@@ -171,9 +171,10 @@ cdef void leases_check(World *w) noexcept nogil:
     """
     cdef uint32_t id
     cdef bint one = _check_lease(w, &w.judge)
-    for id in range(1, w.judge.other_count):
-        if w.judge.others[id] != NULL and w.judge.others[id].leases:
-            one = _check_lease(w, w.judge.others[id]) or one
+    if w.judge.leases:              # a walk over thousands of groups costs far more than the event
+        for id in range(1, w.judge.other_count):
+            if w.judge.others[id] != NULL and w.judge.others[id].leases:
+                one = _check_lease(w, w.judge.others[id]) or one
     if one:
         w.leased += 1
 

@@ -57,6 +57,18 @@ class Zoned(SimCluster):
     def table(self) -> GroupTable:
         return self.cluster.replicas[0].runtime.groups.table
 
+    def look_for_failures_every(self, seconds: float) -> None:
+        """By default, each iteration of the event loop looks at all groups. With 9,000 copies, that takes most of the time."""
+        due = self.now
+
+        def look_if_due() -> None:
+            nonlocal due
+            if self.now >= due:
+                due = self.now + seconds
+                self._raise_failure()
+
+        self.loop.on_iteration(look_if_due)
+
     async def make(self, count: int, prefix: str = "t") -> None:
         create = functools.partial(self.node(1).create_group, kind="account", timeout=60)
         await asyncio.gather(*(create(f"{prefix}{number}") for number in range(count)))
@@ -284,9 +296,10 @@ def test_databases_and_the_redis_service_need_all_nodes() -> None:
 
 @pytest.mark.proof
 @pytest.mark.nightly
-@pytest.mark.timeout(3600)
+@pytest.mark.timeout(1200)
 @zoned("abc" * 9, "abc", log_budget=64 << 20)
 async def test_30_nodes_with_3000_groups(sim: Zoned) -> None:
+    sim.look_for_failures_every(0.25)
     await sim.admin.set_replicas(3)
     for batch in range(30):
         await sim.make(100, f"t{batch}-")
