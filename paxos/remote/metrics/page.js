@@ -81,6 +81,7 @@ function draw(facts) {
   headline(facts.health, `The cluster is ${facts.health}`, [
     facts.leader ? `Node ${facts.leader} is the leader. ${handover}` : "There is no known leader.",
     facts.group_count && `The cluster has ${plural(facts.group_count, "named group")}.`,
+    facts.replicas && `A new group gets ${plural(facts.replicas, "voter")}.`,
     facts.cluster_id && `The cluster has the id ${facts.cluster_id}, and it was made ${duration(facts.cluster_age)} ago.`,
     `This is the view of node ${facts.node_id}.`,
     facts.age > 2 && `These facts are ${duration(facts.age)} old.`,
@@ -97,6 +98,7 @@ function draw(facts) {
       m.node_id === facts.leader ? make("b", {}, m.role === "voter" ? "leader" : `${m.role}, leader`) : m.role,
       m.replaces === null ? "" : `, for node ${m.replaces}`),
     "Address": (m) => m.address || NONE,
+    "Zone": (m) => m.zone || NONE,
     "Data directory": (m) => m.incarnation.slice(0, 8) || "not joined yet",
     "Release": (m) => m.release ?? NONE,
     "Lag": (m) => known(m.lag, number),
