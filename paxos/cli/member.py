@@ -26,7 +26,7 @@ from paxos.group.members.placement import RebalancePlan, tolerated_losses
 #: Seconds between two polls for the reasons why a change is still pending.
 ASK_EVERY: Final = 3.0
 #: Seconds for which a plan waits for nodes that join, and seconds after which a rebalancing says what its moves wait for.
-PLANNING, SLOW_MOVE = 30.0, 20.0
+PLANNING_SECONDS, SLOW_MOVE_SECONDS = 30.0, 20.0
 #: The number of moves that a plan lists before it asks.
 MOVES_SHOWN: Final = 30
 
@@ -265,7 +265,7 @@ async def _carry_out(client: Operator, plan: RebalancePlan, timeout: float) -> N
     async def step(**arguments: object) -> list[int]:
         nonlocal finished
         progress("moving groups", finished, len(plan.moves))
-        reasons = asyncio.create_task(_show_waiting(client, after=SLOW_MOVE))
+        reasons = asyncio.create_task(_show_waiting(client, after=SLOW_MOVE_SECONDS))
         try:
             ended: list[int] = await client.ask("MOVEGROUPS", timeout, **arguments)
         finally:
@@ -302,7 +302,9 @@ def rebalance(
     """
 
     async def show_plan(client: Operator) -> RebalancePlan:
-        plan: RebalancePlan = await client.ask("PLANMOVES", min(timeout, PLANNING), replicas=replicas, unpin=unpin)
+        plan: RebalancePlan = await client.ask(
+            "PLANMOVES", min(timeout, PLANNING_SECONDS), replicas=replicas, unpin=unpin
+        )
         lines = _plan_lines(plan, await client.groups(), await client.members(), None if dry_run else MOVES_SHOWN)
         click.echo("\n".join(lines), err=as_json)
         return plan

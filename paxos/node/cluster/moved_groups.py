@@ -22,9 +22,9 @@ from paxos.native.engine._node_engine import NodeEngine
 from paxos.native.log._python_files import Files
 from paxos.node.cluster.dropped_files import DroppedFiles
 
-#: Seconds between two attempts. The pause between the questions to the new voters grows up to ``LONGEST_PAUSE``.
-PAUSE: Final = 0.25
-LONGEST_PAUSE: Final = 10.0
+#: The pause between two attempts. Between the questions to the new voters, it grows up to the longest one.
+PAUSE_SECONDS: Final = 0.25
+LONGEST_PAUSE_SECONDS: Final = 10.0
 
 
 class MovedGroups:
@@ -80,14 +80,14 @@ class MovedGroups:
             self._abstain(group, has_left)
             if has_left:
                 question = AskOffer(number, needed := _position(group)[1])  # an idle voter makes a checkpoint for it
-                deadline = group.peers.deadline(min(number, LONGEST_PAUSE))  # a voter that is busy answers late
+                deadline = group.peers.deadline(min(number, LONGEST_PAUSE_SECONDS))  # a busy voter answers late
                 offers = await group.peers.ask(sorted(members.voters), question, Offer, deadline)
                 have = [offer for offer in offers.values() if offer.proven and offer.instance >= needed]
                 if 2 * len(have) > len(members.voters):
                     self._confirmed[group.id] = members.version, needed
                     return
             group.members.ask(row.voters[number % len(row.voters)])  # nobody tells a node that has left
-            await group.upkeep.sleep(min(number * PAUSE, LONGEST_PAUSE))
+            await group.upkeep.sleep(min(number * PAUSE_SECONDS, LONGEST_PAUSE_SECONDS))
 
     def _abstain(self, group: GroupRuntime, abstains: bool) -> None:
         if not (group.closed or group.state.differs or group.id in self._freed):
@@ -119,11 +119,11 @@ class MovedGroups:
         checkpoints = group.checkpoints
         while checkpoints.unapplied.end(checkpoints.newest) < (needed := max(group.engine.chosen(), 1)):
             group.fetcher.look_for(needed, urgent=True)
-            await group.upkeep.sleep(PAUSE)
+            await group.upkeep.sleep(PAUSE_SECONDS)
         self._unmarking.add(group.id)
         while (error := await group.upkeep.submit(partial(_unmark, group.engine.files())).error()) is not None:
             logger.error("this node cannot vote in group %r until it can remove a file: %s", group.name, error)
-            await group.upkeep.sleep(LONGEST_PAUSE)
+            await group.upkeep.sleep(LONGEST_PAUSE_SECONDS)
         self._unmarking.remove(group.id)
         del self._freed[group.id]
         self.stop_asking(group)

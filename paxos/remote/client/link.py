@@ -587,9 +587,8 @@ class ClientLink:
                                 wire.send(call, max(call.until - self.loop.time(), 0))
                         return
                     self._next = (self._next + 1) % len(self.addresses)
-                denied = self.failures.denied.issuperset(
-                    self.addresses
-                )  # every node refused the login, so do not retry
+                # If every node has refused the login, a retry cannot help.
+                denied = self.failures.denied.issuperset(self.addresses)
                 if denied or self._step_timeout:
                     waiting, self._waiting = self._waiting, {}
                     for call in waiting:
