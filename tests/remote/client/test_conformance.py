@@ -90,6 +90,8 @@ USUAL: dict[str, dict[str, Any]] = {
     "admin.promote": {"node_id": 9},
     "admin.move": {"node_id": 9, "address": "127.0.0.1:1"},
     "admin.set_voters": {"name": "kept", "voters": [1]},
+    "admin.set_replicas": {"replicas": None},
+    "admin.rebalance": {"unpin": ()},
     "admin.upgrade": {"kind": "bank"},
     "admin.rollback": {"drop": ()},
 }
@@ -271,13 +273,16 @@ async def use_cluster(script: Script, node: Any, peer: paxos.Node, path: Path) -
 
     away = await script.call(node, "create_group", "away", kind="bank", voters=range(2, 3))
     await expect(paxos.ChangeRefused, node, "create_group", "away", kind="plain")
-    await expect(paxos.NotAvailable, away, "status")
-    await expect(paxos.NotAvailable, await script.call(node, "group", "away"), "read", TOTAL)
+    # A node refuses with a private subclass. A client follows the group, and finds that node 2 serves no clients.
+    assert isinstance(await script.call(away, "status"), paxos.NotAvailable)
+    assert isinstance(await script.call(await script.call(node, "group", "away"), "read", TOTAL), paxos.NotAvailable)
     await expect(paxos.PaxosError, node, "admin.backup", io.BytesIO())
     assert list((await expect(paxos.BackupInfo, node, "admin.backup", io.BytesIO(), partial=True)).missing) == ["away"]
     assert [group.voters for group in await expect(list, node, "groups")] == [(1,), (2,)]
     assert (await expect(paxos.GroupInfo, node, "admin.set_voters", "away", {1})).voters == (1,)
     await expect(1, away, "execute", PAY)
+    await expect(None, node, "admin.set_replicas", 2)
+    await expect(["away"], node, "admin.rebalance", unpin=["away"])
 
     leaders, fresh = await script.call(away, "leaders"), await script.call(node, "create_group", "away", kind="bank")
     await script.reaches(leaders, bool)
