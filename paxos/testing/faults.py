@@ -546,6 +546,10 @@ class Faults:
                 return False
             snapshot, members = world.snapshot(index), replica.group.members.present().ids
             files = image_of(replica.folder.path)
+            # A node refuses a copy in which a group needs its vote, even if that group has grown or gone since.
+            groups = [side.members.present().voters for side in replica.sides.values()]
+            if any(replica.id in voters and len(voters) < 3 for voters in groups):
+                members = ()  # without witnesses, the fault is only a crash
 
             def go_back() -> None:
                 if replica.up and replica.id not in self.older:
