@@ -75,7 +75,7 @@ class Platform:
     """Whether the log and the checkpoints are on a simulated disk. ``directory`` may then be missing until it is needed."""
     strict: bool = False
     """Whether an unexpected exception is raised, and not only reported as an alarm."""
-    manager: type[CheckpointManager] = CheckpointManager
+    manager: Callable[..., CheckpointManager] = CheckpointManager
     scrub_pause: float = PAUSE
     restore_stride: int = STRIDE
     """Smaller in simulations, whose judge needs memory for each instance below an initial checkpoint."""

@@ -255,12 +255,10 @@ class _Manager(CheckpointManager):
     """A checkpoint manager for watched state machines. If a checkpoint fails with a Violation, the manager raises this
     error, so that the run fails. It also judges rule 80."""
 
-    _returned_at: int | None = None  # the watermark of a freed group, until it has a checkpoint again
-
-    @property
-    def _verified(self) -> dict[int, int]:
-        machine = next(each for each in self._state.by_id.values() if isinstance(each, Watched))
-        return machine.replica.cluster.verified.setdefault(self._engine.id, {})
+    def __init__(self, verified: dict[int, dict[int, int]], engine: GroupEngine, *others: Any) -> None:
+        self._verified = verified.setdefault(engine.id, {})
+        self._returned_at: int | None = None  # the watermark of a freed group, until it has a checkpoint again
+        super().__init__(engine, *others)
 
     def _note_verified(self) -> None:
         node = self._engine.node.node_id
@@ -452,7 +450,8 @@ class SimReplica:
             archive=None if archive is None else (archive, SimWorkers(threads, REQUEST_TAKES).run),
             engine=handle, background=threads, workers=SimWorkers(threads),
             wall_clock=lambda: EPOCH + cluster.now + self.skew, new_maker=new_maker, policy=cluster.policy,
-            directory=self.folder.path, addresses={}, simulated=True, strict=not self.copy, manager=_Manager,
+            directory=self.folder.path, addresses={}, simulated=True, strict=not self.copy,
+            manager=partial(_Manager, cluster.verified),
             scrub_pause=SCRUB_PAUSE, parts=cluster.parts, whole_after=WHOLE_AFTER[cluster.seed % len(WHOLE_AFTER)],
             restore_stride=SEED_STRIDE, call_clock=self.call_clock, call_slots=self.call_slots,
         )  # fmt: skip

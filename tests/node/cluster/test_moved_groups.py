@@ -120,6 +120,18 @@ def test_the_state_stays_until_a_majority_has_verified_checkpoints(lack: str) ->
     play(story, nodes=3)
 
 
+def test_a_group_returns_before_it_was_freed() -> None:
+    async def story(sim: Moving) -> None:
+        await sim.begin(1, 2)
+        sim.side(2).checkpoints.able = False
+        await sim.move(2)
+        await sim.until(lambda: sim.cluster.replicas[0].groups._moves.asking)
+        await sim.move(1)
+        assert await sim.total(1, "shop") == 100
+
+    play(story, nodes=2)
+
+
 def test_a_member_with_an_old_table_of_groups_deletes_nothing() -> None:
     async def story(sim: Moving) -> None:
         await sim.begin(1, 2, 3)

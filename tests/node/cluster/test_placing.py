@@ -228,6 +228,17 @@ async def test_pinned_groups_stay_until_they_are_unpinned(sim: Zoned) -> None:
     assert sim.spreads() == {"aabbc"}
 
 
+@zoned("abc")
+async def test_a_rebalancing_without_moves_still_unpins_and_sets_the_replicas(sim: Zoned) -> None:
+    await sim.make(1)
+    await sim.node(1).create_group("mine", kind="account", voters=[1, 2, 3])
+    await sim.admin.set_replicas(3)
+    assert await sim.admin.rebalance(unpin=["mine"]) == []
+    assert {(row.pinned, row.everywhere) for row in sim.table.rows.values()} == {(False, False)}
+    with pytest.raises(paxos.ConfigError, match="the cluster has 3 voters"):
+        await sim.admin._ask(sim.admin._node.verbs.plan_moves, 5, replicas=4, unpin=[])
+
+
 @zoned("abcd")
 async def test_a_rebalancing_undoes_no_choice_of_an_operator(sim: Zoned) -> None:
     await sim.make(AT_ONCE + 2)

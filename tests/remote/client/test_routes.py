@@ -8,7 +8,7 @@ import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
@@ -16,7 +16,9 @@ import paxos
 from kv_certificates import certificate
 from nodes import DEADLINE, Cluster, story
 from paxos.recipes import Effect, Lock, Outbox, run_outbox
+from paxos.remote.client.routes import Routes
 from paxos.remote.rpc.addresses import objection_to
+from paxos.remote.rpc.verbs import Place
 from paxos.testing import SimCluster
 from ports import free_port
 
@@ -292,3 +294,49 @@ async def test_threads_get_a_direct_connection_to_a_learned_node(tmp_path: Path)
         await asyncio.to_thread(work, (await two_nodes(cluster, tls=tmp_path / "tls"))[0])
     finally:
         await cluster.stop()
+
+
+GROUP: Any = Mock(wire_name="a")
+
+
+def scripted_link(given: str, place: Place, *connected: int) -> Any:
+    """Returns a link that was given the address of node 1, and can make no further connection."""
+    wires = {node: Mock(node_id=node, address=given, left=False) for node in (1, *connected)}
+    link = Mock(loop=asyncio.get_running_loop(), wire=wires[1], wires=wires.copy, addresses=[given], closed=False)
+    link.locate, link.reach, link.login.tls_ca = AsyncMock(return_value=place), AsyncMock(return_value=None), None
+    return link
+
+
+@pytest.mark.parametrize(("given", "everywhere", "node"), [("a:1", False, 2), ("a:1", True, 1), ("unix:s", False, 1)])
+@story
+async def test_a_client_leaves_its_node_only_to_spread_the_load(given: str, everywhere: bool, node: int) -> None:
+    link = scripted_link(given, Place([2, 1, 3], {}, everywhere), 2)
+    routes = Routes(link, False)
+    routes._search_soon(route := routes._route(GROUP))
+    await routes._searches[route]
+    link.loop = Mock(time=lambda: route.renew_at - 1)
+    assert routes.wire_of(GROUP, 1000) is link.wires()[node]
+    link.loop.call_soon_threadsafe.assert_not_called()
+    assert routes.avoid(GROUP, link.wire) == 3
+
+
+@story
+async def test_a_client_dials_only_new_and_safe_addresses() -> None:
+    addresses = {2: "127.0.0.1:1", 3: "10.0.0.3:1", 4: "127.0.0.1:4"}
+    link = scripted_link("127.0.0.1:1", Place([2, 3, 4, 5], addresses))
+    routes = Routes(link, False)
+    assert await routes._choose(routes._route(GROUP)) is None
+    link.reach.assert_called_once_with("127.0.0.1:4", 4)
+
+
+@story
+async def test_a_call_that_has_timed_out_is_not_sent_later() -> None:
+    link = scripted_link("a:1", Place())
+    link.wire, link.failures.denied = None, set()
+    routes, calls = Routes(link, False), [Mock(group=GROUP, until=until) for until in (1, 3)]
+    for call in calls:
+        routes.send(call, 1)
+    routes.end_late(2)
+    assert (routes.waiting(), [call.end.call_count for call in calls]) == (calls[1:], [1, 0])
+    assert not routes._is_denied(routes._route(GROUP))
+    await asyncio.wait(routes.end())
