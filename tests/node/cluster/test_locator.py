@@ -15,13 +15,14 @@ def answer(
     hangs: bool = False,
     arrives: bool = False,
     moved_to: str = "",
+    serve: str = "0.0.0.0:7201",
 ) -> Hosting:
     group = Mock(node_id=1, leads=lambda: leads, state=Mock(needs_checkpoint=False, hangs=hangs))
     groups = Mock(running={7: group}, is_arriving=lambda row: arrives, first=Mock(node_id=1))
     groups.table.rows = {7: Mock(everywhere=False, hosts=hosts)}
     groups.first.members.now = {1: Mock(address=moved_to)}
     locator = Locator(groups, Mock(), {1: "10.0.0.1:7101"})
-    locator.serve_at("0.0.0.0:7201")
+    locator.serve_at(serve)
     return locator._own(AskHosting(7))
 
 
@@ -33,3 +34,4 @@ def test_the_leader_comes_first_and_a_node_without_the_state_last() -> None:
 def test_a_node_that_serves_at_all_addresses_names_its_newest_host() -> None:
     assert answer().address == "10.0.0.1:7201"
     assert answer(moved_to="10.0.1.1:7101").address == "10.0.1.1:7201"
+    assert answer(serve="10.0.2.1:7201").address == "10.0.2.1:7201"

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -20,6 +20,7 @@ from nodes import DEADLINE, Cluster, run, until
 from paxos.cli import main
 from paxos.group.applying.fetcher import Fetcher
 from paxos.group.checkpoints.retention import Retention
+from paxos.node.cluster.moved_groups import MovedGroups
 from paxos.offline import Recovery
 from paxos.offline.stopped_node import StoppedNode
 from paxos.offline.verify import verify
@@ -126,7 +127,9 @@ def test_a_group_returns_before_it_was_freed() -> None:
         sim.side(2).checkpoints.able = False
         await sim.move(2)
         await sim.until(lambda: sim.cluster.replicas[0].groups._moves.asking)
+        (asking,) = sim.cluster.replicas[0].groups._moves.asking.values()
         await sim.move(1)
+        assert asking.done()
         assert await sim.total(1, "shop") == 100
 
     play(story, nodes=2)
@@ -336,3 +339,13 @@ def test_the_offline_tools_know_a_freed_group(tmp_path: Path, capsys: pytest.Cap
             assert [each.group for each in both.report.groups] == ["shop"]
 
     run(tmp_path, story, kinds={"sum": Sum})
+
+
+def test_a_freed_group_abstains_also_after_the_loss_of_the_log() -> None:
+    engine, group = Mock(group_ids=list), Mock(id=1)
+    engine.group(0).files.return_value = Mock(
+        names=lambda: ["g1-freed-2"], part=lambda _: Mock(names=lambda: ["freed-2"])
+    )
+    group.upkeep.start = lambda work: work.close()
+    MovedGroups(engine, Mock(), Mock(), bool).admit(group)
+    group.engine.abstain.assert_called_once_with(True)

@@ -235,6 +235,8 @@ async def test_a_rebalancing_without_moves_still_unpins_and_sets_the_replicas(si
     await sim.admin.set_replicas(3)
     assert await sim.admin.rebalance(unpin=["mine"]) == []
     assert {(row.pinned, row.everywhere) for row in sim.table.rows.values()} == {(False, False)}
+    plan = await sim.admin._ask(sim.admin._node.verbs.plan_moves, 5, replicas=0, unpin=[])
+    assert [move.after for move in plan.moves] == [(1, 2, 3)] * 2
     with pytest.raises(paxos.ConfigError, match="the cluster has 3 voters"):
         await sim.admin._ask(sim.admin._node.verbs.plan_moves, 5, replicas=4, unpin=[])
 

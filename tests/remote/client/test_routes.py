@@ -340,3 +340,19 @@ async def test_a_call_that_has_timed_out_is_not_sent_later() -> None:
     assert (routes.waiting(), [call.end.call_count for call in calls]) == (calls[1:], [1, 0])
     assert not routes._is_denied(routes._route(GROUP))
     await asyncio.wait(routes.end())
+
+
+@story
+async def test_the_nodes_take_turns_in_saying_where_a_group_is() -> None:
+    routes = Routes(scripted_link("a:1", Place(), 2), False)
+    assert await routes._choose(route := routes._route(GROUP)) is not await routes._choose(route)
+
+
+def test_a_call_fails_at_once_if_no_node_of_its_group_serves_clients() -> None:
+    async def main(cluster: SimCluster[Any]) -> None:
+        group = await (await cluster.connect(1)).create_group("a", kind="till", voters=[2])
+        cluster.cluster.replicas[1].runtime.cluster.locator.serve_at("")
+        with pytest.raises(paxos.NotAvailable, match="node 2"):
+            await asyncio.wait_for(group.read(Till.get(), timeout=60), 5)
+
+    simulate(main, nodes=2)
