@@ -43,6 +43,7 @@ def calls(node):
         "set_event_limit": lambda: admin.set_event_limit(1 << 20), "events": lambda: node.events().get(),
         "resign": admin.resign, "set_lease": lambda: admin.set_lease(1), "transfer": lambda: admin.transfer(2),
         "transfer_all": admin.transfer_all, "set_voters": lambda: admin.set_voters("a", [1]),
+        "set_replicas": lambda: admin.set_replicas(1), "rebalance": admin.rebalance,
         "backup": lambda: admin.backup("never written"), "open_backup": admin.open_backup,
     }
 
