@@ -1,4 +1,4 @@
-"""What nine nodes of ``paxos run`` give against three: calls, memory and room. Clients know only the first three nodes."""
+"""Compares nine nodes of ``paxos run`` with three: calls, memory and disk. Clients know only the first three nodes."""
 
 from __future__ import annotations
 
