@@ -116,7 +116,7 @@ cdef class CallPlan:
 
     cdef bytes head
     cdef str label
-    cdef bint stops_on_error
+    cdef bint stops_on_error, is_of_later_version
     cdef tuple wanted, shapes
     cdef readonly object method, names, run
 
@@ -124,6 +124,7 @@ cdef class CallPlan:
         self.head, self.method, self.wanted, self.names, self.shapes, self.run = head, method, wanted, names, shapes, run
         self.label = f"{method.owner.__name__}.{method.name}"
         self.stops_on_error = getattr(method.owner, "stop_on_error", False)
+        self.is_of_later_version = method.since > 1
 
 
 @cython.final
@@ -208,6 +209,8 @@ cdef class Decoder:
                         begun = command_timer.record(timed.label, count, begun)
                     timed, count = plan, 0
                 count += 1
+                if plan.is_of_later_version:
+                    plan.method.check_version(root.paxos.version)
                 values = self.arguments(plan, <bytes>call, False)
             except Malformed as error:
                 outcomes.append(refused(root, error))

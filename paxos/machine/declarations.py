@@ -19,13 +19,13 @@ from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.hints import annotations_of, choices_of
 from paxos.machine.codec.urls import check_urls
 from paxos.machine.deploy.steps import check_methods
-from paxos.machine.inspection import UNVERSIONED, known_versions, of_library
+from paxos.machine.inspection import of_library
 from paxos.machine.methods import CallDecoder, Declaration, Method, Signature
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables.declared import check_indexed_fields, check_tables, table_shape
 
-#: Attributes that configure a state machine.
-_SETTINGS: Final = frozenset({"own_thread", "commands_of", "emits", "own_packages"})
+#: Attributes that configure a state machine. They are not part of the state.
+SETTINGS: Final = frozenset({"own_thread", "commands_of", "emits", "own_packages"})
 
 
 class ClassRules:
@@ -35,8 +35,6 @@ class ClassRules:
         self.owner = owner
         #: Whether the state is in files. If so, the attributes are not part of the state.
         self.on_disk = getattr(owner, "open_files", StateMachine.open_files) is not StateMachine.open_files
-        #: The names in the class body that are not part of the state.
-        self.settings = _SETTINGS | ({"versions"} if known_versions(owner) != UNVERSIONED else set())
         check_methods(owner, on_disk=self.on_disk)
         check_tables(owner)
         declarations = _declarations(owner)
@@ -105,7 +103,7 @@ class ClassRules:
         for base in self.owner.__mro__:  # class Orders(Store[Order])
             for hint in [hint for generic in vars(base).get("__orig_bases__", ()) for hint in get_args(generic)]:
                 annotations.shape(hint, AnnotationSite(name, True))
-        hints = {each: hint for each, hint in description.fields.items() if each not in self.settings}
+        hints = {each: hint for each, hint in description.fields.items() if each not in SETTINGS}
         shapes = {each: table_shape if each in description.tables else Annotations.shape for each in hints}
         return hints, {
             each: shapes[each](annotations, hints[each], AnnotationSite(f"{name}.{each}", True)) for each in hints

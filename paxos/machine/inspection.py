@@ -26,14 +26,13 @@ def known_versions(factory: object) -> Span:
     Raises ConfigError if the versions are not valid.
     """
     if isinstance(factory, Mapping):
-        return max(map(known_versions, factory.values()), default=UNVERSIONED)
+        deciding = [*filter(numbers_itself, factory.values())] or factory.values()
+        return max(map(known_versions, deciding), default=UNVERSIONED)
     while isinstance(factory, functools.partial):
         factory = factory.func
     versions = getattr(factory, "versions", None)
     if getattr(factory, "commands_of", None) is not None and isinstance(factory, type):
-        # The cluster assigns version numbers to the user's typed classes, so read `versions` only from library base classes.
-        own = [vars(base)["versions"] for base in factory.__mro__ if of_library(base) and "versions" in vars(base)]
-        versions = max(own, default=None)
+        versions = getattr(factory, "_paxos_versions", None)  # the cluster itself numbers the user's typed code
     if versions is None or hasattr(versions, "__get__"):  # a method or property of this name has another purpose
         return UNVERSIONED
     if (
@@ -47,6 +46,13 @@ def known_versions(factory: object) -> Span:
             f"{name}.versions = {versions!r}: list all versions that the code knows, in order, as in (1, 2)"
         )
     return versions[0], versions[-1]
+
+
+def numbers_itself(kind: object) -> bool:
+    """Whether this is a class of bytes that has ``versions``, or may get them. The version of its group is then its own."""
+    if not isinstance(kind, type) or getattr(kind, "commands_of", None) is not None:
+        return False
+    return hasattr(kind, "versions") or not of_library(kind)
 
 
 def of_library(kind: type) -> bool:

@@ -23,7 +23,7 @@ from paxos.machine.codec.annotations import Annotations, AnnotationSite
 from paxos.machine.codec.call_codec import CallCodec
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.classes import is_immutable
-from paxos.machine.codec.errors import Malformed, Undeclared, Unknown, Unstorable
+from paxos.machine.codec.errors import Malformed, NotInForce, Undeclared, Unknown, Unstorable
 from paxos.machine.codec.hints import annotations_of, is_unpacked, signature_of
 from paxos.machine.codec.texts import brief, path_text, path_to, with_class
 from paxos.machine.tables._transaction import TRANSACTIONS
@@ -52,6 +52,8 @@ class Declaration:
         self.function = self.__wrapped__ = function
         self.in_transaction = in_transaction(function, is_query=self.is_query)
         self.raises = raises
+        #: For a command of a recipe: the first version of the recipes that has it. Otherwise 0.
+        self.since = 0
         self.__doc__ = function.__doc__
 
 
@@ -144,6 +146,7 @@ class Method:
     ) -> None:
         self.owner, self.name, self.what = owner, name, signature.what
         self.function, self.raises = declaration.function, (*declaration.raises, DuplicateKey)
+        self.since = declaration.since
         self._in_transaction = declaration.in_transaction
         self._declared = None if declaration.is_query else self.raises
         self.signature = signature
@@ -152,6 +155,11 @@ class Method:
         #: Decodes an outcome of this method. If the outcome is an exception, raises it.
         self.result = usual_reader(readers[0].decode_result, self._outcome)
         self._forms: dict[tuple[str, ...], _Form] = {}
+
+    def check_version(self, version: int) -> None:
+        """Raises NotInForce if this version of the recipes lacks the command, so all releases give one outcome (rule 84)."""
+        if version < self.since:
+            raise NotInForce(f"it needs version {self.since} of the recipes, but the group has version {version}")
 
     def _form(self, names: tuple[str, ...]) -> _Form:
         if names not in self._forms:
@@ -288,6 +296,8 @@ class CallDecoder(Decoder):
     def __init__(self, noun: str, methods: Mapping[str, Method], codec: CallCodec) -> None:
         super().__init__(codec.logged, codec)
         self.methods = methods
+        #: The first version of the recipes that has all these methods.
+        self.since = max((each.since for each in methods.values()), default=0)
         self._noun = noun
         self.codec = codec.logged
 

@@ -23,7 +23,7 @@ from paxos.machine.codec._checksum import ChecksumWalk
 from paxos.machine.codec._objects import attributes
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import describe
-from paxos.machine.codec.errors import Malformed, MissingResource, Unknown
+from paxos.machine.codec.errors import Malformed, MissingResource, NotInForce, Unknown
 from paxos.machine.codec.hints import annotated_names, signature_of
 from paxos.machine.codec.texts import brief
 from paxos.machine.commands import Command, Query, takes_calls_of
@@ -41,7 +41,7 @@ from paxos.machine.deploy.steps import CONVERT, REVERSE, Steps
 from paxos.machine.events import LONGEST_TOPIC, Record, Unfit, encoded, event_value, topic_bytes
 from paxos.machine.failed_calls import REPORTS
 from paxos.machine.hooks import check_attributes, check_hooks
-from paxos.machine.inspection import of_library
+from paxos.machine.inspection import NEWEST
 from paxos.machine.methods import Declaration, name_in
 from paxos.machine.state import StateSpec, next_piece, state_of, write_pieces
 from paxos.machine.statemachine import (
@@ -120,6 +120,10 @@ class Replicated(StateMachine):
     """The seconds after which a node interrupts a command or a query of a transactional class, or None for no limit. The command
     is undone, and fails with :exc:`CommandFailed`. The query raises TimeoutError. Frozen copies use the live value."""
 
+    # The versions of the rules of all recipes together (rule 84). CONTRIBUTING.md shows how to add one.
+    # Each typed class has them, because a user's release may add or remove a recipe.
+    _paxos_versions = (1,)
+
     if not TYPE_CHECKING:
         # A subclass may also be a pydantic model. Keep pydantic from mistaking its commands for unannotated fields.
         model_config = MappingProxyType({"ignored_types": (Declaration,)})
@@ -140,9 +144,7 @@ class Replicated(StateMachine):
         note_files(cls)
         check_hooks(cls, Replicated)
         check_tables(cls)
-        if isinstance(vars(cls).get("versions"), tuple | range) and not (
-            of_library(cls) or "versions" in annotated_names(cast("type", cls))
-        ):
+        if isinstance(vars(cls).get("versions"), tuple | range) and "versions" not in annotated_names(cls):
             raise TypeError(
                 f"{cls.__name__} needs no `versions`, because the cluster notices changed code by itself. Remove the line; see "
                 "docs/how-to/change-your-code.md"
@@ -744,16 +746,16 @@ def _fill(
 
 
 def _not_in_force(root: StateMachine, error: Exception, outcome: str) -> str:
-    if type(serving(root)) is not type(root):
+    if type(serving(root)) is not type(root) or isinstance(error, NotInForce):
         advice = "When all nodes have the new code, `paxos admin upgrade` or admin.upgrade() puts it in force"
     else:
         advice = "The caller may run the code of another version"
     return f"does not fit the code in force: {error}. {outcome}. {advice}"
 
 
-def refusal(root: StateMachine, kind: type, value: bytes) -> Exception | None:
-    """Returns the error for a value that the class in force does not accept, or None."""
-    if (error := _misfit(rules_of(kind), value)) is None:
+def refusal(root: StateMachine, kind: type, value: bytes, version: int) -> Exception | None:
+    """Returns the error for a value that the class in force does not accept in this version of the recipes, or None."""
+    if (error := _misfit(rules_of(kind), value, version)) is None:
         return None
     own = _misfit(rules_of(type(root)), value)
     if own is not None and not isinstance(own, Unknown):
@@ -765,19 +767,21 @@ def _no_command(name: str, value: bytes, error: Exception) -> InvalidValue:
     return InvalidValue(f"{value[:40]!r} is not a command of {name}: {error}. Make a command with {name}.method(...)")
 
 
-def misfits(kind: type, values: list[bytes]) -> set[int]:
-    """Returns the indexes of the commands that a class does not accept."""
+def misfits(kind: type, values: list[bytes], version: int = NEWEST) -> set[int]:
+    """Returns the indexes of the commands that a class does not accept in this version of the recipes."""
     rules = rules_of(kind)
     try:
         deque(map(rules.commands.decode, values), 0)  # usually all fit, and this needs no loop in Python
+        if rules.commands.since <= version:
+            return set()
     except (Malformed, MissingResource):
-        return {at for at, value in enumerate(values) if _misfit(rules, value) is not None}
-    return set()
+        pass
+    return {at for at, value in enumerate(values) if _misfit(rules, value, version) is not None}
 
 
-def _misfit(rules: ClassRules, value: bytes) -> Exception | None:
+def _misfit(rules: ClassRules, value: bytes, version: int = NEWEST) -> Exception | None:
     try:
-        rules.commands.decode(value)
+        rules.commands.decode(value)[0].method.check_version(version)
     except (Malformed, MissingResource) as error:
         return error
     return None

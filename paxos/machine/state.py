@@ -29,7 +29,7 @@ from paxos.machine.codec.errors import IN_THE_BODY, OR_TRANSIENT, Malformed, Und
 from paxos.machine.codec.hints import is_type, parsed, resolved
 from paxos.machine.codec.leaves import LEAVES
 from paxos.machine.codec.texts import exact, holder_of, path_to
-from paxos.machine.declarations import ClassRules, rules_of, subclasses, unnamed_subclasses
+from paxos.machine.declarations import SETTINGS, ClassRules, rules_of, subclasses, unnamed_subclasses
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 from paxos.machine.tables.stored import tables_in
 
@@ -79,7 +79,7 @@ class StateSpec:
             (base, name)
             for kind in (() if rules.on_disk else (owner, *self.stored.in_state))
             for base, name in _class_attributes(kind)
-            if kind is not owner or name not in rules.settings
+            if kind is not owner or name not in SETTINGS
         ]
 
     def class_values(self) -> tuple[object, ...]:

@@ -16,9 +16,20 @@ from paxos.machine.methods import Declaration
 from paxos.machine.tables.stored import copy_for
 
 K = TypeVar("K")
+D = TypeVar("D", bound=Declaration)
 
 #: Private names that several bases of a class may define without a conflict.
 _SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_items", "_paxos_timers", "_upgrade_items"})
+
+
+def since(version: int) -> Callable[[D], D]:
+    """Marks a command of a recipe with the first version that has it. A group refuses it until then (rule 84)."""
+
+    def mark(declaration: D) -> D:
+        declaration.since = version
+        return declaration
+
+    return mark
 
 
 class Recipe(Replicated):
@@ -29,6 +40,7 @@ class Recipe(Replicated):
     """
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
+        _check_versions(cls)
         _check_names(cls)
         super().__init_subclass__(**kwargs)
         # Recipe timers keep running while the class's timer pauses after an exception; see group/system/timers.py.
@@ -120,6 +132,15 @@ def _private_names(kind: type) -> set[str]:
     assigned = [name for each in methods for name, assigns in uses_of_self(each) if assigns]
     names = {*vars(kind), *annotated_names(kind), *assigned}
     return {name for name in names if name.startswith("_") and not name.startswith("__")} - _SHARED
+
+
+def _check_versions(kind: type[Recipe]) -> None:
+    """Raises TypeError if a command of a recipe has no version. A node of the previous release would refuse it alone."""
+    for name, each in vars(kind).items() if kind.__module__.startswith("paxos.recipes.") else ():
+        if isinstance(each, Declaration) and not each.is_query and each.since not in kind._paxos_versions:
+            raise TypeError(
+                f"{kind.__name__}.{name} needs @since(N), with a number of Replicated._paxos_versions; see CONTRIBUTING.md"
+            )
 
 
 def _check_names(kind: type) -> None:

@@ -24,7 +24,7 @@ from paxos import (
     query,
 )
 from paxos.machine.tables.stored import copy_for
-from paxos.recipes.base import Recipe, schedule
+from paxos.recipes.base import Recipe, schedule, since
 from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds, wait_limit
 from paxos.recipes.loop_or_thread import blocking, finish
 
@@ -100,6 +100,7 @@ class Dict(Recipe, Generic[V]):
         for key, (number, value) in self._entries.items():
             self._entries[key] = number, copy_for(self._entries, convert(value))
 
+    @since(1)
     @command
     def set(self, key: Key, value: Any, ttl: Seconds | None = None) -> None:
         """Stores a copy of a value, for ``ttl`` seconds or for ever. ``None`` deletes the key."""
@@ -116,6 +117,7 @@ class Dict(Recipe, Generic[V]):
         self.emit(_TOPIC + key, KeyChanged("set", self._newest, value if fits else None))
         self._expire(2)  # also expire keys here: an instance may add more keys than its `wake` removes
 
+    @since(1)
     @command
     def delete(self, key: Key) -> bool:
         """Deletes a key. Returns whether it had a value."""
@@ -123,6 +125,7 @@ class Dict(Recipe, Generic[V]):
             self._remove(key, "deleted")
         return lives
 
+    @since(1)
     @command
     def compare_and_set(self, key: Key, expected: Any, value: Any, ttl: Seconds | None = None) -> bool:
         """Calls :meth:`set` if the present value equals ``expected``, and returns whether it did. ``None`` means no value."""
@@ -134,6 +137,7 @@ class Dict(Recipe, Generic[V]):
             self.set(key, value, ttl)
         return same
 
+    @since(1)
     @command
     def touch(self, key: Key, ttl: Seconds | None) -> bool:
         """Sets a key to expire ``ttl`` seconds from now, or never. Returns whether the key has a value."""

@@ -17,7 +17,7 @@ from typing_extensions import TypeVar
 
 from paxos import Table, command, query
 from paxos.machine.tables.stored import copy_for
-from paxos.recipes.base import Recipe, schedule
+from paxos.recipes.base import Recipe, schedule, since
 
 T = TypeVar("T", default=Any)
 
@@ -146,6 +146,7 @@ class JobMachine(Recipe, Generic[T]):
 
     # -- the calls of workers
 
+    @since(1)
     @command
     def take_job(
         self,
@@ -185,6 +186,7 @@ class JobMachine(Recipe, Generic[T]):
         self._tidy(name)
         return found
 
+    @since(1)
     @command
     def void_ticket(self, name: Name, ticket: Ticket, unsure: bool) -> None:
         """Withdraws a request. Its job returns to the front of the queue, and the attempt does not count.
@@ -200,6 +202,7 @@ class JobMachine(Recipe, Generic[T]):
         if unsure:
             self._plan_job_timer((_TICKET, ticket), self.paxos.steady + TICKET_LIFETIME)
 
+    @since(1)
     @command
     def extend_job(self, ticket: Ticket, visibility: Visibility) -> bool:
         """Hides a job for ``visibility`` seconds from now. Returns False if the attempt of this ticket is over."""
@@ -207,6 +210,7 @@ class JobMachine(Recipe, Generic[T]):
             self._plan_job_timer(_timer_of(id_), self.paxos.steady + visibility)
         return id_ is not None
 
+    @since(1)
     @command
     def nack_job(
         self,
@@ -224,6 +228,7 @@ class JobMachine(Recipe, Generic[T]):
             self._fail(id_, delay, error)
         return id_ is not None
 
+    @since(1)
     @command
     def delete_job(self, name: Name, job: int) -> bool:
         """Deletes a job from a queue, whatever its state. Returns whether the job existed."""
@@ -235,6 +240,7 @@ class JobMachine(Recipe, Generic[T]):
             self._tidy(name)
         return found
 
+    @since(1)
     @command
     def retry_job(self, name: Name, job: int) -> bool:
         """Requeues a dead letter, and resets its attempt count. Returns False if the job is not a dead letter of this queue."""

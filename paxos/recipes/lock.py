@@ -37,7 +37,7 @@ from paxos import (
     command,
     query,
 )
-from paxos.recipes.base import Recipe, schedule
+from paxos.recipes.base import Recipe, schedule, since
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription, Handle, Seconds, check_options, is_number
 from paxos.recipes.loop_or_thread import finish, runner_for
 
@@ -125,6 +125,7 @@ class Lock(Recipe):
     _withdrawn_by_end: Table[tuple[float, bytes], None]
     _token: int = 0
 
+    @since(1)
     @command
     def acquire(self, name: Name, claim: ClaimId, lease: Seconds, wait: bool = False, number: int = 0) -> int | None:
         """Takes a lock for ``lease`` seconds from now. Returns its fencing token, or None if another claim holds the lock.
@@ -150,6 +151,7 @@ class Lock(Recipe):
         self._end_at(name, claim, self.paxos.steady + entry.lease if holds else None)
         return lock.token if holds else None
 
+    @since(1)
     @command
     def renew(self, name: Name, token: int) -> bool:
         """Restarts the holder's lease. Returns False if the token no longer holds the lock."""
@@ -159,6 +161,7 @@ class Lock(Recipe):
         self._end_at(name, claim, self.paxos.steady + self._lock_claims[name, claim].lease)
         return True
 
+    @since(1)
     @command
     def release(self, name: Name, claim: ClaimId, for_good: bool = False) -> int | None:
         """Ends a claim that holds a lock or waits for it. Returns the token that it has held until now, or None.

@@ -32,7 +32,7 @@ from paxos import (
 from paxos.errors import NotHere
 from paxos.machine.codec.hints import choices_of
 from paxos.machine.codec.texts import brief
-from paxos.recipes.base import named_classes
+from paxos.recipes.base import named_classes, since
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription
 from paxos.recipes.jobs import Counts, Job, JobMachine, JobReady
 from paxos.recipes.loop_or_thread import finish, runner_for
@@ -95,6 +95,7 @@ class Outbox(JobMachine[T]):
         """
         self._add_effect(item, delay)
 
+    @since(1)
     @command
     def _add_effect(self, item: Any, delay: float) -> None:
         """This is a command so that a query cannot call it: an effect added by a query would exist on one node only."""

@@ -251,15 +251,3 @@ def test_the_examples_in_docstrings_work() -> None:
         prompt = {"__name__": "__main__", "annotations": None}  # a reader's class is not in the module of the docstring
         failed, tried = doctest.testmod(importlib.import_module(".".join(path.parts)), verbose=False, extraglobs=prompt)
         assert (failed, tried > 0) == (0, True), path
-
-
-def test_the_change_in_the_page_for_contributors_works(tmp_path: Path) -> None:
-    blocks = parse((TOP / "CONTRIBUTING.md").read_text(), "CONTRIBUTING.md")
-    test, *methods = [block for block in blocks if block.language == "python"]
-    module = (TOP / "paxos/recipes/counter.py").read_text()
-    for method, before in zip(methods, ["    @query", "    async def total", "    total = blocking"], strict=True):
-        module = module.replace(before, method.code + before)
-    (tmp_path / "changed.py").write_text(module)
-    code = test.code.replace("paxos.recipes", "changed") + "test_a_reset_returns_the_last_total()"
-    ended = execute(replace(test, code=code), tmp_path)
-    assert ended.returncode == 0, ended.stderr

@@ -80,7 +80,7 @@ def _chunk(
     taking = group.agreed.typed.taking
     owner = taking.classes.get(machine)
     version = 0 if owner is None else taking.version
-    if owner is not None and (wrong := misfits(owner, values)):
+    if owner is not None and (wrong := misfits(owner, values, taking.number)):
         values = [b"" if at in wrong else value for at, value in enumerate(values)]
     digests = fingerprints(machine, owner, requests)
     if len(values) == 1:
@@ -148,13 +148,13 @@ class _KeyedBatch:
     def _take(self, indexes: Sequence[int], outcomes: list[object]) -> None:
         """Notes the outcomes of an attempt. A call stays open if a new version is in force and accepts its command."""
         group = self._call.group
-        machine = unwrapped(group.proposals.machines[self._machine])
+        machine, taking = unwrapped(group.proposals.machines[self._machine]), group.agreed.typed.taking
         for index, outcome in zip(indexes, outcomes, strict=True):
             if type(outcome) is not AnswerCode:
                 self._outcomes[index] = outcome
             elif outcome is not AnswerCode.OTHER_VERSION:
                 self.fail(index, _error(outcome, self._requests[index][0]))
-            elif error := refusal(machine, group.agreed.typed.taking.classes[self._machine], self._values[index]):
+            elif error := refusal(machine, taking.classes[self._machine], self._values[index], taking.number):
                 self.fail(index, error)
 
     def fail(self, index: int, error: BaseException) -> None:

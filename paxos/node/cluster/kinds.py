@@ -77,9 +77,11 @@ class Kinds:
             self.codes[kind] = BYTES
             return
         machines = make_machines(source)
+        self._made_classes[kind] = classes = [type(unwrapped(machine)) for machine in machines.values()]
+        if any(each.commands_of for each in classes):  # a user's function cannot name the versions of the recipes
+            self.versions[kind] = known_versions(dict(enumerate(classes)))
         self.check_versions(kind, self._factories[kind], machines)
         self.codes[kind], self._spare[kind] = code_of(machines), machines
-        self._made_classes[kind] = [type(unwrapped(machine)) for machine in machines.values()]
 
     def needs_all_nodes(self, kind: str) -> bool:
         """Whether programs expect the groups of a kind at their own node. Raises ConfigError if this node lacks the kind."""

@@ -145,7 +145,8 @@ class GroupRestore:
         own = agreed.typed.bound(agreed.in_force)
         if not agreed.typed.begun:
             return plan.version
-        if same := [number for number, version in bound.items() if version == own]:
+        # A new cluster begins with the newest rules of the recipes, which go on from each earlier state.
+        if same := [at for at, each in bound.items() if own and each.code == own.code and each.number >= own.number]:
             return same[-1]  # the state must not pass through a release that was rolled back
         if agreed.in_force <= plan.version and bound.get(agreed.in_force) == own:
             return agreed.in_force

@@ -77,6 +77,8 @@ class Taking(NamedTuple):
 
     version: int
     classes: Mapping[int, type]
+    number: int = 1
+    """See :attr:`Version.number`."""
 
 
 class Goal(NamedTuple):
@@ -420,7 +422,8 @@ class CodeInForce:
                 has_marks(each) and self._code.schema[id_][CONVERSIONS] for id_, each in self.machines.items()
             )
         found = {id_: each.kind for id_, each in choices.items() if each.kind is not None}
-        self.taking = Taking(version, {id_: found.get(id_, type(machine)) for id_, machine in self.machines.items()})
+        classes = {id_: found.get(id_, type(machine)) for id_, machine in self.machines.items()}
+        self.taking = Taking(version, classes, (self.bound(version) or Version("")).number)
 
     def needs_trial(self, goal: Goal) -> bool:
         """Whether the conversion to the next version may fail, or block writes for a long time."""

@@ -34,6 +34,7 @@ from paxos.machine.deploy.schema import (
     schema_of,
 )
 from paxos.machine.deploy.steps import Conversions
+from paxos.machine.inspection import numbers_itself
 from paxos.machine.replicated import new_object, state_in
 from paxos.machine.state import StateSpec
 from paxos.machine.statemachine import StateMachine
@@ -135,10 +136,16 @@ _codes: dict[object, LiveCode] = {}
 
 
 def code_of(machines: Mapping[int, StateMachine]) -> LiveCode:
-    """Returns the :class:`LiveCode` that describes these newly created state machines."""
+    """Returns the :class:`LiveCode` that describes these newly created state machines. Raises ConfigError."""
     states = {id_: state_in(machines[id_]) for id_ in sorted(machines) if machines[id_].commands_of is not None}
     if not states:
         return BYTES
+    recipes = [state.rules.owner for state in states.values() if state.rules.commands.since]
+    if recipes and (others := [*filter(numbers_itself, map(type, machines.values()))]):
+        raise ConfigError(
+            f"{recipes[0].__name__} has a recipe, and {others[0].__name__} takes bytes. Each needs versions of its own, but a "
+            "group has only one. Give one of them a kind of its own in kinds="
+        )
     if (code := _codes.get(key := tuple(states.items()))) is None:
         schema = {id_: dict(schema_of(state)) for id_, state in states.items()}
         text = msgspec.json.encode([(id_, identity(each)) for id_, each in schema.items()])
@@ -165,7 +172,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     code: str
     """The name of its :class:`LiveCode`."""
     number: int = 1
-    """``self.paxos.version``, for the classes that number their own rules: state machines of bytes, and those of the library."""
+    """``self.paxos.version``: the version of the recipes (rule 84), or of a state machine of bytes in the same group."""
 
 
 class Release(msgspec.Struct, frozen=True):

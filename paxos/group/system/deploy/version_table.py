@@ -31,7 +31,10 @@ class VersionTable:
         self.entries, self.kinds, self.schemas = entries, kinds, schemas
 
     def add_entry(self, entry: Knows) -> None:
-        """Replaces the entry of a member."""
+        """Replaces the entry of a member. A typed kind that is new to the cluster may begin with the newest rules."""
+        for kind in sorted(entry.codes.keys() - {FIRST, *self.kinds}):
+            if entry.spans[kind][1] > 1 and not any(kind in each.spans for each in self.entries.values()):
+                self.kinds = self.kinds | {kind: entry.spans[kind][1]}
         self.entries = {**self.entries, entry.node: replace(entry, texts={})}
         self._keep_texts(entry.texts)
 
@@ -145,16 +148,18 @@ class VersionTable:
     def begin_kind(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int], creator: int = 0) -> None:
         """Call this before a group is created for a kind that has no groups. ``others`` are all nodes that know the kind.
 
-        The kind has no old state, so it begins with the highest version that its nodes know. This method cannot refuse the group,
+        The kind has no old state, so it begins with the newest code that its nodes have. This method cannot refuse the group,
         because tools replay the table of groups without version entries. So ``creator`` must check :meth:`first_conflict` first.
         """
-        members = self._founders(voters, others, creator)
-        version = self.possible(members, kind).get(kind)
+        members, now = self._founders(voters, others, creator), self.rules_of(kind)
+        version, spans = self.possible(members, kind).get(kind), self.spans(kind, members)
         if creator and kind not in self.schemas.bound and (code := next(iter(self.offers(kind, members).values()), "")):
-            # A member without an entry is assumed to know only version 1, which the creator may no longer support.
-            lowest = self.spans(kind, members).get(creator, UNVERSIONED)[0]
-            version = Version(code, max(lowest, min(high for _, high in self.spans(kind, members).values())))
-        if version is not None:
+            version = Version(code, min(high for _, high in spans.values()))
+        if version is not None and version.code:
+            # Only an upgrade may end the way back to the previous release of the library (rule 84).
+            # But the creator may no longer support the number in force.
+            version = Version(version.code, max(spans.get(creator, UNVERSIONED)[0], min(version.number, now.number)))
+        if version is not None and version != now:
             self._note_release(kind, version.code)
             self.raise_to(kind, version)
 

@@ -172,12 +172,15 @@ class Versions:
         return self.in_use(self.schemas.lacking)
 
     def deployed(self) -> list[str]:
-        """Returns the kinds with groups for which this node has newer code or rules than those in force."""
+        """Returns the kinds with groups for which this node has newer code or rules than those in force.
+
+        Newer rules of recipes do not count, because operators let a release of the library run for days before its upgrade.
+        """
         rules = {kind: self._first.agreed.versions.rules_of(kind) for kind in self.known}
         return self.in_use(
             kind
             for kind, now in rules.items()
-            if now.number < self.known[kind][1]
+            if (now.number < self.known[kind][1] and not now.code)
             or (now.code and self._entry.codes.get(kind) not in (now.code, "", None))
         )
 
@@ -233,6 +236,7 @@ class Versions:
             raise ConfigError(
                 f"group {group!r} was not made, because the kind {kind!r} has raised {error!r} on this node. Correct the kind"
             ) from error
+        self.known = self.known | self._kinds.versions
         self._entry = self.schemas.entry(self._first.node_id, self._incarnation, self.known)
         self._report_if_due()
 
@@ -436,14 +440,12 @@ class Versions:
             return self.held_back(self._all_kinds() if only is None else [only], self.reports(begun))
 
         def changed() -> list[int]:
-            """Returns the nodes whose version entries name code that they no longer run. That code must not be bound."""
-            now = {node: report.codes for node, report in self.reports(begun).items()} | {
-                self._entry.node: self._entry.codes
-            }
+            """Returns the nodes whose version entries name code or rules that they no longer have. Those must not be bound."""
+            now: dict[int, Knows | Report] = {**self.reports(begun), self._entry.node: self._entry}
             return sorted(
                 node
-                for node in now.keys() & agreed.versions.entries.keys()
-                if agreed.versions.entries[node].codes != now[node]
+                for node, entry in agreed.versions.entries.items()
+                if node in now and (entry.codes, entry.spans) != (now[node].codes, now[node].spans)
             )
 
         def may_resolve() -> bool:

@@ -19,7 +19,6 @@ from nodes import DEADLINE, Cluster, run, until
 from paxos.cli import main
 from paxos.machine.statemachine import make_machines
 from paxos.native.engine import formats
-from paxos.recipes import Lock
 from paxos.testing import SimCluster, simulate
 from support.alarm_causes import causes
 from support.failing import Sum
@@ -287,7 +286,7 @@ def test_a_typed_class_has_no_numbered_versions() -> None:
 
 
 def test_the_state_machines_of_a_group_name_the_same_versions() -> None:
-    make_machines({0: FeeSum, 1: Lock})
+    make_machines({0: FeeSum, 1: Bank})
     with pytest.raises(paxos.ConfigError, match="give FeeSum and Sum the same `versions`"):
         make_machines({0: FeeSum, 1: Sum})
 

@@ -1,0 +1,220 @@
+"""What the recipes of a release do: their interface, and their answers to many calls (rule 84).
+
+``record.py`` stores this for each release. A later build must give the same answers under the versions of that release.
+"""
+
+from __future__ import annotations
+
+import inspect
+import lzma
+import random
+import zlib
+from collections.abc import Callable, Iterator
+from decimal import Decimal
+from functools import cache
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+
+import paxos
+from paxos.machine.declarations import rules_of
+from paxos.machine.deploy.schema import identity, schema_of
+from paxos.machine.outcomes import compared
+from paxos.machine.replicated import emit_into, state_in, wake
+from paxos.recipes import Counter, Dict, Lock, Outbox, Queue
+from paxos.recipes.base import Recipe
+
+
+class Effects(Outbox[str | bytes | int]):
+    """A user's class. Change nothing here, because each release has recorded its checksum."""
+
+    @paxos.command
+    def order(self, item: Any, delay: float) -> None:
+        self.add_effect(item, delay=delay)
+
+
+RECIPES: dict[str, Any] = {"counter": Counter, "dict": Dict, "lock": Lock, "queue": Queue, "outbox": Effects}
+
+
+class Step(NamedTuple):
+    """One instance. ``call`` is an encoded command or query, or the name of a hook."""
+
+    steady: float
+    epoch: int
+    paused: bool
+    call: bytes
+
+    @property
+    def name(self) -> str:
+        return self.call.partition(b"(")[0].decode()
+
+
+def own_classes(kind: type) -> list[type]:
+    """Returns the library's recipe classes among a class and its bases."""
+    return [each for each in kind.__mro__ if issubclass(each, Recipe) and each.__module__.startswith("paxos.")]
+
+
+def methods_of(kind: type) -> Iterator[Any]:
+    """Yields the functions with which the recipes of a class apply values and answer queries."""
+    members = [getattr(each, "function", each) for own in own_classes(kind) for each in vars(own).values()]
+    return map(inspect.unwrap, filter(inspect.isfunction, members))
+
+
+def _constants(kind: type) -> set[str]:
+    """Returns the values of the constants that the methods read. Calls would not hit each limit exactly."""
+    values = [each.__globals__.get(name) for each in methods_of(kind) for name in each.__code__.co_names]
+    return {repr(value) for value in values if isinstance(value, int | float | str | bytes)}
+
+
+def interface(kind: Any, version: int) -> dict[str, Any]:
+    """Returns what another release and a user's subclass depend on, apart from the answers."""
+    schema = schema_of(state_in(kind()))
+    later = {f"command {name}" for name, each in rules_of(kind).commands.methods.items() if each.since > version}
+    names = {name for each in own_classes(kind) for name in (*vars(each), *inspect.get_annotations(each))}
+    return {
+        "checksums": [*identity(schema)],
+        "schema": {key: text for key, text in schema.items() if key.partition("/")[0] not in later},
+        "constants": sorted(_constants(kind)),
+        "names": sorted(name for name in names if not name.startswith(("_paxos_", "__"))),
+    }
+
+
+class Player:
+    """Runs steps on a recipe without a node."""
+
+    def __init__(self, kind: Any, version: int) -> None:
+        self.machine = kind()
+        self.machine.paxos.version = version
+        self._rules = rules_of(kind)
+        self._events: list[object] = []
+        emit_into(self.machine, lambda topic, data: self._events.append((topic, data)))
+
+    def play(self, step: Step) -> int:
+        """Returns a checksum of the outcome, the events, the state and the timer."""
+        machine, context, outcome = self.machine, self.machine.paxos, b""
+        context.instance += 1
+        context.steady, context.now, context.epoch, context.paused = step.steady, step.steady + 1e9, *step[1:3]
+        if step.call == b"wake":
+            wake(machine)
+        elif step.call == b"convert":
+            machine.upgrade_items(lambda item: item)
+            outcome = b"%d" % len([*machine._paxos_items()])
+        elif step.name in self._rules.queries.methods:
+            outcome = machine.read(step.call)
+        else:
+            try:
+                (outcome,) = machine.apply_batch(context.instance, [step.call])
+            except TypeError:  # an effect of an undeclared class; only a node turns this into an outcome
+                outcome = b"failed"
+        seen = repr((compared(outcome), self._events, machine.digest(), machine.wake_at()))
+        self._events.clear()
+        return zlib.crc32(seen.encode())
+
+
+#: Seconds between two steps. The sums are exact, so calls also arrive just at a deadline.
+_PAUSES = [0.0] * 24 + [1 / 64, 1 / 16, 1 / 8, 1 / 4] * 3 + [0.5, 1.0, 2.0, 5.0]
+_LARGEST = (1 << 63) - 1
+
+
+def _arguments(draw: random.Random, machine: Any, spread: int) -> dict[str, Callable[[], object]]:
+    """Returns how to draw each parameter, by its name. ``spread`` is the number of different keys, claims and tickets."""
+
+    def one_of(*values: object) -> Callable[[], object]:
+        return lambda: draw.choice(values)
+
+    def near(newest: str) -> Callable[[], object]:
+        return lambda: getattr(machine, newest) - draw.choice([0, 0, 1, 2, draw.randrange(spread)])
+
+    def key() -> str:
+        return f"k{draw.randrange(spread)}"
+
+    def ticket() -> str:
+        holders = [*machine._job_holders]
+        return draw.choice(holders) if holders and draw.random() < 0.4 else f"{draw.randrange(spread * 4):032}"
+
+    large = [bytes(size) for size in (16 << 10, (16 << 10) + 1, 300_000)]
+    value = one_of(*[None, 1, "one", "één", [1, {"a": 2.5}]] * 30, *large, Decimal("sNaN"))
+    flag = one_of(False, True)
+    return {
+        "name": one_of("a", "a", "b"), "amount": one_of(1, -1, 0, 7, _LARGEST, -_LARGEST, 1 << 255, 1 << 256),
+        "key": key, "after": one_of(None, "k1"), "prefix": one_of("", "k1"), "value": value, "expected": value, "item": value,
+        "newest": lambda: draw.choice([None, machine._newest - 1]), "ttl": one_of(None, None, 0.25, 2.0, 900.0),
+        "claim": lambda: b"%d" % draw.randrange(spread * 2), "lease": one_of(0.5, 4.0, 32.0), "token": near("_token"),
+        "wait": one_of(False, True, True), "number": one_of(0, 1, 2), "for_good": one_of(*[False] * 9, True),
+        "ticket": ticket, "visibility": one_of(0.25, 8.0), "attempts": one_of(None, 1, 1, 2), "unsure": flag, "spare": flag,
+        "delay": one_of(0, 0, 0, 0.25, 4.0), "error": one_of("", "failed"), "job": near("_newest_job"),
+        "limit": one_of(1, 1000), "items": flag,
+    }  # fmt: skip
+
+
+def _scenes(kind: Any) -> Iterator[tuple[float, Any]]:
+    """Yields what chance would hardly reach, as calls with the seconds before them."""
+    if issubclass(kind, Counter):
+        yield from ((0, kind.add("zero", amount)) for amount in (3, -3, _LARGEST, 1))
+    if issubclass(kind, Dict):
+        yield from [(0, kind.set("nan", 1)), (0, kind.compare_and_set("nan", Decimal("sNaN"), 2))]
+        yield from ((0, kind.set(f"page {number}", number, 1.0)) for number in range(110))
+        yield from [(0, kind.page("page")), (1, "wake")]
+    if issubclass(kind, Lock):  # a holder dies with more waiters than one `wake` asks
+        yield from ((0, kind.acquire("crowd", b"w%d" % number, 8.0, True)) for number in range(70))
+        yield from ((seconds, "wake") for seconds in (8, 0, 2, 0, 0))
+    if issubclass(kind, Queue):
+        for id_, ticket in enumerate(["x" * 32, "y" * 32, "z" * 32], 1):
+            yield from [
+                (0, kind.put("dead", bytes(300_000 * id_ + 100_000))),
+                (0, kind.take_job("dead", ticket, 1.0, 1, False)),
+            ]
+            yield 0, kind.nack_job(ticket, 0, "failed")
+        yield from [(0, kind.dead_jobs("dead", 3, False)), (0, kind.retry_job("dead", 2))]
+        yield from ((0, kind.delete_job("dead", id_)) for id_ in (1, 2, 3))
+
+
+def drawn(kind: Any, version: int) -> Iterator[tuple[Step, int]]:
+    """Yields steps with their checksums. Each phase prefers a few methods, so that queues and wait lists grow and shrink."""
+    draw, player, rules = random.Random(version), Player(kind, version), rules_of(kind)
+    methods = [each for each in (rules.commands.methods | rules.queries.methods).values() if each.name != "_carry"]
+    steady, epoch, paused = 0.0, 0, False
+
+    def play(call: Any) -> tuple[Step, int]:
+        step = Step(steady, epoch, paused, call.encode() if isinstance(call, str) else call.data)
+        return step, player.play(step)
+
+    for seconds, call in _scenes(kind):
+        steady += seconds
+        yield play(call)
+    for phase in range(3 * len(methods)):
+        arguments = _arguments(draw, player.machine, spread := draw.choice([2, 2, 5, 100]))
+        weights = [draw.choice([1, 1, 1, 20]) for _ in methods]
+        steady, epoch = steady + draw.choice([0, 0, 0, 599, 600, 3600]), epoch + (phase % 7 == 6)
+        pauses, paused = draw.choice([_PAUSES, _PAUSES, [0.0]]), phase % 9 == 8
+        for _ in range(60 + spread):
+            steady += draw.choice(pauses)
+            (method,) = draw.choices(methods, weights)
+            call = getattr(kind, method.name)(**{name: arguments[name]() for name in method.signature.parameters})
+            is_due = (due := player.machine.wake_at()) is not None and due <= steady and not paused
+            yield play("wake" if is_due and draw.random() < 0.5 else call)
+        yield play("convert")
+
+
+class Recording(NamedTuple):
+    """One recipe under one version."""
+
+    name: str
+    version: int
+    interface: dict[str, Any]
+    steps: list[tuple[Step, int]]
+
+
+def save(folder: Path) -> None:
+    recordings = [
+        Recording(name, version, interface(kind, version), [*drawn(kind, version)])
+        for name, kind in RECIPES.items()
+        for version in kind._paxos_versions
+    ]
+    (folder / "recipes.xz").write_bytes(lzma.compress(msgspec.msgpack.encode(recordings)))
+
+
+@cache
+def load(folder: Path) -> list[Recording]:
+    return msgspec.msgpack.decode(lzma.decompress((folder / "recipes.xz").read_bytes()), type=list[Recording])

@@ -1,0 +1,128 @@
+"""Under the versions of a release, the recipes do what that release did (rule 84).
+
+If a test here fails, your change would lose writes in a rolling upgrade. CONTRIBUTING.md shows how to put it behind a new version.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import sys
+import textwrap
+from collections.abc import Iterator
+from pathlib import Path
+from types import FrameType
+from typing import Any
+
+import pytest
+
+import paxos.recipes
+from next_release import next_counter
+from paxos.recipes.base import Recipe
+from promise.recipes import RECIPES, Player, drawn, interface, load, methods_of, own_classes
+
+RELEASES = sorted(Path(__file__).parent.glob("[0-9]*"))
+#: Only the code of a subclass reaches the statements that begin like this.
+OUT_OF_REACH = "return math.inf", "raise TypeError(f'upgrade_items got None"
+
+
+def differences(name: str, kind: Any) -> Iterator[str]:
+    """Yields how a class differs from the recordings of a recipe."""
+    for release, recorded in [
+        (release.name, each) for release in RELEASES for each in load(release) if each.name == name
+    ]:
+        then, now = recorded.interface, interface(kind, recorded.version)
+        if recorded.version not in kind._paxos_versions:
+            yield f"version {recorded.version} is gone, but the logs of {release} need it"
+        if now["checksums"] != then["checksums"]:
+            yield f"the checksums of the code differ from those of {release}, so its nodes would be refused"
+        for key in sorted({key for key, _ in now["schema"].items() ^ then["schema"].items()}):
+            yield f"`{key}` differs from {release}. Add a new command, with a new version"
+        for new in sorted({*now["names"]} - {*then["names"]}):
+            yield f"a user's subclass may have the name {new}. Begin it with _paxos_"
+        for value in sorted({*then["constants"]} - {*now["constants"]}):
+            yield f"the constant {value} of {release} is gone. Keep it for version {recorded.version}"
+        player = Player(kind, recorded.version)
+        for at, (step, checksum) in enumerate(recorded.steps):
+            if player.play(step) != checksum:
+                yield f"under version {recorded.version}, step {at} ({step.name}) has another effect than in {release}"
+                break
+
+
+def reached_lines() -> set[tuple[str, int]]:
+    """Returns the lines that the recordings reach, or drawn calls under a version that no release has."""
+    seen: set[tuple[str, int]] = set()
+    folder = str(Path(paxos.recipes.__file__).parent)
+
+    def note(frame: FrameType, event: str, _: object) -> Any:
+        if frame.f_code.co_filename.startswith(folder):
+            seen.add((frame.f_code.co_filename, frame.f_lineno))
+            return note
+
+    recordings, before = [each for release in RELEASES for each in load(release)], sys.gettrace()
+    sys.settrace(note)
+    try:
+        for recorded in recordings:
+            player = Player(RECIPES[recorded.name], recorded.version)
+            for step, _ in recorded.steps:
+                player.play(step)
+        for name, kind in RECIPES.items():
+            for version in {*kind._paxos_versions} - {each.version for each in recordings if each.name == name}:
+                list(drawn(kind, version))
+    finally:
+        sys.settrace(before)
+    return seen
+
+
+def statements(function: Any) -> Iterator[tuple[str, range]]:
+    """Yields each simple statement of a function, with its lines."""
+    lines, first = inspect.getsourcelines(function)
+    for node in ast.walk(ast.parse(textwrap.dedent("".join(lines)))):
+        is_text = isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
+        if isinstance(node, ast.stmt) and not (is_text or hasattr(node, "body")):
+            yield ast.unparse(node), range(first + node.lineno - 1, first + (node.end_lineno or 0))
+
+
+def test_each_recipe_has_its_calls() -> None:
+    public = [getattr(paxos.recipes, name) for name in paxos.recipes.__all__]
+    covered = {each for kind in RECIPES.values() for each in own_classes(kind)}
+    assert {each for each in public if isinstance(each, type) and issubclass(each, Recipe)} <= covered
+
+
+@pytest.mark.parametrize("name", RECIPES)
+def test_a_recipe_answers_the_calls_of_each_release_alike(name: str) -> None:
+    assert [*differences(name, RECIPES[name])] == []
+
+
+@pytest.mark.proof
+def test_the_calls_reach_each_statement() -> None:
+    """Otherwise a new branch could escape. Put it behind a new version, and let promise/recipes.py draw calls that reach it."""
+    seen = reached_lines()
+    missed = {
+        f"{function.__qualname__}: {text}"
+        for kind in RECIPES.values()
+        for function in methods_of(kind)
+        for text, lines in statements(function)
+        if not text.startswith(OUT_OF_REACH) and not any((function.__code__.co_filename, at) in seen for at in lines)
+    }
+    assert missed == set()
+
+
+def test_the_changes_of_the_guide_pass() -> None:
+    assert [*differences("counter", next_counter())] == []
+
+
+@pytest.mark.parametrize(
+    ("right", "wrong", "complaint"),
+    [
+        ("self.paxos.version >= 2", "True", r"step 3 (add) has another effect"),
+        ("@since(2)", "@since(1)", "`command _paxos_reset` differs"),
+        ("_paxos_reset", "reset", "may have the name reset"),
+        ("amount: int) -> int", "amount: int, times: int = 1) -> int", "`command add/parameter times` differs"),
+        ("    _totals: ", "    _paxos_more: Table[str, int]\n    _totals: ", "`attribute _paxos_more` differs"),
+        ("(1 << 63) - 1", "(1 << 63) - 2", "the constant 9223372036854775807"),
+        ("del self._totals[name]", "pass", "step 1 (add) has another effect"),
+    ],
+)
+def test_a_change_without_a_version_is_noticed(right: str, wrong: str, complaint: str) -> None:
+    assert complaint in "\n".join(differences("counter", next_counter((right, wrong))))

@@ -1,0 +1,178 @@
+"""Two releases of a recipe in one simulated cluster (rule 84). tests/promise/test_next_release.py has real processes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+import pytest
+
+import paxos
+from failing import Sum
+from next_release import TEST, next_counter
+from paxos.group.system.deploy.schemas import code_of
+from paxos.kv import KvStateMachine
+from paxos.machine.inspection import known_versions
+from paxos.node.cluster.deploy import deployment
+from paxos.node.cluster.deploy.versions import Versions
+from paxos.node.cluster.kinds import Kinds
+from paxos.recipes import Counter
+from paxos.sql import Database
+from paxos.testing import SimCluster
+
+NODES = 1, 2, 3
+LARGEST = (1 << 63) - 1
+Next = next_counter()
+both_kinds = pytest.mark.parametrize("kind", ["", "counter"])
+
+
+class Plain(paxos.Replicated):
+    @paxos.command
+    def nothing(self) -> None:
+        pass
+
+
+class Counters:
+    """A cluster whose counters are in the first group, or in the group "a" of a kind."""
+
+    def __init__(self, world: SimCluster, kind: str) -> None:
+        self.world, self.kind = world, kind
+
+    def at(self, node: int, name: str = "visits") -> Any:
+        return Next.on(self.world.node(node).group("a") if self.kind else self.world.node(node), name, timeout=30)
+
+    async def create(self) -> None:
+        if self.kind:
+            await self.world.node(1).create_group("a", kind=self.kind)
+
+    async def install(self, code: Any, *nodes: int) -> None:
+        for node in nodes:
+            await (self.world.deploy(node, kinds={self.kind: code}) if self.kind else self.world.deploy(node, code))
+
+    async def totals(self, name: str = "visits") -> set[int]:
+        return {await self.at(node, name).total() for node in NODES}
+
+    async def upgrade(self) -> None:
+        await self.world.node(1).admin.upgrade(timeout=30)
+
+
+def play(story: Callable[[Counters], Coroutine[Any, Any, None]], kind: str = "", code: Any = Counter) -> None:
+    alarms: list[paxos.Alarm] = []
+    with SimCluster(None if kind else code, kinds={kind: code} if kind else None, on_alarm=alarms.append) as world:
+        world.run(story(Counters(world, kind)))
+    assert alarms == []
+
+
+def test_the_test_of_the_guide_passes() -> None:
+    names = {"Counter": Next}
+    exec(TEST.replace("from paxos.recipes import Counter\n", ""), names)
+    names["test_a_reset_returns_the_last_total"]()
+
+
+@both_kinds
+def test_new_rules_wait_for_the_upgrade(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(deployment, "OVERDUE", 0)  # a release of the library may wait for days
+
+    async def story(counters: Counters) -> None:
+        await counters.create()
+        await counters.at(1).add(5)
+        for node in NODES:
+            await counters.install(Next, node)
+            for key in None, "reset":
+                with pytest.raises(paxos.VersionRefused, match=r"needs version 2 of the recipes.*paxos admin upgrade"):
+                    await counters.at(node).reset(key=key)
+            with pytest.raises(OverflowError):
+                await counters.at(node).add(LARGEST)
+            assert await counters.totals() == {5}
+        await asyncio.sleep(3)
+        await counters.upgrade()
+        assert await counters.at(2).reset(key="reset") == 5
+        assert [await counters.at(3).add(LARGEST) for _ in range(2)] == [LARGEST] * 2
+        await counters.install(Next, *NODES)  # the replay passes both versions
+        assert await counters.at(1).reset(key="reset") == 5
+        assert await counters.totals() == {LARGEST}
+
+    play(story, kind)
+
+
+@pytest.mark.parametrize("dropped", [False, True])
+def test_a_new_group_keeps_the_way_back(dropped: bool) -> None:
+    async def story(counters: Counters) -> None:
+        await (counters.create() if dropped else asyncio.sleep(3))
+        if dropped:
+            await counters.world.node(1).drop_group("a")
+        await counters.install(Next, *NODES)
+        await asyncio.sleep(3)
+        await counters.create()
+        await counters.at(1).add(5)
+        with pytest.raises(paxos.VersionRefused):
+            await counters.at(1).reset()
+        await counters.install(Counter, *NODES)
+        assert await counters.totals() == {5}
+
+    play(story, "counter")
+
+
+@both_kinds
+def test_a_new_cluster_begins_with_the_newest_rules(kind: str) -> None:
+    async def story(counters: Counters) -> None:
+        await counters.create()
+        assert await counters.at(1).reset() == 0
+
+    play(story, kind, Next)
+
+
+def test_an_upgrade_also_covers_a_kind_without_groups() -> None:
+    async def story(counters: Counters) -> None:
+        await asyncio.sleep(3)
+        await counters.install(Next, *NODES)
+        await counters.upgrade()
+        await counters.create()
+        assert await counters.at(1).reset() == 0
+
+    play(story, "counter")
+
+
+def test_a_node_that_went_back_holds_the_version_back_before_its_entry_is_chosen(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def story(counters: Counters) -> None:
+        await counters.at(1).add(5)
+        await counters.install(Next, *NODES)
+        await asyncio.sleep(3)
+        monkeypatch.setattr(Versions, "_must_report", lambda self: False)
+        await counters.install(Counter, 3)
+        assert await counters.totals() == {5}
+        with pytest.raises(paxos.VersionRefused, match=r"\[3\] have not reported"):
+            await counters.upgrade()
+        assert await counters.at(3).add(1) == 6
+
+    play(story)
+
+
+@pytest.mark.parametrize("slip", [("    @since(2)\n", ""), ("@since(2)", "@since(3)")])
+def test_a_command_without_a_known_version_is_refused(slip: tuple[str, str]) -> None:
+    with pytest.raises(TypeError, match=r"Counter._paxos_reset needs @since"):
+        next_counter(slip)
+
+
+def test_a_function_need_not_name_the_versions_of_its_recipes() -> None:
+    kinds = Kinds(None, {"counter": lambda: Next()})
+    kinds.learn_all()
+    assert kinds.versions == {"counter": (1, 2)}
+
+
+def test_a_class_without_a_recipe_knows_the_versions(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its frozen copy may have a recipe. But a class of bytes must not find its own next version in force."""
+    monkeypatch.setattr(paxos.Replicated, "_paxos_versions", (1, 2))
+    assert known_versions(Plain) == known_versions({0: Plain, 1: Database}) == (1, 2)
+    assert known_versions({0: Plain, 1: Sum}) == known_versions({0: Plain, 1: KvStateMachine}) == (1, 1)
+
+
+@pytest.mark.parametrize("other", [Sum, KvStateMachine])
+def test_a_recipe_shares_no_version_with_a_class_of_bytes(other: Any) -> None:
+    code_of({0: Plain(), 1: other()})
+    code_of({0: Counter(), 1: Database()})
+    with pytest.raises(paxos.ConfigError, match=f"Counter has a recipe, and {other.__name__} takes bytes"):
+        code_of({0: Counter(), 1: other()})
