@@ -159,6 +159,8 @@ def _scenes(kind: Any) -> Iterator[tuple[float, Any]]:
     if issubclass(kind, Lock):  # a holder dies with more waiters than one `wake` asks
         yield from ((0, kind.acquire("crowd", b"w%d" % number, 8.0, True)) for number in range(70))
         yield from ((seconds, "wake") for seconds in (8, 0, 2, 0, 0))
+        yield from ((0, kind.acquire("quick", claim, 64.0, True)) for claim in (b"a", b"b", b"c", b"d"))
+        yield from [(8, kind.release("quick", b"a")), (1 / 16, kind.release("quick", b"b"))]
     if issubclass(kind, Queue):
         for id_, ticket in enumerate(["x" * 32, "y" * 32, "z" * 32], 1):
             yield from [
@@ -168,6 +170,8 @@ def _scenes(kind: Any) -> Iterator[tuple[float, Any]]:
             yield 0, kind.nack_job(ticket, 0, "failed")
         yield from [(0, kind.dead_jobs("dead", 3, False)), (0, kind.retry_job("dead", 2))]
         yield from ((0, kind.delete_job("dead", id_)) for id_ in (1, 2, 3))
+        yield from ((0, kind.take_job("idle", f"w{number:031}", 1.0, 1, True)) for number in range(140))
+        yield from [(0, kind.put("idle", 1)), *[(1 / 4, "wake")] * 5, *[(1 / 128, "wake")] * 3]  # no worker answers
 
 
 def drawn(kind: Any, version: int) -> Iterator[tuple[Step, int]]:

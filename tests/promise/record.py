@@ -1,4 +1,4 @@
-"""Records a directory and a backup of this release, in a new folder beside this file.
+"""Records a directory, a backup, an archive, frozen copies and the recipes of this release, in a new folder beside this file.
 
 Run it once for each release: ``PYTHONPATH=tests:tests/support .venv/bin/python -m promise.record``.
 """
@@ -13,6 +13,9 @@ from tempfile import TemporaryDirectory
 import paxos
 from paxos.node.checkpoints import last_checkpoints
 from ports import free_port
+from process_cluster import wait_until
+from promise import recipes
+from promise import shop as shops
 from promise.service import fill, running
 from promise.versions import spoken
 
@@ -22,20 +25,32 @@ def anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
     return member
 
 
+def pack(source: Path, file: Path) -> None:
+    with tarfile.open(file, "w:xz") as packed:
+        packed.add(source, source.name, filter=anonymous)
+
+
 def record(folder: Path) -> None:
     folder.mkdir()  # the files of a release are never made again
     # Later releases must read the log, so the close makes no checkpoint.
     last_checkpoints._needs_checkpoint = lambda group: False
     with TemporaryDirectory() as scratch:
-        with running(Path(scratch, "1"), 1, {1: f"127.0.0.1:{free_port()}"}) as (node, serve):
-            noted = fill(node, serve)
-        with tarfile.open(folder / "directory.tar.xz", "w:xz") as archive:
-            archive.add(Path(scratch, "1"), "1", filter=anonymous)
-        # Only now, because a backup makes checkpoints, and a start from them would not read the values in the log.
-        with running(Path(scratch, "1"), 1, {1: f"127.0.0.1:{free_port()}"}) as (node, _):
-            node.admin.backup(folder / "backup.paxos")
+        directory, archive, code = (Path(scratch, name) for name in ("1", "archive", "code"))
+        shops.freeze(code, shops.FIRST)
+        with shops.loaded(code) as shop:
+            with running(directory, 1, {1: f"127.0.0.1:{free_port()}"}, shop, archive) as (node, serve):
+                noted = fill(node, serve, shop)
+                wait_until(lambda: node.status().archive_lag == 0, "the archive has all writes")
+            pack(directory, folder / "directory.tar.xz")
+            pack(archive, folder / "archive.tar.xz")
+            # Only now, because a backup makes checkpoints, and a start from them would not read the values in the log.
+            with running(directory, 1, {1: f"127.0.0.1:{free_port()}"}, shop) as (node, _):
+                node.admin.backup(folder / "backup.paxos")
+        shops.freeze(code, shops.FIRST + shops.IN_CENTS)
+        pack(code, folder / "code.tar.xz")
+    recipes.save(folder)
     (folder / "noted.json").write_text(json.dumps({**noted, "versions": spoken()}, indent=2) + "\n")
 
 
 if __name__ == "__main__":
-    record(Path(__file__).with_name(paxos.__version__))
+    record(Path(__file__).resolve().with_name(paxos.__version__))

@@ -24,6 +24,7 @@ import paxos.sql
 from paxos.kv import KvStateMachine
 from paxos.kv import values as kv
 from paxos.recipes import Counter, Dict, Lock, Queue
+from promise import shop as shops
 
 DEADLINE = 30.0
 YEAR = 365 * 86400.0
@@ -76,16 +77,21 @@ KINDS = {
     "bank": Bank, "counter": Counter, "dict": Dict, "kv": KvStateMachine, "lock": Lock, "queue": Queue,
     "sql": paxos.sql.Database,
 }  # fmt: skip
+#: Each of these groups has the kind of its name.
+GROUPS = *KINDS, "shop"
 
 
 @contextmanager
-def running(directory: Path, node_id: int, cluster: dict[int, str]) -> Iterator[tuple[paxos.SyncNode, str]]:
-    """Yields a node of the service, and the address at which it serves the database."""
+def running(
+    directory: Path, node_id: int, cluster: dict[int, str], shop: Any, archive: Path | None = None
+) -> Iterator[tuple[paxos.SyncNode, str]]:
+    """Yields a node of the service, and the address at which it serves the database. ``shop`` is a class of shop.py."""
     with TemporaryDirectory() as folder:  # the path of a socket must be short
         serve = f"unix:{folder}/s"
         with paxos.SyncNode.open(
-            directory, node_id=node_id, cluster=cluster, state_machine=Bank, kinds=KINDS, serve=serve, **OPTIONS
-        ) as node:
+            directory, node_id=node_id, cluster=cluster, state_machine=Bank, kinds=KINDS | {"shop": shop}, serve=serve,
+            archive=archive, **OPTIONS,
+        ) as node:  # fmt: skip
             try:
                 yield node, serve
             finally:
@@ -109,10 +115,10 @@ def rows(number: int) -> list[tuple[int, str, bytes]]:
     return [(100 * number + each, f"item {number}.{each}", bytes([each]) * 700 * each) for each in range(10)]
 
 
-def fill(node: paxos.SyncNode, serve: str) -> dict[str, Any]:
+def fill(node: paxos.SyncNode, serve: str, shop: Any) -> dict[str, Any]:
     """Writes the data into a new cluster. Returns what a user would have noted: cursors and tokens."""
     node.create_group("dropped", kind="counter").execute(Counter.add("gone", 1))
-    groups = {kind: node.create_group(kind, kind=kind) for kind in KINDS}
+    groups = {kind: node.create_group(kind, kind=kind) for kind in GROUPS}
     node.drop_group("dropped")
     noted: dict[str, Any] = {"cursors": {}, "tokens": []}
     for name, bank in banks(node).items():
@@ -131,6 +137,7 @@ def fill(node: paxos.SyncNode, serve: str) -> dict[str, Any]:
             Dict.on(groups["dict"]).set(f"key {number}", {"list": [number, None]}, ttl=YEAR)
             Queue.on(groups["queue"], "mail").put(("letter", number))
             noted["tokens"].append(groups["lock"].execute(Lock.acquire(f"door {number}", b"claim" + bytes(11), 3600.0)))
+            shops.fill(groups["shop"], shop, number)
             with db:
                 db.executemany("insert into stock values (?, ?, ?)", rows(number))
             if number == ROUNDS[0]:
@@ -139,12 +146,12 @@ def fill(node: paxos.SyncNode, serve: str) -> dict[str, Any]:
     return noted
 
 
-def check(node: paxos.SyncNode, serve: str, noted: dict[str, Any], *, restored: bool = False) -> None:
-    """Checks that a node has all that ``fill`` has written, and that it takes new writes."""
+def check(node: paxos.SyncNode, serve: str, shop: Any, noted: dict[str, Any], *, restored: bool = False) -> None:
+    """Checks that a node has all that ``fill`` has written, and that it takes new writes. Closes the node."""
     node.wait_ready(DEADLINE)
     for name, bank in banks(node).items():
         _check_bank(bank, name, noted["cursors"][name], restored)
-    assert {group.name: group.kind for group in node.groups() if group.name} == {kind: kind for kind in KINDS}
+    assert {group.name: group.kind for group in node.groups() if group.name} == {kind: kind for kind in GROUPS}
 
     def read(kind: str, query: object) -> Any:
         return node.group(kind).read(query, timeout=DEADLINE)
@@ -163,6 +170,7 @@ def check(node: paxos.SyncNode, serve: str, noted: dict[str, Any], *, restored: 
             db.execute("insert into stock (item) values ('item 1.0')")
         with db:
             db.executemany("insert into stock values (?, ?, ?)", rows(3))
+    shops.check(node, shop, ROUNDS)
 
 
 def _check_bank(bank: paxos.SyncGroup, name: str, cursor: str, restored: bool) -> None:

@@ -99,7 +99,7 @@ class Load:
     def __init__(self, group: paxos.SyncGroup, stop: threading.Event) -> None:
         self._group, self._stop = group, stop
         self.acknowledged = 0
-        #: Whether each addition beyond the limit was accepted, as only version 2 does.
+        #: Whether each addition beyond the limit was accepted, as only the next version does.
         self.accepted: list[bool] = []
 
     def _add(self, name: str, amount: int, key: str) -> int:
@@ -150,7 +150,7 @@ def test_the_next_release_rolls_in_and_out_under_load(nodes: Nodes, tmp_path: Pa
                 with nodes.client(node) as client:
                     for group, key in itertools.product(groups(client), [None, "reset"]):
                         with pytest.raises(
-                            paxos.VersionRefused, match="version 2" if release is newer else "no command"
+                            paxos.VersionRefused, match="needs version" if release is newer else "no command"
                         ):
                             new_counter.on(group, "kept", timeout=DEADLINE).reset(key=key)
                 assert totals("kept") == [{5}, {5}]

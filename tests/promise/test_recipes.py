@@ -1,6 +1,6 @@
 """Under the versions of a release, the recipes do what that release did (rule 84).
 
-If a test here fails, your change would lose writes in a rolling upgrade. CONTRIBUTING.md shows how to put it behind a new version.
+If a test here fails, your change would lose writes in a rolling upgrade. CONTRIBUTING.md shows how to add a version.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 import paxos.recipes
-from next_release import next_counter
+from next_release import NEXT, RESET, next_counter
 from paxos.recipes.base import Recipe
 from promise.recipes import RECIPES, Player, drawn, interface, load, methods_of, own_classes
 
@@ -28,9 +28,7 @@ OUT_OF_REACH = "return math.inf", "raise TypeError(f'upgrade_items got None"
 
 def differences(name: str, kind: Any) -> Iterator[str]:
     """Yields how a class differs from the recordings of a recipe."""
-    for release, recorded in [
-        (release.name, each) for release in RELEASES for each in load(release) if each.name == name
-    ]:
+    for release, recorded in [(at.name, each) for at in RELEASES for each in load(at) if each.name == name]:
         then, now = recorded.interface, interface(kind, recorded.version)
         if recorded.version not in kind._paxos_versions:
             yield f"version {recorded.version} is gone, but the logs of {release} need it"
@@ -115,9 +113,9 @@ def test_the_changes_of_the_guide_pass() -> None:
 @pytest.mark.parametrize(
     ("right", "wrong", "complaint"),
     [
-        ("self.paxos.version >= 2", "True", r"step 3 (add) has another effect"),
-        ("@since(2)", "@since(1)", "`command _paxos_reset` differs"),
-        ("_paxos_reset", "reset", "may have the name reset"),
+        (f"self.paxos.version >= {NEXT}", "True", "step 3 (add) has another effect"),
+        (f"@since({NEXT})", "@since(1)", f"`command {RESET}` differs"),
+        (RESET, "reset", "may have the name reset"),
         ("amount: int) -> int", "amount: int, times: int = 1) -> int", "`command add/parameter times` differs"),
         ("    _totals: ", "    _paxos_more: Table[str, int]\n    _totals: ", "`attribute _paxos_more` differs"),
         ("(1 << 63) - 1", "(1 << 63) - 2", "the constant 9223372036854775807"),

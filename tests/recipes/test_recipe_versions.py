@@ -10,7 +10,7 @@ import pytest
 
 import paxos
 from failing import Sum
-from next_release import TEST, next_counter
+from next_release import NEXT, RESET, TEST, next_counter
 from paxos.group.system.deploy.schemas import code_of
 from paxos.kv import KvStateMachine
 from paxos.machine.inspection import known_versions
@@ -80,7 +80,7 @@ def test_new_rules_wait_for_the_upgrade(kind: str, monkeypatch: pytest.MonkeyPat
         for node in NODES:
             await counters.install(Next, node)
             for key in None, "reset":
-                with pytest.raises(paxos.VersionRefused, match=r"needs version 2 of the recipes.*paxos admin upgrade"):
+                with pytest.raises(paxos.VersionRefused, match=f"version {NEXT} of the recipes.*paxos admin upgrade"):
                     await counters.at(node).reset(key=key)
             with pytest.raises(OverflowError):
                 await counters.at(node).add(LARGEST)
@@ -151,16 +151,16 @@ def test_a_node_that_went_back_holds_the_version_back_before_its_entry_is_chosen
     play(story)
 
 
-@pytest.mark.parametrize("slip", [("    @since(2)\n", ""), ("@since(2)", "@since(3)")])
+@pytest.mark.parametrize("slip", [(f"    @since({NEXT})\n", ""), (f"@since({NEXT})", "@since(99)")])
 def test_a_command_without_a_known_version_is_refused(slip: tuple[str, str]) -> None:
-    with pytest.raises(TypeError, match=r"Counter._paxos_reset needs @since"):
+    with pytest.raises(TypeError, match=f"Counter.{RESET} needs @since"):
         next_counter(slip)
 
 
 def test_a_function_need_not_name_the_versions_of_its_recipes() -> None:
     kinds = Kinds(None, {"counter": lambda: Next()})
     kinds.learn_all()
-    assert kinds.versions == {"counter": (1, 2)}
+    assert kinds.versions == {"counter": (1, NEXT)}
 
 
 def test_a_class_without_a_recipe_knows_the_versions(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,10 +11,16 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from paxos import Replicated
 from sources import TOP
 
+#: The next version of the recipes, and the name of its new command. The page calls them 2 and ``_paxos_reset``.
+NEXT = Replicated._paxos_versions[-1] + 1
+RESET = f"_paxos_reset_{NEXT}"
+_PAGE = (TOP / "CONTRIBUTING.md").read_text().replace("_paxos_reset", RESET)
+_PAGE = re.sub(r"(since\(|version >= )2", rf"\g<1>{NEXT}", _PAGE).replace("= (1, 2)", f"= {(*range(1, NEXT + 1),)}")
 #: The blocks of the page: a test, the line with the versions, and four changes of the recipe.
-TEST, VERSIONS, *_CHANGES = re.findall(r"(?ms)^```python\n(.*?)^```", (TOP / "CONTRIBUTING.md").read_text())
+TEST, VERSIONS, *_CHANGES = re.findall(r"(?ms)^```python\n(.*?)^```", _PAGE)
 _BEFORE = "    @query", "    async def total", "    total = blocking", "        if abs(total)"
 _numbers = itertools.count()
 
