@@ -144,7 +144,8 @@ class Replicated(StateMachine):
         note_files(cls)
         check_hooks(cls, Replicated)
         check_tables(cls)
-        if isinstance(vars(cls).get("versions"), tuple | range) and "versions" not in annotated_names(cls):
+        has_numbers = isinstance(vars(cls).get("versions"), tuple | range)
+        if has_numbers and "versions" not in annotated_names(cast("type", cls)):
             raise TypeError(
                 f"{cls.__name__} needs no `versions`, because the cluster notices changed code by itself. Remove the line; see "
                 "docs/how-to/change-your-code.md"

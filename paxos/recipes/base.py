@@ -40,7 +40,7 @@ class Recipe(Replicated):
     """
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
-        _check_versions(cls)
+        _check_versions(cls, cls._paxos_versions)
         _check_names(cls)
         super().__init_subclass__(**kwargs)
         # Recipe timers keep running while the class's timer pauses after an exception; see group/system/timers.py.
@@ -134,10 +134,10 @@ def _private_names(kind: type) -> set[str]:
     return {name for name in names if name.startswith("_") and not name.startswith("__")} - _SHARED
 
 
-def _check_versions(kind: type[Recipe]) -> None:
+def _check_versions(kind: type, versions: tuple[int, ...]) -> None:
     """Raises TypeError if a command of a recipe has no version. A node of the previous release would refuse it alone."""
     for name, each in vars(kind).items() if kind.__module__.startswith("paxos.recipes.") else ():
-        if isinstance(each, Declaration) and not each.is_query and each.since not in kind._paxos_versions:
+        if isinstance(each, Declaration) and not each.is_query and each.since not in versions:
             raise TypeError(
                 f"{kind.__name__}.{name} needs @since(N), with a number of Replicated._paxos_versions; see CONTRIBUTING.md"
             )

@@ -460,6 +460,8 @@ class Versions:
         corrects = await self._finish_last_release(deadline, only, overrules, again=by_operator)
         # Entries and members may change while a record is in flight. So loop until no version is left to raise.
         while True:
+            if changed():  # the report may be older than the entry
+                await self.poll(lambda: not changed(), self._step_deadline(deadline), ask=True)
             nodes, kinds = held_back(), agreed.versions.kinds
             if not (raised := agreed.versions.possible(members := self.members(), only, overrules)):
                 break
