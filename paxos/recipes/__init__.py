@@ -1,4 +1,7 @@
-"""Ready-made parts for services: a dict, counters, locks, queues, an outbox, and a job for one node."""
+"""Ready-made parts for services: a dict, counters, locks, queues, an outbox, and a job for one node.
+
+A command or query of a recipe is private unless docs/reference/recipes.md lists it.
+"""
 
 # counter, dictionary, lock, queue, outbox, leader   one recipe each
 # jobs, workers                                      the state and the calls that queues and outboxes share

@@ -1,5 +1,7 @@
 """Lists the public names and their signatures. The list is the same on each Python.
 
+A member of a class is public if the reference shows it. The directives in docs/reference say which members it shows.
+
 To write ``names.txt`` again, run ``python tests/promise/names.py``.
 """
 
@@ -23,6 +25,7 @@ from paxos.machine.methods import Declaration
 from paxos.remote.metrics import catalog
 
 FILE = Path(__file__).with_name("names.txt")
+REFERENCE = Path(__file__).parents[2] / "docs/reference"
 HEAD = "# The public names: see docs/reference/compatibility.md. `python tests/promise/names.py` writes this file."
 #: The public modules, with their public names. None: all in ``__all__``.
 MODULES = {
@@ -117,6 +120,27 @@ def assigned(kind: type) -> list[str]:
     return re.findall(comment + r"self\.([a-z]\w*)(?::| =|,)", inspect.getsource(init))
 
 
+@functools.cache
+def directives() -> dict[str, str]:
+    """The directive that shows a class in the reference, by the path of the class. It is the text after the class's name."""
+    found = {}
+    for page in REFERENCE.glob("*.md"):
+        module = "paxos" if page.stem in ("api", "options") else f"paxos.{page.stem}"
+        pattern = r"^\.\. auto(?:class|exception):: (?:paxos\.)?(\w+)(.*(?:\n +.+)*)"
+        found |= {f"{module}.{name}": rest for name, rest in re.findall(pattern, page.read_text(), re.MULTILINE)}
+    return found
+
+
+def is_shown(path: str, name: str) -> bool:
+    """Whether the reference shows this member of a class. A directive for ``Class()`` hides the constructor."""
+    signature, *parts = re.split(r"\s+:([\w-]+):", directives().get(path, ""))
+    options = {option: re.findall(r"\w+", text) for option, text in zip(parts[::2], parts[1::2], strict=True)}
+    if name == "__init__":
+        return signature != "()"
+    chosen = options.get("members", [] if "no-members" in options else [name])
+    return name in chosen and name not in options.get("exclude-members", ())
+
+
 def of_class(path: str, kind: type) -> Iterator[str]:
     """The class with its bases, and its members. It leaves out what a public base lists, or what Python defines."""
     ours = [each for each in kind.__mro__ if is_ours(each)]
@@ -144,7 +168,7 @@ def of_class(path: str, kind: type) -> Iterator[str]:
         for field in fields:
             if field.default is not dataclasses.MISSING:
                 lines[field.name] = f": {written(field.type)} = {shown(field.default)}"
-    yield from (f"{path}.{name}{lines[name]}" for name in sorted(lines))
+    yield from (f"{path}.{name}{lines[name]}" for name in sorted(lines) if is_shown(path, name))
 
 
 @functools.cache
