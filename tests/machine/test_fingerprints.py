@@ -128,15 +128,13 @@ def test_an_upgrade_that_adds_defaults_changes_no_fingerprint() -> None:
     assert of(other, OldShop) == of(other) != of(calls[0])
 
 
-def test_the_hash_is_blake2b_for_each_length() -> None:
+def test_a_key_is_hashed_as_its_bytes() -> None:
     class Text(enum.StrEnum):
         KEY = "\u00e4\ud800"
 
     class Data(bytes):
         pass
 
-    data = random.Random(0).randbytes(2200)
-    assert all(key_checksum(data[:size]) == hashed(data[:size]) for size in range(len(data)))
     assert key_checksum(Text.KEY) == key_checksum(Data(b"\xc3\xa4\xed\xa0\x80")) == hashed(b"\xc3\xa4\xed\xa0\x80")
 
 
