@@ -1,5 +1,5 @@
 # A tag such as v0.1.0 makes a release. A start by hand builds and tests the same, and publishes nothing.
-# wheels/README.md has the steps, and the settings that PyPI and GitHub need.
+# wheels/README.md has the steps, and the settings that PyPI and GitHub need. macOS is in macos.yml.
 name: release
 
 on:
@@ -41,7 +41,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
     steps:
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:

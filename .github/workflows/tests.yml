@@ -33,18 +33,6 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: make test PYTHON=python
 
-  macos:
-    runs-on: macos-15
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
-        with:
-          persist-credentials: false
-      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
-        with:
-          python-version: "3.14"
-      - run: make test PYTHON=python
-
   # As root in Debian, so that .ci/programs finds its packages, and the tests get network namespaces and mounts.
   check:
     runs-on: ubuntu-24.04

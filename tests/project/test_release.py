@@ -82,6 +82,14 @@ def test_only_a_tag_publishes_and_only_after_all_other_jobs() -> None:
     assert (release["pypi"]["if"], release["pages"]["needs"]) == ("github.event_name == 'push'", "pypi")
 
 
+def test_no_release_waits_for_macos() -> None:
+    release = jobs("release.yml").values()
+    called = [job for each in release if "uses" in each for job in jobs(Path(each["uses"]).name).values()]
+    runners = [str([job.get("runs-on"), job.get("strategy")]) for job in (*release, *called)]
+    assert called
+    assert [runner for runner in runners if "macos" in runner] == []
+
+
 def test_the_workflows_use_fixed_actions_and_existing_targets() -> None:
     steps = [step for path in WORKFLOWS for job in jobs(path.name).values() for step in job.get("steps", ())]
     assert [step for step in steps if "uses" in step and not re.search(r"@[0-9a-f]{40}$", step["uses"])] == []
