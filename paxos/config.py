@@ -121,7 +121,7 @@ def _check_fields(options: Options | Tuning, prefix: str = "") -> None:
 
 @dataclass(frozen=True, kw_only=True)
 class Tuning:
-    """The options that few clusters need. Any release may change their names, meanings and defaults.
+    """The options that few clusters need. They are provisional: any release may change their names, meanings and defaults.
 
     ``a | b`` has the arguments of both, and those of ``b`` win. Unknown names and invalid values raise :exc:`ConfigError`.
     """
@@ -140,9 +140,6 @@ class Tuning:
     A larger value gets a longer segment. On some disks, the deletion of a long segment holds up all writes."""
     direct_io: bool = True
     """Write the log with ``O_DIRECT|O_DSYNC`` if the file system allows it. Otherwise ``fdatasync`` is used."""
-    spin: float = _number(0.0, Bounds(0, 0.01, "seconds"))
-    """After a write of the log, the native thread polls for this many seconds before it sleeps. This saves the wake-up latency,
-    but keeps a core busy while values arrive. Try 0.001 if the machine has a core to spare."""
     max_pending: int = _number(16384, Bounds(1, 65534))
     """Largest number of in-flight proposals at this node. Further proposals are refused with ``Overloaded``."""
     max_pending_bytes: int = _number(128 << 20, Bounds(1, 1 << 40, "bytes"))
@@ -181,7 +178,7 @@ class Tuning:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """Access control for a client port: the TCP address in the option ``serve``, or the port of a :class:`paxos.kv.KvServer`.
+    """Access control for a client port: the TCP address in the option ``serve``, or the Redis port of ``paxos run``.
 
     Without arguments, every client has all rights. Conflicting arguments raise :exc:`ConfigError`. See docs/how-to/security.md.
     """

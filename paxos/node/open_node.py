@@ -112,8 +112,7 @@ def open_node(
     engine = Engine(
         os.fspath(path), node_id, book, bind=parse_address(bind) if bind is not None else None,
         credentials=credentials, insecure=options.insecure, refuse_new=danger or misplaced(path),
-        spin_ns=int(options.tuning.spin * 1e9), joins=options.join is not None, auto_init=auto_init,
-        **engine_options(options),
+        joins=options.join is not None, auto_init=auto_init, **engine_options(options),
     )  # fmt: skip
     threads = Threads(engine.group(0).poke)
     workers = WorkerThreads(threads)

@@ -130,10 +130,6 @@ def _options(options: NodeOptions, defaults: Tuning) -> Options:
     if isinstance(tuning := options.get("tuning", defaults), Tuning):  # Options refuses anything else
         options["tuning"] = defaults | tuning
     checked = Options.make(**options)
-    if checked.tuning.spin:
-        raise ConfigError(
-            "option tuning.spin: a simulated node has no native thread, so omit this option in a simulation"
-        )
     if "log_budget" in options:
         return checked
     largest = max(checked.tuning.segment_bytes, checked.tuning.batch_bytes, checked.max_value)
@@ -239,7 +235,7 @@ class SimCluster:
         bandwidth is unlimited, and faults lose, duplicate and reorder single frames.
     :param zones: the option ``zone`` by node id. Each other node is a zone of its own.
     :param allow_half_done: lets a command or ``wake`` raise an exception after changing the state or emitting an event.
-    :param options: as for :meth:`paxos.Node.open`, except ``require_mount``, ``tuning.spin`` and those for ports and TLS.
+    :param options: as for :meth:`paxos.Node.open`, except ``require_mount`` and those for ports and TLS.
         If ``tuning`` does not name ``window``, ``batch_bytes`` or ``direct_io``, the seed decides them. By default, values
         and the log are small, and ``tuning.log_hold``, ``tuning.scrub_rate`` and ``max_wait`` are 0.
     :raises ConfigError: a parameter is invalid.

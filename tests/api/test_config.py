@@ -113,7 +113,7 @@ def test_a_bare_engine_has_the_defaults_of_a_node() -> None:
         **inspect.signature(configure()).parameters,
         **inspect.signature(eval(f"(lambda {found[1]}: 0)")).parameters,
     }
-    wanted = engine_options(DEFAULTS) | {"insecure": DEFAULTS.insecure, "spin_ns": DEFAULTS.tuning.spin * 1e9}
+    wanted = engine_options(DEFAULTS) | {"insecure": DEFAULTS.insecure}
     wanted |= {"log_hold": 0, "max_wait_ns": 0}  # a test must ask for these two features
     assert {name: parameters[name].default for name in wanted} == wanted
 

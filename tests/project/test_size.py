@@ -13,7 +13,7 @@ from paxos.cli.app import SUBCOMMANDS
 
 COUNTS = {
     "options": 30,
-    "options for tuning": 13,
+    "options for tuning": 12,
     "public errors": 28,
     "public names": 70,
     "methods of StateMachine": 17,

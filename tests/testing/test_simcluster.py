@@ -216,7 +216,6 @@ def test_every_option_of_a_node_is_honoured_or_refused(
     refused = {"require_mount": "/data", "serve": "unix:/tmp/socket", "tls": "a", "secret": "b", "insecure": True}
     refused |= {
         "metrics": "127.0.0.1:9464",
-        "tuning": paxos.Tuning(spin=0.001),
         "stop_delay": 1.0,
         "share": {"shop": 0},
         "join": "127.0.0.1:1",
@@ -230,10 +229,8 @@ def test_every_option_of_a_node_is_honoured_or_refused(
     make = simcluster._options
     monkeypatch.setattr(simcluster, "_options", lambda *given: read.append(Read(make(*given))) or read[-1])
     sim_cluster(Counter)
-    assert read[-1].names - {"join"} == {field.name for field in (*fields(Options), *fields(paxos.Tuning))} - {
-        *refused,
-        "spin",
-    }
+    options = {field.name for field in (*fields(Options), *fields(paxos.Tuning))}
+    assert read[-1].names - {"join"} == options - {*refused, "tuning"}
 
 
 def test_tuning_changes_only_what_it_names(sim_cluster: MakeSimCluster) -> None:

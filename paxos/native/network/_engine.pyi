@@ -43,7 +43,6 @@ class Engine(NodeEngine):
         insecure: bool = False,
         refuse_new: str | None = None,
         joins: bool = False,
-        spin_ns: int = 0,
         wake_every_ns: int = ...,
         gather_ns: int = ...,
         auto_init: bool = True,

@@ -107,12 +107,11 @@ cdef class Engine(NodeEngine):
             raise OSError("no descriptor or mutex can be made")
 
     def __init__(self, directory, node_id, addresses, *, bind=None, segment_size=16 << 20, direct=True, quarantine=True,
-                 credentials=None, insecure=False, refuse_new=None, joins=False, spin_ns=0, wake_every_ns=2_000_000,
+                 credentials=None, insecure=False, refuse_new=None, joins=False, wake_every_ns=2_000_000,
                  gather_ns=1_000_000, auto_init=True, **options):
         if self.log is not None or self.stopped:
             raise RuntimeError("an Engine can be opened only once")
         self._configure(node_id, addresses, segment_size=segment_size, **options)
-        self.native.spin = spin_ns
         self.host.queues.wake_every = wake_every_ns
         self.host.queues.gather_for = gather_ns
         book = {node: address_text(*addresses[node]) for node in sorted(addresses)}

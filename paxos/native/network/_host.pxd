@@ -9,7 +9,6 @@ cdef struct Native:
     Host host                       # must be the first field: a pointer to the Host is also a pointer to the Native
     Net net
     Watch *calls                    # the running calls, or NULL
-    int64_t spin                    # after a log write, the thread polls for this many ns
     int64_t knows_cluster           # whether a peer has shown this empty node that its cluster exists; read with shared_get
 
 # Sets the hooks of the Host, so that it sends its frames through `net`. The caller must initialize `net` and the

@@ -61,9 +61,6 @@ cdef extern from "<unistd.h>" nogil:
     int usleep(unsigned int microseconds)
     unsigned int alarm(unsigned int seconds)
 
-cdef extern from "<sched.h>" nogil:
-    int sched_yield()
-
 cdef enum:
     MILLISECOND = 1000000
     SECOND = 1000000000
@@ -667,19 +664,8 @@ cdef int wait_time(Native *n) noexcept nogil:
     return <int>((when - n.host.now + MILLISECOND - 1) // MILLISECOND)
 
 
-cdef void wait(Native *n, int timeout, int64_t spin_until) noexcept nogil:
-    """Waits for work, for at most `timeout` ms. Polls without sleeping until the time `spin_until`."""
-    if timeout == 0 or n.net.now >= spin_until:
-        net_poll(&n.net, timeout)
-        return
-    spin_until = min(spin_until, n.net.now + timeout * <int64_t>MILLISECOND)
-    while not net_poll(&n.net, 0) and n.net.now < spin_until:
-        sched_yield()               # the thread that produces the work may need this CPU core
-
-
 cdef void native_run(Native *n) noexcept nogil:
     cdef int timeout = 0
-    cdef int64_t spin_until = 0
     cdef uint32_t i
     n.host.store.between = long_write_pause
     n.host.store.context = &n.host
@@ -687,7 +673,7 @@ cdef void native_run(Native *n) noexcept nogil:
     n.host.store.spares.context = &n.host
     round_start(&n.host, clock_now(&n.host.queues.clock))
     while True:
-        wait(n, timeout, spin_until)
+        net_poll(&n.net, timeout)
         round_begin(&n.host, n.net.now)
         for i in range(n.net.peer_count):
             if n.net.peers[i].dialled != NULL and n.net.peers[i].dialled.more:
@@ -706,7 +692,6 @@ cdef void native_run(Native *n) noexcept nogil:
             return
         if round_writes(&n.host):
             round_write(&n.host)
-            spin_until = n.host.now + n.spin
         round_end(&n.host)
         watch_calls(n.calls, n.host.options.node, n.host.now, n.host.stuck_since != 0)
         net_sweep(&n.net)

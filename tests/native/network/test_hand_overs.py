@@ -8,19 +8,16 @@ import random
 import re
 import select
 import struct
-import threading
 import time
-from collections import deque
 from functools import partial
 from pathlib import Path
-from unittest import mock
 
 import pytest
 
 import frames
 import paxos
 from engines import HOUR, Engines, MakeEngines
-from nodes import DEADLINE, Journal, book, cluster
+from nodes import DEADLINE, Journal, cluster
 from paxos.group.checks.checksum_vote import Checks
 from paxos.group.tasks.messages import AskResults, ResultChecksums
 from paxos.native.engine.engine_events import PeerMessage, ReadAnswer
@@ -183,33 +180,6 @@ def test_a_method_that_blocks_does_not_hold_back_messages(make_engines: MakeEngi
     c.running[1].gather(True)
     c.running[1].group(0).send(2, bytes(size))
     c.until(lambda: messages(c, 2))
-
-
-def test_a_spinning_engine_polls_and_keeps_its_timers(make_engines: MakeEngines) -> None:
-    c, _ = started(make_engines, 1, spin_ns=HOUR)
-    c.running[1].gather(True)  # only a timer ends this burst
-    c.propose(1, b"a")
-    # A polling thread yields, so it gets no processor time on a busy machine. But it is always ready to run.
-    seen: deque[set[str]] = deque(maxlen=20)
-
-    def one_thread_never_sleeps() -> bool:
-        threads = (path for path in Path("/proc/self/task").iterdir() if int(path.name) != threading.get_native_id())
-        seen.append({path.name for path in threads if "\nState:\tR" in (path / "status").read_text()})
-        time.sleep(0.01)
-        return len(seen) == seen.maxlen and bool(set.intersection(*seen))
-
-    c.until(one_thread_never_sleeps)
-
-
-def test_the_option_spin_reaches_the_engine(tmp_path: Path) -> None:
-    with (
-        mock.patch("paxos.node.open_node.Engine", side_effect=InterruptedError) as engine,
-        pytest.raises(InterruptedError),
-    ):
-        paxos.SyncNode.open(
-            tmp_path, node_id=1, cluster=book(1), state_machine=Journal, tuning=paxos.Tuning(spin=0.002)
-        )
-    assert engine.call_args.kwargs["spin_ns"] == 2_000_000
 
 
 def test_the_next_values_of_several_groups_are_one_burst(tmp_path: Path) -> None:
