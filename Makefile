@@ -144,7 +144,7 @@ lint: build $(VENV)/.dev
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
-	$(BIN)/mypy tests/support/typed_commands.py examples
+	$(BIN)/mypy tests/project/typed_program.py examples
 	$(PY) -m mypy.stubtest --allowlist .ci/stubtest_allowlist --ignore-unused-allowlist $(STUBS)
 
 # Always from the start, because Sphinx does not repeat its warnings about the pages that it has read before.

@@ -18,6 +18,7 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from paxos import sql as sql
     from paxos.alarm import Alarm
     from paxos.api.admin import Admin, SyncAdmin
     from paxos.api.client import Client, SyncClient, connect, connect_sync

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import Any, Concatenate, Literal, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import Any, Concatenate, Literal, ParamSpec, Protocol, TypeAlias, TypeVar, cast, overload
 
 from paxos.api.admin import Admin, SyncAdmin
 from paxos.api.backend import GroupCalls, NodeCalls
@@ -22,6 +22,8 @@ from paxos.status import GroupInfo, Leader, NodeStatus
 
 P = ParamSpec("P")
 R = TypeVar("R")
+#: A query for :meth:`StateMachine.read`. ``object`` would also allow a command, or a query that is not called.
+PlainQuery: TypeAlias = bytes | str | float | tuple[Any, ...] | list[Any] | dict[Any, Any] | None
 
 
 class Group:
@@ -211,7 +213,7 @@ class Group:
     @overload
     def read(
         self,
-        query: Any,
+        query: PlainQuery,
         *,
         consistency: Consistency = "linearizable",
         max_staleness: float | None = None,
@@ -222,7 +224,7 @@ class Group:
     @overload
     def read(
         self,
-        query: Any,
+        query: PlainQuery,
         *,
         consistency: Consistency = "linearizable",
         max_staleness: float | None = None,
@@ -258,7 +260,8 @@ class Group:
         exception. If the client has not imported the exception's class, the copy is an instance of the nearest base class.
 
         :param query: a query of a :class:`Replicated`, or bytes for :meth:`StateMachine.read`. A node in this process also allows
-            any other object that the state machine's ``read`` accepts.
+            any other object that the state machine's ``read`` accepts. Unless it is plain data, a type checker needs
+            a cast to ``Any``.
         :param max_staleness: the largest age of the state in seconds, for ``"stale"`` only. None: any age.
         :param timeout: the time after which the call ends with ``NotAvailable``.
         :param machine: the id of the state machine; see :meth:`execute`.
@@ -277,7 +280,29 @@ class Group:
     @overload
     def read_many(
         self,
-        queries: Sequence[Any],
+        queries: list[Query[R]],
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int | None = None,
+        with_cursor: Literal[False] = False,
+    ) -> Pending[list[R]]: ...
+    @overload
+    def read_many(
+        self,
+        queries: list[Query[R]],
+        *,
+        consistency: Consistency = "linearizable",
+        max_staleness: float | None = None,
+        timeout: float = 5.0,
+        machine: int | None = None,
+        with_cursor: Literal[True],
+    ) -> Pending[tuple[list[R], str]]: ...
+    @overload
+    def read_many(
+        self,
+        queries: Sequence[Query[Any] | PlainQuery],
         *,
         consistency: Consistency = "linearizable",
         max_staleness: float | None = None,
@@ -288,7 +313,7 @@ class Group:
     @overload
     def read_many(
         self,
-        queries: Sequence[Any],
+        queries: Sequence[Query[Any] | PlainQuery],
         *,
         consistency: Consistency = "linearizable",
         max_staleness: float | None = None,
@@ -306,7 +331,10 @@ class Group:
         machine: int | None = None,
         with_cursor: bool = False,
     ) -> Pending[Any]:
-        """Answers several queries of one state machine from the same state. For the parameters and errors, see :meth:`read`."""
+        """Answers several queries of one state machine from the same state. For the parameters and errors, see :meth:`read`.
+
+        A type checker gives all answers to a list one type. If the answers have different types, pass the queries as a tuple.
+        """
         done = self._expect(timeout, NotAvailable)
         self._calls.read(done, queries, False, consistency, max_staleness, timeout, machine, with_cursor)
         return pending(done)
@@ -484,6 +512,7 @@ class FirstGroup(Group):
 
 
 # -- The classes for threads. These helpers restore the overloads that `blocking` loses: the result type depends on the argument.
+# An editor finds the docstring of the method for asyncio through `P`.
 
 
 class _Write(Protocol[P]):
@@ -500,22 +529,16 @@ class _WriteMany(Protocol[P]):
     def __call__(self, values: Sequence[Command[Any] | bytes], /, *args: P.args, **options: P.kwargs) -> list[Any]: ...
 
 
-class _Read(Protocol):
+class _Read(Protocol[P]):
+    @overload
+    def __call__(self, query: Query[R], /, *args: P.args, **options: P.kwargs) -> R: ...
+    @overload
+    def __call__(self, query: PlainQuery, /, *args: P.args, **options: P.kwargs) -> Any: ...
     @overload
     def __call__(
         self,
         query: Query[R],
-        *,
-        consistency: Consistency = "linearizable",
-        max_staleness: float | None = None,
-        timeout: float = 5.0,
-        machine: int | None = None,
-        with_cursor: Literal[False] = False,
-    ) -> R: ...
-    @overload
-    def __call__(
-        self,
-        query: Query[R],
+        /,
         *,
         consistency: Consistency = "linearizable",
         max_staleness: float | None = None,
@@ -526,18 +549,8 @@ class _Read(Protocol):
     @overload
     def __call__(
         self,
-        query: object,
-        *,
-        consistency: Consistency = "linearizable",
-        max_staleness: float | None = None,
-        timeout: float = 5.0,
-        machine: int | None = None,
-        with_cursor: Literal[False] = False,
-    ) -> Any: ...
-    @overload
-    def __call__(
-        self,
-        query: object,
+        query: PlainQuery,
+        /,
         *,
         consistency: Consistency = "linearizable",
         max_staleness: float | None = None,
@@ -547,22 +560,31 @@ class _Read(Protocol):
     ) -> tuple[Any, str]: ...
 
 
-class _ReadMany(Protocol):
+class _ReadMany(Protocol[P]):
+    # The overloads do not overlap, because `P` allows only with_cursor=False.
+    @overload
+    def __call__(self, queries: list[Query[R]], /, *args: P.args, **options: P.kwargs) -> list[R]: ...  # type: ignore[overload-overlap]
+    @overload
+    def __call__(
+        self, queries: Sequence[Query[Any] | PlainQuery], /, *args: P.args, **options: P.kwargs
+    ) -> list[Any]: ...
     @overload
     def __call__(
         self,
-        queries: Sequence[Any],
+        queries: list[Query[R]],
+        /,
         *,
         consistency: Consistency = "linearizable",
         max_staleness: float | None = None,
         timeout: float = 5.0,
         machine: int | None = None,
-        with_cursor: Literal[False] = False,
-    ) -> list[Any]: ...
+        with_cursor: Literal[True],
+    ) -> tuple[list[R], str]: ...
     @overload
     def __call__(
         self,
-        queries: Sequence[Any],
+        queries: Sequence[Query[Any] | PlainQuery],
+        /,
         *,
         consistency: Consistency = "linearizable",
         max_staleness: float | None = None,
@@ -578,6 +600,14 @@ def _write(method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _Write
 
 def _write_many(method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _WriteMany[P]:
     return cast("_WriteMany[P]", blocking(method))
+
+
+def _read(method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _Read[P]:
+    return cast("_Read[P]", blocking(method))
+
+
+def _read_many(method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _ReadMany[P]:
+    return cast("_ReadMany[P]", blocking(method))
 
 
 def _subscribe(method: Callable[Concatenate[Any, P], Subscription]) -> Callable[Concatenate[Any, P], SyncSubscription]:
@@ -617,8 +647,8 @@ class SyncGroup:
     abandon = blocking(Group.abandon)
     propose = _write(Group.propose)
     propose_many = _write_many(Group.propose_many)
-    read = cast("_Read", blocking(Group.read))
-    read_many = cast("_ReadMany", blocking(Group.read_many))
+    read = _read(Group.read)
+    read_many = _read_many(Group.read_many)
     events = _subscribe(Group.events)
     wait_ready = blocking(Group.wait_ready)
     status = blocking(Group.status)

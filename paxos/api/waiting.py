@@ -227,15 +227,17 @@ def blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Co
     return derived
 
 
-def blocking_iterator(method: Callable[[Any], AsyncIterator[T]]) -> Callable[[Any], Iterator[T]]:
+def blocking_iterator(
+    method: Callable[Concatenate[Any, P], AsyncIterator[T]],
+) -> Callable[Concatenate[Any, P], Iterator[T]]:
     """Like :func:`blocking`, for a method that returns :func:`changes`."""
 
     def each(changes: AsyncIterator[T]) -> Iterator[T]:
         while (value := _finish(anext(changes, ENDED))) is not ENDED:
             yield value  # type: ignore[misc]
 
-    def derived(self: Any, /) -> Iterator[T]:
-        return each(method(self))
+    def derived(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
+        return each(method(self, *args, **kwargs))
 
     _describe(derived, method)
     return derived

@@ -35,7 +35,6 @@ __all__ = [
 
 P = ParamSpec("P")
 R = TypeVar("R")
-S = TypeVar("S")
 R_co = TypeVar("R_co", covariant=True)
 
 
@@ -79,12 +78,14 @@ def command_in(kind: type[StateMachine], data: bytes, *, logged: bool) -> Comman
     raise InvalidValue(f"{data[:40]!r} is not a command of {kind.__name__}: {errors[0]}")
 
 
-class _Descriptor(Declaration, MethodOrMaker, Generic[S, P, R]):
+class _Descriptor(Declaration, MethodOrMaker, Generic[P, R]):
     """Called on the class, this method returns a description of the call. Called on an object, it runs as a plain method."""
 
     _makes: ClassVar[type]
 
-    def __init__(self, function: Callable[Concatenate[S, P], R], raises: tuple[type[BaseException], ...] = ()) -> None:
+    def __init__(
+        self, function: Callable[Concatenate[Any, P], R], raises: tuple[type[BaseException], ...] = ()
+    ) -> None:
         super().__init__(function, raises)
 
     def _maker(self, owner: type) -> Callable[..., Any]:
@@ -102,7 +103,7 @@ class _Descriptor(Declaration, MethodOrMaker, Generic[S, P, R]):
         return (self.in_transaction if bind(machine) else self.function).__get__(machine)
 
 
-class CommandMethod(_Descriptor[S, P, R]):
+class CommandMethod(_Descriptor[P, R]):
     _makes = Command
     is_query = False
 
@@ -115,7 +116,7 @@ class CommandMethod(_Descriptor[S, P, R]):
         def __get__(self, machine: Any, owner: type | None = None, /) -> Any: ...
 
 
-class QueryMethod(_Descriptor[S, P, R]):
+class QueryMethod(_Descriptor[P, R]):
     _makes = Query
     is_query = True
 
@@ -186,11 +187,11 @@ def method_for(call: Command[Any] | Query[Any], machine: StateMachine | None) ->
 
 
 @overload
-def command(function: Callable[Concatenate[S, P], R], /) -> CommandMethod[S, P, R]: ...
+def command(function: Callable[Concatenate[Any, P], R], /) -> CommandMethod[P, R]: ...
 @overload
 def command(
     *, raises: type[Exception] | tuple[type[Exception], ...] = ()
-) -> Callable[[Callable[Concatenate[S, P], R]], CommandMethod[S, P, R]]: ...
+) -> Callable[[Callable[Concatenate[Any, P], R]], CommandMethod[P, R]]: ...
 def command(function: Any = None, /, *, raises: Any = ()) -> Any:
     """Makes a method of a :class:`Replicated` a command, which changes the state.
 
@@ -217,7 +218,7 @@ def command(function: Any = None, /, *, raises: Any = ()) -> Any:
     return lambda function: CommandMethod(function, declared)
 
 
-def query(function: Callable[Concatenate[S, P], R], /) -> QueryMethod[S, P, R]:
+def query(function: Callable[Concatenate[Any, P], R], /) -> QueryMethod[P, R]:
     """Makes a method of a :class:`Replicated` a query, which reads the state and must not change it.
 
     The parameters and the result need annotations. The caller of ``read`` gets a copy of the result.

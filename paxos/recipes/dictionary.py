@@ -290,20 +290,12 @@ class AsyncDict(_DictHandle, Generic[V]):
 class SyncDict(_DictHandle, Generic[V]):
     """Like :class:`AsyncDict`, but for threads. Several threads may use it at once."""
 
-    set = blocking(AsyncDict.set)
+    set = blocking(AsyncDict[V].set)
     delete = blocking(AsyncDict.delete)
-    compare_and_set = blocking(AsyncDict.compare_and_set)
+    compare_and_set = blocking(AsyncDict[V].compare_and_set)
     touch = blocking(AsyncDict.touch)
-
-    # `blocking` would lose the type of the values.
-
-    def get(self, key: str) -> V | None:
-        """Like :meth:`AsyncDict.get`, but for threads."""
-        return finish(AsyncDict.get(cast("AsyncDict[V]", self), key))
-
-    def items(self, prefix: str = "", *, after: str | None = None, limit: int | None = None) -> list[tuple[str, V]]:
-        """Like :meth:`AsyncDict.items`, but for threads."""
-        return finish(AsyncDict.items(cast("AsyncDict[V]", self), prefix, after=after, limit=limit))
+    get = blocking(AsyncDict[V].get)
+    items = blocking(AsyncDict[V].items)
 
     def watch(self, prefix: str = "", *, after: str | None = None) -> SyncWatch[V]:
         """Like :meth:`AsyncDict.watch`, but for threads."""

@@ -20,6 +20,7 @@ from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, cast
 from paxos import Group, SyncGroup
 
 P = ParamSpec("P")
+S = TypeVar("S")
 T = TypeVar("T")
 
 _tasks: Final[set[asyncio.Task[None]]] = set()  # an event loop refers to its tasks only weakly
@@ -139,8 +140,8 @@ def finish(work: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError(f"a recipe for threads has awaited {awaited!r:.80}, which needs an event loop")
 
 
-def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
-    """Derives a method for threads from the method for asyncio."""
+def blocking(method: Callable[Concatenate[S, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
+    """Derives a method for threads from the method for asyncio. ``blocking(AsyncDict[V].get)`` keeps the type of the values."""
 
     @functools.wraps(method)
     def derived(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:

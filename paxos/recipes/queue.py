@@ -133,7 +133,7 @@ class AsyncQueue(_QueueHandle, AsyncJobs[T]):
 class SyncQueue(_QueueHandle, SyncJobs[T]):
     """Like :class:`AsyncQueue`, but for threads: ``with queue.job() as job:``, or ``for job in queue:``."""
 
-    put = blocking(AsyncQueue.put)
+    put = blocking(AsyncQueue[T].put)
     ack = blocking(AsyncQueue.ack)
     nack = blocking(AsyncQueue.nack)
     extend = blocking(AsyncQueue.extend)

@@ -103,10 +103,7 @@ class SyncJobs(Jobs, Generic[T]):
     counts = blocking(AsyncJobs.counts)
     retry = blocking(AsyncJobs.retry)
     delete = blocking(AsyncJobs.delete)
-
-    def dead_letters(self, limit: int = 100) -> list[DeadLetter[T]]:
-        """Returns the oldest dead letters; see :meth:`AsyncJobs.dead_letters`."""
-        return blocking(AsyncJobs.dead_letters)(self, limit)
+    dead_letters = blocking(AsyncJobs[T].dead_letters)
 
 
 class Worker(Jobs):

@@ -90,7 +90,7 @@ async def _restore(sim: ServiceCluster, node: int, name: str, hits: Counter[str]
     for each in sim.nodes:
         with suppress(PaxosError):
             new = each.group(NAME)
-            (entries, _), epoch = await new.read_many([AnyLedger.state(), AnyLedger.epoch()], timeout=1)
+            (entries, _), epoch = await new.read_many((AnyLedger.state(), AnyLedger.epoch()), timeout=1)
             state = entries if state is None else state
             if entries != state or entries != history[: max(len(entries), least)] or epoch != made.epoch:
                 raise Violation(f"{name!r} has {history}, and came back as {made} with {entries} and the epoch {epoch}")

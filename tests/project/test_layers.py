@@ -96,6 +96,7 @@ def against_the_rule(path: Path, text: str) -> list[str]:
         f"{path.relative_to(TOP)}:{line}: {layer(own)} imports {module}, which is in {layer(module)}"
         for line, module in imports(path, text)
         if module.split(".")[0] == "paxos"
+        if (own, module) != ("paxos", "paxos.sql")  # for type checkers: the package loads it at its first use
         if not may_import(layer(own), layer(module))
     ]
 

@@ -120,6 +120,7 @@ def cycle_in(modules: Modules) -> list[str]:
                 for alias in node.names:
                     full = f"{node.module}.{alias.name}"
                     graph[name].add(full if full in modules else str(node.module))
+    graph.get("paxos", set()).discard("paxos.sql")  # for type checkers: the package loads it at its first use
     try:
         graphlib.TopologicalSorter(graph).prepare()
     except graphlib.CycleError as error:

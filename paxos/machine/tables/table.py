@@ -6,13 +6,15 @@ import copy
 import itertools
 from abc import abstractmethod
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, MutableMapping, ValuesView
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeAlias, TypeVar
 
 from paxos.machine.tables._transaction import TRANSACTIONS, BaseTable, store_of
 
 K = TypeVar("K")
 V = TypeVar("V")
 T = TypeVar("T")
+#: An end of a range: a key, or the first parts of a tuple key. None: the range is open at this end.
+Bound: TypeAlias = K | tuple[Any, ...] | None
 
 _SHOWN: Final = 10  # the number of rows that repr() shows
 
@@ -50,8 +52,14 @@ class SortedMapping(Mapping[K, V]):
         )
 
     def keys(
-        self, *, start: Any = None, stop: Any = None, after: Any = None, prefix: Any = None, reverse: bool = False
-    ) -> KeysView[K]:
+        self,
+        *,
+        start: Bound[K] = None,
+        stop: Bound[K] = None,
+        after: K | None = None,
+        prefix: Any = None,
+        reverse: bool = False,
+    ) -> Keys[K]:
         """Returns a view of the keys from ``start`` (inclusive) to ``stop`` (exclusive). It decodes no rows.
 
         :param start: a key, which need not be in the table. For a tuple key, its first parts are enough.
@@ -60,19 +68,31 @@ class SortedMapping(Mapping[K, V]):
         :param prefix: the beginning of a ``str`` or of ``bytes``, or the first parts of a tuple, as in ``prefix=("alice",)``.
         :param reverse: yields the keys in descending order. ``start`` is still the lower bound.
         """
-        return _Keys(self, start, stop, after, prefix, reverse)
+        return Keys(self, start, stop, after, prefix, reverse)
 
     def values(
-        self, *, start: Any = None, stop: Any = None, after: Any = None, prefix: Any = None, reverse: bool = False
-    ) -> ValuesView[V]:
+        self,
+        *,
+        start: Bound[K] = None,
+        stop: Bound[K] = None,
+        after: K | None = None,
+        prefix: Any = None,
+        reverse: bool = False,
+    ) -> Values[V]:
         """Returns a view of the rows, selected as in :meth:`keys`. Each row is decoded lazily during iteration."""
-        return _Values(self, start, stop, after, prefix, reverse)
+        return Values(self, start, stop, after, prefix, reverse)
 
     def items(
-        self, *, start: Any = None, stop: Any = None, after: Any = None, prefix: Any = None, reverse: bool = False
-    ) -> ItemsView[K, V]:
+        self,
+        *,
+        start: Bound[K] = None,
+        stop: Bound[K] = None,
+        after: K | None = None,
+        prefix: Any = None,
+        reverse: bool = False,
+    ) -> Items[K, V]:
         """Returns a view of the pairs of :meth:`keys` and :meth:`values`."""
-        return _Items(self, start, stop, after, prefix, reverse)
+        return Items(self, start, stop, after, prefix, reverse)
 
 
 class Table(BaseTable, SortedMapping[K, V], MutableMapping[K, V]):
@@ -206,7 +226,7 @@ class _Range(Generic[T]):
         return any(True for _ in self._steps())
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__[1:].lower()} of {self._mapping._title}>"
+        return f"<{type(self).__name__.lower()} of {self._mapping._title}>"
 
     def _steps(self) -> Iterator[None]:
         return self._mapping._scan(self._low, self._high, False, False, False)
@@ -216,21 +236,21 @@ class _Range(Generic[T]):
         return key in self._mapping and self._low <= data and (self._high is None or data < self._high)
 
 
-class _Keys(_Range[K], KeysView[K]):
+class Keys(_Range[K], KeysView[K]):
     _yields = True, False
 
     def __contains__(self, key: object) -> bool:
         return self._has(key)
 
 
-class _Values(_Range[V], ValuesView[V]):
+class Values(_Range[V], ValuesView[V]):
     _yields = False, True
 
     def __contains__(self, row: object) -> bool:
         return any(each is row or each == row for each in self)
 
 
-class _Items(_Range[tuple[K, V]], ItemsView[K, V]):
+class Items(_Range[tuple[K, V]], ItemsView[K, V]):
     _yields = True, True
 
     def __contains__(self, item: Any) -> bool:
