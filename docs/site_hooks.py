@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 #: The modules that have a reference. The first one wins if two have the same name.
 MODULES = [
     paxos,
-    *(importlib.import_module(f"paxos.{name}") for name in ("recipes", "sql", "testing", "metrics", "kv", "offline")),
+    *(importlib.import_module(f"paxos.{name}") for name in ("recipes", "sql", "testing", "metrics", "offline")),
 ]
 PUBLIC = {f"{module.__name__}.{name}": getattr(module, name) for module in MODULES for name in module.__all__}
 CLASSES = {value: name for name, value in reversed(PUBLIC.items()) if inspect.isclass(value)}

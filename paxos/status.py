@@ -55,7 +55,11 @@ class GroupInfo:
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """The state of a node at one moment, and its counters since it was opened."""
+    """The state of a node at one moment, and its counters since it was opened.
+
+    The counters and some figures are provisional: any release may change or remove them. The description of each such field
+    says so. For monitoring, use the metrics.
+    """
 
     node_id: int
     role: str
@@ -84,44 +88,44 @@ class NodeStatus:
     applied: int
     """The number of instances that the state machine has applied."""
     commits: int
-    """Number of values in chosen instances. It includes the values that were in the log when the node was opened."""
+    """Provisional. Number of values in chosen instances, including those that were in the log when the node was opened."""
     checksum: int
-    """The chain checksum over the applied instances. Two nodes with the same ``applied`` have the same checksum, unless
-    their values differ. 0: nothing was applied, or the checksum is not known yet. If the state machine stores its own
+    """Provisional. The chain checksum over the applied instances. Two nodes with the same ``applied`` have the same checksum,
+    unless their values differ. 0: nothing was applied, or the checksum is not known yet. If the state machine stores its own
     state, the checksum can be unknown for a moment after a restart."""
     log_writes: int
-    """Number of writes to the log. Each is made durable at once, with ``O_DSYNC`` or with a call of fdatasync."""
+    """Provisional. Number of writes to the log. Each is made durable at once, with ``O_DSYNC`` or with a call of fdatasync."""
     log_bytes: int
-    """Number of bytes written to the log."""
+    """Provisional. Number of bytes written to the log."""
     log_records: int
-    """Number of records written to the log."""
+    """Provisional. Number of records written to the log."""
     log_seconds: float
-    """The total time of all writes to the log, in seconds."""
+    """Provisional. The total time of all writes to the log, in seconds."""
     log_mode: str
-    """How the log is written: with ``O_DIRECT|O_DSYNC``, or with fdatasync. For fdatasync, the text also gives the
+    """Provisional. How the log is written: with ``O_DIRECT|O_DSYNC``, or with fdatasync. For fdatasync, the text also gives the
     reason."""
     elections: int
-    """Number of times that this node has raised its ballot to become the leader."""
+    """Provisional. Number of times that this node has raised its ballot to become the leader."""
     rounds: int
-    """Sum of the message rounds that the values in ``proposed_values`` needed until they were chosen."""
+    """Provisional. Sum of the message rounds that the values in ``proposed_values`` needed until they were chosen."""
     proposed_values: int
-    """Number of values that were chosen under the ballots of this node."""
+    """Provisional. Number of values that were chosen under the ballots of this node."""
     frames_sent: int
-    """Number of frames sent to other nodes."""
+    """Provisional. Number of frames sent to other nodes."""
     frames_received: int
-    """Number of frames received from other nodes."""
+    """Provisional. Number of frames received from other nodes."""
     bytes_sent: int
-    """Number of bytes sent to other nodes."""
+    """Provisional. Number of bytes sent to other nodes."""
     bytes_received: int
-    """Number of bytes received from other nodes."""
+    """Provisional. Number of bytes received from other nodes."""
     frames_refused: dict[str, int]
-    """The number of refused frames and connections, by reason."""
+    """Provisional. The number of refused frames and connections, by reason."""
     groups: int
-    """Number of groups of the cluster besides the first one, as far as this node knows."""
+    """Provisional. Number of groups of the cluster besides the first one, as far as this node knows."""
     first_instance: int
-    """The first instance in the log. Older instances are in a checkpoint."""
+    """Provisional. The first instance in the log. Older instances are in a checkpoint."""
     log_segments: int
-    """Number of segments that the log uses. Spare segments are not counted, although they take disk space."""
+    """Provisional. Number of segments that the log uses. Spare segments are not counted, although they take disk space."""
     disk_full: bool
     """Whether the disk has no room for another segment of the log. A node with a full disk is not the leader and accepts no
     proposals. It votes until its preallocated segments are full."""
@@ -130,31 +134,31 @@ class NodeStatus:
     checkpoint_error: str | None
     """The reason why the last checkpoint of this node could not be made, or None."""
     installed: int
-    """Number of checkpoints that this node has fetched from other nodes and installed."""
+    """Provisional. Number of checkpoints that this node has fetched from other nodes and installed."""
     compared: int
-    """Number of instances, from 0 on, that this node has compared with the other nodes. All nodes that answered have
+    """Provisional. Number of instances, from 0 on, that this node has compared with the other nodes. All nodes that answered have
     the same values."""
     scrubbed_bytes: int
-    """Number of bytes that the scrub has read from the log and the checkpoints, and found undamaged."""
+    """Provisional. Number of bytes that the scrub has read from the log and the checkpoints, and found undamaged."""
     scrub_damage: int
-    """Number of times that the scrub has found damage in the log or the checkpoints. The log messages say where."""
+    """Provisional. Number of times that the scrub has found damage in the log or the checkpoints. The log messages say where."""
     votes: bool
     """Whether this node has a vote in this group. A node that has lost its log has no vote until it has joined again and caught
     up. ``Node.status()`` reports on the first group; for another group, call that group's ``status()``."""
     reads: int
-    """Number of reads that this node has answered."""
+    """Provisional. Number of reads that this node has answered."""
     read_rounds: int
-    """Number of message rounds that this node has sent as the leader to confirm reads. One round confirms all reads
+    """Provisional. Number of message rounds that this node has sent as the leader to confirm reads. One round confirms all reads
     that are waiting on any node."""
     pending: int
-    """Number of proposals of this node that are under way. If ``propose_many`` puts several values into the same
+    """Provisional. Number of proposals of this node that are under way. If ``propose_many`` puts several values into the same
     instance, they count as one proposal."""
     peers: dict[int, bool]
     """For the id of each other node: whether the connection to that node is up."""
     state_machine_error: str | None
     """The error that made this node stop applying values, or None."""
     alarms: dict[str, int]
-    """The number of alarms by kind; see :class:`paxos.Alarm`."""
+    """Provisional. The number of alarms by kind; see :class:`paxos.Alarm`."""
     version: int = 1
     """The version of the rules that is in force in this group; see :class:`paxos.StateMachine`."""
     kind_versions: dict[str, int] = field(default_factory=dict)
@@ -170,13 +174,13 @@ class NodeStatus:
     steady_time: float = 0.0
     """The steady time of the last applied instance, in seconds; see :class:`paxos.Context`."""
     keys: int = 0
-    """Number of keys of ``execute`` that the group keeps."""
+    """Provisional. Number of keys of ``execute`` that the group keeps."""
     key_lifetime: float = 0.0
     """The time in seconds for which the group keeps a new key."""
     key_limit: int = 0
     """The group refuses new keys once it holds this many."""
     event_bytes: int = 0
-    """The bytes of events that the group keeps."""
+    """Provisional. The bytes of events that the group keeps."""
     event_limit: int = 0
     """The most bytes of events that the group keeps; see :meth:`Admin.set_event_limit`."""
     quota: int = 0
@@ -184,13 +188,13 @@ class NodeStatus:
     stored_bytes: int = 0
     """The size of the state on disk, as :meth:`StateMachine.stored_bytes` reports it."""
     room_to_grow: int = 0
-    """An estimate of the bytes by which the state can grow before a majority runs short of disk space, counting the log and all
-    checkpoints. All groups share this room. 0 for a group without :meth:`StateMachine.stored_bytes`."""
+    """Provisional. An estimate of the bytes by which the state can grow before a majority runs short of disk space,
+    counting the log and all checkpoints. All groups share this room. 0 for a group without :meth:`StateMachine.stored_bytes`."""
     room_to_change: int = 0
-    """Like ``room_to_grow``, but for the bytes that one transaction can rewrite."""
+    """Provisional. Like ``room_to_grow``, but for the bytes that one transaction can rewrite."""
     subscribers: int = 0
-    """The number of subscriptions that wait for the group's next event at this node, including those of its clients. A closed
-    subscription may be counted for a few more seconds."""
+    """Provisional. The number of subscriptions that wait for the group's next event at this node, including those of its
+    clients. A closed subscription may be counted for a few more seconds."""
     epoch: int = 0
     """The epoch of the group at the last applied instance; see :attr:`paxos.Context.epoch`."""
     certificate_expires: float = 0.0

@@ -6,11 +6,9 @@ take. The state machine keeps the smallest proposal, until an operator chooses a
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from typing import TYPE_CHECKING, Final, cast
 
-from paxos import NodeClosed, PaxosError
 from paxos.kernel import available_memory
 from paxos.kv.values import OP_MEMORY, encode_bare, encode_maxmemory
 
@@ -25,26 +23,9 @@ SHARE: Final = 4
 
 
 async def lower_memory_limit(group: Group) -> None:
-    """Makes one attempt of :func:`offer_memory`."""
+    """Lowers the memory limit of the key-value group if the current limit is too high for this node's memory."""
     limit = available_memory() // SHARE
     _, now, fixed, *_ = cast("list[int]", await group.read(encode_bare(OP_MEMORY)))
     if not fixed and (limit < now or not now):
         await group.propose(encode_maxmemory(limit, fixed=False))
         logger.info("the memory limit for the data is at most %d bytes (CONFIG SET maxmemory changes it)", limit)
-
-
-async def offer_memory(group: Group, retry: float = 1.0) -> None:
-    """Lowers the memory limit of the key-value group if the current limit is too high for this node's memory.
-
-    Tries again every ``retry`` seconds until the proposal succeeds.
-    """
-    while True:
-        try:
-            await group.wait_ready()
-            await lower_memory_limit(group)
-            return
-        except NodeClosed:
-            return
-        except PaxosError as error:
-            logger.debug("no memory limit was proposed yet: %s", error)
-            await asyncio.sleep(retry)

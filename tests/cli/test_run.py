@@ -29,7 +29,8 @@ from paxos.cli.demo_app import Shop
 from paxos.cli.run import serve
 from paxos.cli.run_redis_port import _set_lease
 from paxos.cli.run_settings import load
-from paxos.kv import OK, KvServer, KvStateMachine
+from paxos.kv import KvServer, KvStateMachine
+from paxos.kv.resp_replies import OK
 from paxos.kv.values import OP_GET, encode_exec, encode_key, encode_set
 from paxos.remote.server.users import NOBODY
 from ports import free_ports

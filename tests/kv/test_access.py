@@ -14,10 +14,11 @@ import redis.asyncio
 from kv_fakes import FakeNode
 from kv_wire import Connect, Wire, until, with_server
 from paxos import Access, ConfigError
-from paxos.kv import ErrorReply, KvServer, command_table
+from paxos.kv import KvServer, command_table
 from paxos.kv.access import RedisGate
 from paxos.kv.client_state import Session
 from paxos.kv.command_table import COMMANDS, RIGHTS
+from paxos.kv.resp_replies import ErrorReply
 from paxos.remote.server import strangers
 
 USERS = """

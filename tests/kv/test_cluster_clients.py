@@ -14,11 +14,12 @@ import redis
 import guide_redis
 from kv_fakes import FakeNode
 from kv_wire import Connect, Wire, served, with_server
-from paxos.kv import KvServer, KvStateMachine, Map, command_table
+from paxos.kv import KvServer, KvStateMachine, command_table
 from paxos.kv import values as v
 from paxos.kv.client_state import Session
 from paxos.kv.cluster import slot_of
 from paxos.kv.machine import MALFORMED
+from paxos.kv.resp_replies import Map
 from process_cluster import MakeCluster, wait_until
 
 

@@ -15,14 +15,14 @@ import paxos
 from kv_fakes import FakeNode
 from kv_wire import Connect, Wire, served, with_server
 from marks import proofs
-from paxos.kv import OK, ErrorReply, KvServer, KvStateMachine, Status
+from paxos.kv import KvServer, KvStateMachine
 from paxos.kv import machine as machines
 from paxos.kv import values as v
 from paxos.kv.batcher import Batcher
 from paxos.kv.client_state import Session
 from paxos.kv.clock import Clock
 from paxos.kv.command_table import dispatch
-from paxos.kv.resp_replies import Local, NullArray, Unsure
+from paxos.kv.resp_replies import OK, ErrorReply, Local, NullArray, Status, Unsure
 from paxos.kv.snapshot_format import DEADLINE, KEY
 from paxos.kv.transactions import Transaction
 from paxos.testing import SimCluster

@@ -10,13 +10,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kv_fakes import FakeNode
-from paxos.kv import OK, ErrorReply, KvServer, KvStateMachine, UnsupportedValue
+from paxos.kv import KvServer, KvStateMachine
 from paxos.kv import values as v
 from paxos.kv.client_state import Session
 from paxos.kv.command_table import dispatch
 from paxos.kv.elements import Elements
-from paxos.kv.machine import MALFORMED, WRONGTYPE, parse_int64
-from paxos.kv.resp_replies import Local, Part
+from paxos.kv.machine import MALFORMED, WRONGTYPE, UnsupportedValue, parse_int64
+from paxos.kv.resp_replies import OK, ErrorReply, Local, Part
 
 
 def plain(reply: object) -> object:

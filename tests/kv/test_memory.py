@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-import paxos
 from kv_fakes import FakeNode
-from paxos.kv import OK, KvStateMachine, memory, offer_memory
+from paxos.kv import KvStateMachine, memory
 from paxos.kv import values as v
 from paxos.kv.machine import FULL, FULL_EXEC
+from paxos.kv.resp_replies import OK
 from paxos.kv.snapshot_format import bytes_of
 
 MEMORY = v.encode_bare(v.OP_MEMORY)
@@ -131,21 +131,14 @@ def test_limits_of_control_groups_count(
     assert found == wanted if wanted is not None else found > 1 << 27
 
 
-def test_a_node_offers_its_limit_once_the_cluster_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_lowers_the_limit_only_if_it_is_too_high(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memory, "available_memory", lambda: 8000)
 
     async def main() -> None:
         node = FakeNode()
-        node.error = paxos.NotAvailable("no leader")
-        offer = asyncio.create_task(offer_memory(node, retry=0.001))
-        await asyncio.sleep(0.01)
-        assert not offer.done()
-        node.error = None
-        await offer
+        await memory.lower_memory_limit(node)
         assert node.machine.read(MEMORY)[:3] == [0, 2000, 0]
-        await offer_memory(node)
+        await memory.lower_memory_limit(node)
         assert len(node.calls) == 1, "the limit is low enough"
-        node.error = paxos.NodeClosed("closed")
-        await offer_memory(node)
 
     asyncio.run(main())

@@ -13,7 +13,8 @@ import paxos
 from kv_fakes import FakeNode
 from kv_wire import DEADLINE, Connect, Wire, served, until, with_server
 from paxos.errors import ValueTooLarge
-from paxos.kv import KvServer, Map, resp_replies, server
+from paxos.kv import KvServer, resp_replies, server
+from paxos.kv.resp_replies import Map
 from paxos.kv.values import OP_DBSIZE, OP_GET, encode_append, encode_bare, encode_key
 from process_cluster import MakeCluster, wait_until
 

@@ -16,8 +16,9 @@ from kv_paths import compare_commands, compare_machines, compare_replies
 from kv_wire import Connect, Wire, served, until, with_server
 from paxos import Access
 from paxos.cli.run_process import new_loop
-from paxos.kv import OK, ErrorReply, KvServer, connection
+from paxos.kv import KvServer, connection
 from paxos.kv import values as v
+from paxos.kv.resp_replies import OK, ErrorReply
 
 
 @pytest.mark.parametrize("words", [("SET", "key", "0123456789"), ("sEt", "", ""), ("get", "\r\n")])

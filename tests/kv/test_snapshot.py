@@ -13,10 +13,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.kv import KvStateMachine, MalformedSnapshot, UnsupportedSnapshot
+from paxos.kv import KvStateMachine
 from paxos.kv import values as v
 from paxos.kv.elements import Elements
-from paxos.kv.snapshot_format import VERSION, KvState, write_snapshot
+from paxos.kv.snapshot_format import VERSION, KvState, MalformedSnapshot, UnsupportedSnapshot, write_snapshot
 
 
 class Narrow:

@@ -17,9 +17,10 @@ import paxos
 from kv_fakes import FakeNode
 from kv_wire import Connect, Wire, served, until, with_server
 from nodes import cluster
-from paxos.kv import OK, KvServer, KvStateMachine
+from paxos.kv import KvServer, KvStateMachine
 from paxos.kv import machine as machines
 from paxos.kv import values as v
+from paxos.kv.resp_replies import OK
 from paxos.kv.transactions import ASKED, Transaction
 
 QUEUED = b"QUEUED"

@@ -203,7 +203,7 @@ def test_each_page_that_the_code_names_exists() -> None:
     assert [page for page in sorted(named) if not (TOP / page).exists()] == []
 
 
-@pytest.mark.parametrize("part", ["api", "kv", "metrics", "offline", "recipes", "sql", "testing"])
+@pytest.mark.parametrize("part", ["api", "metrics", "offline", "recipes", "sql", "testing"])
 def test_each_public_name_has_a_docstring_and_a_place_in_the_reference(part: str) -> None:
     module = importlib.import_module("paxos" if part == "api" else f"paxos.{part}")
     page = (TOP / f"docs/reference/{part}.md").read_text()

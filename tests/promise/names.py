@@ -30,7 +30,6 @@ HEAD = "# The public names: see docs/reference/compatibility.md. `python tests/p
 #: The public modules, with their public names. None: all in ``__all__``.
 MODULES = {
     "paxos": None,
-    "paxos.kv": None,
     "paxos.metrics": None,
     "paxos.offline": ["Recovery", "make_cluster", "restore", "verify", "verify_backup"],  # the rest serves the command
     "paxos.recipes": None,
@@ -137,8 +136,15 @@ def is_shown(path: str, name: str) -> bool:
     options = {option: re.findall(r"\w+", text) for option, text in zip(parts[::2], parts[1::2], strict=True)}
     if name == "__init__":
         return signature != "()"
-    chosen = options.get("members", [] if "no-members" in options else [name])
-    return name in chosen and name not in options.get("exclude-members", ())
+    return "no-members" not in options and name not in options.get("exclude-members", ())
+
+
+def is_provisional(kind: type, name: str) -> bool:
+    """Whether a field of a dataclass is provisional. Its own docstring says so, or that of the class says so for all fields."""
+    if not dataclasses.is_dataclass(kind):
+        return False
+    own = re.search(rf'^    {name}: .*\n    """Provisional\.', inspect.getsource(kind), re.MULTILINE)
+    return bool(own) or "They are provisional" in kind.__doc__
 
 
 def of_class(path: str, kind: type) -> Iterator[str]:
@@ -168,7 +174,8 @@ def of_class(path: str, kind: type) -> Iterator[str]:
         for field in fields:
             if field.default is not dataclasses.MISSING:
                 lines[field.name] = f": {written(field.type)} = {shown(field.default)}"
-    yield from (f"{path}.{name}{lines[name]}" for name in sorted(lines) if is_shown(path, name))
+    promised = [name for name in sorted(lines) if is_shown(path, name) and not is_provisional(kind, name)]
+    yield from (f"{path}.{name}{lines[name]}" for name in promised)
 
 
 @functools.cache

@@ -33,6 +33,11 @@ def test_the_public_names_are_the_listed_ones() -> None:
     ])  # fmt: skip
 
 
+def test_the_promise_is_small() -> None:
+    """Each later release must keep each of these names. Make a new name private or provisional, unless users need it."""
+    assert len(names.FILE.read_text().splitlines()) <= 750
+
+
 @pytest.mark.parametrize(
     ("change", "line"),
     [
@@ -41,8 +46,8 @@ def test_the_public_names_are_the_listed_ones() -> None:
         (lambda patch: patch.setitem(paxos.Group.abandon.__kwdefaults__, "timeout", 1.0), "+paxos.Group.abandon("),
         (lambda patch: patch.delattr(paxos.Overloaded, "__init__"), "-paxos.Overloaded.expected_wait"),
         (
-            lambda patch: patch.setattr(paxos.Member.__dataclass_fields__["role"], "kw_only", True),
-            "+paxos.Member.__init__(",
+            lambda patch: patch.setattr(paxos.Access.__dataclass_fields__["tls"], "kw_only", False),
+            "+paxos.Access.__init__(",
         ),
         (lambda patch: patch.setattr(backup_option("--rate"), "required", True), "+$ paxos backup create "),
         (lambda patch: patch.setattr(backup_option("--partial"), "is_flag", False), "+$ paxos backup create "),

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from types import SimpleNamespace
 
-from paxos.kv import KvStateMachine, UnsupportedValue, machine, resp_replies
+from paxos.kv import KvStateMachine, machine, resp_replies
 from paxos.kv._fast_path import apply_sets, fast_path_commands, fast_path_replies, read_gets
 from paxos.kv.access import RedisGate
 from paxos.kv.client_state import Session
 from paxos.kv.command_table import dispatch
+from paxos.kv.machine import UnsupportedValue
 from paxos.kv.values import OP_GET, READ_ONLY, encode_key
 from paxos.remote.server._resp_parser import RequestReader
 
