@@ -1,5 +1,7 @@
 """Lists the public names and their signatures. The list is the same on each Python.
 
+A member of a class is public if the reference shows it. The directives in docs/reference say which members it shows.
+
 To write ``names.txt`` again, run ``python tests/promise/names.py``.
 """
 
@@ -23,11 +25,11 @@ from paxos.machine.methods import Declaration
 from paxos.remote.metrics import catalog
 
 FILE = Path(__file__).with_name("names.txt")
+REFERENCE = Path(__file__).parents[2] / "docs/reference"
 HEAD = "# The public names: see docs/reference/compatibility.md. `python tests/promise/names.py` writes this file."
 #: The public modules, with their public names. None: all in ``__all__``.
 MODULES = {
     "paxos": None,
-    "paxos.kv": None,
     "paxos.metrics": None,
     "paxos.offline": ["Recovery", "make_cluster", "restore", "verify", "verify_backup"],  # the rest serves the command
     "paxos.recipes": None,
@@ -117,6 +119,34 @@ def assigned(kind: type) -> list[str]:
     return re.findall(comment + r"self\.([a-z]\w*)(?::| =|,)", inspect.getsource(init))
 
 
+@functools.cache
+def directives() -> dict[str, str]:
+    """The directive that shows a class in the reference, by the path of the class. It is the text after the class's name."""
+    found = {}
+    for page in REFERENCE.glob("*.md"):
+        module = "paxos" if page.stem in ("api", "options") else f"paxos.{page.stem}"
+        pattern = r"^\.\. auto(?:class|exception):: (?:paxos\.)?(\w+)(.*(?:\n +.+)*)"
+        found |= {f"{module}.{name}": rest for name, rest in re.findall(pattern, page.read_text(), re.MULTILINE)}
+    return found
+
+
+def is_shown(path: str, name: str) -> bool:
+    """Whether the reference shows this member of a class. A directive for ``Class()`` hides the constructor."""
+    signature, *parts = re.split(r"\s+:([\w-]+):", directives().get(path, ""))
+    options = {option: re.findall(r"\w+", text) for option, text in zip(parts[::2], parts[1::2], strict=True)}
+    if name == "__init__":
+        return signature != "()"
+    return "no-members" not in options and name not in options.get("exclude-members", ())
+
+
+def is_provisional(kind: type, name: str) -> bool:
+    """Whether a field of a dataclass is provisional. Its own docstring says so, or that of the class says so for all fields."""
+    if not dataclasses.is_dataclass(kind):
+        return False
+    own = re.search(rf'^    {name}: .*\n    """Provisional\.', inspect.getsource(kind), re.MULTILINE)
+    return bool(own) or "They are provisional" in kind.__doc__
+
+
 def of_class(path: str, kind: type) -> Iterator[str]:
     """The class with its bases, and its members. It leaves out what a public base lists, or what Python defines."""
     ours = [each for each in kind.__mro__ if is_ours(each)]
@@ -144,7 +174,8 @@ def of_class(path: str, kind: type) -> Iterator[str]:
         for field in fields:
             if field.default is not dataclasses.MISSING:
                 lines[field.name] = f": {written(field.type)} = {shown(field.default)}"
-    yield from (f"{path}.{name}{lines[name]}" for name in sorted(lines))
+    promised = [name for name in sorted(lines) if is_shown(path, name) and not is_provisional(kind, name)]
+    yield from (f"{path}.{name}{lines[name]}" for name in promised)
 
 
 @functools.cache
