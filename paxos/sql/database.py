@@ -15,10 +15,10 @@ import msgspec
 
 import paxos
 from paxos.errors import DamagedState, NotAvailable, StorageError
-from paxos.kernel import boot_name
+from paxos.kernel import byte_is_locked
 from paxos.sql.open_stores import Seat
 from paxos.sql.page_store import AT_ONCE, Opener, PageStore, create
-from paxos.sql.presence import GRACE, LINGER, WatchedOwner, Watcher, local_owners
+from paxos.sql.presence import BOOT, GRACE, LINGER, WatchedOwner, Watcher, local_owners
 from paxos.sql.protocol import (
     LEASES,
     MOST_PAGES,
@@ -373,7 +373,7 @@ class Database(paxos.Replicated):
 
     @paxos.query
     def locate(self) -> bytes:
-        """Returns the path of this node's store, and the :class:`WriteLock`. Cached, because each transaction calls it."""
+        """Returns the store's path, the :class:`WriteLock` and a boot id. Cached, because each transaction calls it."""
         if self._stops_at is not None:  # a transaction that began now could not commit
             raise NotAvailable("the node is stopping")
         if not self._located:
@@ -381,14 +381,14 @@ class Database(paxos.Replicated):
                 self._follow_epoch()
             # After a start, admit readers only now: the node runs a query only once it trusts its state.
             self._opened().serve(self._state.position, self._state.base)
-            self._located = msgspec.msgpack.encode((os.fsencode(self._store.path), self._write_lock()))
+            self._located = msgspec.msgpack.encode((os.fsencode(self._store.path), self._write_lock(), BOOT))
             self._seat.rest()
         return self._located
 
     @paxos.query
-    def machine(self) -> str:
-        """Returns an identifier of the host that this node runs on."""
-        return boot_name()
+    def sees(self, owner: int) -> bool:
+        """Returns whether this node sees the lock by which ``owner`` shows its presence."""
+        return 0 < owner < 1 << 63 and any([byte_is_locked(folder, owner) for folder in self._folders])
 
     @paxos.query
     def verify(self, number: int) -> None:

@@ -24,14 +24,15 @@ LONG: Final = 0.05  # after this time, the waiters are notified that a transacti
 # The CPU time limit for one check of the locks. Only a process with a flood of locks makes a check this slow.
 _MOST_WORK: Final = 0.02
 
-_BOOT: Final = boot_name()[:13]
+#: Tells the folders of this node from those of other machines. A container may have its own, so a process uses that of its node.
+BOOT: Final = boot_name()[:13]
 _descriptors: Final[dict[Presence, int]] = {}
 
 
-def _site(folder: int | str) -> str:
+def _site(folder: int | str, boot: str = BOOT) -> str:
     """Returns a name for a folder that is unique across machines, and does not depend on where the folder is mounted."""
     status = os.stat(folder)
-    return f"{_BOOT} {status.st_dev:x} {status.st_ino:x}"
+    return f"{boot} {status.st_dev:x} {status.st_ino:x}"
 
 
 def local_owners(folders: Iterable[str], sites: dict[int, str]) -> dict[int, bool]:
@@ -59,12 +60,12 @@ class Presence:
         self.shown = False
         self.site = ""
 
-    def show(self, folder: str) -> None:
+    def show(self, folder: str, boot: str) -> None:
         """Locks the owner's byte. Reopens the folder each time, because a node with a new disk has a new folder."""
         self.hide()
         _descriptors[self] = descriptor = os.open(folder, os.O_RDONLY)
         share_byte(descriptor, self._owner, True)
-        self.site, self.shown = _site(descriptor), True
+        self.site, self.shown = _site(descriptor, boot), True
 
     def hide(self) -> None:
         self.shown = False

@@ -10,6 +10,7 @@ import atexit
 import contextlib
 import logging
 import os
+import secrets
 import sqlite3
 import threading
 import time
@@ -22,11 +23,13 @@ import msgspec
 import paxos
 from paxos.api.client import stay_at_node
 from paxos.errors import WHY_LITTLE_ROOM, ConfigError, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
-from paxos.kernel import boot_name, has_greenlets
+from paxos.kernel import has_greenlets
+from paxos.node.mounts import file_system
 from paxos.remote.rpc.missing_rights import SHARE, missing_right
 from paxos.sql.commit_chain import CommitChain
 from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted, reason
+from paxos.sql.presence import BOOT, Presence
 from paxos.sql.protocol import (
     LEASES,
     MOST_PAGES,
@@ -63,8 +66,9 @@ _MISTAKES: Final = (
     "not on this node",
     "make a new client",
 )
+_RUN_A_NODE: Final = "Run a node on this machine, for example an observer"
 _LOCATE: Final = Database.locate()
-_located: Final = msgspec.msgpack.Decoder(tuple[bytes, WriteLock]).decode
+_located: Final = msgspec.msgpack.Decoder(tuple[bytes, WriteLock, str]).decode
 
 logger = logging.getLogger("paxos.sql")
 
@@ -113,16 +117,15 @@ class _Shared:
         self._socket = os.path.realpath(address.removeprefix("unix:")) if address.startswith("unix:") else ""
         self._last = b"", Location("", 0)
         self._found = b"", ""  # the store's path as the node sees it, and as this process sees it
+        self.boot = ""  # the boot id as the node sees it
         try:
             try:
-                machine = self.group.read(Database.machine(), consistency="stale")  # a stale reader needs no majority
+                self.group.read(Database.sees(0), consistency="stale")  # a stale reader needs no majority
             except (UnknownGroup, NotAvailable):  # this node may not have heard of a new group yet
-                machine = self.group.read(Database.machine())
+                self.group.read(Database.sees(0))
         except (TypeError, NotImplementedError, ConfigError) as error:
             kind = next((f" of the kind {each.kind!r}" for each in client.groups() if each.name == name), "")
             raise ConfigError(f"the group {name!r}{kind} at {address} is not a paxos.sql.Database: {error}") from error
-        if len({machine, boot_name()} - {""}) > 1:
-            raise ConfigError(f"{self.title} is on another machine. Run a node on this one, for example an observer")
         with contextlib.suppress(NotAvailable):  # the node is repairing its store; the first statement will wait
             self.locate(True)
 
@@ -134,7 +137,10 @@ class _Shared:
     @property
     def folder(self) -> str:
         """The folder in which this process shows its presence. With the option ``share``, only the store's folder is usable."""
-        inner = os.path.dirname(self._last[1].path)
+        return self._folder_of(self._last[1].path)
+
+    def _folder_of(self, store: str) -> str:
+        inner = os.path.dirname(store)
         outer = os.path.dirname(inner)
         return inner if outer == os.path.dirname(self._socket) else outer
 
@@ -155,12 +161,14 @@ class _Shared:
         answer = self._ask(stale, lease)
         known, location = self._last
         if answer != known:
-            name, write_lock = _located(_LOCATE.method.result(answer))
+            name, write_lock, boot = _located(_LOCATE.method.result(answer))
             known_name, path = self._found
             if name != known_name:
                 if (found := self._find(os.fsdecode(name))) is None:
                     return self.locate(stale)
+                self._check_machine(found, boot)
                 self._found, path = (name, found), found
+            self.boot = boot
             self.write_locks.learn(write_lock)
             location = Location(path, write_lock.position)
             self._last = answer, location
@@ -196,8 +204,29 @@ class _Shared:
                 raise ConfigError(f"cannot read the file {path} of {self.title}. {missing}. {SHARE}")
         raise ConfigError(
             f"this process does not see the file {path} of {self.title}. In a container, mount the whole folder of the "
-            "socket: PATH.share/DATABASE of the node's option `share`, or a folder that also has the data directory"
+            "socket: PATH.share/DATABASE of the node's option `share`, or a folder that also has the data directory. "
+            f"Is the node on another machine? {_RUN_A_NODE}"
         )
+
+    def _check_machine(self, store: str, boot: str) -> None:
+        """Raises unless this process and the node use the store through one kernel, which gives both the same bytes and locks.
+
+        The node sees no lock on a copy of its folder. Most network file systems keep a lock on a folder to themselves, too.
+        """
+        folder, owner = self._folder_of(store), secrets.randbelow((1 << 63) - 1) + 1
+        presence = Presence(owner)
+        try:
+            presence.show(folder, boot)
+            seen = self.group.read(Database.sees(owner), consistency="stale")
+        except OSError as error:
+            raise NotAvailable(f"cannot lock the folder of {self.title}: {error}") from error
+        finally:
+            presence.hide()
+        if not seen or (boot != BOOT and file_system(store).remote):
+            raise ConfigError(
+                f"{self.title} is on another machine, or {store} is a copy or is on a network file system. {_RUN_A_NODE}. "
+                "In a container, mount the node's own folder"
+            )
 
 
 class _Process:

@@ -56,6 +56,7 @@ class SharedDatabase(Protocol):
     title: str
     group: paxos.SyncGroup
     gone: bool
+    boot: str
 
     @property
     def closed(self) -> bool: ...
@@ -134,7 +135,7 @@ class WriteLocks:
     def _show(self) -> None:
         if not self._presence.shown:
             try:
-                self._presence.show(self._shared.folder)
+                self._presence.show(self._shared.folder, self._shared.boot)
             except OSError as error:
                 raise NotAvailable(f"cannot lock the folder of {self._shared.title}: {error}") from error
             self._missed |= monotonic() >= self._back_by

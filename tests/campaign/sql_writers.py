@@ -263,8 +263,8 @@ class SqlWriters:
     async def _read(self, handle: Group, history: History) -> tuple[bytes, State]:
         """Makes a linearizable read, and returns the base and the state in the store of the node."""
         known = history.known
-        path, write_lock = msgspec.msgpack.decode(
-            await handle.read(Database.locate(), timeout=1), type=tuple[bytes, WriteLock]
+        path, write_lock, _ = msgspec.msgpack.decode(
+            await handle.read(Database.locate(), timeout=1), type=tuple[bytes, WriteLock, str]
         )
         if history.heard(write_lock).position < known:
             raise Violation(

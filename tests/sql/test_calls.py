@@ -84,7 +84,7 @@ def test_two_threads_that_connect_at_once_keep_one_client(stage: Stage) -> None:
 
 def test_only_an_unused_session_goes_on_to_a_new_group_with_its_name(stage: Stage) -> None:
     reader, writer, unused = (SqlSession("unix:s", "shop") for _ in range(3))
-    assert stage.sent() == "stale machine, stale locate"  # a stale reader needs no majority
+    assert stage.sent() == "stale sees, stale locate, stale sees"  # a stale reader needs no majority
     reader.locate(True)
     writer.take_write_lock(stage.bare.write_lock.base)
     stage.faults["locate"] = [paxos.UnknownGroup("dropped")] * 3
@@ -218,7 +218,7 @@ def test_a_reader_goes_on_in_a_store_that_is_replaced_while_it_looks(stage: Stag
     db, bare = table(stage), stage.bare
     bare.restore(bare.snapshot())
     bare.machine.locate = replaced
-    assert (count(db), stage.sent()) == (0, "locate, stale verify, stale locate, locate")
+    assert (count(db), stage.sent()) == (0, "locate, stale verify, stale locate, locate, stale sees")
     db.execute(INSERT)
     assert count(stage.connect()) == 1
 

@@ -6,18 +6,17 @@ import asyncio
 from contextlib import closing
 from pathlib import Path
 
-import msgspec
-
 from paxos import Tuning
 from paxos.sql.database import Database
 from paxos.sql.page_store import AT_ONCE, PageReader
 from paxos.sql.protocol import PAGE, ZEROS, WriteLock, pack
+from paxos.sql.session import _located
 from paxos.testing import SimCluster
 
 
 def test_the_scrub_finds_damage_and_repairs_keep_one_old_store() -> None:
     async def locate() -> tuple[Path, WriteLock]:
-        path, lock = msgspec.msgpack.decode(await sim.node(1).read(Database.locate()), type=tuple[bytes, WriteLock])
+        path, lock, _ = _located(await sim.node(1).read(Database.locate()))
         return Path(path.decode()), lock
 
     async def story() -> None:

@@ -31,7 +31,7 @@ def down(attempts: int, why: str = "Connection refused") -> list[BaseException |
 
 
 @pytest.mark.parametrize(("timeout", "limit"), [(0, 20), (25, 25)])
-@pytest.mark.parametrize("calls", [("stale machine", "machine"), ("locate",), ("take",)], ids=str)
+@pytest.mark.parametrize("calls", [("stale sees", "sees"), ("locate",), ("take",)], ids=str)
 def test_each_step_waits_for_one_limit(stage: Stage, calls: tuple[str, ...], timeout: int, limit: int) -> None:
     stage.stack.enter_context(pytest.MonkeyPatch.context()).setattr("paxos.sql.session._PAUSE", 1)
     stage.faults = {call: down(30) for call in calls}

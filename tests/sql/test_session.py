@@ -321,10 +321,6 @@ def test_wrong_addresses_and_groups_are_named(site: Site, monkeypatch: pytest.Mo
         site.session(group="other")
     with pytest.raises(paxos.ConfigError, match=r"is not a paxos\.sql\.Database"):
         site.session(group="")
-    with monkeypatch.context() as patch:
-        patch.setattr(session, "boot_name", lambda: "another")
-        with pytest.raises(paxos.ConfigError, match="on another machine"):
-            site.session()
     path, access = site.session().locate(False).path, os.access
     with monkeypatch.context() as patch:
         patch.setattr(os, "access", lambda name, mode, **more: str(name) != path and access(name, mode, **more))

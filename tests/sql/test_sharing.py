@@ -12,7 +12,9 @@ import socket
 import sqlite3
 import stat
 import subprocess
+import sys
 import tempfile
+import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -272,8 +274,10 @@ def test_the_commands_work_at_the_socket(site: Site) -> None:
 # -- the program
 
 
-def test_the_node_sees_the_presence_in_the_shared_folder(site: Site) -> None:
+@pytest.mark.parametrize("boot", [presence.BOOT, "of a container"], ids=["same boot id", "own boot id"])
+def test_the_node_sees_the_presence_in_the_shared_folder(site: Site, boot: str) -> None:
     """Otherwise it would neither report the long transaction, nor take the write lock from the idle holder."""
+    site.patch.setattr(session, "BOOT", boot)
     with connect(folder_of(site), lock_timeout=5000) as db:
         db.execute("begin immediate")
         other = site.connect(timeout=0)
@@ -285,6 +289,23 @@ def test_the_node_sees_the_presence_in_the_shared_folder(site: Site) -> None:
         increase(folder_of(site))
         other.execute("update t set n = n + 1")
         assert db.execute("select n from t").fetchall() == [(3,)]
+
+
+@pytest.mark.parametrize("boot", [presence.BOOT, "of another machine"], ids=["same boot id", "other boot id"])
+def test_a_copy_of_the_folder_is_refused(site: Site, boot: str) -> None:
+    """A clone of a machine has such a copy. The node also sees no lock that is taken through NFS."""
+    shutil.copytree(folder_of(site), copy := site.path / "copy", ignore=shutil.ignore_patterns("sock"))
+    os.link(folder_of(site) / "sock", copy / "sock")
+    site.patch.setattr(session, "BOOT", boot)
+    refused(copy, f"on another machine, or {copy}/0/.* is a copy")()
+
+
+def test_a_network_file_system_that_passes_locks_on_needs_the_boot_id_of_the_node(site: Site) -> None:
+    site.patch.setattr("paxos.node.mounts.mounted", lambda: [("/", "ceph")])
+    assert increase(folder_of(site)) == 1
+    session.disconnect()
+    site.patch.setattr(session, "BOOT", "of another machine")
+    refused(folder_of(site), "network file system. Run a node on this machine")()
 
 
 def test_a_flood_of_locks_on_a_folder_leaves_time_for_other_work(top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -384,6 +405,27 @@ def test_a_container_with_the_whole_volume_ignores_an_old_copy_at_the_path_of_th
             assert db.execute("update t set n = n + 1 returning n").fetchall() == [(6,)]
 
     as_other([], work, f"mount --bind -o ro {site.path} /mnt", f"mount --bind {tmp_path} {site.path}", user=0)
+
+
+@pytest.mark.mounts
+@pytest.mark.proof
+def test_a_container_with_its_own_boot_id_uses_the_database_and_the_node_sees_its_presence(site: Site) -> None:
+    (site.path / "id").write_text(f"{uuid.uuid4()}\n")
+    script = """if 1:
+        import sys, paxos.sql
+        db = paxos.sql.connect(sys.argv[1], "shop", isolation_level=None, lock_timeout=5000)
+        db.execute("update t set n = n + 1")
+        print("written", flush=True)
+        input()
+    """
+    mount = 'mount --bind id /proc/sys/kernel/random/boot_id && exec "$@"'
+    words = ["unshare", "-m", "sh", "-c", mount, "sh", sys.executable, "-c", script, site.address]
+    with subprocess.Popen(words, cwd=site.path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:
+        assert program.stdout is not None
+        assert program.stdout.readline() == "written\n"
+        # The idle program holds the write lock for 30 s, unless the node looks for its presence.
+        assert site.connect(timeout=20).execute("update t set n = n + 1 returning n").fetchall() == [(2,)]
+        program.communicate("\n", DEADLINE)
 
 
 @pytest.mark.mounts
