@@ -92,11 +92,11 @@ def test_only_an_unused_session_goes_on_to_a_new_group_with_its_name(stage: Stag
         with pytest.raises(paxos.UnknownGroup):
             each.locate(False)
     stage.sent()
-    stage.faults["stale machine"] = [paxos.UnknownGroup("not heard of")]
+    stage.faults["stale sees"] = [paxos.UnknownGroup("not heard of")]
     stage.faults["stale locate"] = [None, paxos.UnknownGroup("not heard of")]
     unused.locate(False)
     unused.locate(True)
-    assert stage.sent() == "locate, stale machine, machine, stale locate, locate, stale locate, locate"
+    assert stage.sent() == "locate, stale sees, sees, stale locate, stale sees, locate, stale locate, locate"
     assert SqlSession("unix:s", "shop")._shared is unused._shared is not reader._shared
 
 

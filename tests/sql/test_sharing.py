@@ -18,6 +18,7 @@ import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
@@ -413,7 +414,7 @@ def test_a_container_with_its_own_boot_id_uses_the_database_and_the_node_sees_it
     (site.path / "id").write_text(f"{uuid.uuid4()}\n")
     script = """if 1:
         import sys, paxos.sql
-        db = paxos.sql.connect(sys.argv[1], "shop", isolation_level=None, lock_timeout=5000)
+        db = paxos.sql.connect(sys.argv[1], "shop", isolation_level=None)
         db.execute("update t set n = n + 1")
         print("written", flush=True)
         input()
@@ -423,8 +424,10 @@ def test_a_container_with_its_own_boot_id_uses_the_database_and_the_node_sees_it
     with subprocess.Popen(words, cwd=site.path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:
         assert program.stdout is not None
         assert program.stdout.readline() == "written\n"
-        # The idle program holds the write lock for 30 s, unless the node looks for its presence.
-        assert site.connect(timeout=20).execute("update t set n = n + 1 returning n").fetchall() == [(2,)]
+        site.patch.setattr(presence, "byte_is_locked", looks := Mock(wraps=presence.byte_is_locked))
+        holder = site.write_lock().holder
+        assert site.connect().execute("update t set n = n + 1 returning n").fetchall() == [(2,)]
+        assert holder in [call.args[1] for call in looks.call_args_list]
         program.communicate("\n", DEADLINE)
 
 
