@@ -11,6 +11,7 @@ import io
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
@@ -210,8 +211,9 @@ class Archive:
         return cls(open_store(parsed, patient=patient), parsed.days, parsed.key)
 
     def clusters(self) -> list[str]:
-        """Returns the ids of the clusters, the oldest first."""
-        return [name for name in self.store.names("") if re.fullmatch("[0-9a-f]{16}", name)]
+        """Returns the ids of the clusters, the oldest first. A bucket with versions also lists prefixes without objects."""
+        listed = [ClusterArchive(self, name) for name in self.store.names("") if re.fullmatch("[0-9a-f]{16}", name)]
+        return [each.id for each in listed if each.has_objects()]
 
 
 class _Cipher:
@@ -313,6 +315,14 @@ class ClusterArchive:
     def names(self, folder: str, pattern: str = "[0-9a-f]{4,}") -> list[str]:
         """Returns the names in a folder, ignoring unrelated files that do not match ``pattern``."""
         return [name for name in self.store.names(f"{self.id}/{folder}") if re.fullmatch(pattern, name)]
+
+    def has_objects(self) -> bool:
+        """Returns whether any object is left. A listed name in ``values`` or ``parts`` is a prefix, which may be empty."""
+        names = partial(self.names, pattern="[0-9a-f-]{4,}")
+        prefixes = (f"{folder}/{name}" for folder in ("values", "parts") for name in names(folder))
+        return any(map(names, ("identities", "schemas", "expired", "checkpoints"))) or any(
+            in_parallel(self.store, names, prefixes)
+        )
 
     def delete(self, names: Iterable[str]) -> None:
         """Appends failures to ``undeleted``, if given, instead of raising them: a locked object must not stop an audit."""
