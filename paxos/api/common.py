@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Protocol, Self
@@ -11,6 +12,7 @@ from paxos.config import Options
 from paxos.group.system.shared_folders import shared_folders
 from paxos.native.network._engine import Engine
 from paxos.node.calls.local import ELSEWHERE, LocalNode
+from paxos.node.joining import WITHOUT_MEMBERS
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.node.stopping import STOPS, Stop
 
@@ -42,6 +44,8 @@ class Endpoints:
     def __init__(self, path: str | os.PathLike[str], options: Options) -> None:
         self._shared = shared_folders(path, options.share)
         self.open: list[Endpoint] = []
+        self._telling: threading.Thread | None = None
+        self._stop = threading.Event()
         #: The text of the alarm that is raised if other machines can connect without authentication.
         self.danger: str | None = None
         if options.serve is not None or options.share:  # import the server only if it is needed
@@ -51,6 +55,19 @@ class Endpoints:
 
             self.open.append(Endpoint(options.serve, gate := ServeGate(options.access), options.insecure))
             self.danger = gate.danger
+
+    def turn_away(self, options: Options) -> None:
+        """Tells clients why the node may not open yet, until :meth:`stop_turning_away`. Otherwise they would get no answer."""
+        if self.open and self._telling is None:
+            joins = f"to join a cluster, because it has the setting join. {WITHOUT_MEMBERS}"
+            why = f"this node waits {joins if options.join else 'until its own host name resolves'}"
+            self._telling = threading.Thread(target=self.open[0].turn_away, args=(why, self._stop), daemon=True)
+            self._telling.start()
+
+    def stop_turning_away(self) -> None:
+        self._stop.set()
+        if self._telling is not None:
+            self._telling.join()
 
     def add_shared(self) -> None:
         """Call this only when the node is open, because the node makes the folders of the shared sockets."""
@@ -63,6 +80,7 @@ class Endpoints:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.stop_turning_away()
         if kind is not None:
             for endpoint in self.open:
                 endpoint.close()

@@ -172,8 +172,10 @@ class Node(FirstGroup, AnyNode):
         loop = asyncio.get_running_loop()
         known, waited = Kinds(state_machine, kinds), 0  # validate first: a node that cannot start must not join
         while not await _may_open(path, node_id, cluster, bind, checked, waited):
+            endpoints.turn_away(checked)
             await asyncio.sleep(1)
             waited += 1
+        endpoints.stop_turning_away()
         opened: Future[tuple[Engine, NodeRuntime]] = Future()
 
         def opening() -> None:

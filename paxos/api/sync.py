@@ -82,8 +82,10 @@ class SyncNode(SyncFirstGroup, AnyNode):
         with logs_as(node_id), metrics_server(node_id, checked) as metrics, Endpoints(path, checked) as endpoints:
             known, waited = Kinds(state_machine, kinds), 0  # validate first: a node that cannot start must not join
             while not may_open(path, node_id, cluster, bind, checked, waited):
+                endpoints.turn_away(checked)
                 time.sleep(1)
                 waited += 1
+            endpoints.stop_turning_away()
             node = cls(*open_node(path, node_id, cluster, bind, known, checked, exposed=endpoints.danger))
             try:
                 while node._runtime.cluster.is_opening() and node._thread.is_alive():

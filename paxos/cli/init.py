@@ -6,6 +6,7 @@ import click
 
 import paxos
 from paxos.cli.config_option import config_options, setting, settings
+from paxos.node.joining import WITHOUT_MEMBERS
 
 
 @click.command(
@@ -23,7 +24,11 @@ def command() -> None:
     Run it once, by hand, with the settings of any node. It needs only cluster, and secret or tls. Never put it into a unit or
     a script that starts nodes: after the disks are lost, it would hide the loss behind an empty cluster.
     """
-    cluster, given = setting("cluster", "--set cluster=ID=HOST:PORT,..."), settings("tls", "secret")
+    cluster, given = setting("cluster", "--set cluster=ID=HOST:PORT,..."), settings("tls", "secret", "join")
+    if given.options.get("join"):
+        raise paxos.ChangeRefused(
+            f"a node with the setting join forms no cluster, but waits to join one. {WITHOUT_MEMBERS}"
+        )
     made = paxos.init(
         cluster, node_id=given.node_id or None, tls=given.options.get("tls"), secret=given.options.get("secret")
     )

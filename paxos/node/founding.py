@@ -63,6 +63,8 @@ def init(
                 return ask(sock, credentials, own, question, b"", ANSWER_WITHIN, lambda _, data: data)
         except (EOFError, ConnectionResetError) as error:
             raise OSError(why_closed(error)) from None
+        except ConnectionRefusedError as error:
+            raise OSError(f"{error.strerror}. A node with the setting join listens only after it has joined") from None
         except ConfigError as error:
             raise ConfigError(f"init cannot ask node {node} at {address_text(*book[node])}: {error}") from None
 

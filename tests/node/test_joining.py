@@ -20,7 +20,9 @@ import pytest
 import paxos
 from calls import ask, finish, leader_of
 from campaign.workload import Registers
+from kv_certificates import certificate
 from nodes import DEADLINE, Journal, book
+from paxos.cli.app import run
 from paxos.config import Options, parse_address
 from paxos.errors import WrongDirectory
 from paxos.group.members.member_table import ChangeKind, MembershipTable
@@ -276,6 +278,55 @@ def test_a_cancelled_open_frees_the_directory(site: Site, monkeypatch: pytest.Mo
     with socket.create_server(parse_address(site.at[1])) as silent:
         silent.settimeout(DEADLINE)
         asyncio.run(main(silent))
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(
+    ("protected", "threads"), [(False, True), (True, False)], ids=["threads", "asyncio, TLS and a password"]
+)
+def test_a_node_that_waits_to_join_says_so_and_serves_after_it_has_joined(
+    site: Site, protected: bool, threads: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    authority, _ = certificate(site.path / "tls")
+    (password := site.path / "password").write_text("open sesame")
+    password.chmod(0o600)
+    access = paxos.Access(tls=site.path / "tls", password_file=password) if protected else None
+    status = ["status", "--at", site.at[4], *["--tls-ca", authority, "--password-file", str(password)] * protected]
+    options: dict[str, Any] = {"node_id": 2, "cluster": {2: site.at[2]}, "join": site.at[1], "serve": site.at[4]}
+    options |= {"state_machine": Journal, "access": access, "mirror": False, **SECRET}
+    done = threading.Event()
+
+    async def serve() -> None:
+        async with paxos.Node.open(site.path / "2", **options):
+            await asyncio.to_thread(done.wait)
+
+    def serve_in_threads() -> None:
+        with paxos.SyncNode.open(site.path / "2", **options):
+            done.wait()
+
+    def told() -> str:
+        run(status)
+        return "".join(capsys.readouterr())
+
+    (node := threading.Thread(target=serve_in_threads if threads else lambda: asyncio.run(serve()))).start()
+    try:
+        said = wait_until(lambda: "nothing listens" not in (text := told()) and text, "the node answers")
+        with pytest.raises(paxos.NotAvailable, match=r"node 2 does not answer: .*the setting join listens only after"):
+            paxos.init({2: site.at[2]}, timeout=0, **SECRET)
+    finally:
+        site.first()
+        try:
+            wait_until(lambda: "as node 2 sees it" in told(), "the node serves")
+        finally:
+            done.set()
+            node.join()
+    assert "waits to join a cluster, because it has the setting join" in said
+    assert said.endswith("Its log says more\n"), "the advice blames no address, certificate or password"
+
+
+def test_init_refuses_the_settings_of_a_node_that_joins(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["init", f"--set=cluster=2={site.at[2]}", f"--set=join={site.at[1]}"]) == 1
+    assert "a node with the setting join forms no cluster" in capsys.readouterr().err
 
 
 def test_a_move_that_a_crash_has_interrupted_goes_on(site: Site) -> None:

@@ -816,7 +816,7 @@ class Wire(asyncio.BufferedProtocol):
                     self.moved_at = self.received_at
                 elif reply in self.calls:
                     self.calls[reply].more = 0.0
-            elif isinstance(reply, AccessDenied | Overloaded):  # the node ends the connection
+            elif isinstance(reply, AccessDenied | NotAvailable | Overloaded):  # the node ends the connection
                 self.end(str(reply))
             elif isinstance(reply, PaxosError) and str(reply) == NEEDS_TLS:
                 self.end(_NO_TLS)

@@ -7,18 +7,22 @@ import fcntl
 import os
 import socket
 import stat
+import threading
 from contextlib import suppress
 from typing import Final
 
-from paxos.errors import ConfigError
+from paxos.errors import ConfigError, NotAvailable
 from paxos.native.log._data_dir import make_directories
 from paxos.node.mounts import check_mount
 from paxos.remote.rpc.addresses import parse_endpoint
+from paxos.remote.rpc.replies import encode
 from paxos.remote.rpc.rights import CREATE, FOR_PROGRAMS, READ, STATUS, WRITE
 from paxos.remote.rpc.verbs import VERBS
 from paxos.remote.server.access import Gate
 from paxos.remote.server.users import DEFAULT, Port, Right, User
 
+#: While a node turns clients away, it waits this long for the next client, and for each step of a client.
+_ACCEPT_SECONDS, _CLIENT_SECONDS = 0.01, 1.0
 _FOR_ADMINS: Final = sorted({b"BACKUP", *(verb.right for verb in VERBS.values())} - FOR_PROGRAMS)
 _PORT: Final = Port(
     rights={
@@ -117,6 +121,17 @@ class Endpoint:
             return sock
         finally:
             os.close(folder)
+
+    def turn_away(self, why: str, stop: threading.Event) -> None:
+        """Answers each client with ``why``, one at a time, until ``stop`` is set. No login is needed, so name no secret."""
+        self.socket.settimeout(_ACCEPT_SECONDS)
+        while not stop.wait(_ACCEPT_SECONDS):
+            with suppress(OSError), self.socket.accept()[0] as plain:  # no client has come, or it has failed
+                plain.settimeout(_CLIENT_SECONDS)
+                tls = self.gate.certificates
+                with tls.context.wrap_socket(plain, server_side=True) if tls else plain as client:
+                    client.recv(4096)  # a close with unread bytes would reset the connection before the answer is read
+                    client.sendall(encode(NotAvailable(why)))
 
     def close(self) -> None:
         """Stops listening."""
