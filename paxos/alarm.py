@@ -327,6 +327,11 @@ class Alarms:
         if (raised := self._raised.get((cause, self._group))) is not None:
             raised.ended = True
 
+    def renew(self, cause: str) -> None:
+        """Notes that the cause of an alarm about an event is still there, so that the alarm stays active."""
+        if (raised := self._raised.get((cause, self._group))) is not None:
+            raised.at = self._now()
+
     def note_limits(self, measured: Iterable[tuple[str, int, int]]) -> None:
         """Raises or ends the alarm of each limit, given as (name, used, allowed). ``allowed == 0`` means no limit."""
         before = {limit.name for limit in self.limits if limit.near}
@@ -375,7 +380,9 @@ class Alarms:
         self._raised.pop((cause, self._group), None)
         self._raised[cause, self._group] = LastAlarm(cause, self._group, self._group_id, shortened, self._now())
         if len(self._raised) > _KEPT:  # thousands of groups must not push out the alarms of the node
-            self._raised.pop(next(key for key in self._raised.copy() if key[1] is not None), None)
+            causes = Counter(each.cause for each in self.raised)  # nor the last active alarm of another cause
+            spare = max(self.raised, key=lambda each: (each.group is not None, each.ended, causes[each.cause]))
+            self._raised.pop((spare.cause, spare.group), None)
         if self._callback is not None:
             self._call(
                 self._tell, Alarm(kind, said, self._node_id, instance, path, error, index, checksum, self._group, cause)

@@ -3,6 +3,14 @@
 groups:
   - name: paxos
     rules:
+      # With several clusters, repeat this rule for each job: absent(up{job="paxos-shop"}).
+      - alert: PaxosNoNodes
+        expr: absent(up{job=~"paxos.*"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus finds no node to scrape, so no other alert can fire."
+
       - alert: PaxosNodeDown
         expr: up{job=~"paxos.*"} == 0
         for: 2m
@@ -38,33 +46,28 @@ groups:
         annotations:
           summary: "Node {{ $labels.node_id }} knows no leader in {{ $value }} of its groups."
 
-      - alert: PaxosPeerDisconnected
-        expr: paxos_peer_connected == 0
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "Node {{ $labels.node_id }} has no connection to node {{ $labels.peer }}."
-
       - alert: PaxosFrequentElections
         expr: changes(paxos_leadership{group=""}[15m]) > 5
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.node_id }} has seen {{ $value }} changes of the leader in 15 minutes."
 
-      - alert: PaxosApplyStopped
-        expr: paxos_groups{state="failed"} > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "Node {{ $labels.node_id }} applies no values in {{ $value }} of its groups."
-
-      # increase() misses alarms that come before the first scrape. The second line finds these.
+      # The alarm `insecure` is left out, as in `paxos status`: only an option causes it, so you have accepted the risk.
       - alert: PaxosAlarm
-        expr: >-
-          increase(paxos_alarms_total[15m]) > 0
-          or (paxos_alarms_total > 0 and ignoring (kind) time() - paxos_start_time_seconds < 900)
+        expr: paxos_alarm_active{kind!="insecure"} == 1
+        labels:
+          severity: >-
+            {{ if match "^(apply-failed|disk-full|diverged|majority-lost|restart-needed|wrong-code)$" $labels.kind -}}
+            critical{{ else }}warning{{ end }}
+        annotations:
+          summary: "Node {{ $labels.node_id }} has the alarm {{ $labels.kind }}. `paxos status` says what to do."
+
+      - alert: PaxosNotHealthy
+        expr: min by (job) (paxos_cluster_healthy) == 0
+        for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.node_id }} has raised the alarm {{ $labels.kind }}."
+          summary: "The cluster {{ $labels.job }} is not healthy. `paxos status` says why."
 
       - alert: PaxosLittleRoom
         expr: paxos_disk_free_bytes < 256 * 1024 * 1024 or predict_linear(paxos_disk_free_bytes[6h], 4 * 3600) < 0
@@ -72,33 +75,6 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of node {{ $labels.node_id }} will soon be full."
-
-      - alert: PaxosDiskFull
-        expr: paxos_disk_full == 1
-        labels: {severity: critical}
-        annotations:
-          summary: "Node {{ $labels.node_id }} has no room for its log."
-
-      - alert: PaxosCheckpointsFail
-        expr: paxos_groups{state="checkpoint_failed"} > 0
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "Node {{ $labels.node_id }} cannot make checkpoints, so its log grows."
-
-      - alert: PaxosMissingVoters
-        expr: paxos_groups_missing_voters > 0
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "Node {{ $labels.node_id }} knows {{ $value }} groups with fewer voters than they want."
-
-      - alert: PaxosLagging
-        expr: paxos_max_lag_instances > 1000
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "Node {{ $labels.node_id }} is {{ $value }} instances behind."
 
       - alert: PaxosProposalsFail
         expr: >-
@@ -115,16 +91,3 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.node_id }} needs {{ $value | humanizeDuration }} for its slowest log writes."
-
-      - alert: PaxosArchiveBehind
-        expr: paxos_archive_lag_seconds > 300
-        labels: {severity: warning}
-        annotations:
-          summary: "The archive lacks writes of the last {{ $value | humanizeDuration }} of node {{ $labels.node_id }}."
-
-      # If your certificates live for less than six weeks, use a third of their lifetime.
-      - alert: PaxosCertificateExpires
-        expr: (paxos_certificate_expiry_time_seconds > 0) - time() < 14 * 86400
-        labels: {severity: warning}
-        annotations:
-          summary: "The certificate of node {{ $labels.node_id }} expires in {{ $value | humanizeDuration }}."

@@ -346,8 +346,12 @@ def test_a_damaged_segment_that_cannot_be_deleted_raises_one_alarm(quiet: pytest
     heard: list[paxos.Alarm] = []
     stub: Any = Unhealed(1)
     time = VirtualTime()
-    Scrub(stub, time.tasks(), stub, 1000, Alarms(1, heard.append))
+    clock = Mock(return_value=0)
+    Scrub(stub, time.tasks(), stub, 1000, alarms := Alarms(1, heard.append, now=clock))
     time.advance(10)
+    clock.return_value = 7
+    time.advance(10)
+    assert alarms.raised[0].at == 7, "the alarm stays active while the segment is there"
     assert [alarm.cause for alarm in heard] == ["log-damaged", "heal-failed"]
     assert heard[1].text == "the damaged segment 1 cannot be deleted yet: no room"
     assert lines(quiet) == [alarm.text for alarm in heard]

@@ -17,6 +17,7 @@ import yaml
 
 import paxos
 from nodes import DEADLINE, PATIENT, book
+from paxos.alarm import HELP
 from paxos.remote.metrics.catalog import OF_GROUP, OF_NODE
 from process_cluster import wait_until
 from scraping import get
@@ -26,22 +27,22 @@ FOLDER = TOP / "examples" / "monitoring"
 RULES = {rule["alert"]: rule for rule in yaml.safe_load((FOLDER / "alerts.yml").read_text())["groups"][0]["rules"]}
 #: For each alert: series with one sample each minute, first in a good state, and then in a bad one.
 CASES = {
+    "PaxosNoNodes": {'up{job="paxos"}': ("0x20", "1x10 stale"), 'up{job="other"}': ("1x20", "1x20")},
+    "PaxosAlarm": {
+        'paxos_alarm_active{kind="bug"}': ("1x19 0", "1x20"),
+        'paxos_alarm_active{kind="insecure"}': ("1x20", "1x20"),
+    },
+    "PaxosNotHealthy": {
+        'paxos_cluster_healthy{node_id="1"}': ("1x17 0x2", "0x20"),
+        'paxos_cluster_healthy{node_id="2"}': ("1x20", "1x20"),
+    },
     "PaxosNodeDown": {'up{job="paxos"}': ("1x20", "0x20")},
     "PaxosClusterDown": {'up{job="paxos"}': ("1x20", "0x20"), 'paxos_ready{job="paxos"}': ("1x20", "1")},
     "PaxosNodeStuck": {"paxos_healthy": ("1x20", "0x20")},
     "PaxosNodeNotReady": {"paxos_ready": ("1x15 0x4", "0x20")},
     "PaxosNoLeader": {'paxos_groups{state="no_leader"}': ("0x19 1", "1x20")},
-    "PaxosPeerDisconnected": {"paxos_peer_connected": ("1x20", "0x20")},
     "PaxosFrequentElections": {"paxos_leadership": ("1x15 2 3 4", "1+1x20")},
-    "PaxosApplyStopped": {'paxos_groups{state="failed"}': ("0x20", "1x20")},
-    "PaxosAlarm": {'paxos_alarms_total{kind="bug"}': ("1x20", "1x20"), "paxos_start_time_seconds": ("0x20", "600x20")},
-    "PaxosArchiveBehind": {"paxos_archive_lag_seconds": ("1x20", "0+60x20")},
-    "PaxosCertificateExpires": {"paxos_certificate_expiry_time_seconds": ("0x20", "86400x20")},
     "PaxosLittleRoom": {"paxos_disk_free_bytes": ("9000000000x20", "9000000000-100000000x20")},
-    "PaxosDiskFull": {"paxos_disk_full": ("0x20", "1x20")},
-    "PaxosCheckpointsFail": {'paxos_groups{state="checkpoint_failed"}': ("0x20", "1x20")},
-    "PaxosMissingVoters": {"paxos_groups_missing_voters": ("0x20", "1x20")},
-    "PaxosLagging": {"paxos_max_lag_instances": ("9x20", "5000x20")},
     "PaxosProposalsFail": {
         'paxos_proposals_total{outcome="applied"}': ("0+100x20", "0+100x20"),
         'paxos_proposals_total{outcome="unknown"}': ("0+1x20", "0+10x20"),
@@ -94,6 +95,27 @@ def test_each_alert_fires_only_in_its_bad_state(tmp_path: Path) -> None:
 
 
 @pytest.mark.programs
+def test_the_alert_of_each_kind_of_alarm_lasts_for_an_hour_and_ends_with_the_alarm(tmp_path: Path) -> None:
+    critical = {"apply-failed", "disk-full", "diverged", "majority-lost", "restart-needed", "wrong-code"}
+    assert critical <= HELP.keys()
+    firing = [
+        {"labels": f'{{kind="{kind}", severity="{"critical" if kind in critical else "warning"}"}}', "value": 1}
+        for kind in HELP.keys() - {"insecure"}
+    ]
+    query = 'count by (kind, severity) (ALERTS{alertname="PaxosAlarm", alertstate="firing"})'
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": f'paxos_alarm_active{{kind="{kind}"}}', "values": "1x60 0"} for kind in HELP],
+        "promql_expr_test": [
+            {"expr": query, "eval_time": at, "exp_samples": samples}
+            for at, samples in (("0m", firing), ("60m", firing), ("61m", []))
+        ],
+    }
+    (tmp_path / "t.yml").write_text(yaml.dump({"rule_files": [str(FOLDER / "alerts.yml")], "tests": [test]}))
+    subprocess.run(["promtool", "test", "rules", tmp_path / "t.yml"], check=True)
+
+
+@pytest.mark.programs
 def test_prometheus_fills_the_dashboard_and_fires_an_alert(tmp_path: Path) -> None:
     cluster, metrics, web = book(), book(), book(1)[1]
     shutil.copy(FOLDER / "alerts.yml", tmp_path)
@@ -126,6 +148,7 @@ def test_prometheus_fills_the_dashboard_and_fires_an_alert(tmp_path: Path) -> No
         node.propose(b"1", timeout=DEADLINE)
         subprocess.run(["promtool", "check", "metrics"], input=get(at, "/metrics")[1], text=True, check=True)
         wait_until(lambda: ask("sum(paxos_ready) == 3"), "Prometheus sees three ready nodes")
+        wait_until(lambda: ask("count(paxos_cluster_healthy) == 3"), "Prometheus has the verdicts")
         assert firing() == set()
         for rule in RULES.values():
             for selector in re.findall(r"\w+\{.*?\}", rule["expr"]):
@@ -133,7 +156,7 @@ def test_prometheus_fills_the_dashboard_and_fires_an_alert(tmp_path: Path) -> No
 
         with pytest.raises(paxos.StateMachineFailed):
             node.propose(b"no number", timeout=DEADLINE)
-        wait_until(lambda: firing() >= {"PaxosApplyStopped", "PaxosAlarm"}, "the alerts fire")
+        wait_until(lambda: "PaxosAlarm" in firing(), "the alert fires")
 
         for panel in json.loads((FOLDER / "dashboard.json").read_text())["panels"]:
             for target in panel["targets"]:

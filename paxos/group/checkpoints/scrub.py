@@ -181,6 +181,7 @@ class Scrub:
                 logger.warning("the damaged segment %d was deleted, so the log is whole again", self._dropping)
                 self._dropping = 0
                 return
+            self._alarms.renew("log-damaged")
             manager = self._oldest_log_user()
             made: Future[Manifest] = Future()
             manager.make(made.settle, here=True)

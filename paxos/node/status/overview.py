@@ -122,28 +122,31 @@ class Overview(Struct, frozen=True):
     replicas: int | None = None  #: the number of voters that a new group gets; None: all
 
 
-def take_overview(runtime: NodeRuntime, wait: float = WAIT, *, every_group: bool = False) -> Overview | None:
+def take_overview(
+    runtime: NodeRuntime, wait: float = WAIT, *, every_group: bool = False, fresh_ns: int = FRESH
+) -> Overview | None:
     """Asks the other members, and returns the overview. Returns None if the node is closed. May be called on any thread.
 
     Blocks up to ``wait`` seconds for their answers, which the applying thread receives. On that thread, and in the simulator,
-    pass 0: the overview then uses the answers to any call in the last 3 seconds. ``every_group``: list all groups.
+    pass 0: the overview then uses the answers to any call in the last ``fresh_ns``. ``every_group``: list all groups.
     """
     if runtime.first.closed:
         return None
     try:
-        return _take(runtime, wait, every_group)
+        return _take(runtime, wait, every_group, fresh_ns)
     except NodeClosed:
         return None
 
 
-def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
+def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -> Overview:
     engine, own = runtime.engine, runtime.engine.node_id
     native, python = engine.stuck()
     answers = runtime.survey.ask(0 if native or python else wait)
     status, members, now = runtime.first.engine.status(), runtime.first.members.now, engine.now()
     mine = runtime.survey.own_facts(now)
     reached = {own, *(node for node, up in status.peers.items() if up and node not in mine.obstacles)}
-    facts = {node: told for node, told in answers.items() if node in reached and now - told.asked < FRESH}
+    facts = {node: told for node, told in answers.items() if node in reached and now - told.asked < fresh_ns}
+    facts = {node: told for node, told in facts.items() if runtime.survey.delay_ns[node] < FRESH}
     facts = dict(sorted({**facts, own: mine}.items()))
     leader = status.leader_id if status.established and status.leader_id in reached else None
     configured = runtime.cluster.addresses

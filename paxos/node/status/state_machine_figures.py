@@ -27,6 +27,7 @@ class _Report:
             try:
                 self._ask(group)
             except Exception as error:
+                group.alarms.renew("callback-failed")
                 if -1 not in self.warned:
                     self.warned.add(-1)
                     group.alarms.sound(

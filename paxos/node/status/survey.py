@@ -1,12 +1,12 @@
 """Collects the facts that only a member itself knows, such as its disk and its alarms; see :mod:`paxos.node.status.overview`.
 
-A node asks the other members only while somebody wants an overview. None of this goes into the log.
+A node asks the other members only for an overview, which each scrape of the metrics also takes. None of this goes into the log.
 """
 
 from __future__ import annotations
 
 import threading
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -42,7 +42,8 @@ FAILED, HANGS, NO_VOTE = "has failed", "hangs", "has no leader and no vote"
 #: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
 _UNTIL_ENDED: Final = {
     "certificate", "clock-wrong", "insecure", "log-too-long", "newer-members", "old-copy", "state-warning", "conversion-failed",
-    "upgrade-overdue", "value-too-large", "archive-behind", "archive-failed", "archive-unpruned", "archive-unrenewed", *LIMITS,
+    "upgrade-overdue", "value-too-large", "archive-behind", "archive-failed", "archive-unpruned", "archive-unrenewed",
+    "mirror-differs", *LIMITS,
 }  # fmt: skip
 #: These alarms are active as long as their group is failed.
 _WHILE_FAILED: Final = {
@@ -86,6 +87,7 @@ class Survey:
         self._first = groups.first
         self._asked: int | None = None
         self._answers: dict[int, Facts] = {}
+        self.delay_ns: dict[int, int] = {}  # how long the newest answer of each member took
         self._changed = threading.Condition()
         # For each second with log writes: its time, and the number and the seconds of all writes before it.
         self._writes: deque[tuple[int, int, float]] = deque(maxlen=SECONDS_OF_WRITES)
@@ -114,6 +116,7 @@ class Survey:
             known = self._answers.get(node)
             # An answer may come late, or belong to an earlier process of this node.
             if self._asked is not None and (facts if known is None else known).asked <= facts.asked <= self._asked:
+                self.delay_ns[node] = self._engine.now() - facts.asked
                 self._answers[node] = facts
                 self._changed.notify_all()
 
@@ -210,10 +213,12 @@ class Survey:
 
     def _alarms(self, troubles: dict[int, str]) -> list[AlarmFact]:
         now, found = self._engine.now(), []
-        for alarm in self._first.alarms.raised:
+        newer: Counter[tuple[str, bool]] = Counter()  # one cause in many groups must not crowd out the other causes
+        for alarm in reversed(self._first.alarms.raised):
             age, active = max(now - alarm.at, 0), self._is_active(alarm, troubles)
             if active or age < SHOWN:
-                found.append((not active, alarm.group is not None, age, alarm))
+                newer[alarm.cause, active] += 1
+                found.append((not active, newer[alarm.cause, active], age, alarm))
         return [
             AlarmFact(alarm.cause, alarm.group, printable(alarm.text), age / 1e9, not over)
             for over, _, age, alarm in sorted(found, key=lambda each: each[:3])[:MOST_FACTS]

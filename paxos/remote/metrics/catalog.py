@@ -8,8 +8,10 @@ from typing import Final
 OF_NODE: Final = {
     "healthy": "1 if the threads of the node work, as /healthz says.",
     "ready": "1 if the node can serve, as /readyz says.",
-    "start_time_seconds": "Time at which the metrics of this node began, in seconds since the epoch.",
-    "alarms_total": "Alarms, by `kind`.",
+    "cluster_healthy": "1 if `paxos status` at this node says healthy. It has the answers that the other nodes have given to "
+    "the previous scrape, so the first scrape lacks it.",
+    "alarm_active": "1 while an alarm of this `kind` is active at this node, in any group.",
+    "alarms_total": "Alarms since the start, by `kind`.",
     "proposals_total": "Proposals at this node that have ended, by `outcome`: applied, overloaded, unavailable, disk_full, "
     "unknown, failed or refused.",
     "applied_values_total": "Values that this node has applied, wherever they were proposed.",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, get_args
 
@@ -11,8 +10,9 @@ from prometheus_client.utils import floatToGoString
 
 from paxos.alarm import Kind
 from paxos.errors import ConfigError, DiskFull, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed
-from paxos.node.runtime import RUNTIMES
+from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.node.status.figures import GroupSnapshot, NodeSnapshot, take_snapshot
+from paxos.node.status.overview import FRESH, take_overview
 from paxos.remote.metrics.catalog import OF_GROUP, OF_NODE, type_of
 from paxos.remote.metrics.health import MAX_LAG, health_in
 
@@ -54,7 +54,7 @@ class Collector:
             raise ConfigError(f"Collector(max_groups={max_groups!r}): give a whole number from 0 on")
         self._nodes = list(zip(nodes, ids, [runtime.slow.measure() for runtime in runtimes], strict=True))
         self._max_groups = max_groups
-        self._begun = time.time()
+        self._scraped_at: dict[int, int] = {}  # by node id, in ns of the node's clock
 
     def collect(self) -> Iterator[Metric]:
         """Yields the present metrics. The registry calls this method on any thread. It does not wait for the nodes."""
@@ -70,10 +70,21 @@ class Collector:
             health = health_in(snapshot, runtime)
             samples.add(healthy=health.healthy, ready=health.ready)
             if snapshot is not None:
-                samples.add(start_time_seconds=self._begun)
                 _add_node(samples, snapshot, meter)
+                self._add_overview(samples, node_id, runtime)
                 _add_groups(samples, snapshot.groups, snapshot.missing_voters, self._max_groups)
         yield from (family for family in families.values() if family.samples)
+
+    def _add_overview(self, samples: _Samples, node_id: int, runtime: NodeRuntime) -> None:
+        """Adds the verdicts of ``paxos status``. A scrape must not wait, so it uses the answers to the previous scrape."""
+        before, now = self._scraped_at.get(node_id), runtime.engine.now()
+        self._scraped_at[node_id] = now
+        if (overview := take_overview(runtime, 0, fresh_ns=FRESH + now - (before or now))) is not None:
+            active = {alarm.kind for alarm in overview.alarms if alarm.active and alarm.node_id == node_id}
+            for kind in get_args(Kind):
+                samples.where(kind=kind).add(alarm_active=kind in active)
+            if before is not None:
+                samples.add(cluster_healthy=overview.health == "healthy")
 
 
 class _Samples:
