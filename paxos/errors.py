@@ -129,6 +129,10 @@ IF_MAJORITY_LOST = (
     "If the cluster stays down because at least half of the voters have lost their log for good, or have set it aside, stop all "
     "nodes, and give all data directories to `paxos recover`. If none is left, restore a backup; see docs/how-to/backup.md"
 )
+#: The advice for a node that waits to join.
+IF_NO_MEMBER = (
+    "If no member is left, use `paxos backup restore`. For a new cluster, restart without join, and run `paxos init`"
+)
 
 
 def no_cluster_advice(knows_cluster: bool) -> str:

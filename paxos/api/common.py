@@ -9,10 +9,10 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Protocol, Self
 
 from paxos.config import Options
+from paxos.errors import IF_NO_MEMBER
 from paxos.group.system.shared_folders import shared_folders
 from paxos.native.network._engine import Engine
 from paxos.node.calls.local import ELSEWHERE, LocalNode
-from paxos.node.joining import WITHOUT_MEMBERS
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.node.stopping import STOPS, Stop
 
@@ -59,7 +59,7 @@ class Endpoints:
     def turn_away(self, options: Options) -> None:
         """Tells clients why the node may not open yet, until :meth:`stop_turning_away`. Otherwise they would get no answer."""
         if self.open and self._telling is None:
-            joins = f"to join a cluster, because it has the setting join. {WITHOUT_MEMBERS}"
+            joins = f"to join a cluster, because it has the setting join. {IF_NO_MEMBER}"
             why = f"this node waits {joins if options.join else 'until its own host name resolves'}"
             self._telling = threading.Thread(target=self.open[0].turn_away, args=(why, self._stop), daemon=True)
             self._telling.start()

@@ -6,7 +6,7 @@ import click
 
 import paxos
 from paxos.cli.config_option import config_options, setting, settings
-from paxos.node.joining import WITHOUT_MEMBERS
+from paxos.errors import IF_NO_MEMBER
 
 
 @click.command(
@@ -27,7 +27,7 @@ def command() -> None:
     cluster, given = setting("cluster", "--set cluster=ID=HOST:PORT,..."), settings("tls", "secret", "join")
     if given.options.get("join"):
         raise paxos.ChangeRefused(
-            f"a node with the setting join forms no cluster, but waits to join one. {WITHOUT_MEMBERS}"
+            f"a node with the setting join forms no cluster, but waits to join one. {IF_NO_MEMBER}"
         )
     made = paxos.init(
         cluster, node_id=given.node_id or None, tls=given.options.get("tls"), secret=given.options.get("secret")

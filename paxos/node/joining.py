@@ -33,9 +33,6 @@ from paxos.native.network.credentials import Credentials, Sources
 #: The connect timeout and the response timeout, in seconds. A member closes the connection after 5 s.
 CONNECT_WITHIN: Final = 2.0
 ANSWER_WITHIN: Final = 4.0
-WITHOUT_MEMBERS: Final = (
-    "If no member is left, use `paxos backup restore`. For a new cluster, restart without join, and run `paxos init`"
-)
 #: Reasons in a REFUSE frame.
 NOT_FORMED, OTHER_CLUSTER = 1, 2
 #: The entries of a data directory, in the order of moving. The log is last, because opening the directory recreates it.
