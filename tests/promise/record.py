@@ -11,7 +11,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import paxos
+from paxos.machine.deploy.schema import schema_of
+from paxos.machine.replicated import state_in
 from paxos.node.checkpoints import last_checkpoints
+from paxos.sql import Database
 from ports import free_port
 from process_cluster import wait_until
 from promise import recipes
@@ -49,7 +52,8 @@ def record(folder: Path) -> None:
         shops.freeze(code, shops.FIRST + shops.IN_CENTS)
         pack(code, folder / "code.tar.xz")
     recipes.save(folder)
-    (folder / "noted.json").write_text(json.dumps({**noted, "versions": spoken()}, indent=2) + "\n")
+    noted |= {"versions": spoken(), "database": schema_of(state_in(Database()))}
+    (folder / "noted.json").write_text(json.dumps(noted, indent=2) + "\n")
 
 
 if __name__ == "__main__":
