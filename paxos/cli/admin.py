@@ -186,7 +186,7 @@ Examples:
               "main state machine.  [default: all kinds]")  # fmt: skip
 @at_option
 def upgrade(group: str | None, at: Target) -> None:
-    """Put new rules and formats in force, after all nodes have the new code.
+    """Put new rules and formats in force. All nodes must have the new code.
 
     All groups of a kind share one version of the rules, and the whole cluster has one format. Only `paxos admin rollback` leads
     back to the old code. If some members still have it, the command names them. See docs/how-to/change-your-code.md.
@@ -468,7 +468,7 @@ Examples:
 )
 @at_option
 def reset_time(group: str, at: Target) -> None:
-    """Set the agreed time of a group back, after the alarm clock-wrong.
+    """Set the agreed time of a group back. Use this after the alarm clock-wrong.
 
     Correct the clocks of all nodes first. Then run this command for each group that has the alarm, at one node of this group.
     The agreed time goes back to the wall clocks of a majority. Leases, timers and keys stay as they are. See

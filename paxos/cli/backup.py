@@ -76,7 +76,7 @@ Examples:
               help="Seconds without progress after which the command gives up.")  # fmt: skip
 @json_option
 def create(file: str, at: Target, partial: bool, rate: float | None, timeout: float, as_json: bool) -> None:
-    """Write a backup of a running cluster to a new FILE, or with - to stdout.
+    """Write a backup of a running cluster to a new FILE. With -, it goes to stdout.
 
     The backup has every write that was acknowledged before the command began. FILE appears only after it is complete,
     verified and on disk. An existing file is never overwritten. See docs/how-to/backup.md.

@@ -38,7 +38,7 @@ ARRIVES_WITHIN, NOTICED_WITHIN = 10.0, 2.0
 @config_options
 @json_option
 def list_(archive: str | None, as_json: bool) -> None:
-    """Show the clusters and groups in an ARCHIVE, and the moments that can be restored.
+    """Show what an ARCHIVE can restore: clusters, groups and moments.
 
     The times are those of the first and the last write. The command needs no running node, and changes nothing.
     """

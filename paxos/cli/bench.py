@@ -271,7 +271,7 @@ Examples:
               help="A directory on the disk to measure.  [default: a temporary one]")  # fmt: skip
 @json_option
 def command(**given: Any) -> None:
-    """Measure a cluster on this machine: values per second, latency, and the messages and disk writes for each value.
+    """Measure a cluster on this machine. Shows values per second, latency, and the messages and disk writes for each value.
 
     The clients run in the process of the leader and use the asyncio API. At most 32 of them measure the latency.
     """

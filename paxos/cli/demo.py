@@ -353,7 +353,7 @@ Examples:
 @click.option("--data", type=click.Path(file_okay=False, path_type=Path),
               help="An empty directory for the three nodes.  [default: a temporary one]")  # fmt: skip
 def command(**given: Any) -> None:
-    """Run a class on three nodes, write, kill the leader, restart it, and check that no write was lost.
+    """Kill the leader of three nodes, and check that no write is lost. The nodes run a class, and the leader restarts.
 
     The exit status is 0 only if every acknowledged write was applied once, and all three nodes have the same values.
     """

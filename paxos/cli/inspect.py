@@ -93,7 +93,7 @@ def state(
     group: str,
     **locations: Any,
 ) -> None:
-    """Print the state of a group as JSON, or a PART of it: attributes, keys and indexes, one after the other.
+    """Print the state of a group as JSON, or a PART of it. PART names attributes, keys and indexes, one after the other.
 
     This command builds its own copy of the state, from a checkpoint and the log. It changes nothing. At a running node, the
     user needs the right +backup. See docs/how-to/inspect.md.
@@ -236,7 +236,7 @@ def history_(
     app: Any, names: tuple[str, ...], text: str, first: Moment | None, last: Moment | None, limit: int | None,
     as_json: bool, group: str, **locations: Any,
 ) -> None:  # fmt: skip
-    """Print the commands that the log of a group still has, oldest first.
+    """Print the commands in the log of a group, oldest first.
 
     Each line has the instance and the position in it, the time, and the command. Without --app, only arguments of built-in types
     are decoded. A command may have raised an exception, or may have been refused: the log does not say so. This command changes
@@ -326,7 +326,7 @@ Examples:
 @config_options
 @json_option
 def verify_(locations: tuple[str, ...], trial: bool, cluster_id: str | None, as_json: bool) -> None:
-    """Check every byte of a stopped node's data directory, a backup or an archive.
+    """Check every byte of a stopped node, a backup or an archive.
 
     The default is the data directory in the settings, or with --trial their archive. The command changes nothing.
     For each problem the command prints the location, the effect at the next start, and what to do. With --trial, it also

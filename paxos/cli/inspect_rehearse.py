@@ -168,7 +168,7 @@ Examples:
 def command(
     app: Any, kind: str, names: tuple[str, ...], results_revision: int | None, as_json: bool, **locations: Any
 ) -> None:
-    """Try new code on the data of a running node, a stopped node or a backup. The command changes nothing.
+    """Try new code on the data of a node or of a backup. The node may run or be stopped. The command changes nothing.
 
     It checks the code as a starting node does. It replays the log with the frozen copies, and compares the results with those of
     the nodes. Then it converts the state, and measures the time. It also writes and restores checkpoints, in a temporary folder.

@@ -171,7 +171,7 @@ def command(
     directories: tuple[Path, ...], new_cluster: bool, to: Path | None, nodes: tuple[int, ...] | None, copies: bool,
     no_quarantine: bool, accept_loss: bool, dry_run: bool, yes: bool, as_json: bool,
 ) -> None:  # fmt: skip
-    """Build a new cluster after a majority of the nodes was lost for good. Acknowledged writes may be lost.
+    """Build a new cluster after a majority was lost for good. Acknowledged writes may be lost.
 
     DIR is the data directory of a stopped node, or a log in its quarantine/. Give all directories that are left. The
     command does not change them.

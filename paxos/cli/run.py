@@ -133,7 +133,7 @@ node.toml:
 @settings_options("node_id", "cluster", "path", "serve")
 @click.option("--until-stdin-ends", is_flag=True, hidden=True)
 def command(settings: RunSettings, until_stdin_ends: bool) -> None:
-    """Run one node until SIGTERM or Ctrl-C: with your classes, SQLite databases, or a port for Redis clients.
+    """Run one node until SIGTERM or Ctrl-C. It can have your classes, SQLite databases, or a port for Redis clients.
 
     FILE has the settings in TOML, under the names that Node.open has. A variable such as PAXOS_NODE_ID replaces a setting of
     the file, and a flag replaces both. See docs/how-to/run.md and docs/reference/options.md.

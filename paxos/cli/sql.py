@@ -72,7 +72,7 @@ def quota(database: str, mib: int, at: Target) -> None:
 @at_option
 @json_option
 def list_(at: Target, as_json: bool) -> None:
-    """Print the databases that a node knows, with their sizes and quotas.
+    """Print the databases of a node, with their sizes and quotas.
 
     A database that does not run on this node has "?" for both. `paxos status --all` shows the leaders and voters.
     """

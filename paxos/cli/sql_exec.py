@@ -50,7 +50,7 @@ Examples:
 def command(
     words: Sequence[str], pairs: Sequence[str], create: bool, at: Target, reads: str, lock_timeout: float
 ) -> None:
-    """Run an unchanged Python program, and give it replicated databases in place of its SQLite files.
+    """Run an unchanged Python program on replicated databases. They take the place of its SQLite files.
 
     This also holds for the Python programs that COMMAND starts. Their Python needs the package cypaxos. Other paths stay plain
     files. If PATH exists, import it with `paxos sql import`, and move it away. This command then leaves a placeholder there, so

@@ -62,3 +62,17 @@ def test_each_command_has_an_example_in_its_help() -> None:
         if isinstance(command, click.Group):
             for name in command.list_commands(context):
                 waiting.append(click.Context(command.get_command(context, name), context, name))
+
+
+def test_no_help_cuts_off_a_summary_in_a_terminal_of_80_columns(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A list of commands shows the first sentence of each, and click cuts off what does not fit into the line."""
+    monkeypatch.setenv("COLUMNS", "80")
+    cut, waiting = [], [click.Context(cli, info_name="paxos", **cli.context_settings)]
+    for context in waiting:
+        if isinstance(group := context.command, click.Group):
+            shown = " ".join(context.get_help().partition("\nCommands:\n")[2].split())
+            for name in group.list_commands(context):
+                waiting.append(click.Context(command := group.get_command(context, name), context, name))
+                if f"{name} {command.get_short_help_str(limit=1000)}" not in shown:
+                    cut.append(f"{context.command_path} {name}")
+    assert not cut, f"shorten the first sentence of the help of {cut}"
