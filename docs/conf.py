@@ -29,7 +29,8 @@ autodoc_default_options = {
     "members": True,
     "undoc-members": True,
     # A class shows what it inherits, except from these. They have their own entries, here or in Python's documentation.
-    "inherited-members": "Group, SyncGroup, StateMachine, Replicated, BaseException, OSError, Set, MutableSet, tuple, object",
+    # Group is not among them, because users look for `execute` and `read` under Node and Client.
+    "inherited-members": "StateMachine, Replicated, BaseException, OSError, Set, MutableSet, tuple, object",
 }
 autodoc_preserve_defaults = True
 python_use_unqualified_type_names = True
