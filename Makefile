@@ -1,5 +1,5 @@
 ## make demo          three nodes, a killed leader, and the proof that nothing is lost
-## make test          all that you need to trust a change: minutes         TESTS=tests/kv or ARGS="-k name" picks some
+## make test          all that you need to trust a change: 4 to 7 minutes  TESTS=tests/kv or ARGS="-k name" picks some
 ## make lint          style, types, and stubs against the compiled modules
 ## make format        corrects the style
 ## make site          the documentation site, in build/site
@@ -12,6 +12,7 @@
 ## make wheel         a wheel, in wheelhouse/
 ##
 ## Each command first installs and compiles what it needs. `make build` does only that, and `make clean` deletes the build.
+## The times are those of two cores. The first build takes 2 to 4 minutes.
 ## PYTHON=python3.14 makes the environment .venv anew, with that interpreter.
 
 PYTHON ?= python3

@@ -55,6 +55,18 @@ def test_the_first_screen_has_the_example_and_the_two_commands() -> None:
     assert [part for part in (EXAMPLE, "\nmake demo", "\nmake test") if part not in screen] == []
 
 
+def test_the_first_example_and_the_two_commands_fit_their_boxes_on_the_site() -> None:
+    """A box of the site shows 80 characters, in a window of 1,024 pixels or more. It hides the rest behind a scroll bar."""
+    commands = re.findall(r"^make .*", README, re.MULTILINE)
+    assert [line for line in [*EXAMPLE.splitlines(), *commands] if len(line) > 80] == []
+
+
+def test_the_times_of_the_build_and_of_the_tests_agree() -> None:
+    pages = [(TOP / name).read_text() for name in ("README.md", "CONTRIBUTING.md", "Makefile")]
+    first, *others = [set(re.findall(r"\d+ to \d+ minutes", page)) for page in pages]
+    assert (len(first), others) == (2, [first, first])
+
+
 def test_the_example_of_the_database_is_short() -> None:
     assert len(DATABASE.splitlines()) <= 5
 
