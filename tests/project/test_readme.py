@@ -56,7 +56,7 @@ def test_the_first_screen_has_the_example_and_the_two_commands() -> None:
 
 
 def test_the_first_example_and_the_two_commands_fit_their_boxes_on_the_site() -> None:
-    """A box of the site shows 80 characters, in a window of 1,024 pixels or more. It hides the rest behind a scroll bar."""
+    """A box of the site has room for 80 characters, in a window of 768 pixels or more. A longer line may need scrolling."""
     commands = re.findall(r"^make .*", README, re.MULTILINE)
     assert [line for line in [*EXAMPLE.splitlines(), *commands] if len(line) > 80] == []
 
