@@ -22,8 +22,8 @@ STDERR = pytest.StashKey[int]()
 LIMIT = pytest.StashKey[float]()
 FAILED = pytest.StashKey[bool]()
 
-LONG_LIMIT = 3600  # seconds for a proof, a mutant or a benchmark; pyproject.toml has the limit of all other tests
-GRACE = 30  # seconds between the time limit of a test and the end of its process
+LONG_LIMIT_SECONDS = 3600  # for a proof, a mutant or a benchmark; pyproject.toml has the limit of all other tests
+GRACE_SECONDS = 30  # seconds between the time limit of a test and the end of its process
 #: A file of tests with such a word observes or disturbs its nodes with tools of Linux.
 LINUX_TOOLS = re.compile(
     r"/proc\b|/dev/(shm|full)|shim|descriptors import|epoll|sched_|TCP_KEEPIDLE"
@@ -54,7 +54,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     option = item.config.getoption
     long = option("--benchmark") or item.get_closest_marker("proof") or item.get_closest_marker("mutants")
     if long and option("--timeout") is None:
-        item.add_marker(pytest.mark.timeout(LONG_LIMIT))
+        item.add_marker(pytest.mark.timeout(LONG_LIMIT_SECONDS))
 
 
 def pytest_timeout_set_timer(item: pytest.Item, settings: Settings) -> None:
@@ -84,7 +84,7 @@ def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, None, None]:
 
 def _start_watchdog(item: pytest.Item) -> None:
     if LIMIT in item.stash:
-        faulthandler.dump_traceback_later(item.stash[LIMIT] + GRACE, exit=True, file=item.config.stash[STDERR])
+        faulthandler.dump_traceback_later(item.stash[LIMIT] + GRACE_SECONDS, exit=True, file=item.config.stash[STDERR])
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

@@ -23,10 +23,10 @@ import paxos
 import paxos.sql
 from harness import archives, groups, probes
 from harness.archives import Sequence
-from harness.nodes import LIMIT, STEP, Nodes
+from harness.nodes import CALL_LIMIT_SECONDS, STEP_SECONDS, Nodes
 from harness.report import Report
 from harness.store import Store
-from paxos.node.archive.backlog import INSTANCE_COST, PACK_COST
+from paxos.node.archive.backlog import INSTANCE_COST_BYTES, PACK_COST_BYTES
 from paxos.offline import restore
 from paxos.offline.backups.archive_catalog import list_archive
 from ports import free_port
@@ -49,14 +49,14 @@ def one_node(folder: Path, kind: type, **settings: Any) -> Nodes:
 
 
 def connect(address: str) -> contextlib.closing[paxos.sql.Connection]:
-    return contextlib.closing(paxos.sql.connect(address, DATABASE, isolation_level=None, timeout=LIMIT))
+    return contextlib.closing(paxos.sql.connect(address, DATABASE, isolation_level=None, timeout=CALL_LIMIT_SECONDS))
 
 
 def restored_writes(folder: Path, names: list[str]) -> dict[str, int]:
     """Returns how many writes of each group a new cluster has. They must be a prefix of its history."""
     restore(folder / "archive", to=folder / "new", nodes=[1], copy=False)
     with one_node(folder / "new", Sequence, machine=Sequence) as new:
-        new.members[1].call(groups.wait_ready, count=len(names), timeout=STEP)
+        new.members[1].call(groups.wait_ready, count=len(names), timeout=STEP_SECONDS)
         found = {name: new.members[1].call(archives.numbers, name=name) for name in names}
     assert all(numbers == list(range(len(numbers))) for numbers in found.values())
     return {name: len(numbers) for name, numbers in found.items()}
@@ -139,8 +139,8 @@ def test_cost(report: Report, folder: Path, tiny: bool, load: str) -> None:
         if load == "execute":
             result = nodes.window("execute(command)", clients=100, seconds=seconds, warmup=seconds / 3)
             return result["all_values"], result["values_per_s"]
-        with paxos.connect_sync(addresses[1], timeout=STEP) as client:
-            client.group(DATABASE).wait_ready(STEP)
+        with paxos.connect_sync(addresses[1], timeout=STEP_SECONDS) as client:
+            client.group(DATABASE).wait_ready(STEP_SECONDS)
             leader = client.group(DATABASE).status().leader_id
         with connect(addresses[leader]) as db:
             calls, began = 0, time.monotonic()
@@ -183,7 +183,7 @@ def write_a_cycle(folder: Path, megabytes: int, rate: int) -> dict[str, tuple[in
     address, draw, rows = f"unix:{folder}/old.sock", random.Random(0), megabytes * 1000
     with one_node(folder / "old", paxos.sql.Database, serve=address, archive=str(folder / "archive")) as nodes:
         nodes.members[1].call(groups.make, count=1)
-        with connect(address) as db, paxos.connect_sync(address, timeout=STEP) as client:
+        with connect(address) as db, paxos.connect_sync(address, timeout=STEP_SECONDS) as client:
 
             def commit(first: int, end: int) -> tuple[int, int]:
                 for number in range(first, end):
@@ -198,10 +198,10 @@ def write_a_cycle(folder: Path, megabytes: int, rate: int) -> dict[str, tuple[in
                 )
             _, size = nodes.members[1].call(archives.upload_checkpoint, id_=1)
             # The bytes of the commits would make the cycle a little shorter.
-            cycle = rate * size // (PACK_COST + rate * INSTANCE_COST)
+            cycle = rate * size // (PACK_COST_BYTES + rate * INSTANCE_COST_BYTES)
             points = {"mean": commit(0, cycle // 2), "worst": commit(cycle // 2, cycle)}
             nodes.members[1].call(archives.caught_up)
-            client.admin.backup(folder / "backup", timeout=LIMIT)
+            client.admin.backup(folder / "backup", timeout=CALL_LIMIT_SECONDS)
     shutil.rmtree(folder / "old", ignore_errors=True)
     assert archives.spread(folder / "archive", rate) >= cycle // rate
     return points
@@ -216,7 +216,7 @@ def time_restore(source: Path, commits: int, **moment: Any) -> tuple[float, floa
     restore(source, to=new, nodes=[1], copy=False, **moment)
     restored = time.monotonic() - began
     with one_node(new, paxos.sql.Database, serve=address) as nodes:
-        nodes.members[1].call(groups.wait_ready, count=1, timeout=LIMIT)
+        nodes.members[1].call(groups.wait_ready, count=1, timeout=CALL_LIMIT_SECONDS)
         with connect(address) as db:
             assert db.execute("select n - 1e9 from rows where id = 1").fetchall() == [(commits,)]
             answered = time.monotonic() - began

@@ -13,7 +13,7 @@ import pytest
 
 from harness import events, probes
 from harness.events import TOPICS, Seats
-from harness.nodes import NODES, STEP, Member, Nodes
+from harness.nodes import NODES, STEP_SECONDS, Member, Nodes
 from harness.report import Report
 
 EACH_SEAT = [f"seats/{seat}/" for seat in range(TOPICS)]
@@ -40,7 +40,7 @@ def test_from_a_write_to_its_event(report: Report, cluster: Cluster, tiny: bool)
     count = 3 if tiny else 200
     cluster.client.call(events.subscribe, prefixes=["seats/"], timed=True)
     returned = cluster.leader.call(events.write_slowly, count=count, pause=0.01)
-    arrived = cluster.client.call(events.unsubscribe, events=count, timeout=STEP)["times"]
+    arrived = cluster.client.call(events.unsubscribe, events=count, timeout=STEP_SECONDS)["times"]
     delays = sorted(max(after - before, 1e-6) for before, after in zip(returned, arrived, strict=True))
     report.times("events", delays, {"p50_ms": 1e3 * delays[count // 2], "p99_ms": 1e3 * delays[count * 99 // 100]})
 
@@ -57,7 +57,7 @@ def test_idle_subscribers(report: Report, cluster: Cluster, tiny: bool) -> None:
         time.sleep(0.02 if tiny else 6)
         pairs = list(zip(before, [member.call(probes.usage) for member in cluster[1:]], strict=True))
         if place is not None:
-            place.call(events.unsubscribe, events=0, timeout=STEP)
+            place.call(events.unsubscribe, events=0, timeout=STEP_SECONDS)
         assert tiny or pairs[0][0]["log_writes"] == pairs[0][1]["log_writes"]
         return sum((b["cpu"] - a["cpu"]) / (b["at"] - a["at"]) for a, b in pairs)
 
@@ -77,7 +77,7 @@ def test_subscribers_of_one_topic(report: Report, cluster: Cluster, place: str, 
     member.call(events.subscribe, prefixes=["seats/"] * TOPICS)
     began = time.monotonic()
     cluster.leader.call(events.write_slowly, count=count, pause=0)
-    counts = member.call(events.unsubscribe, events=count * TOPICS, timeout=STEP)["counts"]
+    counts = member.call(events.unsubscribe, events=count * TOPICS, timeout=STEP_SECONDS)["counts"]
     seconds = (time.monotonic() - began) / (count * TOPICS)
     assert counts == [count] * TOPICS
     report.times("events", [seconds], {"deliveries_per_s": 1 / seconds})
@@ -94,7 +94,7 @@ def test_writes_beside_subscribers(report: Report, cluster: Cluster, clients: in
         written = cluster.leader.call(events.write, clients=clients, seconds=0.02 if tiny else 2.0, emits=emits)
         if place is not None:
             expected = written["count"] if prefixes is EACH_SEAT else 0
-            assert sum(place.call(events.unsubscribe, events=expected, timeout=STEP)["counts"]) == expected
+            assert sum(place.call(events.unsubscribe, events=expected, timeout=STEP_SECONDS)["counts"]) == expected
         time.sleep(0 if tiny else 1.5)  # the node notices that the subscribers are gone
         return written["per_s"]
 

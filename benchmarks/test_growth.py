@@ -22,7 +22,7 @@ from harness.quota import limited, processor_time
 from harness.report import Report
 from harness.tenants import Tenant
 from paxos.cli.demo_processes import NodeProcess
-from paxos.group.tasks.garbage import CLEANUP
+from paxos.group.tasks.garbage import CLEAN_UP_SECONDS
 from ports import free_ports
 
 pytestmark = pytest.mark.long
@@ -225,7 +225,8 @@ def test_growing_from_three_to_nine(report: Report, tmp_path: Path, steps: int, 
                 await fleet.grow()
                 took = time.perf_counter() - began
                 await until(fleet.has_freed)
-            waited = asyncio.create_task(asyncio.sleep(0 if tiny else CLEANUP + 2))  # only then is the memory freed
+            # Only then is the memory freed.
+            waited = asyncio.create_task(asyncio.sleep(0 if tiny else CLEAN_UP_SECONDS + 2))
             await fleet.check_counts()
             assert [len(await fleet.held(node)) for node in fleet.at] == [9] * 9
             disk_after, _ = await asyncio.gather(fleet.checkpoints_mb(), waited)

@@ -15,7 +15,7 @@ import pytest
 
 from harness import groups, probes
 from harness.machines import Counting
-from harness.nodes import LIMIT, Nodes
+from harness.nodes import CALL_LIMIT_SECONDS, Nodes
 from harness.report import Report
 
 
@@ -48,7 +48,7 @@ def test_memory_of_idle_groups(report: Report, nodes: Nodes, tiny: bool) -> None
     before = used(nodes, 0)["memory, MB"]
     made = max(first.call(groups.make, count=count))
     first.call(groups.write)
-    nodes.call_at(nodes.members, groups.wait_ready, count=count, timeout=LIMIT)
+    nodes.call_at(nodes.members, groups.wait_ready, count=count, timeout=CALL_LIMIT_SECONDS)
     after = used(nodes, 0 if tiny else 2)["memory, MB"]
     figures = {"groups": count, "memory, MB": after, "kB for each group": 1000 * (after - before) / count}
     report.times("groups", [made / count], figures)
@@ -67,7 +67,7 @@ def test_idle(report: Report, nodes: Nodes, tiny: bool) -> None:
     one = used(nodes, seconds)
     made = max(first.call(groups.make, count=count))
     first.call(groups.write)
-    end = time.monotonic() + LIMIT
+    end = time.monotonic() + CALL_LIMIT_SECONDS
     idle = used(nodes, seconds)
     # At first, the nodes still compare the values of all groups.
     while idle["log writes"] or idle["messages/s"] > 1.1 * one["messages/s"] + 1:
@@ -111,7 +111,9 @@ def test_back_to_work(report: Report, nodes: Nodes, tiny: bool) -> None:
     begun = time.perf_counter()
     last.start()
     while last.call(groups.votes) < count:
-        assert time.perf_counter() - begun < LIMIT, "the node with the new disk does not vote in all groups"
+        assert time.perf_counter() - begun < CALL_LIMIT_SECONDS, (
+            "the node with the new disk does not vote in all groups"
+        )
         time.sleep(0.2)
     voting = time.perf_counter() - begun
     assert first.result() == 0, "writes have failed"

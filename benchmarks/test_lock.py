@@ -12,7 +12,7 @@ from harness import locks, probes
 from harness.nodes import NODES, Member, Nodes
 from harness.report import Report
 from paxos.recipes import Lock
-from paxos.recipes.lock import RECENT
+from paxos.recipes.lock import RECENT_SECONDS
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +35,7 @@ def test_hand_overs(report: Report, places: dict[str, Member], place: str, waite
     """The blocks are empty. After a long wait, each waiter must confirm its turn. The reported time is that of one hand-over."""
     count, before = 5 if tiny else 1000, values(places)
     places[place].call(locks.line_up, count=count, in_order=waited == "long")
-    time.sleep(0 if tiny or waited == "briefly" else RECENT)
+    time.sleep(0 if tiny or waited == "briefly" else RECENT_SECONDS)
     ended = places[place].call(locks.hand_over)
     assert ended["in order"] or waited == "briefly"  # calls that begin together have no order
     figures = {

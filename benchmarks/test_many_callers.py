@@ -14,7 +14,7 @@ import paxos
 from harness.report import Report
 from paxos.group.system import callers
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import SYSTEM, Calls, Stamp
+from paxos.group.system.records import SYSTEM_ID, Calls, Stamp
 from paxos.group.system.skip_list import SkipList
 
 MS = 10**6
@@ -29,7 +29,7 @@ class Echo(paxos.StateMachine):
 def turns(count: int) -> Iterator[float]:
     """Yields the processor time of a batch, again and again. One caller arrives in each ms, and stays for ``count`` ms."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(callers, "BUDGET", 100 * count)
+        patch.setattr(callers, "RESULT_BUDGET_BYTES", 100 * count)
         machines = Machines({0: Echo()}, {0: -1}, SkipList())
     for first in itertools.count(0, TURN):
         instances = {}
@@ -37,7 +37,7 @@ def turns(count: int) -> Iterator[float]:
             record = Calls(
                 0, 0, 0, callers.client_name(b"app", False, os.urandom(16)), 0, 0, (at + count) * MS, bytes(100)
             )
-            instances[at] = [(SYSTEM, [record.encode()]), (SYSTEM, [Stamp(clock=1, reading=at * MS).encode()])]
+            instances[at] = [(SYSTEM_ID, [record.encode()]), (SYSTEM_ID, [Stamp(clock=1, reading=at * MS).encode()])]
         begun = time.process_time()
         for at, runs in instances.items():
             machines.apply(at, runs)

@@ -78,7 +78,7 @@ class Turns:
         """Values a second, and the number of refused calls."""
         found = self.nodes.call_at(
             self.at(), run, **self.calls, clients=clients, seconds=self.peak_seconds, warmup=self.peak_seconds / 4,
-            timeout=overload.TIMEOUT,
+            timeout=overload.TIMEOUT_SECONDS,
         ).values()  # fmt: skip
         return sum(one["values_per_s"] for one in found), sum(sum(one["errors"].values()) for one in found)
 

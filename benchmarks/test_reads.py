@@ -16,7 +16,7 @@ import hiredis
 import pytest
 
 import paxos
-from harness.nodes import STEP, TRIES, Nodes
+from harness.nodes import STEP_SECONDS, TRIES, Nodes
 from harness.redis_client import ReplyError
 from harness.report import Report
 from harness.service import Service
@@ -65,7 +65,7 @@ async def service_window(service: Service, at: int, command: bytes, seconds: flo
     before = await service.info()
     began, earlier = time.perf_counter(), sum(client.replies for client in clients)
     await asyncio.sleep(seconds)
-    async with asyncio.timeout(STEP):
+    async with asyncio.timeout(STEP_SECONDS):
         while not (replies := sum(client.replies for client in clients) - earlier):
             await asyncio.sleep(0.01)
     spent = time.perf_counter() - began
@@ -216,7 +216,7 @@ def test_leased(report: Report, tmp_path: Path, tiny: bool, batch: int) -> None:
             def written() -> int:
                 return sum(node.status().result().log_writes for node in nodes.values())
 
-            async with asyncio.timeout(STEP):
+            async with asyncio.timeout(STEP_SECONDS):
                 while not await held():
                     await asyncio.sleep(0.01)
                 # The followers still write the new watermark to their logs after the last value.

@@ -15,7 +15,7 @@ import pytest
 
 import paxos
 from harness import probes, quota, shops
-from harness.nodes import LIMIT, STEP, Nodes
+from harness.nodes import CALL_LIMIT_SECONDS, STEP_SECONDS, Nodes
 from harness.report import Report
 from harness.worker import full_name
 from paxos.cli.demo_processes import NodeProcess, write_settings
@@ -100,10 +100,10 @@ def test_growing_state(report: Report, tmp_path: Path, tiny: bool, machine: type
     with contextlib.ExitStack() as stack:
         stack.callback(node.kill)
         node.start(detached=False)
-        client = stack.enter_context(paxos.connect_sync(node.address, timeout=STEP))
-        client.read(shops.Shop.watch(), timeout=STEP)
-        for first in range(0, rows, shops.STEP):
-            client.execute(shops.Shop.add(first, rows), timeout=LIMIT)
-        longest = client.read(shops.Shop.longest(), timeout=STEP)
+        client = stack.enter_context(paxos.connect_sync(node.address, timeout=STEP_SECONDS))
+        client.read(shops.Shop.watch(), timeout=STEP_SECONDS)
+        for first in range(0, rows, shops.ROWS_PER_COMMAND):
+            client.execute(shops.Shop.add(first, rows), timeout=CALL_LIMIT_SECONDS)
+        longest = client.read(shops.Shop.longest(), timeout=STEP_SECONDS)
         figures = {"longest turn, ms": 1000 * longest["cpu"], "longest collection, ms": 1000 * longest["collection"]}
         report.times("a growing state", [longest["cpu"]], figures | {"cpu_s": quota.processor_time(node.process.pid)})

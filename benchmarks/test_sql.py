@@ -22,7 +22,7 @@ import pytest
 import paxos
 import paxos.sql
 from harness import django_worker, dqlite, groups, probes, row_writers
-from harness.nodes import NODES, STEP, TRIES, Nodes
+from harness.nodes import NODES, STEP_SECONDS, TRIES, Nodes
 from harness.report import Report
 from ports import free_ports
 
@@ -45,19 +45,19 @@ class Databases:
     def make(self) -> None:
         count = len(self.nodes.groups) + 1
         self.nodes.members[1].call(groups.make, count=count)
-        self.nodes.call_at(self.nodes.members, groups.wait_ready, count=count, timeout=STEP)
+        self.nodes.call_at(self.nodes.members, groups.wait_ready, count=count, timeout=STEP_SECONDS)
         self.nodes.groups = groups.names(count)
         self.name = self.nodes.groups[-1]
 
     def address(self, place: str) -> str:
         """The address of the leader of the newest database, or of a follower."""
-        with paxos.connect_sync(self.addresses[1], timeout=STEP) as client:
-            client.group(self.name).wait_ready(STEP)
+        with paxos.connect_sync(self.addresses[1], timeout=STEP_SECONDS) as client:
+            client.group(self.name).wait_ready(STEP_SECONDS)
             leader = client.group(self.name).status().leader_id
         return self.addresses[leader if place == "leader" else max(self.addresses.keys() - {leader})]
 
     def connect(self, place: str, **arguments: object) -> contextlib.closing[paxos.sql.Connection]:
-        return contextlib.closing(paxos.sql.connect(self.address(place), self.name, timeout=STEP, **arguments))
+        return contextlib.closing(paxos.sql.connect(self.address(place), self.name, timeout=STEP_SECONDS, **arguments))
 
     def processor_time(self) -> float:
         return sum(used["cpu"] for used in self.nodes.call_at(self.nodes.members, probes.usage).values())
@@ -296,9 +296,9 @@ def test_a_query_by_key(report: Report, databases: Databases, tmp_path: Path, pl
         # The client reads in the first group, which must have the same leader as the database.
         if (wanted := client.group(databases.name).status().leader_id) != (leader := databases.nodes.leader()):
             with paxos.connect_sync(databases.addresses[leader]) as first:
-                first.admin.transfer(wanted, STEP)
+                first.admin.transfer(wanted, STEP_SECONDS)
         with paxos.connect_sync(databases.address("leader")) as leading:
-            leading.group(databases.name).admin.set_lease(1.0, STEP)
+            leading.group(databases.name).admin.set_lease(1.0, STEP_SECONDS)
         databases.nodes.wait_for_idle_logs()
         found = databases.in_turns({
             "plain file": partial(repeat, partial(query, plain), databases.seconds / 2),

@@ -22,7 +22,7 @@ import pytest
 
 from harness import groups
 from harness.machines import Counting
-from harness.nodes import LIMIT, NODES, Nodes
+from harness.nodes import CALL_LIMIT_SECONDS, NODES, Nodes
 from harness.report import Report
 from ports import free_ports
 from scraping import get
@@ -43,14 +43,14 @@ def served(path: Path, count: int) -> Iterator[tuple[Nodes, list[str], str]]:
         }
         with Nodes(path, Counting, kinds={groups.KIND: Counting}, each=each) as nodes:
             nodes.members[1].call(groups.make, count=count)
-            nodes.call_at(nodes.members, groups.wait_ready, count=count, timeout=LIMIT)
+            nodes.call_at(nodes.members, groups.wait_ready, count=count, timeout=CALL_LIMIT_SECONDS)
             leader = each[nodes.leader()]
             yield nodes, [sys.executable, "-m", "paxos", "status", "--json", "--at", leader["serve"]], leader["metrics"]
 
 
 def seconds_of(command: list[str], count: int) -> float:
     began = time.perf_counter()
-    done = subprocess.run(command, capture_output=True, check=False, timeout=LIMIT)
+    done = subprocess.run(command, capture_output=True, check=False, timeout=CALL_LIMIT_SECONDS)
     took = time.perf_counter() - began
     assert done.returncode in (0, 3, 4), done.stderr
     assert json.loads(done.stdout)["group_count"] == count

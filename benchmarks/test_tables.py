@@ -20,9 +20,9 @@ import msgspec
 import pytest
 
 from harness import probes, shops
-from harness.nodes import LIMIT, Nodes
+from harness.nodes import CALL_LIMIT_SECONDS, Nodes
 from harness.report import Report
-from harness.rows import PER_CALL, STYLES, VALUES, filled_store, row_class
+from harness.rows import ROWS_PER_CALL, STYLES, VALUES, filled_store, row_class
 
 pytestmark = pytest.mark.long
 
@@ -71,7 +71,7 @@ def test_row(report: Report, tiny: bool, style: str) -> None:
     store, dice = filled_store(row_class(style), rows), Random(1)
     plain = row_class("dataclass" if style == "pydantic" else style)
     encode, decode = msgspec.msgpack.Encoder(uuid_format="bytes").encode, msgspec.msgpack.Decoder(plain).decode
-    objects = [plain(**VALUES) for _ in range(calls * PER_CALL)]
+    objects = [plain(**VALUES) for _ in range(calls * ROWS_PER_CALL)]
 
     def seconds(call: Callable[[Any], object], inputs: Sequence[object]) -> float:
         begun = time.thread_time()
@@ -80,7 +80,7 @@ def test_row(report: Report, tiny: bool, style: str) -> None:
         return (time.thread_time() - begun) / len(objects)
 
     def measure() -> tuple[float, float, float]:
-        keys = [[divmod(each, PER_CALL) for each in dice.sample(range(rows), PER_CALL)] for _ in range(calls)]
+        keys = [[divmod(each, ROWS_PER_CALL) for each in dice.sample(range(rows), ROWS_PER_CALL)] for _ in range(calls)]
         both_ways = seconds(encode, objects) + seconds(decode, [*map(encode, objects)])
         return seconds(store.change, keys), seconds(store.scan, range(calls)), both_ways
 
@@ -132,9 +132,9 @@ def test_longest_pause(report: Report, tmp_path: Path, tiny: bool) -> None:
         with Nodes(tmp_path / machine.__name__, machine, checkout=code.parent if has_tables else None) as nodes:
             nodes.call_at(nodes.members, shops.watch_loop)
             # Each node makes every third call, because a node that has fallen behind applies many commands at once.
-            for first, node in zip(range(0, rows, shops.STEP), itertools.cycle(nodes.members.values())):
+            for first, node in zip(range(0, rows, shops.ROWS_PER_COMMAND), itertools.cycle(nodes.members.values())):
                 node.call(shops.add, first=first, rows=rows)
-                if has_tables and (first + shops.STEP) % between_checkpoints == 0:
+                if has_tables and (first + shops.ROWS_PER_COMMAND) % between_checkpoints == 0:
                     nodes.call_at(nodes.members, shops.admin, action="checkpoint")
             pauses = [*nodes.call_at(nodes.members, shops.longest_pause).values()]
             if has_tables:
@@ -145,7 +145,7 @@ def test_longest_pause(report: Report, tmp_path: Path, tiny: bool) -> None:
                     node.close()
                     node.start()
                 nodes.call_at(nodes.members, shops.watch_loop)
-                assert nodes.members[1].call(shops.admin, action="upgrade", timeout=LIMIT) == 2
+                assert nodes.members[1].call(shops.admin, action="upgrade", timeout=CALL_LIMIT_SECONDS) == 2
                 nodes.call_at(nodes.members, shops.admin, action="checkpoint")
                 pauses += nodes.call_at(nodes.members, shops.longest_pause).values()
         return {f"{clock}_s": max(each[clock] for each in pauses) for clock in ("cpu", "wall")}

@@ -19,7 +19,7 @@ import pytest
 
 import paxos
 from harness import shops
-from harness.nodes import LIMIT, Nodes
+from harness.nodes import CALL_LIMIT_SECONDS, Nodes
 from harness.report import Report
 from ports import free_ports
 
@@ -66,13 +66,13 @@ def test_catching_up(report: Report, tmp_path: Path, tiny: bool) -> None:
     async def follow() -> dict[str, float]:
         options = {"node_id": away.node_id, "cluster": nodes.cluster, "state_machine": shops.WithTables}
         async with paxos.Node.open(away.data, **options) as node:
-            return await turns_during(partial(node.execute, shops.Shop.put(0, b""), timeout=LIMIT))
+            return await turns_during(partial(node.execute, shops.Shop.put(0, b""), timeout=CALL_LIMIT_SECONDS))
 
     with Nodes(tmp_path, shops.WithTables) as nodes:
         leader, away = nodes.members[nodes.leader()], nodes.members[nodes.follower()]
         away.call(shops.admin, action="checkpoint")
         away.close()
-        leader.call(shops.grow, rows=(2 if tiny else 600) * shops.STEP)
+        leader.call(shops.grow, rows=(2 if tiny else 600) * shops.ROWS_PER_COMMAND)
         found = asyncio.run(follow())
     report.times("turns", [found["longest_ms"] / 1e3], found)
 
@@ -85,7 +85,7 @@ def test_loading(report: Report, tmp_path: Path, tiny: bool) -> None:
     node: Any = None
 
     async def count() -> None:
-        assert await node.group("large").read(Blobs.count(), timeout=LIMIT) == megabytes * 1000
+        assert await node.group("large").read(Blobs.count(), timeout=CALL_LIMIT_SECONDS) == megabytes * 1000
 
     async def load() -> None:
         nonlocal node
@@ -103,7 +103,7 @@ def test_loading(report: Report, tmp_path: Path, tiny: bool) -> None:
         async with opening() as first:
             await first.create_group("large", kind="blobs")
             for _ in range(megabytes):
-                await first.group("large").execute(Blobs.add_megabyte(), timeout=LIMIT)
+                await first.group("large").execute(Blobs.add_megabyte(), timeout=CALL_LIMIT_SECONDS)
             await first.group("large").admin.checkpoint()
         found = await turns_during(load)
         async with node:

@@ -42,7 +42,7 @@ cdef void replica_pump(Replica *r, int64_t now) noexcept nogil
 # Returns False if this node is not the established leader, or if the node that should take over cannot do so now.
 cdef bint replica_transfer(Replica *r, int64_t now, uint32_t node) noexcept nogil
 # Proposes a new length of leases in ns. With length 0 there are no leases.
-# Returns False if this node is not the established leader, or if the length is above LEASE_MAX.
+# Returns False if this node is not the established leader, or if the length is above LEASE_MAX_NS.
 cdef bint replica_lease(Replica *r, int64_t now, uint64_t lease) noexcept nogil
 # Requests a read index: this node may answer a read after it has applied all instances below this number.
 # EFFECT_READ_INDEX delivers the answer. `token` identifies the request and must be positive. Tokens must increase. An answer also

@@ -97,15 +97,15 @@ from paxos.native.protocol._read_index cimport (
 )
 from paxos.native.protocol._sleep cimport sleep_asked, sleep_asks, sleep_disturbed, sleep_due, sleep_end, sleep_ends
 from paxos.native.protocol._replica cimport (
-    Chunk, LITTLE_ROOM, Options, Pending, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, ROOM, Replica, Slot, frame_begin,
+    Chunk, FEW_SLOTS, Options, Pending, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, FIRST_SLOTS, Replica, Slot, frame_begin,
     frame_end, in_ring, others, send_reject, set_leader, slack_of_voters, slot_free, slot_take,
 )
 from paxos.native.protocol._types cimport (
     ALPHA, Accept, Accepted, Ballot, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORWARD, FRAME_FORWARD_REFUSED,
     FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_PREPARE,
     FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY,
-    FRAME_REJECT, FRAME_RELIEVE, FRAME_SLEEP, FRAME_TRANSFER, Frame, HEARTBEAT_MAX, Heartbeat, HeartbeatReply,
-    LEASE_MAX, Learn, LogTruncated, Membership, NOWHERE, MEMBER_ROWS, Prepare, Prevote, PrevoteReply, Promise, PromiseValue,
+    FRAME_REJECT, FRAME_RELIEVE, FRAME_SLEEP, FRAME_TRANSFER, Frame, HEARTBEAT_MAX_NS, Heartbeat, HeartbeatReply,
+    LEASE_MAX_NS, Learn, LogTruncated, Membership, NO_ROW, MEMBER_ROWS, Prepare, Prevote, PrevoteReply, Promise, PromiseValue,
     RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, RECORD_PROMISE, RECORD_WATERMARK, ReadIndex, ReadIndexReply, RecordAccept,
     RecordLearn, RecordPromise, RecordWatermark, Reject, Relieve, Sleep, Transfer, Value, ballot_compare, bit,
     value_unref, xzalloc,
@@ -132,7 +132,7 @@ cdef Replica *replica_new(const Options *options, const Membership *members, uin
     r.alpha = members.alpha if members.alpha else ALPHA
     r.may_lead = True
     r.random = seed if seed != 0 else 0x9E3779B97F4A7C15
-    r.slot_room = r.pending_room = ROOM if options.group == 0 else LITTLE_ROOM
+    r.slot_room = r.pending_room = FIRST_SLOTS if options.group == 0 else FEW_SLOTS
     r.slots = <Slot *>xzalloc(r.slot_room * sizeof(Slot))
     r.pending = <Pending *>xzalloc(r.pending_room * sizeof(Pending))
     r.pending_first = 1
@@ -325,7 +325,7 @@ cdef void _receive_heartbeat(Replica *r, uint32_t index, const Frame *frame, con
     if ballot_compare(&body.ballot, &r.promised) < 0:
         send_reject(r, index, &body.ballot)
         return
-    r.leader_every = <int64_t>min(body.every, <uint64_t>HEARTBEAT_MAX)
+    r.leader_every = <int64_t>min(body.every, <uint64_t>HEARTBEAT_MAX_NS)
     _follow(r, &body.ballot, body.settled != 0)
     r.leader_chosen = frame.chosen
     if body.settled != 0:
@@ -354,7 +354,7 @@ cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept 
     cdef Value *value
     cdef bint level
     _now(r, now)
-    if index == NOWHERE or index == r.self or election_leaps(r, frame):
+    if index == NO_ROW or index == r.self or election_leaps(r, frame):
         r.counters.refused_frames += 1
         return
     if sleep_ends(r, frame):
@@ -528,7 +528,7 @@ cdef void replica_peer(Replica *r, int64_t now, uint32_t index, bint up) noexcep
 cdef void replica_show(Replica *r) noexcept nogil:
     if r.role == ROLE_LEADER:
         proposer_heartbeat(r, others(r), False)
-    elif r.role == ROLE_FOLLOWER and remote_leader(r) != NOWHERE:
+    elif r.role == ROLE_FOLLOWER and remote_leader(r) != NO_ROW:
         _answer_heartbeat(r, bit(remote_leader(r)), &r.leader_ballot, 0)
 
 
@@ -536,7 +536,7 @@ cdef void replica_allow_leading(Replica *r, int64_t now, bint may_lead) noexcept
     _wake(r, now)
     r.may_lead = may_lead
     if not may_lead and r.role != ROLE_FOLLOWER:
-        if r.role == ROLE_LEADER and r.leader_settled and leadership_best(r) != NOWHERE:
+        if r.role == ROLE_LEADER and r.leader_settled and leadership_best(r) != NO_ROW:
             # This node must stop leading at once. So it hands over without waiting until its open instances are chosen.
             leadership_hand(r, leadership_best(r))
             leadership_tell(r)
@@ -549,7 +549,7 @@ cdef bint replica_transfer(Replica *r, int64_t now, uint32_t node) noexcept nogi
     cdef int64_t until
     _wake(r, now)
     index = leadership_best(r) if node == 0 else membership_index(&r.members, node)
-    if r.role != ROLE_LEADER or not r.leader_settled or index == NOWHERE:
+    if r.role != ROLE_LEADER or not r.leader_settled or index == NO_ROW:
         return False
     if r.hand_to != 0 and (node == 0 or r.hand_to == index + 1):
         return True
@@ -564,7 +564,7 @@ cdef bint replica_transfer(Replica *r, int64_t now, uint32_t node) noexcept nogi
 
 cdef bint replica_lease(Replica *r, int64_t now, uint64_t lease) noexcept nogil:
     _wake(r, now)
-    if r.role != ROLE_LEADER or not r.leader_settled or lease > LEASE_MAX:
+    if r.role != ROLE_LEADER or not r.leader_settled or lease > LEASE_MAX_NS:
         return False
     r.lease_wanted = lease + 1
     return True
@@ -577,7 +577,7 @@ cdef void replica_seal(Replica *r) noexcept nogil:
 cdef void replica_replace(Replica *r, int64_t now, uint32_t node, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
     cdef uint32_t index = membership_index(&r.members, node)
     _now(r, now)
-    if index != NOWHERE:
+    if index != NO_ROW:
         changes_join(r, index, inc_hi, inc_lo)
     _finish(r)
 

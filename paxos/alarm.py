@@ -193,9 +193,10 @@ HELP: Final[dict[str, Help]] = {
     ),
 }
 #: How many alarms a node remembers, and the maximum length in characters of an alarm's text and of its exception.
-_KEPT, _LONGEST_TEXT, _LONGEST_ERROR = 1000, 2000, 300
-#: A limit's alarm starts at _HIGH percent and ends below _LOW. A single user may use more than _HIGH percent of keys or callers.
-_HIGH, _LOW = 80, 70
+_KEPT_ALARMS, _LONGEST_TEXT_CHARS, _LONGEST_ERROR_CHARS = 1000, 2000, 300
+#: A limit's alarm starts at _HIGH_PERCENT and ends below _LOW_PERCENT. A single user may use more than _HIGH_PERCENT of keys or
+#: callers.
+_HIGH_PERCENT, _LOW_PERCENT = 80, 70
 
 
 def kind_of(cause: str) -> Kind:
@@ -331,7 +332,13 @@ class Alarms:
         """Raises or ends the alarm of each limit, given as (name, used, allowed). ``allowed == 0`` means no limit."""
         before = {limit.name for limit in self.limits if limit.near}
         self.limits = [
-            Limit(name, self._group or "", used, allowed, 100 * used >= (_LOW if name in before else _HIGH) * allowed)
+            Limit(
+                name,
+                self._group or "",
+                used,
+                allowed,
+                100 * used >= (_LOW_PERCENT if name in before else _HIGH_PERCENT) * allowed,
+            )
             for name, used, allowed in measured
             if allowed
         ]
@@ -368,13 +375,13 @@ class Alarms:
         kind = kind_of(cause)
         self.by_cause[cause] = self.by_cause.get(cause, 0) + 1
         said = text % arguments if arguments else text
-        shortened = said[:_LONGEST_TEXT]
-        if error is not None and (shown := error_repr(error)[:_LONGEST_ERROR]) not in shortened:
+        shortened = said[:_LONGEST_TEXT_CHARS]
+        if error is not None and (shown := error_repr(error)[:_LONGEST_ERROR_CHARS]) not in shortened:
             # Append the exception, because the status shows no traceback.
-            shortened = f"{shortened[: _LONGEST_TEXT - _LONGEST_ERROR]}. The exception: {shown}"
+            shortened = f"{shortened[: _LONGEST_TEXT_CHARS - _LONGEST_ERROR_CHARS]}. The exception: {shown}"
         self._raised.pop((cause, self._group), None)
         self._raised[cause, self._group] = LastAlarm(cause, self._group, self._group_id, shortened, self._now())
-        if len(self._raised) > _KEPT:  # thousands of groups must not push out the alarms of the node
+        if len(self._raised) > _KEPT_ALARMS:  # thousands of groups must not push out the alarms of the node
             self._raised.pop(next(key for key in self._raised.copy() if key[1] is not None), None)
         if self._callback is not None:
             self._call(

@@ -18,7 +18,7 @@ from paxos.logger import logger
 __all__ = [
     "AUTHORITIES",
     "BOUNDS",
-    "CATCH_UP",
+    "CATCH_UP_SECONDS",
     "CERTIFICATE",
     "DEFAULTS",
     "KEY",
@@ -46,10 +46,10 @@ N = TypeVar("N", int, float)
 
 MAX_MEMBERS = 31
 MAX_ID = (1 << 32) - 2  # the largest node id
-MAX_HOST = 247  # maximum number of characters in a host, so that HOST:PORT fits into a membership
+MAX_HOST_CHARS = 247  # maximum number of characters in a host, so that HOST:PORT fits into a membership
 SECRET_BYTES = 32
 #: Seconds within which each group of a backup must find its leader and catch up, by default.
-CATCH_UP: Final = 30.0
+CATCH_UP_SECONDS: Final = 30.0
 #: The files in the folder of ``tls=``. Kubernetes and cert-manager use the same names.
 AUTHORITIES = "ca.crt"
 CERTIFICATE = "tls.crt"
@@ -520,7 +520,7 @@ def parse_address(text: str) -> tuple[str, int]:
         if host.startswith("[") and host.endswith("]"):
             host = str(ipaddress.IPv6Address(host[1:-1]))
         else:
-            if len(host) <= MAX_HOST:  # ASCII names too, or "a..b" would raise UnicodeError in the look-up
+            if len(host) <= MAX_HOST_CHARS:  # ASCII names too, or "a..b" would raise UnicodeError in the look-up
                 host = host.encode("idna").decode("ascii")
             if not re.fullmatch(r"[A-Za-z0-9_.-]+", host):
                 port = ""  # triggers the "is not HOST:PORT" error below
@@ -532,8 +532,8 @@ def parse_address(text: str) -> tuple[str, int]:
         raise ConfigError(
             f"address {text!r} is not HOST:PORT, as in 127.0.0.1:7101 or [::1]:7101, with a port from 1 to 65535"
         )
-    if len(host) > MAX_HOST:
-        raise ConfigError(f"address {text!r}: the host has more than {MAX_HOST} characters")
+    if len(host) > MAX_HOST_CHARS:
+        raise ConfigError(f"address {text!r}: the host has more than {MAX_HOST_CHARS} characters")
     return host, int(port)
 
 

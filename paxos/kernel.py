@@ -25,7 +25,7 @@ DATA_SYNC: Final = "F_FULLFSYNC" if sys.platform == "darwin" else "fdatasync"
 #: The maximum length of a Unix socket path, in bytes.
 LONGEST_SOCKET_PATH: Final = 107 if sys.platform == "linux" else 103
 
-_TIME_ERROR: Final = 5  # the result of adjtimex() if the clock is not synchronized
+_TIME_ERROR_CODE: Final = 5  # the result of adjtimex() if the clock is not synchronized
 
 
 def _psutil() -> Any:
@@ -205,7 +205,7 @@ def clock_is_synchronized() -> bool | None:
     import ctypes
 
     state: int = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(512))  # a struct timex of zeros changes nothing
-    return None if state < 0 else state != _TIME_ERROR
+    return None if state < 0 else state != _TIME_ERROR_CODE
 
 
 def available_memory(root: Path = Path("/")) -> int:

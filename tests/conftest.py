@@ -29,9 +29,9 @@ from process_cluster import Cluster, MakeCluster
 if TYPE_CHECKING:
     from engines import Engines, MakeEngines
 
-LARGE = 300 << 20  # bytes; the tests alone, without what they do, take 180 MiB
-GROWTH = 32 << 20  # bytes; a process that stays large must not walk through its heap after each test
-ENDING = 20.0  # seconds for the threads and processes of a test to end after it
+LARGE_PROCESS_BYTES = 300 << 20  # the tests alone, without what they do, take 180 MiB
+GROWTH_BYTES = 32 << 20  # a process that stays large must not walk through its heap after each test
+ENDING_SECONDS = 20.0  # seconds for the threads and processes of a test to end after it
 _LIBC = ctypes.CDLL(None)
 _trimmed = 0  # the bytes of this process after it last gave memory back
 _lasting = 0  # so many files at the start of same_code._seen are not temporary
@@ -121,7 +121,7 @@ def mirror_niceness(small_logs: None) -> int:
     """
     from paxos.group.checkpoints import mirror
 
-    usual, mirror.NICE = mirror.NICE, 0  # type: ignore[misc]
+    usual, mirror.NICE_LEVEL = mirror.NICE_LEVEL, 0  # type: ignore[misc]
     return usual
 
 
@@ -134,7 +134,7 @@ def ctrl_c() -> None:
 @pytest.fixture
 def large_states(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every state counts as large, so that a mirror makes its checkpoints."""
-    monkeypatch.setattr("paxos.group.checkpoints.maker.SMALL_IN_MEMORY", 0)
+    monkeypatch.setattr("paxos.group.checkpoints.maker.SMALL_IN_MEMORY_BYTES", 0)
 
 
 @pytest.fixture
@@ -146,7 +146,7 @@ def all_nodes_fail(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     """A client waits long for a connection. Otherwise a pause of the process would send it to its next address."""
-    monkeypatch.setattr("paxos.remote.client.link._DIAL", ENDING)
+    monkeypatch.setattr("paxos.remote.client.link._DIAL_SECONDS", ENDING_SECONDS)
 
 
 @contextlib.contextmanager
@@ -194,7 +194,7 @@ def _same_threads_and_processes() -> Iterator[None]:
     yield
     if (sessions := sys.modules.get("paxos.sql.session")) is not None:
         sessions.disconnect()  # a process keeps its clients after its last connection
-    end = time.monotonic() + ENDING
+    end = time.monotonic() + ENDING_SECONDS
     while True:
         left = [f"thread {name}" for name in names() - threads]
         left += [f"process {pid}: {command}" for pid, command in _children().items() if pid not in children]
@@ -214,7 +214,7 @@ def _free_memory() -> None:
     global _trimmed
     if not hasattr(_LIBC, "malloc_trim"):  # only glibc has it
         return
-    if _resident() > max(LARGE, _trimmed + GROWTH):
+    if _resident() > max(LARGE_PROCESS_BYTES, _trimmed + GROWTH_BYTES):
         _LIBC.malloc_trim(0)
         _trimmed = _resident()
 
@@ -288,5 +288,5 @@ def make_engines(tmp_path: Path) -> Iterator[MakeEngines]:
 @pytest.fixture
 def replay_after_close(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lets each state count as large. So the nodes of this process make no checkpoint at their close, and replay their logs."""
-    monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints.SMALL", 0)
+    monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints.SMALL_STATE_BYTES", 0)
     monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints._has_tables", lambda group: False)

@@ -11,7 +11,7 @@ from typing import Any
 
 import paxos
 from paxos.native.log._log_tail import values_of_run
-from paxos.node.archive.archive_format import PACKS, Archive, ArchiveIndex, ClusterArchive, Date, Run, Volume
+from paxos.node.archive.archive_format import VOLUME_PACKS, Archive, ArchiveIndex, ClusterArchive, Date, Run, Volume
 from paxos.node.archive.stores import FolderStore
 from paxos.offline.backups.archive_catalog import Catalog
 from paxos.offline.stopped_node import silent
@@ -132,7 +132,7 @@ def spread(place: Path, rate: int) -> int:
     archive = ClusterArchive(Archive(_Unsynced(place), 7), catalog.archive.id)
     old = {name for spans in catalog.spans.values() for each in spans for name in each.packs()}
     for second, run in enumerate(each for _, whole in catalog.runs(old) for each in _split(whole, rate)):
-        if not second % PACKS:
+        if not second % VOLUME_PACKS:
             volume = Volume(0, Date(second * 1000, second * 1000))
         archive.put(*volume.add([run], ArchiveIndex(catalog.signature, second * 1000, rows=catalog.rows)), [run])
     archive.delete(old)

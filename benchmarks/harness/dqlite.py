@@ -19,7 +19,7 @@ from pathlib import Path
 LIBRARY = "libdqlite.so.0"
 LEADER, OPEN, PREPARE, EXEC, EXEC_SQL, ADD, ASSIGN, CLUSTER = 0, 3, 4, 5, 8, 12, 13, 16
 FAILURE, VOTER, TEXT, BUSY = 0, 0, 3, 5
-STEP = 60.0
+STEP_SECONDS = 60.0
 
 
 def missing() -> bool:
@@ -78,7 +78,7 @@ class Client:
 
 def connect(port: int) -> Client:
     """Makes another client of a running cluster."""
-    client = Client(socket.create_connection(("127.0.0.1", port), STEP), ())
+    client = Client(socket.create_connection(("127.0.0.1", port), STEP_SECONDS), ())
     client.call(OPEN, _text("bench") + _word(0) + _text("volatile"))
     return client
 
@@ -95,10 +95,10 @@ def running(folder: Path, ports: Sequence[int]) -> Iterator[Client]:
             stack.callback(process.kill)
             assert process.stdout.readline(), f"node {number} of dqlite has not started"
             pids.append(process.pid)
-        client = Client(stack.enter_context(socket.create_connection(("127.0.0.1", ports[0]), STEP)), pids)
-        end = time.monotonic() + STEP
+        client = Client(stack.enter_context(socket.create_connection(("127.0.0.1", ports[0]), STEP_SECONDS)), pids)
+        end = time.monotonic() + STEP_SECONDS
         while not client.call(LEADER, _word(0)).startswith(_word(1)):
-            assert time.monotonic() < end, f"dqlite has no leader after {STEP:.0f} s"
+            assert time.monotonic() < end, f"dqlite has no leader after {STEP_SECONDS:.0f} s"
             time.sleep(0.01)
         for number in list(addresses)[1:]:
             client.call(ADD, _word(number) + _text(addresses[number]))

@@ -19,9 +19,9 @@ import time
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
-WRITE = 4096
-SPACE = 16 * 1024 * 1024
-MESSAGE = 100
+WRITE_BYTES = 4096
+SPACE_BYTES = 16 * 1024 * 1024
+MESSAGE_BYTES = 100
 
 
 def measure_floor(directory: Path, writers: int, seconds: float) -> dict[str, float | str]:
@@ -58,16 +58,16 @@ def time_writes(path: Path, start: float, seconds: float) -> tuple[float, str]:
         descriptor, mode = os.open(path, flags, 0o600), "sync"
     samples = []
     # Direct writes need aligned memory. mmap returns such memory.
-    with mmap.mmap(-1, SPACE) as zeros, mmap.mmap(-1, WRITE) as block:
-        assert os.pwritev(descriptor, [zeros], 0) == SPACE
-        block[:] = b"x" * WRITE
+    with mmap.mmap(-1, SPACE_BYTES) as zeros, mmap.mmap(-1, WRITE_BYTES) as block:
+        assert os.pwritev(descriptor, [zeros], 0) == SPACE_BYTES
+        block[:] = b"x" * WRITE_BYTES
         time.sleep(max(start - time.time(), 0))
         offset = 0
         end = time.perf_counter() + seconds
         while (began := time.perf_counter()) < end:
-            assert os.pwritev(descriptor, [block], offset) == WRITE
+            assert os.pwritev(descriptor, [block], offset) == WRITE_BYTES
             samples.append(time.perf_counter() - began)
-            offset = (offset + WRITE) % SPACE
+            offset = (offset + WRITE_BYTES) % SPACE_BYTES
     os.close(descriptor)
     return statistics.median(samples) * 1000, mode
 
@@ -75,9 +75,9 @@ def time_writes(path: Path, start: float, seconds: float) -> tuple[float, str]:
 def receive(poll: select.epoll, sock: socket.socket) -> bytes:
     """Returns one message, or fewer bytes if the peer has closed the connection."""
     data = b""
-    while len(data) < MESSAGE:
+    while len(data) < MESSAGE_BYTES:
         poll.poll()
-        part = sock.recv(MESSAGE - len(data))
+        part = sock.recv(MESSAGE_BYTES - len(data))
         if not part:
             break
         data += part
@@ -102,7 +102,7 @@ def time_round_trips(server: socket.socket, seconds: float) -> float:
         poll.register(connection.fileno(), select.EPOLLIN)
         end = time.perf_counter() + seconds
         while (began := time.perf_counter()) < end:
-            connection.sendall(b"x" * MESSAGE)
-            assert len(receive(poll, connection)) == MESSAGE, "the peer has ended"
+            connection.sendall(b"x" * MESSAGE_BYTES)
+            assert len(receive(poll, connection)) == MESSAGE_BYTES, "the peer has ended"
             samples.append(time.perf_counter() - began)
     return statistics.median(samples) * 1000

@@ -18,12 +18,12 @@ from paxos.native.protocol._codec import checksum
 HEAD: Final = struct.Struct("<IIIBBHIIQQQQII")
 HELLO_HEAD: Final = struct.Struct("<QQIIIIII")
 #: A start of a node: 48 bytes that begin with the node's incarnation.
-START: Final = 48
+START_BYTES: Final = 48
 HELLO: Final = 1
 HEARTBEAT: Final = 24
 #: Receive buffer of the listener. Bytes in it have left the sender, but their heartbeats have not been noted yet.
-BUFFER: Final = 1 << 17
-SLICE: Final = 1 << 14
+BUFFER_BYTES: Final = 1 << 17
+SLICE_BYTES: Final = 1 << 14
 
 
 def answer(hello: bytes) -> bytes:
@@ -34,12 +34,15 @@ def answer(hello: bytes) -> bytes:
     magic, length, _, version, kind, flags, group, sender, signature, *_ = HEAD.unpack_from(hello)
     *cluster, to, _, state, config, oldest, newest = HELLO_HEAD.unpack_from(hello, HEAD.size)
     starts = HEAD.size + HELLO_HEAD.size
-    of_sender, of_receiver = hello[starts : starts + START], hello[starts + START : starts + 2 * START]
+    of_sender, of_receiver = (
+        hello[starts : starts + START_BYTES],
+        hello[starts + START_BYTES : starts + 2 * START_BYTES],
+    )
     incarnation_high, incarnation_low, *_, restarts = struct.unpack("<QQQQQII", of_receiver)
     header = (version, kind, flags, group, to, signature, incarnation_high, incarnation_low, 0, 0, 0)
     rest = struct.pack("<BBHIIQQQQII", *header)
     rest += HELLO_HEAD.pack(*cluster, sender, restarts, state, config, oldest, newest) + of_receiver + of_sender
-    rest += bytes(length - HEAD.size - HELLO_HEAD.size - 2 * START)
+    rest += bytes(length - HEAD.size - HELLO_HEAD.size - 2 * START_BYTES)
     return struct.pack("<III", magic, length, checksum(rest)) + rest
 
 
@@ -51,7 +54,7 @@ class Listener:
         self._socket = socket.socket()
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if rate:
-            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER)
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
         self._socket.bind(address)
         self._socket.listen()
         self._ends = False
@@ -77,7 +80,7 @@ class Listener:
         with connection:
             while not self._ends:
                 try:
-                    data = connection.recv(SLICE if self._rate else 1 << 18)
+                    data = connection.recv(SLICE_BYTES if self._rate else 1 << 18)
                 except TimeoutError:
                     continue
                 except ConnectionResetError:

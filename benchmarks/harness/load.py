@@ -26,9 +26,9 @@ import paxos
 from .worker import resolved
 
 #: Only so many clients measure the time of their calls. A sample of every call would slow down the node.
-TIMED = 32
+TIMED_CLIENTS = 32
 #: Seconds that a client waits after an error.
-PAUSE = 0.001
+PAUSE_SECONDS = 0.001
 #: A long run counts the calls that take more seconds than this. The name of each count is SLOW and a cause.
 SLOW_CALL, SLOW = 0.05, "slow: "
 #: A client counts these errors and continues. Any other error ends the process.
@@ -81,7 +81,7 @@ class Clients:
     def __init__(self, calls: list[Callable[[], Any]]) -> None:
         self.calls = calls
         # The choice is random, because every n-th client could be in a group with the same leader.
-        self.timed = set(random.Random(0).sample(range(len(calls)), min(TIMED, len(calls))))
+        self.timed = set(random.Random(0).sample(range(len(calls)), min(TIMED_CLIENTS, len(calls))))
         self.completed = [0] * len(calls)  # each client has its own count, so threads need no lock
         self.samples = array("d")
         self.errors: list[str] = []
@@ -100,7 +100,7 @@ class Clients:
                 completed[number] += 1
             except COUNTED as error:
                 self.errors.append(type(error).__name__)
-                await asyncio.sleep(PAUSE)
+                await asyncio.sleep(PAUSE_SECONDS)
 
     def thread(self, number: int, started: threading.Event) -> None:
         call, timed, completed = self.calls[number], number in self.timed, self.completed
@@ -116,7 +116,7 @@ class Clients:
                 completed[number] += 1
             except COUNTED as error:
                 self.errors.append(type(error).__name__)
-                time.sleep(PAUSE)
+                time.sleep(PAUSE_SECONDS)
 
     async def measure(self, running: asyncio.Future[Any], seconds: float, warmup: float) -> dict[str, Any]:
         """Measures one window after the warm-up. Then stops the clients, and waits until ``running`` has ended."""

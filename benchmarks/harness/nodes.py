@@ -21,13 +21,13 @@ from .machines import Length
 
 NODES = 3
 #: Seconds for each call in a node. A call that takes longer fails the benchmark.
-LIMIT = 600.0
+CALL_LIMIT_SECONDS = 600.0
 #: Seconds until the nodes must be ready, or idle.
-STEP = 60.0
+STEP_SECONDS = 60.0
 #: A machine too busy for its heartbeats can cause an election. So many windows are tried to get one without.
 TRIES = 5
 #: After the last value, a node writes the new watermark to its log within so many seconds.
-LAST_WRITE = 0.3
+LAST_WRITE_SECONDS = 0.3
 
 
 class Process:
@@ -57,7 +57,9 @@ class Process:
     def result(self) -> Any:
         output = select.poll()
         output.register(self._process.stdout, select.POLLIN)
-        assert output.poll(LIMIT * 1000), f"node {self.node_id} has not answered within {LIMIT:.0f} s"
+        assert output.poll(CALL_LIMIT_SECONDS * 1000), (
+            f"node {self.node_id} has not answered within {CALL_LIMIT_SECONDS:.0f} s"
+        )
         line = self._process.stdout.readline()
         assert line, f"node {self.node_id} has ended; its output on stderr says why"
         return json.loads(line)
@@ -105,7 +107,7 @@ class Member(Process):
         """Starts the process, and waits until the node is ready."""
         self.spawn()
         self.result()
-        self.call(probes.wait_ready, timeout=LIMIT)
+        self.call(probes.wait_ready, timeout=CALL_LIMIT_SECONDS)
 
     def begin(self, function: Callable[..., object], **arguments: object) -> None:
         """Begins a call of ``function(node, **arguments)`` in the process. :meth:`result` waits for its end."""
@@ -120,7 +122,7 @@ class Member(Process):
 
     def close(self) -> None:
         """Lets the process close its node and end."""
-        self._process.communicate(timeout=STEP)
+        self._process.communicate(timeout=STEP_SECONDS)
         assert self._process.returncode == 0, f"node {self.node_id} has failed; its output on stderr says why"
 
 
@@ -158,10 +160,10 @@ class Nodes:
                 member.spawn()
             for member in self.members.values():
                 member.result()
-            self.call_at(self.members, probes.wait_ready, timeout=STEP)
+            self.call_at(self.members, probes.wait_ready, timeout=STEP_SECONDS)
             if self.groups:
                 self.members[self.leader()].call(groups.make, count=len(self.groups))
-                self.call_at(self.members, groups.wait_ready, count=len(self.groups), timeout=STEP)
+                self.call_at(self.members, groups.wait_ready, count=len(self.groups), timeout=STEP_SECONDS)
         except BaseException:
             self.__exit__()
             raise
@@ -180,13 +182,13 @@ class Nodes:
 
     def leader(self) -> int:
         """Waits until all nodes name the same leader of the first group, and returns its id."""
-        end = time.monotonic() + STEP
+        end = time.monotonic() + STEP_SECONDS
         while True:
             found = self.call_at(self.members, probes.status, names=["leader_id"])
             named = {status["leader_id"] for status in found.values()}
             if len(named) == 1 and named <= self.members.keys():
                 return named.pop()
-            assert time.monotonic() < end, f"no leader within {STEP:.0f} s: {found}"
+            assert time.monotonic() < end, f"no leader within {STEP_SECONDS:.0f} s: {found}"
             time.sleep(0.01)
 
     def follower(self) -> int:
@@ -202,11 +204,11 @@ class Nodes:
 
     def wait_for_idle_logs(self) -> None:
         """Waits until the log writes for earlier values have ended."""
-        end = time.monotonic() + STEP
+        end = time.monotonic() + STEP_SECONDS
         while self._idle_writes != (writes := [counts["log_writes"] for counts in self.counters().values()]):
-            assert time.monotonic() < end, f"the nodes still write after {STEP:.0f} s without a load"
+            assert time.monotonic() < end, f"the nodes still write after {STEP_SECONDS:.0f} s without a load"
             self._idle_writes = writes
-            time.sleep(LAST_WRITE)
+            time.sleep(LAST_WRITE_SECONDS)
 
     def window(self, call: str = "propose(bytes)", *, at: int = 0, **arguments: Any) -> dict[str, Any]:
         """Runs a load at the node ``at``, or at the leader. ``arguments`` are those of :func:`load.run`.

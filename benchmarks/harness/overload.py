@@ -12,14 +12,14 @@ import paxos
 
 from .load import caller
 
-TIMEOUT = 60.0  # seconds for each call
-TICK = 0.001  # seconds between two bursts of offered calls
-CATCH_UP = 20  # ticks that a burst may make up for; more would keep the loop from handling results
+TIMEOUT_SECONDS = 60.0  # seconds for each call
+TICK_SECONDS = 0.001  # seconds between two bursts of offered calls
+CATCH_UP_TICKS = 20  # ticks that a burst may make up for; more would keep the loop from handling results
 
 
 async def offer(node: paxos.Node, call: str, size: int, batch: int, rate: float, seconds: float) -> dict[str, Any]:
     """Offers ``rate`` values a second. Returns how many calls were offered, refused and completed, and their times."""
-    propose = caller(node, call, size, batch, {"timeout": TIMEOUT})
+    propose = caller(node, call, size, batch, {"timeout": TIMEOUT_SECONDS})
     clock = time.perf_counter
     waits: list[float] = []
     expected: list[float] = []
@@ -45,7 +45,7 @@ async def offer(node: paxos.Node, call: str, size: int, batch: int, rate: float,
     end = begun + seconds
     while (now := clock()) < end:
         due = int((now - begun) * calls_a_second) - offered
-        for _ in range(min(due, max(1, int(calls_a_second * TICK * CATCH_UP)))):
+        for _ in range(min(due, max(1, int(calls_a_second * TICK_SECONDS * CATCH_UP_TICKS)))):
             offered += 1
             at = clock()
             try:
@@ -59,11 +59,11 @@ async def offer(node: paxos.Node, call: str, size: int, batch: int, rate: float,
                 under_way += 1
                 future.add_done_callback(functools.partial(settled, at))
         most = max(most, under_way)
-        await asyncio.sleep(TICK)
+        await asyncio.sleep(TICK_SECONDS)
     spent = clock() - begun
     if under_way:
         nothing.clear()
-        async with asyncio.timeout(TIMEOUT):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             await nothing.wait()
     return {
         "offered": offered, "seconds": spent, "done": done, "refused": len(expected) + full, "ended": ended,

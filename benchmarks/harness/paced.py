@@ -13,9 +13,9 @@ from .load import COUNTED
 from .store import Store
 
 #: Seconds for one call.
-TIMEOUT = 15.0
+TIMEOUT_SECONDS = 15.0
 #: Seconds that a caller waits after an error.
-PAUSE = 0.05
+PAUSE_SECONDS = 0.05
 
 
 class Call(NamedTuple):
@@ -44,12 +44,12 @@ async def run(node: paxos.Node, loads: list[dict[str, Any]]) -> list[list[Call]]
             call, argument = (node.execute, Store.put(number, os.urandom(size))) if size else (node.read, Store.get(-1))
             began, good = time.monotonic(), True
             try:
-                await call(argument, timeout=TIMEOUT)
+                await call(argument, timeout=TIMEOUT_SECONDS)
             except COUNTED:
                 good = False
             ended = time.monotonic()
             calls.append(Call(ended - start, ended - began, good))
-            await asyncio.sleep(max(began + every - ended, 0 if good else PAUSE))
+            await asyncio.sleep(max(began + every - ended, 0 if good else PAUSE_SECONDS))
             if time.monotonic() >= start + seconds:
                 return
 

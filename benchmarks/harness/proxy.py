@@ -26,9 +26,9 @@ MBIT = 125_000
 #: The site of all processes that are no nodes.
 CLIENT = 0
 #: Data for so many seconds may wait before a thin link, as in a router.
-QUEUE = 0.05
+QUEUE_SECONDS = 0.05
 #: A thin link delivers the data of at most so many seconds at once.
-GRAIN = 0.005
+GRAIN_SECONDS = 0.005
 
 
 @dataclass
@@ -129,9 +129,9 @@ class Proxy:
 
     async def _read(self, source: socket.socket, line: Line, flying: asyncio.Queue[tuple[float, bytes]]) -> None:
         with contextlib.suppress(ConnectionError):
-            while data := await self._loop.sock_recv(source, int(min(line.rate * GRAIN, 1 << 16))):
+            while data := await self._loop.sock_recv(source, int(min(line.rate * GRAIN_SECONDS, 1 << 16))):
                 flying.put_nowait((line.take(len(data)), data))
-                await asyncio.sleep(line.free_at - QUEUE - time.monotonic())
+                await asyncio.sleep(line.free_at - QUEUE_SECONDS - time.monotonic())
         flying.put_nowait((line.take(0), b""))
 
     async def _deliver(self, flying: asyncio.Queue[tuple[float, bytes]], target: socket.socket) -> None:

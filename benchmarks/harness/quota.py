@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 #: Seconds between two looks at a process. It can also save up so much processor time.
-TICK = 0.005
+TICK_SECONDS = 0.005
 
 
 def processor_time(pid: int) -> float:
@@ -25,11 +25,11 @@ def limited(pids: Sequence[int], cores: float) -> Iterator[None]:
 
     def enforce() -> None:
         allowed, then = {pid: processor_time(pid) for pid in pids}, time.monotonic()
-        while not ended.wait(TICK):
+        while not ended.wait(TICK_SECONDS):
             now = time.monotonic()
             for pid in pids:
                 used = processor_time(pid)
-                allowed[pid] = min(allowed[pid] + cores * (now - then), used + TICK)
+                allowed[pid] = min(allowed[pid] + cores * (now - then), used + TICK_SECONDS)
                 os.kill(pid, signal.SIGSTOP if used > allowed[pid] else signal.SIGCONT)
             then = now
         for pid in pids:

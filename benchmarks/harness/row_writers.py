@@ -30,7 +30,7 @@ async def write(
     client: paxos.Client, at: str | int, group: str, threads: int, seconds: float
 ) -> list[dict[str, float]]:
     """``at`` is the address of a node, or the port of dqlite's leader."""
-    ours = partial(paxos.sql.connect, at, group, isolation_level=None, timeout=dqlite.STEP)
+    ours = partial(paxos.sql.connect, at, group, isolation_level=None, timeout=dqlite.STEP_SECONDS)
     connect = partial(dqlite.connect, at) if isinstance(at, int) else ours
     with ThreadPoolExecutor(8) as pool:
         return list(pool.map(_write, [connect] * threads, [seconds] * threads))

@@ -32,7 +32,7 @@ STYLES: Final[dict[str, Any]] = {
     "NamedTuple": typing.NamedTuple,
     "pydantic": lambda name, fields: pydantic.create_model(name, **{each: (hint, ...) for each, hint in fields}),
 }
-PER_CALL: Final = 20  # rows
+ROWS_PER_CALL: Final = 20  # rows
 
 
 def row_class(style: str) -> Any:
@@ -62,5 +62,5 @@ def filled_store(kind: Any, rows: int) -> Any:
                 pass
 
     store: Any = Store()
-    store.rows.update((divmod(number, PER_CALL), kind(**VALUES)) for number in range(rows))
+    store.rows.update((divmod(number, ROWS_PER_CALL), kind(**VALUES)) for number in range(rows))
     return store

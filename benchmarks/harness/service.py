@@ -11,7 +11,7 @@ from typing import Any
 from paxos.cli.demo_processes import NodeProcess, write_settings
 from ports import free_ports
 
-from .nodes import NODES, STEP
+from .nodes import NODES, STEP_SECONDS
 from .redis_client import ReplyError, RespClient
 
 
@@ -24,7 +24,7 @@ class Service:
 
     async def call(self, node: int, *words: str | bytes) -> Any:
         with contextlib.closing(await RespClient.connect(self.ports[node])) as client:
-            return await client.call(*words, timeout=10 * STEP)
+            return await client.call(*words, timeout=10 * STEP_SECONDS)
 
     async def info(self) -> dict[int, dict[str, str]]:
         found = {}
@@ -35,7 +35,7 @@ class Service:
 
     async def leader(self) -> int:
         """Waits until all nodes name the same leader, and that leader takes a write. Returns its id."""
-        async with asyncio.timeout(STEP):
+        async with asyncio.timeout(STEP_SECONDS):
             while True:
                 with contextlib.suppress(OSError, ReplyError):  # a node does not listen yet, or is not ready
                     named = {int(fields["paxos_leader_id"]) for fields in (await self.info()).values()}

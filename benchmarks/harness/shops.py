@@ -18,11 +18,11 @@ from . import groups
 from .load import Clients
 
 #: Rows that one command adds.
-STEP = 500
+ROWS_PER_COMMAND = 500
 #: A prime. Its multiples visit the keys out of order, as the calls of real users do.
 STRIDE = 7_368_787
 #: The rows of a quiet tenant, and the writes of all tenants in a second.
-TENANT_ROWS, TRICKLE = 1000, 10
+TENANT_ROWS, WRITES_PER_SECOND = 1000, 10
 
 
 @dataclass
@@ -44,7 +44,7 @@ class Shop(paxos.Replicated):
 
     @paxos.command
     def add(self, first: int, rows: int) -> None:
-        for number in range(first, first + STEP):
+        for number in range(first, first + ROWS_PER_COMMAND):
             key = number * STRIDE % rows
             self.products[f"p{key}"] = Product(f"customer {key}", 1000 + key, Decimal(key) / 100, [key, 2, 3])
 
@@ -80,14 +80,14 @@ async def add(node: paxos.Node, first: int, rows: int) -> None:
 
 
 async def grow(node: paxos.Node, rows: int) -> None:
-    for first in range(0, rows, STEP):
+    for first in range(0, rows, ROWS_PER_COMMAND):
         await add(node, first, rows)
 
 
 async def fill(node: paxos.Node, rows: int) -> None:
     await grow(node, rows)
-    for first in range(0, rows, STEP):
-        await node.execute_many([Shop.put(key, bytes(100)) for key in range(first, first + STEP)])
+    for first in range(0, rows, ROWS_PER_COMMAND):
+        await node.execute_many([Shop.put(key, bytes(100)) for key in range(first, first + ROWS_PER_COMMAND)])
 
 
 async def execute(node: paxos.Node, command: str, rows: int, clients: int, seconds: float) -> dict[str, Any]:
@@ -124,7 +124,7 @@ async def trickle(node: paxos.Node, writes: int) -> dict[str, int]:
     """Writes to one tenant after the other."""
     for number in itertools.islice(_writes, writes):
         write = _tenants[number % len(_tenants)].execute(Shop.change(number % TENANT_ROWS), timeout=300)
-        await asyncio.gather(write, asyncio.sleep(1 / TRICKLE))
+        await asyncio.gather(write, asyncio.sleep(1 / WRITES_PER_SECOND))
     return {"all_calls": writes}
 
 

@@ -14,7 +14,7 @@ from paxos.offline.authority import Authority, host_name
 from ports import free_port
 
 from . import groups, paced
-from .nodes import NODES, STEP, Member, Nodes
+from .nodes import NODES, STEP_SECONDS, Member, Nodes
 from .paced import Call
 from .proxy import HOST, Proxy
 from .store import Store
@@ -134,4 +134,4 @@ class LibrarySites(Sites):
         )
 
     def connect(self) -> paxos.SyncClient:
-        return paxos.connect_sync(list(self._served.values()), timeout=STEP, tls_ca=self._trusted)
+        return paxos.connect_sync(list(self._served.values()), timeout=STEP_SECONDS, tls_ca=self._trusted)

@@ -17,7 +17,7 @@ import paxos
 from . import groups, paced
 from .load import percentile
 from .machines import MIB
-from .nodes import STEP
+from .nodes import STEP_SECONDS
 from .paced import Call, load
 from .proxy import CLIENT, MBIT
 from .sites import FIRST, NEW, LibrarySites, Sites
@@ -25,10 +25,10 @@ from .slow_disk import Delays
 from .store import Store
 
 #: The round trip of the thin links.
-NEAR = 0.04
-MONTH = 30 * 24 * 3600
+NEAR_SECONDS = 0.04
+MONTH_SECONDS = 30 * 24 * 3600
 #: The size of the values of a state that a node must fetch.
-ITEM = 50_000
+ITEM_BYTES = 50_000
 #: With these options, a node deletes its log soon after a checkpoint.
 SHORT_LOG = {
     "max_value": MIB,
@@ -71,7 +71,7 @@ def distance(sites: Sites, scale: float) -> Found:
 
 def full_link(sites: Sites, scale: float) -> Found:
     rate, size = 10 * MBIT, 10_000
-    leader, other = sites.start(NEAR, rate)
+    leader, other = sites.start(NEAR_SECONDS, rate)
     rows, failures = [], 0
     # The leader sends a value to both other nodes. From another node, it first goes to the leader.
     for node, place, links in ((leader, "at the leader", 2), (other, "elsewhere", 3)):
@@ -89,7 +89,7 @@ def full_link(sites: Sites, scale: float) -> Found:
 
 def burst(sites: Sites, scale: float) -> Found:
     """16 callers write values of 50 KB for 3 s. All nodes read meanwhile, and afterwards."""
-    leader, _ = sites.start(NEAR, 5 * MBIT)
+    leader, _ = sites.start(NEAR_SECONDS, 5 * MBIT)
     writes = load(callers=16, size=int(50_000 * scale), seconds=3 * scale)
     for node in FIRST:
         sites.begin(node, load(seconds=10 * scale, every=0.1), *([writes] if node == leader else []))
@@ -106,7 +106,7 @@ def burst(sites: Sites, scale: float) -> Found:
 
 def one_value(sites: Sites, scale: float) -> Found:
     rate, size = 2 * MBIT, int(900_000 * scale)
-    leader, _ = sites.start(NEAR, rate)
+    leader, _ = sites.start(NEAR_SECONDS, rate)
     term, before = sites.term(), sites.proxy.carried()
     (call,) = sites.calls(leader, size=size)
     time.sleep(scale)  # copies and elections may follow
@@ -141,11 +141,11 @@ def _transfer(title: str, seconds: float, sent: int, size: int, rate: float) -> 
 
 def _delete_logs(sites: LibrarySites) -> None:
     """Overwrites a value and makes checkpoints, until no running node has any of the present log."""
-    nodes, end = sites.nodes, time.monotonic() + STEP
+    nodes, end = sites.nodes, time.monotonic() + STEP_SECONDS
     chosen = sites.status(sites.leader(), "chosen")
     while any(sites.status(node, "first_instance") <= chosen for node in nodes.members):
-        assert time.monotonic() < end, f"the nodes still have their logs after {STEP:.0f} s"
-        for size in (MIB // 2, MIB // 2, MIB // 2, ITEM):
+        assert time.monotonic() < end, f"the nodes still have their logs after {STEP_SECONDS:.0f} s"
+        for size in (MIB // 2, MIB // 2, MIB // 2, ITEM_BYTES):
             sites.calls(sites.leader(), size=size)
         nodes.call_at(nodes.members, groups.checkpoint)
 
@@ -155,7 +155,9 @@ def _catching_up(sites: LibrarySites, node: int) -> float:
     chosen, began = sites.status(sites.leader(), "chosen"), time.monotonic()
     sites.open(node)
     while sites.status(node, "applied") < chosen:
-        assert time.monotonic() < began + 2 * STEP, f"node {node} is still behind after {2 * STEP:.0f} s"
+        assert time.monotonic() < began + 2 * STEP_SECONDS, (
+            f"node {node} is still behind after {2 * STEP_SECONDS:.0f} s"
+        )
         time.sleep(0.1)
     return time.monotonic() - began
 
@@ -164,14 +166,14 @@ def _fetch(sites: LibrarySites, scale: float, title: str, *, from_log: bool) -> 
     rate, count = 10 * MBIT, int(280 * scale)
     leader, away = sites.start(**({} if from_log else SHORT_LOG))
     sites.kill(away)
-    sites.nodes.members[leader].call(paced.fill, count=count, size=ITEM)
+    sites.nodes.members[leader].call(paced.fill, count=count, size=ITEM_BYTES)
     if not from_log:
         _delete_logs(sites)
-    sites.proxy.shape(NEAR, rate, of=away)
+    sites.proxy.shape(NEAR_SECONDS, rate, of=away)
     before = sites.proxy.carried(target=away)
     seconds = _catching_up(sites, away)
     time.sleep(scale)  # copies may follow
-    return _transfer(title, seconds, sites.proxy.carried(target=away) - before, count * ITEM, rate)
+    return _transfer(title, seconds, sites.proxy.carried(target=away) - before, count * ITEM_BYTES, rate)
 
 
 def catch_up(sites: LibrarySites, scale: float) -> Found:
@@ -185,7 +187,7 @@ def checkpoint(sites: LibrarySites, scale: float) -> Found:
 def upload(sites: LibrarySites, scale: float) -> Found:
     rate, size = 5 * MBIT, int(5_000_000 * scale)
     sites.start()
-    sites.proxy.shape(NEAR, rate, of=CLIENT)
+    sites.proxy.shape(NEAR_SECONDS, rate, of=CLIENT)
     with sites.connect() as client:
         began = time.monotonic()
         client.execute(Store.put(0, os.urandom(size)))
@@ -205,7 +207,7 @@ def failover(sites: Sites, scale: float) -> Found:
 
 def new_node(sites: LibrarySites, scale: float) -> Found:
     leader, _ = sites.start(**SHORT_LOG)
-    sites.nodes.members[leader].call(paced.fill, count=int(40 * scale), size=ITEM)
+    sites.nodes.members[leader].call(paced.fill, count=int(40 * scale), size=ITEM_BYTES)
     _delete_logs(sites)
     sites.proxy.shape(0.6 * scale)
     time.sleep(10 * scale)  # the sudden distance may cause an election
@@ -236,7 +238,7 @@ def slow_leader(sites: LibrarySites, scale: float) -> Found:
 
 
 def equal_nodes(sites: LibrarySites, scale: float) -> Found:
-    leader, _ = sites.start(NEAR, 10 * MBIT)
+    leader, _ = sites.start(NEAR_SECONDS, 10 * MBIT)
     before, calls = sites.status(leader, "leadership"), []
     for _ in range(int(100 * scale)):
         calls += sites.calls(leader, callers=8, size=10_000, seconds=6 * scale)
@@ -251,7 +253,7 @@ def _idle(sites: Sites, scale: float, title: str) -> Found:
     before, began = sites.proxy.carried(), time.monotonic()
     time.sleep(max(10 * scale, 1))
     rate = (sites.proxy.carried() - before) / (time.monotonic() - began)
-    return Found(title, rate / MBIT, [("GB a month, without headers of packets", rate * MONTH / 1e9)])
+    return Found(title, rate / MBIT, [("GB a month, without headers of packets", rate * MONTH_SECONDS / 1e9)])
 
 
 def idle(sites: Sites, scale: float) -> Found:

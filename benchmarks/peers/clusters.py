@@ -21,7 +21,7 @@ from harness.machines import Length
 from harness.redis_client import RespClient
 from harness.store import Store
 from harness.worker import client_settings, request, settings
-from paxos.cli.bench import STEP, BenchFailed, BenchWorker, find_leader
+from paxos.cli.bench import STEP_SECONDS, BenchFailed, BenchWorker, find_leader
 from paxos.cli.bench_load import LoadOptions
 from paxos.cli.demo_processes import free_ports
 
@@ -113,10 +113,10 @@ class Embedded(Cluster):
     async def window(self, load: Load, seconds: float, warmup: float) -> dict[str, float]:
         leader = self._workers[await find_leader(self._workers)]
         leader.tell(do="load", options=asdict(LoadOptions(load.clients, load.size, 1, seconds, warmup)))
-        await leader.hear("opened", warmup + STEP)
+        await leader.hear("opened", warmup + STEP_SECONDS)
         before, _ = self.usage()
         leader.tell(do="measure")
-        await leader.hear("closed", seconds + STEP)
+        await leader.hear("closed", seconds + STEP_SECONDS)
         after, memory = self.usage()
         result = (await leader.hear("result"))["result"]
         figures = {"values_per_s": result["values"] / result["seconds"], "memory_mb": memory}
@@ -162,11 +162,11 @@ class Harness(Cluster):
                 settings(number, cluster, self.directory / str(number), machine, **options)
             )
         for node in self._nodes.values():
-            await self._result(node, STEP)
+            await self._result(node, STEP_SECONDS)
         for node in self._nodes.values():
-            await self._call(node, 2 * STEP, probes.wait_ready, timeout=STEP)
+            await self._call(node, 2 * STEP_SECONDS, probes.wait_ready, timeout=STEP_SECONDS)
         if machine is Store:
-            await self._call(self._nodes[await self._leader()], STEP, fill)
+            await self._call(self._nodes[await self._leader()], STEP_SECONDS, fill)
 
     async def _call(
         self, process: asyncio.subprocess.Process, limit: float, function: Callable[..., object], **arguments: object
@@ -175,18 +175,21 @@ class Harness(Cluster):
         return await self._result(process, limit)
 
     async def _leader(self) -> int:
-        for _ in range(int(STEP / 0.05)):
-            found = [await self._call(node, STEP, probes.status, names=["leader_id"]) for node in self._nodes.values()]
+        for _ in range(int(STEP_SECONDS / 0.05)):
+            found = [
+                await self._call(node, STEP_SECONDS, probes.status, names=["leader_id"])
+                for node in self._nodes.values()
+            ]
             named = {status["leader_id"] for status in found}
             if len(named) == 1 and named <= self._nodes.keys():
                 return named.pop()
             await asyncio.sleep(0.05)
-        raise BenchFailed(f"no leader within {STEP:.0f} s")
+        raise BenchFailed(f"no leader within {STEP_SECONDS:.0f} s")
 
     async def _load(
         self, process: asyncio.subprocess.Process, function: Callable[..., object], load: Load, **arguments: Any
     ) -> dict[str, float]:
-        call, limit = load.call or self._write, 2 * (arguments["warmup"] + arguments["seconds"]) + STEP
+        call, limit = load.call or self._write, 2 * (arguments["warmup"] + arguments["seconds"]) + STEP_SECONDS
         result = await self._call(
             process, limit, function, call=call, clients=load.clients, size=load.size, **arguments
         )
@@ -202,14 +205,14 @@ class Harness(Cluster):
         leader = await self._leader()
         caller = self._nodes[leader]
         if load.groups:
-            await self._call(caller, 4 * STEP, groups.make, count=load.groups)
+            await self._call(caller, 4 * STEP_SECONDS, groups.make, count=load.groups)
             for node in self._nodes.values():
-                await self._call(node, 2 * STEP, groups.wait_ready, count=load.groups, timeout=STEP)
+                await self._call(node, 2 * STEP_SECONDS, groups.wait_ready, count=load.groups, timeout=STEP_SECONDS)
             # The first call in a group takes longer, and the warm-up may be too short for the first calls of all groups.
             await self._load(caller, run, load, seconds=0, warmup=0, groups=groups.names(load.groups))
         if load.remote:
             caller = await self.spawn(client_settings(self._address(leader)))
-            await self._result(caller, STEP)
+            await self._result(caller, STEP_SECONDS)
         before, _ = self.usage()
         result = await self._load(caller, run, load, seconds=seconds, warmup=warmup, groups=groups.names(load.groups))
         after, memory = self.usage()
@@ -239,24 +242,24 @@ class RedisPort(Cluster):
 
     async def _leader(self) -> int:
         """Waits until all servers answer and agree on a leader. Returns its port."""
-        for _ in range(int(STEP / 0.05)):
+        for _ in range(int(STEP_SECONDS / 0.05)):
             named = set()
             with contextlib.suppress(ConnectionError):  # a server does not listen yet
                 for port in self.ports:
                     with contextlib.closing(await RespClient.connect(port)) as client:
-                        info = await asyncio.wait_for(client.info(), STEP)
+                        info = await asyncio.wait_for(client.info(), STEP_SECONDS)
                     named.add(int(info["paxos_leader_id"]) if len(self.ports) > 1 else 1)
                 if len(named) == 1 and 0 not in named:
                     return self.ports[named.pop() - 1]
             await asyncio.sleep(0.05)
-        raise BenchFailed(f"no leader within {STEP:.0f} s")
+        raise BenchFailed(f"no leader within {STEP_SECONDS:.0f} s")
 
     async def _send(self, port: int, load: Load, count: int, seconds: float) -> dict[str, float]:
         arguments = f"-p {port} -t set -r 100000 -d {load.size} -c {load.clients} -P {load.pipeline} -n {count} --csv"
         process = await asyncio.create_subprocess_exec(
             redis_program("redis-benchmark"), *arguments.split(), stdout=PIPE, stderr=PIPE, start_new_session=True
         )
-        limit = STEP + 10 * seconds
+        limit = STEP_SECONDS + 10 * seconds
         try:
             output, errors = await asyncio.wait_for(process.communicate(), limit)
         except TimeoutError:

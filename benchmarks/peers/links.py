@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from harness import situations
-from harness.nodes import STEP, Process
+from harness.nodes import STEP_SECONDS, Process
 from harness.paced import Call
 from harness.report import links_table
 from harness.sites import FIRST, LibrarySites, Sites
@@ -59,9 +59,9 @@ class EtcdSites(Sites):
         return {number: pid for number, node in self._nodes.copy().items() if (pid := node.pid)}
 
     def leader(self) -> int:
-        end = time.monotonic() + STEP
+        end = time.monotonic() + STEP_SECONDS
         while len(named := self._status("leader_id")) > 1 or not named <= self._nodes.keys():
-            assert time.monotonic() < end, f"no leader within {STEP:.0f} s"
+            assert time.monotonic() < end, f"no leader within {STEP_SECONDS:.0f} s"
             time.sleep(0.01)
         return named.pop()
 

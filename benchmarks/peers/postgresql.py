@@ -8,7 +8,7 @@ import os
 import signal
 from pathlib import Path
 
-from paxos.cli.bench import STEP, BenchFailed
+from paxos.cli.bench import STEP_SECONDS, BenchFailed
 
 from .clusters import Cluster
 
@@ -55,7 +55,7 @@ class PostgreSQL(Cluster):
                 await self._run("pg_basebackup", data, f"-h{sockets}", "-p1", "--write-recovery-conf", "-cfast")
             settings = (f"--{setting}" for setting in (*self.settings, f"cluster_name=node{number}"))
             await self._start("postgres", data, f"-k{sockets}", f"-p{number}", *settings)
-            await self._run("pg_isready", f"-h{sockets}", f"-p{number}", tries=int(10 * STEP))
+            await self._run("pg_isready", f"-h{sockets}", f"-p{number}", tries=int(10 * STEP_SECONDS))
 
     async def stop(self) -> None:
         # After SIGKILL, a server would leave its children and its shared memory behind.

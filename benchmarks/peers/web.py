@@ -11,7 +11,7 @@ from pathlib import Path
 
 from harness import booking
 from harness.load import Clients
-from paxos.cli.bench import STEP, BenchFailed
+from paxos.cli.bench import STEP_SECONDS, BenchFailed
 
 from .clusters import Cluster, Harness
 from .loads import Load
@@ -29,7 +29,7 @@ async def bookings(cluster: Cluster, port: int, load: Load, seconds: float, warm
     streams = [await asyncio.open_connection("127.0.0.1", port) for _ in range(load.clients)]
     clients = Clients([partial(book, *stream) for stream in streams])
     try:
-        async with asyncio.timeout(warmup + seconds + STEP):
+        async with asyncio.timeout(warmup + seconds + STEP_SECONDS):
             # The first call of each connection to PostgreSQL prepares the statement.
             await asyncio.gather(*(call() for call in clients.calls))
             before, _ = cluster.usage()
@@ -55,7 +55,7 @@ class WebNodes(Harness):
 
     async def start(self) -> None:
         await super().start()
-        self._port = await self._call(self._nodes[await self._leader()], STEP, booking.with_node)
+        self._port = await self._call(self._nodes[await self._leader()], STEP_SECONDS, booking.with_node)
 
     async def window(self, load: Load, seconds: float, warmup: float) -> dict[str, float]:
         return await bookings(self, self._port, load, seconds, warmup)
@@ -67,7 +67,7 @@ class WebPostgreSQL(PostgreSQL):
     async def start(self) -> None:
         await super().start()
         self._port = await self._result(
-            await self.spawn(self._sockets.name, command=[sys.executable, "-m", booking.__name__]), STEP
+            await self.spawn(self._sockets.name, command=[sys.executable, "-m", booking.__name__]), STEP_SECONDS
         )
 
     async def window(self, load: Load, seconds: float, warmup: float) -> dict[str, float]:

@@ -14,7 +14,7 @@ from paxos.config import voter_ids
 from paxos.errors import ConfigError, NotAvailable
 from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.group.members.placement import RebalancePlan
-from paxos.group.system.group_names import FIND_GROUP
+from paxos.group.system.group_names import FIND_GROUP_SECONDS
 from paxos.group.tasks.callbacks import checked_callback
 from paxos.group.tasks.completion import Completion
 from paxos.status import BackupInfo, GroupInfo, Leader
@@ -86,7 +86,7 @@ class Admin(_Admin):
         :raises NodeClosed: the node was closed.
         """
         done = self._waiter.expect(math.inf)
-        self._group.verbs.checkpoint(done, FIND_GROUP)
+        self._group.verbs.checkpoint(done, FIND_GROUP_SECONDS)
         instances: int = await done
         return instances
 

@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from paxos.api.backend import GroupCalls
-from paxos.api.waiting import GRACE, STUCK, Waiter, blocking
+from paxos.api.waiting import GRACE_SECONDS, STUCK, Waiter, blocking
 from paxos.errors import ConfigError, EventsLost, NodeClosed, NotAvailable, VersionRefused
 from paxos.group.events.cursors import cursor_text
 from paxos.group.events.feeds import Entry, Feed
@@ -18,12 +18,12 @@ from paxos.group.tasks.completion import NOBODY, nanoseconds
 from paxos.group.tasks.runner import Future, run_call
 from paxos.logger import logger
 from paxos.machine.choice import machine_id
-from paxos.machine.events import LONGEST_TOPIC, event_value, topic_bytes, topic_text
+from paxos.machine.events import LONGEST_TOPIC_BYTES, event_value, topic_bytes, topic_text
 from paxos.machine.replicated import Replicated
 
 _UNREAD: Final = object()
 #: A subscriber waits at least this many seconds for a blocked node. A working node signals liveness every second.
-_MIN_TIMEOUT: Final = 2.0
+_MIN_TIMEOUT_SECONDS: Final = 2.0
 
 
 class Event:
@@ -86,9 +86,9 @@ class _AnySubscription:
     ) -> None:
         if not isinstance(prefix, str):
             raise TypeError(f"events() takes the beginning of the topics as a str, not {prefix!r:.80}")
-        if len(topic_bytes(prefix)) > LONGEST_TOPIC:
+        if len(topic_bytes(prefix)) > LONGEST_TOPIC_BYTES:
             raise ConfigError(
-                f"the prefix {prefix!r:.80} is longer than any topic: the limit is {LONGEST_TOPIC:,} bytes"
+                f"the prefix {prefix!r:.80} is longer than any topic: the limit is {LONGEST_TOPIC_BYTES:,} bytes"
             )
         if nanoseconds(timeout) <= 0:
             raise ConfigError(f"timeout={timeout!r} must be a number of seconds above 0")
@@ -130,7 +130,7 @@ class _AnySubscription:
 
     async def _started(self) -> Self:
         # The source enforces the timeout, but cannot while its applying thread is blocked. So a local node needs a deadline here.
-        until = self._waiter.now() + (self._feed.timeout + GRACE if self._calls.in_process else math.inf)
+        until = self._waiter.now() + (self._feed.timeout + GRACE_SECONDS if self._calls.in_process else math.inf)
         while not (self._feed.started or self._feed.closed):
             if (left := until - self._waiter.now()) <= 0 and self._feed.attached:
                 raise NotAvailable(STUCK)
@@ -253,10 +253,10 @@ class SyncSubscription(_AnySubscription):
         if not self._calls.in_process:
             return math.inf
         feed, now = self._feed, self._waiter.now()
-        max_wait = max(feed.timeout, _MIN_TIMEOUT)
+        max_wait = max(feed.timeout, _MIN_TIMEOUT_SECONDS)
         if (checks := feed.checks()) != self._checked[0] or not feed.attached:
             self._checked = checks, now
-        elif now - self._checked[1] > max_wait + GRACE:
+        elif now - self._checked[1] > max_wait + GRACE_SECONDS:
             self._checked = checks, now
             raise NotAvailable(STUCK)
         return max_wait / 4

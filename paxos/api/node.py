@@ -20,12 +20,12 @@ from paxos.logger import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.network._engine import Engine
 from paxos.node.calls.local import Applying, LocalNode
-from paxos.node.checkpoints.last_checkpoints import SETTLE_STEP
+from paxos.node.checkpoints.last_checkpoints import SETTLE_STEP_SECONDS
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.joining import Sockets
 from paxos.node.open_node import may_open, open_node
 from paxos.node.runtime import NodeRuntime
-from paxos.node.stopping import LOOK_EVERY
+from paxos.node.stopping import POLL_SECONDS
 
 if TYPE_CHECKING:
     from paxos.remote.server.endpoint import Endpoint
@@ -222,7 +222,7 @@ class Node(FirstGroup, AnyNode):
             return
         try:
             while self._serves_on():
-                await asyncio.sleep(LOOK_EVERY)
+                await asyncio.sleep(POLL_SECONDS)
         finally:
             if self._closing is None:
                 self._closing = self._loop.create_task(self._close())
@@ -230,7 +230,7 @@ class Node(FirstGroup, AnyNode):
 
     async def _close(self) -> None:
         while not self._runtime.settle():
-            await asyncio.sleep(SETTLE_STEP)
+            await asyncio.sleep(SETTLE_STEP_SECONDS)
         self._runtime.refuse_calls()
         if self._server is not None:
             await self._server.stop()

@@ -14,21 +14,21 @@ from typing import Final, Self, Unpack
 from paxos.api.common import AnyNode, Endpoints, metrics_server
 from paxos.api.group import SyncFirstGroup
 from paxos.config import NodeOptions, Options
-from paxos.group.tasks.completion import FOREVER
+from paxos.group.tasks.completion import FOREVER_NS
 from paxos.group.tasks.greenlets import refuse_greenlets
 from paxos.group.tasks.loop_thread import LoopThread
 from paxos.logger import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.network._engine import Engine
 from paxos.node.calls.local import Applying, LocalNode
-from paxos.node.checkpoints.last_checkpoints import SETTLE, SETTLE_STEP
+from paxos.node.checkpoints.last_checkpoints import SETTLE_SECONDS, SETTLE_STEP_SECONDS
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.open_node import may_open, open_node
 from paxos.node.runtime import NodeRuntime
-from paxos.node.stopping import LOOK_EVERY
+from paxos.node.stopping import POLL_SECONDS
 
 #: At process exit, wait at most this many seconds for a running state machine method to return.
-_AT_EXIT: Final = 5.0
+_EXIT_WAIT_SECONDS: Final = 5.0
 _open: Final[set[SyncNode]] = set()
 
 
@@ -36,7 +36,7 @@ def close_at_exit() -> None:
     """Closes all open nodes, so that they make a checkpoint. Without one, a node could restart only with the same code."""
     for node in [*_open]:
         if not node._forked:
-            node._close(_AT_EXIT)
+            node._close(_EXIT_WAIT_SECONDS)
 
 
 class SyncNode(SyncFirstGroup, AnyNode):
@@ -52,7 +52,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
     _serving: LoopThread | None = None  # the thread that serves other processes
 
     def __init__(self, engine: Engine, runtime: NodeRuntime) -> None:
-        runtime.groups.follow_table(FOREVER)  # start the groups now: `group()` cannot do so on other threads
+        runtime.groups.follow_table(FOREVER_NS)  # start the groups now: `group()` cannot do so on other threads
         self._thread = threading.Thread(
             target=copy_context().run, args=(self._run,), name=f"paxos-apply-{runtime.first.node_id}", daemon=True
         )
@@ -106,7 +106,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
         poll.register(self._engine.fileno(), select.POLLIN)
         while not self._runtime.first.closed:
             # Poll with a timeout: the groups must end overdue calls even if a hanging disk keeps the engine silent.
-            poll.poll(1000 * (SETTLE_STEP if self._settling else 1))
+            poll.poll(1000 * (SETTLE_STEP_SECONDS if self._settling else 1))
             self._runtime.first.alarms.run_callback("the thread that applies values", self._drain)
         self._runtime.first.guard(self._runtime.note_shutdown_checksums)
 
@@ -135,7 +135,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
         self._local.refuse_own_thread()
         try:
             while self._serves_on():
-                time.sleep(LOOK_EVERY)
+                time.sleep(POLL_SECONDS)
         finally:
             self._close(timeout)
 
@@ -145,7 +145,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
                 return
             until, self._settling = time.monotonic() + timeout, True
             self._engine.group(0).poke()
-            self._thread.join(min(timeout, self._runtime.first.peers.stretch(SETTLE)))
+            self._thread.join(min(timeout, self._runtime.first.peers.stretch(SETTLE_SECONDS)))
             self._closed = True
             _open.discard(self)
             self._runtime.refuse_calls()

@@ -30,7 +30,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 #: A thread waits this many seconds beyond its timeout, so that the node can report the call's actual outcome first.
-GRACE: Final = 0.5
+GRACE_SECONDS: Final = 0.5
 STUCK: Final = (
     "the thread that applies values did not answer in time. "
     "Perhaps a method of the state machine or a callback is blocked, or the network of a client needs a longer timeout="
@@ -124,7 +124,7 @@ class ThreadAnswer:
         if self.unchecked is not None and not self._done:
             self.unchecked()
         try:
-            seconds = min(max(self._timeout, 0) + GRACE, threading.TIMEOUT_MAX / 2)
+            seconds = min(max(self._timeout, 0) + GRACE_SECONDS, threading.TIMEOUT_MAX / 2)
             self._result, error = self._outcomes.get(True, seconds)
         except queue.Empty:
             raise self._late(STUCK) from None

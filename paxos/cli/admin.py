@@ -34,15 +34,15 @@ from paxos.errors import group_title, how_to_name, kind_title, listed
 from paxos.status import FailedValue
 
 #: The time limit of upgrade, skip, resume and reset-time, in seconds.
-TIMEOUT: Final = 30.0
+TIMEOUT_SECONDS: Final = 30.0
 #: Seconds within which ``paxos run`` begins to open its node again after a skip.
-REOPENS = 3.0
+REOPEN_SECONDS = 3.0
 #: Number of groups that are checkpointed concurrently, so that one slow group does not delay the others.
-AT_ONCE: Final = 4
+GROUPS_AT_ONCE: Final = 4
 #: Seconds between two checks whether the state machine of a group hangs during its checkpoint.
-HANG_CHECK: Final = 0.25
+HANG_CHECK_SECONDS: Final = 0.25
 #: Without ``--json``, the command names at most this number of groups.
-SHOWN: Final = 20
+GROUPS_SHOWN: Final = 20
 RISK: Final = "nodes of the group that are only cut off may still answer reads, and acknowledge writes that are lost"
 
 
@@ -99,13 +99,13 @@ def checkpoint(at: Target, group: str | None, timeout: float, as_json: bool) -> 
     if as_json:
         click.echo(json.dumps({"node": node, "groups": groups, "elsewhere": elsewhere}))
         return
-    for row in groups[:SHOWN]:
+    for row in groups[:GROUPS_SHOWN]:
         click.echo(f"node {node}: {group_title(row['name'])}: {_outcome(row)}")
-    if rest := groups[SHOWN:]:
+    if rest := groups[GROUPS_SHOWN:]:
         new = sum(row["checkpoint"] != row["before"] for row in rest)
         click.echo(f"… and {len(rest)} more groups: {new} have a new checkpoint, and {len(rest) - new} needed none")
     if elsewhere:
-        named = ", ".join(map(repr, elsewhere[:SHOWN])) + (", …" if len(elsewhere) > SHOWN else "")
+        named = ", ".join(map(repr, elsewhere[:GROUPS_SHOWN])) + (", …" if len(elsewhere) > GROUPS_SHOWN else "")
         click.echo(f"no checkpoint of the groups that do not run on node {node} ({len(elsewhere)}): {named}")
 
 
@@ -119,7 +119,7 @@ async def _checkpoint(client: Operator, name: str, patient: bool) -> dict[str, A
     making = asyncio.ensure_future(group.admin.checkpoint())
     try:
         while patient or not status.hangs or making.done():
-            if (await asyncio.wait([making], timeout=None if patient else HANG_CHECK))[0]:
+            if (await asyncio.wait([making], timeout=None if patient else HANG_CHECK_SECONDS))[0]:
                 return row | {"checkpoint": making.result()}
             status = await group.status(timeout=math.inf)
     except PaxosError:
@@ -155,7 +155,7 @@ async def _checkpoint_all(client: Operator, held: dict[str, bool]) -> tuple[list
                     failed[name] = error
 
     waiting = iter(held)
-    await asyncio.gather(*(work_through(waiting) for _ in range(AT_ONCE)))
+    await asyncio.gather(*(work_through(waiting) for _ in range(GROUPS_AT_ONCE)))
     if failed:
         reasons = [f"{group_title(name)}: {failed[name]}" for name in held if name in failed]
         raise RequestFailed(
@@ -195,7 +195,7 @@ def upgrade(group: str | None, at: Target) -> None:
 
 
 async def _upgrade(client: Operator, group: str | None) -> None:
-    await client.ask("CATCHUP", TIMEOUT)  # a node that has just started does not know the present groups and versions
+    await client.ask("CATCHUP", TIMEOUT_SECONDS)  # a node that has just started lacks the present groups and versions
     kinds = {"": ""} | {info.name: info.kind for info in await client.groups()}
     if group is not None and group not in kinds:
         raise UnknownGroup(f"there is no group {group!r}: `paxos status --all` lists the groups")
@@ -203,9 +203,9 @@ async def _upgrade(client: Operator, group: str | None) -> None:
     before = await client.status()
     old, counts = _versions(before), Counter(kinds.values())
     try:
-        for line in await client.ask("TRYUPGRADE", TIMEOUT, kind=only):
+        for line in await client.ask("TRYUPGRADE", TIMEOUT_SECONDS, kind=only):
             click.echo(line)
-        await client.admin.upgrade(kind=only, timeout=TIMEOUT)
+        await client.admin.upgrade(kind=only, timeout=TIMEOUT_SECONDS)
     except VersionRefused as error:
         new = _versions(await client.status())
         if raised := [
@@ -254,9 +254,9 @@ def rollback(drop: tuple[str, ...], at: Target) -> None:
     """
 
     async def run(client: Operator) -> dict[str, int]:
-        for line in await client.ask("TRYROLLBACK", TIMEOUT, drop=[*drop]):
+        for line in await client.ask("TRYROLLBACK", TIMEOUT_SECONDS, drop=[*drop]):
             click.echo(line)
-        return await client.admin.rollback(drop=drop, timeout=TIMEOUT)
+        return await client.admin.rollback(drop=drop, timeout=TIMEOUT_SECONDS)
 
     versions = at.run(run)
     for kind, version in sorted(versions.items()):
@@ -332,8 +332,8 @@ def skip(instance: int, index: int, checksum: str, group: str | None, retry: boo
 
     async def skip_in(client: Operator, name: str) -> tuple[str, FailedValue | None]:
         status = await _group(client, name).status()
-        failure = None if status.hangs else await client.ask("NEXTFAILURE", TIMEOUT, name=name, before=0)
-        await _group(client, name).admin.skip(instance, index, checksum, retry=retry, timeout=TIMEOUT)
+        failure = None if status.hangs else await client.ask("NEXTFAILURE", TIMEOUT_SECONDS, name=name, before=0)
+        await _group(client, name).admin.skip(instance, index, checksum, retry=retry, timeout=TIMEOUT_SECONDS)
         return name, failure
 
     async def work(client: Operator) -> tuple[str, FailedValue | None]:
@@ -381,7 +381,7 @@ def _skip_following(at: Target, name: str, first: FailedValue, yes: bool) -> Non
             if not sys.stdin.isatty():
                 raise RequestFailed(f"{doubt}. {how}. With --yes, that command also skips the following ones")
             click.confirm(f"{doubt}. Skip it?", abort=True, err=True)
-        at.run(lambda client: _group(client, name).admin.skip(*failure.value, timeout=TIMEOUT), late=f". {how}")
+        at.run(lambda client: _group(client, name).admin.skip(*failure.value, timeout=TIMEOUT_SECONDS), late=f". {how}")
         click.echo(f"{title} is skipped")
 
 
@@ -391,18 +391,18 @@ def _next_failure(at: Target, name: str, before: int) -> FailedValue | None:
     while True:
         try:
             failure: FailedValue | None = at.run(
-                lambda client: client.ask("NEXTFAILURE", TIMEOUT, name=name, before=before)
+                lambda client: client.ask("NEXTFAILURE", TIMEOUT_SECONDS, name=name, before=before)
             )
         except RequestFailed as error:
-            if time.monotonic() > begun + TIMEOUT:
+            if time.monotonic() > begun + TIMEOUT_SECONDS:
                 click.echo(f"the following calls were not examined: {error}", err=True)
                 return None
         else:
             if failure is None or not failure.skipped:
                 return failure
-            if time.monotonic() > begun + REOPENS:
+            if time.monotonic() > begun + REOPEN_SECONDS:
                 return None
-        time.sleep(HANG_CHECK)
+        time.sleep(HANG_CHECK_SECONDS)
 
 
 async def _failed_group(client: Operator) -> str:
@@ -474,7 +474,10 @@ def reset_time(group: str, at: Target) -> None:
     The agreed time goes back to the wall clocks of a majority. Leases, timers and keys stay as they are. See
     docs/how-to/state-machine.md.
     """
-    at.run(lambda client: _group(client, group).admin.reset_time(timeout=TIMEOUT), late=". You may repeat the command")
+    at.run(
+        lambda client: _group(client, group).admin.reset_time(timeout=TIMEOUT_SECONDS),
+        late=". You may repeat the command",
+    )
     click.echo(f"{group_title(group)}: the agreed time is set to the wall clocks of a majority")
 
 
@@ -504,7 +507,7 @@ def resume(group: str | None, every: bool, at: Target) -> None:
             await client.ask("CATCHUP")  # a node that still replays its log does not know all groups
         for name in [group] if group is not None else ["", *(info.name for info in await client.groups())]:
             try:
-                await _group(client, name).admin.resume(timeout=TIMEOUT)
+                await _group(client, name).admin.resume(timeout=TIMEOUT_SECONDS)
             except PaxosError as error:
                 if not every or isinstance(error, AccessDenied | NodeClosed):
                     raise

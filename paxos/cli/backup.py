@@ -27,7 +27,7 @@ from paxos.offline import id_of, restore, save_backup
 from paxos.offline.moments import Moment, time_text
 
 #: Without ``--json``, the commands name at most this number of missing groups.
-SHOWN: Final = 20
+GROUPS_SHOWN: Final = 20
 
 
 @click.group("backup", cls=Commands, commands=[list_])
@@ -52,10 +52,10 @@ def print_backup(name: str, info: BackupInfo, as_json: bool, err: bool = False) 
             f"{id_of(info.signature)}",
             err=err,
         )
-    for group, why in list(info.missing.items())[:SHOWN]:
+    for group, why in list(info.missing.items())[:GROUPS_SHOWN]:
         click.echo(f"MISSING {group!r}: {why}", err=True)
-    if len(info.missing) > SHOWN:
-        click.echo(f"… and {len(info.missing) - SHOWN} more: --json lists all", err=True)
+    if len(info.missing) > GROUPS_SHOWN:
+        click.echo(f"… and {len(info.missing) - GROUPS_SHOWN} more: --json lists all", err=True)
 
 
 @command.command(

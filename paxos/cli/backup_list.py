@@ -20,7 +20,7 @@ from paxos import ConfigError, PaxosError, UnknownGroup
 from paxos.cli.config_option import app_of, config_options, revision_of, setting, settings
 from paxos.cli.files import exit_on_sigterm, refusing, showing_progress
 from paxos.cli.params import json_option
-from paxos.cli.target import STEP_TIMEOUT, NotRunning, Operator, RequestFailed, Target, own_node
+from paxos.cli.target import STEP_SECONDS, NotRunning, Operator, RequestFailed, Target, own_node
 from paxos.errors import group_title, listed
 from paxos.offline import id_of, restore
 from paxos.offline.backups.archive_catalog import ArchiveInfo, archive_ids, choose_cluster, has_cluster, list_archive
@@ -30,7 +30,7 @@ from paxos.offline.replay import StoredGroup
 from paxos.offline.stopped_node import StoppedNode
 
 #: Seconds allowed for a chosen value to reach the archive, and for a node to include that value in its reported archive lag.
-ARRIVES_WITHIN, NOTICED_WITHIN = 10.0, 2.0
+ARRIVAL_SECONDS, NOTICE_SECONDS = 10.0, 2.0
 
 
 @click.command("list", epilog="\b\nExamples:\n  paxos backup list -c node.toml\n  paxos backup list s3://backups/shop")
@@ -109,9 +109,7 @@ def _compare_with_node(archive: str, cluster_id: str | None) -> tuple[str | None
             return running, f"the archive may lack writes, because the node cannot say what is chosen: {error}"
         click.echo(f"the archive is not compared with a node: {str(error).partition('. ')[0]}", err=True)
         return None, ""
-    doubt = (
-        f"after {ARRIVES_WITHIN:g} s, the archive is not known to have all writes of {lacking}. `paxos status` says why"
-    )
+    doubt = f"after {ARRIVAL_SECONDS:g} s, the archive is not known to have all writes of {lacking}. `paxos status` says why"
     return running, doubt if lacking else ""
 
 
@@ -119,7 +117,7 @@ def _lacking(archive: str, node: Target, cluster_id: str) -> list[str]:
     """Returns the names of the groups whose chosen values do not reach the archive in time."""
     chosen, begun = node.run(_chosen), time.monotonic()
     while True:
-        is_last = time.monotonic() - begun >= ARRIVES_WITHIN
+        is_last = time.monotonic() - begun >= ARRIVAL_SECONDS
         if has_cluster(archive, cluster_id):
             needed = node.run(partial(_uploaded, begun, archive_ids(archive, cluster_id), chosen))
             (found,) = list_archive(archive, cluster_id=cluster_id)
@@ -133,7 +131,7 @@ def _lacking(archive: str, node: Target, cluster_id: str) -> list[str]:
                 f"the archive has nothing of the running cluster {cluster_id}. If that cluster should use it, "
                 "`paxos status` says why. To check another cluster, give --cluster-id"
             )
-        time.sleep(ARRIVES_WITHIN / 20)
+        time.sleep(ARRIVAL_SECONDS / 20)
 
 
 async def _chosen(client: Operator) -> dict[int, float]:
@@ -145,7 +143,7 @@ async def _chosen(client: Operator) -> dict[int, float]:
         chosen[each.id], group = math.inf, client.group(each.name)
         if each.instance is not None and status.node_id in {*each.voters} - {*each.leaving}:
             with suppress(UnknownGroup):  # the group has just been dropped
-                await group.wait_ready(STEP_TIMEOUT)  # this group may lack a majority, although the first group has one
+                await group.wait_ready(STEP_SECONDS)  # this group may lack a majority, although the first group has one
                 chosen[each.id] = (await group.status()).chosen
     return chosen
 
@@ -156,7 +154,7 @@ async def _uploaded(
     """Fills in ``chosen`` for the groups whose nodes have put all writes before ``begun`` into an archive with these ids."""
     if not (elsewhere := [each for each in await client.groups() if chosen.get(each.id) == math.inf]):
         return chosen
-    waited = time.monotonic() - begun - NOTICED_WITHIN
+    waited = time.monotonic() - begun - NOTICE_SECONDS
     members = (await client.ask("OVERVIEW", every_group=False))["members"]
     lags = {each["node_id"]: each["archive_lag"] for each in members if each["archive_id"] in numbers}
     ends = dict(await client.ask("ARCHIVED"))  # an old copy of the archive has the same id, but ends earlier

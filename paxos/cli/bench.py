@@ -24,7 +24,7 @@ from paxos.config import DEFAULTS
 from paxos.group.tasks.children import RUN_MODULE, environment
 
 #: Time limit for each step, in seconds. A step that contains the warm-up or the measurement gets more time.
-STEP: Final = 20.0
+STEP_SECONDS: Final = 20.0
 
 
 @dataclass(frozen=True)
@@ -77,7 +77,7 @@ class BenchWorker:
         assert self._process.stdin is not None
         self._process.stdin.write(json.dumps(message).encode() + b"\n")
 
-    async def hear(self, event: str, timeout: float = STEP) -> dict[str, Any]:
+    async def hear(self, event: str, timeout: float = STEP_SECONDS) -> dict[str, Any]:
         """Waits for the next message of the process, and returns it. ``event`` is the expected kind of message.
 
         Raises :class:`BenchFailed` if a message of another kind arrives, if no message arrives in time, or if the
@@ -153,19 +153,19 @@ async def _measure(options: BenchOptions, directory: Path) -> dict[str, Any]:
 async def make_groups(workers: Mapping[int, BenchWorker], at: int, count: int) -> None:
     """Makes ``count`` groups at the node ``at``. Their leaders are spread over all nodes."""
     workers[at].tell(do="groups", count=count)
-    await workers[at].hear("groups", STEP + count)
+    await workers[at].hear("groups", STEP_SECONDS + count)
 
 
 async def find_leader(workers: Mapping[int, BenchWorker]) -> int:
     """Waits until all nodes report the same leader, and returns its id."""
-    end = asyncio.get_running_loop().time() + STEP
+    end = asyncio.get_running_loop().time() + STEP_SECONDS
     while True:
         statuses = {number: await worker.status() for number, worker in workers.items()}
         named = {status["leader_id"] for status in statuses.values()}
         if len(named) == 1 and (leader := named.pop()) and statuses[leader]["role"] == "leader":
             return int(leader)
         if asyncio.get_running_loop().time() > end:
-            raise BenchFailed(f"no leader within {STEP:.0f} s")
+            raise BenchFailed(f"no leader within {STEP_SECONDS:.0f} s")
         await asyncio.sleep(0.01)
 
 
@@ -182,7 +182,7 @@ async def run_window(
     loaded.tell(do="load", options=asdict(load))
     reports = []
     for event, seconds in (("opened", load.warmup), ("closed", load.seconds)):
-        report = {at: (await loaded.hear(event, seconds + STEP))["status"]}
+        report = {at: (await loaded.hear(event, seconds + STEP_SECONDS))["status"]}
         for number, worker in workers.items():
             if number != at:
                 report[number] = await worker.status()

@@ -15,7 +15,7 @@ import paxos
 
 #: Only this many clients time their calls. Sampling every call would slow the node down, and would need more memory than the node
 #: itself.
-TIMED: Final = 32
+TIMED_CLIENTS: Final = 32
 
 
 @dataclass(frozen=True)
@@ -40,7 +40,7 @@ class LoadOptions:
 @dataclass(frozen=True)
 class LoadResult:
     """The results. ``values`` counts the calls that ended during the measurement. The latencies cover only calls that both began
-    and ended during the measurement, from at most :data:`TIMED` clients."""
+    and ended during the measurement, from at most :data:`TIMED_CLIENTS` clients."""
 
     values: int
     seconds: float
@@ -78,7 +78,7 @@ async def run_load(
     refused = ended = 0
 
     # Pick the timed clients at random: with a fixed stride, all their groups could have the same leader.
-    timed = random.Random(0).sample(range(options.clients), min(TIMED, options.clients))
+    timed = random.Random(0).sample(range(options.clients), min(TIMED_CLIENTS, options.clients))
 
     async def client(call: Callable[[Any], Awaitable[object]], is_timed: bool) -> None:
         nonlocal refused, ended

@@ -29,13 +29,13 @@ from paxos.cli.params import json_option
 
 T = TypeVar("T")
 
-NODES: Final = 3
+NODE_COUNT: Final = 3
 APP: Final = f"{Shop.__module__}:{Shop.__name__}"
 #: Time limit for each step, in seconds. Normally a step takes much less time.
-_STEP: Final = 15.0
-_PERIOD: Final = 0.1
+_STEP_SECONDS: Final = 15.0
+_POLL_SECONDS: Final = 0.1
 #: Number of orders that the demo reads with one query when it checks the writes.
-_READ: Final = 500
+_ORDERS_PER_QUERY: Final = 500
 
 
 @dataclass(frozen=True)
@@ -104,12 +104,12 @@ class Load:
 
     async def _write(self, writer: int) -> None:
         first = writer % len(self._addresses)
-        async with paxos.connect(self._addresses[first:] + self._addresses[:first], timeout=_STEP) as client:
+        async with paxos.connect(self._addresses[first:] + self._addresses[:first], timeout=_STEP_SECONDS) as client:
             for number in itertools.count():
                 if self._stopping:
                     return
                 name, sent = f"order {number} of writer {writer}", time.monotonic()
-                await client.execute(Shop.order(name), timeout=_STEP)
+                await client.execute(Shop.order(name), timeout=_STEP_SECONDS)
                 self.acknowledged.append(name)
                 self._times.append((sent, time.monotonic()))
 
@@ -119,7 +119,7 @@ def nodes_table(status: dict[int, paxos.NodeStatus]) -> Table:
     table = Table()
     for name in ("node", "role", "leader", "chosen", "applied", "commits", "log writes"):
         table.add_column(name, justify="left" if name == "role" else "right", no_wrap=True)
-    for number in range(1, NODES + 1):
+    for number in range(1, NODE_COUNT + 1):
         own = status.get(number)
         if own is None:
             table.add_row(str(number), "down", style="red")
@@ -138,8 +138,8 @@ class Demo:
     def __init__(self, options: DemoOptions, directory: Path) -> None:
         self.options = options
         self.report = DemoReport()
-        self.file = write_settings(directory, NODES, f'state_machine = "{APP}"\n')
-        self.nodes = {number: NodeProcess(self.file, number) for number in range(1, NODES + 1)}
+        self.file = write_settings(directory, NODE_COUNT, f'state_machine = "{APP}"\n')
+        self.nodes = {number: NodeProcess(self.file, number) for number in range(1, NODE_COUNT + 1)}
         self.load = Load([node.address for node in self.nodes.values()], options.writers)
         console = Console(quiet=options.as_json, highlight=False)
         self.live = Live(console=console, auto_refresh=False, transient=True)
@@ -228,14 +228,14 @@ class Demo:
         end = time.monotonic() + self.options.seconds
         while time.monotonic() < end:
             await self._read_statuses()
-            await asyncio.sleep(_PERIOD)
+            await asyncio.sleep(_POLL_SECONDS)
 
     async def _until(self, what: str, condition: Callable[[], T | None]) -> T:
         """Asks the nodes for their status until ``condition`` returns a true value. Returns this value.
 
         ``what`` describes the condition, for the error message.
         """
-        end = time.monotonic() + _STEP
+        end = time.monotonic() + _STEP_SECONDS
         while True:
             await self._read_statuses()
             found = condition()
@@ -244,7 +244,7 @@ class Demo:
             if time.monotonic() > end:
                 state = {number: status.leader_id for number, status in sorted(self.status.items())}
                 raise DemoFailed(
-                    f"not within {_STEP:.0f} s: {what} (the leader that each answering node names: {state})"
+                    f"not within {_STEP_SECONDS:.0f} s: {what} (the leader that each answering node names: {state})"
                 )
             await asyncio.sleep(0.02)
 
@@ -258,15 +258,15 @@ class Demo:
         return named.pop() or None if len(named) == 1 else None
 
     def _level(self) -> bool:
-        return len(self.status) == NODES and len({status.applied for status in self.status.values()}) == 1
+        return len(self.status) == NODE_COUNT and len({status.applied for status in self.status.values()}) == 1
 
     # -- the proof
 
     async def _read_back(self) -> None:
         """Checks at the node that was killed and restarted that every acknowledged order was applied exactly once."""
         client, names = self._watching[self.report.killed_node], self.load.acknowledged
-        for at in range(0, len(names), _READ):
-            for count in await client.read(Shop.counts(names[at : at + _READ]), timeout=_STEP):
+        for at in range(0, len(names), _ORDERS_PER_QUERY):
+            for count in await client.read(Shop.counts(names[at : at + _ORDERS_PER_QUERY]), timeout=_STEP_SECONDS):
                 self.report.missing += count == 0
                 self.report.repeated += count > 1
 

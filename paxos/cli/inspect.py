@@ -27,20 +27,20 @@ from paxos.cli.inspect_sources import (
     group_before,
     node_options,
 )
-from paxos.cli.params import NO_END, Commands, before_option, json_option, parse_moment, parsed
+from paxos.cli.params import BEYOND_ALL_INSTANCES, Commands, before_option, json_option, parse_moment, parsed
 from paxos.errors import group_title, listed
 from paxos.kv import KvStateMachine
 from paxos.kv.values import MalformedValue, described
 from paxos.offline import Finding, Report, verify, verify_backup
 from paxos.offline.backups.archive_catalog import is_archive
 from paxos.offline.history import HistoryEntry, history
-from paxos.offline.json_data import DEEPEST, part_of, state_of, to_json
+from paxos.offline.json_data import MOST_LEVELS, part_of, state_of, to_json
 from paxos.offline.moments import Moment, position_text, time_text
 from paxos.offline.rehearsal import OtherResults, Rehearsal, replayed
 from paxos.offline.replay import machines_of
 
 #: Without ``--json``, a line has at most this many characters of a command.
-SHOWN: Final = 300
+CHARS_SHOWN: Final = 300
 
 
 @click.group("inspect", cls=Commands, commands=[inspect_log.command, inspect_rehearse.command])
@@ -76,7 +76,7 @@ Examples:
 @click.argument("part", nargs=-1)
 @app_option
 @before_option
-@click.option("--depth", type=click.IntRange(0, DEEPEST), default=DEEPEST, show_default=True,
+@click.option("--depth", type=click.IntRange(0, MOST_LEVELS), default=MOST_LEVELS, show_default=True,
               help="Print this many levels, and only count the items below them.")  # fmt: skip
 @click.option("--rows", type=click.IntRange(min=0), help="Print only this many rows of each table.")
 @archive_options
@@ -180,7 +180,7 @@ def _line(entry: HistoryEntry, call: str, as_json: bool) -> str:
         fields = {name: to_json(getattr(entry, name)) for name in HistoryEntry.__slots__ if name != "value"}
         return _json_text(fields | {"time": time, "hex": entry.value.hex() if entry.arguments is None else None})
     machine = f"machine {entry.machine}: " if entry.machine else ""
-    shown = call if len(call) <= SHOWN else f"{call[:SHOWN]}… ({len(entry.value):,} bytes)"
+    shown = call if len(call) <= CHARS_SHOWN else f"{call[:CHARS_SHOWN]}… ({len(entry.value):,} bytes)"
     notes = "".join(f"  [{note}]" for note in entry.notes)
     return f"{entry.instance}.{entry.index}  {time.replace('+00:00', 'Z') if time else '-'}  {machine}{shown}{notes}"
 
@@ -257,7 +257,7 @@ def history_(
         group_before(locations, group, end, progress, since=first) as source,
     ):
         app = app or app_of(source.kind, required=False)
-        for entry in map(_without_pages, history(source, first, end or NO_END, app, _describe, _gap)):
+        for entry in map(_without_pages, history(source, first, end or BEYOND_ALL_INSTANCES, app, _describe, _gap)):
             seen.add(entry.command)
             if wanted and (entry.command or "").lower() not in wanted:
                 continue

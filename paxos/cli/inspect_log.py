@@ -20,7 +20,7 @@ from paxos.offline.stopped_node import Segment, StoppedNode, System
 from paxos.offline.verify import newest_checkpoint
 
 #: The overview names at most this number of groups.
-SHOWN: Final = 60
+GROUPS_SHOWN: Final = 60
 
 
 @dataclass(frozen=True)
@@ -95,7 +95,7 @@ def _overview(node: StoppedNode, options: LogOptions, system: System) -> None:
         for line in _lines(system, node.outcome, newest):
             click.echo(line)
         if groups:
-            shown = ", ".join(map(str, groups[:SHOWN])) + (" …" if len(groups) > SHOWN else "")
+            shown = ", ".join(map(str, groups[:GROUPS_SHOWN])) + (" …" if len(groups) > GROUPS_SHOWN else "")
             click.echo(
                 f"group         {options.group or 0}; --group shows another one of the {len(groups)} more: {shown}"
             )

@@ -14,7 +14,7 @@ import click
 from paxos import ConfigError, PaxosError, SchemaDiffers, UnknownVersion
 from paxos.cli.config_option import data_directory, has_config, settings
 from paxos.cli.files import exit_on_sigterm
-from paxos.cli.params import NO_END
+from paxos.cli.params import BEYOND_ALL_INSTANCES
 from paxos.cli.target import NotRunning, Operator, at_option, own_node
 from paxos.errors import DamagedCheckpoint, DirectoryInUse, StorageError, UnknownGroup, group_title
 from paxos.offline import id_of
@@ -26,7 +26,7 @@ from paxos.offline.replay import GroupSource, StoredGroup
 from paxos.offline.stopped_node import Progress, StoppedNode
 
 #: Timeout for one answer, in seconds. It is long because the node may have to read its whole log.
-_ANSWER_TIMEOUT: Final = 600.0
+_ANSWER_SECONDS: Final = 600.0
 
 cluster_id_option = click.option("--cluster-id", metavar="ID", help="The cluster, if the archive has several.")
 
@@ -63,7 +63,7 @@ def group_at(locations: dict[str, Any], args: list[str], progress: Progress) -> 
         with exit_on_sigterm(), ExitStack() as stack:
             if locations["at"] is not None:
                 try:
-                    stream = stack.enter_context(locations["at"].fetch(*args, stall=_ANSWER_TIMEOUT))
+                    stream = stack.enter_context(locations["at"].fetch(*args, stall=_ANSWER_SECONDS))
                 except NotRunning:
                     if click.get_current_context().params["at"] or not settings().path:
                         raise
@@ -171,7 +171,7 @@ def _cluster_id(locations: dict[str, Any], known: GroupSource | None) -> str | N
 
 
 def _args(group: str, before: Moment | None, since: Moment | None) -> list[str]:
-    end = str(before if isinstance(before, int) else NO_END)
+    end = str(before if isinstance(before, int) else BEYOND_ALL_INSTANCES)
     if since is not None:
         return ["LOG", group, str(since if isinstance(since, int) else 0), end]
     return (

@@ -24,7 +24,7 @@ from paxos.errors import listed
 from paxos.group.members.placement import RebalancePlan, tolerated_losses
 
 #: Seconds between two polls for the reasons why a change is still pending.
-ASK_EVERY: Final = 3.0
+POLL_SECONDS: Final = 3.0
 #: Seconds for which a plan waits for nodes that join, and seconds after which a rebalancing says what its moves wait for.
 PLANNING_SECONDS, SLOW_MOVE_SECONDS = 30.0, 20.0
 #: The number of moves that a plan lists before it asks.
@@ -89,13 +89,13 @@ async def _waiting(client: Operator) -> list[str] | None:
 async def _show_waiting(client: Operator, after: float = 0.0) -> None:
     """Polls for the reasons why membership changes are pending, and prints each reason once. Begins ``after`` seconds later."""
     shown: set[str] = set()
-    await asyncio.sleep(after + ASK_EVERY)
+    await asyncio.sleep(after + POLL_SECONDS)
     while (sentences := await _waiting(client)) is not None:
         for sentence in sentences:
             if sentence not in shown:
                 shown.add(sentence)
                 click.echo(f"waiting: {sentence}", err=True)
-        await asyncio.sleep(ASK_EVERY)
+        await asyncio.sleep(POLL_SECONDS)
 
 
 async def protect_keys(client: Operator, group: str, way_out: str) -> None:

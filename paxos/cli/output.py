@@ -17,9 +17,9 @@ from contextlib import suppress
 from typing import Any, Final
 
 #: Maximum number of queued messages. Further messages are dropped.
-_MOST: Final = 10_000
+_MOST_MESSAGES: Final = 10_000
 #: At process exit, wait at most this many seconds for the output to be read.
-_READER_TIMEOUT: Final = 1.0
+_READER_WAIT_SECONDS: Final = 1.0
 
 
 class Output(logging.Handler):
@@ -27,7 +27,7 @@ class Output(logging.Handler):
 
     def __init__(self) -> None:
         super().__init__()
-        self._waiting: queue.Queue[tuple[int, str] | None] = queue.Queue(_MOST)  # None ends the thread
+        self._waiting: queue.Queue[tuple[int, str] | None] = queue.Queue(_MOST_MESSAGES)  # None ends the thread
         self._lost = 0
         threading.Thread(target=self._run, name="paxos-output", daemon=True).start()
 
@@ -40,9 +40,9 @@ class Output(logging.Handler):
         self._put(1, line)
 
     def end(self) -> None:
-        """Waits up to ``_READER_TIMEOUT`` for the queue to drain, and then stops the thread."""
+        """Waits up to ``_READER_WAIT_SECONDS`` for the queue to drain, and then stops the thread."""
         with self._waiting.all_tasks_done:
-            self._waiting.all_tasks_done.wait_for(lambda: not self._waiting.unfinished_tasks, _READER_TIMEOUT)
+            self._waiting.all_tasks_done.wait_for(lambda: not self._waiting.unfinished_tasks, _READER_WAIT_SECONDS)
         with suppress(queue.Full):  # nobody reads, so the thread is blocked anyway
             self._waiting.put_nowait(None)
 
@@ -81,7 +81,7 @@ def complain(line: str) -> None:
     """Writes the last message of a process to stderr. Gives up if nobody reads it."""
     poll = select.poll()
     poll.register(2, select.POLLOUT)
-    if poll.poll(_READER_TIMEOUT * 1000):
+    if poll.poll(_READER_WAIT_SECONDS * 1000):
         with suppress(OSError):
             print(printable(line), file=sys.stderr, flush=True)
 

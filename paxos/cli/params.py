@@ -14,7 +14,7 @@ from paxos import ConfigError
 from paxos.config import BOUNDS, DEFAULTS, MAX_ID, parse_address
 
 #: An upper bound that is larger than any instance number.
-NO_END: Final = 1 << 62
+BEYOND_ALL_INSTANCES: Final = 1 << 62
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
@@ -56,7 +56,7 @@ def parse_moment(text: str) -> int | datetime:
     """Parses an instance, an ISO time, or a text such as ``90m ago``. Prints to stderr how it reads a time without a zone."""
     from paxos.offline.moments import require_past  # lazy: most commands do not need the offline tools
 
-    if text.isascii() and text.isdigit() and int(text) < NO_END:
+    if text.isascii() and text.isdigit() and int(text) < BEYOND_ALL_INSTANCES:
         return int(text)
     try:
         if ago := re.fullmatch(r"(\d+(?:\.\d+)?) ?(d|days?|h|hours?|m|min|minutes?|s|seconds?) ago", text):

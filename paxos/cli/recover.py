@@ -17,7 +17,7 @@ from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, id_of, ma
 from paxos.offline.recovery.new_cluster import check_target
 
 #: Without ``--json``, the command prints at most this number of instances from each list.
-SHOWN = 20
+INSTANCES_SHOWN = 20
 
 
 def _confirm(report: RecoveryReport, nodes: tuple[int, ...], to: Path, copies: bool) -> None:
@@ -82,12 +82,12 @@ def _groups(report: RecoveryReport) -> Iterator[str]:
     worst = sorted(
         report.groups, key=lambda group: (not (group.certainly_lost or group.moved_to), group.may_be_lost_from is None)
     )
-    for group in worst[:SHOWN]:
+    for group in worst[:INSTANCES_SHOWN]:
         kept = f"{_range(0, group.kept)}" + (f", certain below {group.certain}" if group.certain < group.kept else "")
         yield f"  {group.group!r}: kept {kept}"
         yield from (f"    {line}" for line in _losses(group))
-    if len(worst) > SHOWN:
-        yield f"  … and {len(worst) - SHOWN} more: --json lists all"
+    if len(worst) > INSTANCES_SHOWN:
+        yield f"  … and {len(worst) - INSTANCES_SHOWN} more: --json lists all"
 
 
 def _losses(report: RecoveryReport) -> Iterator[str]:
@@ -117,15 +117,15 @@ def _range(first: int, end: int) -> str:
 
 
 def _instances(found: list[Found]) -> Iterator[str]:
-    for one in found[:SHOWN]:
+    for one in found[:INSTANCES_SHOWN]:
         nodes = ", ".join(map(str, one.nodes))
         yield (
             f"                {one.instance}: {one.kind} of {one.values} values, {one.bytes} bytes, ballot "
             f"{one.round}.{one.proposer}, "
             f"accepted by {nodes}"
         )
-    if len(found) > SHOWN:
-        yield f"                … and {len(found) - SHOWN} more: --json lists all"
+    if len(found) > INSTANCES_SHOWN:
+        yield f"                … and {len(found) - INSTANCES_SHOWN} more: --json lists all"
 
 
 def _made(made: NewCluster, nodes: tuple[int, ...]) -> Iterator[str]:

@@ -28,8 +28,8 @@ from paxos.remote.server.endpoint import make_folder_above
 logger = logging.getLogger("paxos")
 
 #: Seconds between attempts to create a group, and seconds between warnings about failed attempts.
-_AGAIN: Final = 0.1
-_TELL_EVERY: Final = 10.0
+_RETRY_SECONDS: Final = 0.1
+_WARN_EVERY_SECONDS: Final = 10.0
 
 
 def import_machines(settings: RunSettings, here_first: bool = False) -> dict[str, Any]:
@@ -79,7 +79,7 @@ async def serve(settings: RunSettings, machines: dict[str, Any], say: Say, stop:
 async def _get_ready(node: paxos.Node, settings: RunSettings, missing: dict[str, str], say: Say) -> None:
     """Creates each group in ``missing`` (name: kind), and deletes its entry. Then prints whether the node is ready."""
     loop = asyncio.get_running_loop()
-    tell_at = loop.time() + _TELL_EVERY
+    tell_at = loop.time() + _WARN_EVERY_SECONDS
     while missing:
         name, kind = next(iter(missing.items()))
         try:
@@ -89,15 +89,15 @@ async def _get_ready(node: paxos.Node, settings: RunSettings, missing: dict[str,
             del missing[name]
         except paxos.PaxosError as error:
             if loop.time() >= tell_at:
-                tell_at = loop.time() + _TELL_EVERY
+                tell_at = loop.time() + _WARN_EVERY_SECONDS
                 logger.warning("the group %r is not made yet. This node tries again: %s", name, error)
             missing[name] = missing.pop(name)  # retry it last, so that a name conflict does not block the other groups
-            await asyncio.sleep(_AGAIN)
+            await asyncio.sleep(_RETRY_SECONDS)
     for name in (settings.options.get("share") or {}).keys() - {group.name for group in await node.groups()}:
         logger.warning("the setting share names %r, but this node knows no such database yet", name)
     redis = f", and for Redis clients at {settings.redis.bind}" if settings.redis else ""
     # Wait for the replay, because the class may fail during it. Limit the wait, so that the address is printed soon.
-    status, give_up_at = await node.status(), loop.time() + _TELL_EVERY
+    status, give_up_at = await node.status(), loop.time() + _WARN_EVERY_SECONDS
     logged = status.chosen
     while status.applied < logged and not status.state_machine_error and loop.time() < give_up_at:
         await asyncio.sleep(0.01)

@@ -27,11 +27,11 @@ Say: TypeAlias = Callable[[str], None]
 Service: TypeAlias = Callable[[Say, asyncio.Event], Coroutine[Any, Any, None]]
 
 #: Seconds between two checks of the node.
-WATCH_PERIOD: Final = 1.0
+WATCH_EVERY_SECONDS: Final = 1.0
 #: Seconds without a leader before the first warning.
-_LONELY: Final = 3.0
+_LEADERLESS_SECONDS: Final = 3.0
 #: Seconds between the attempts of a removed node with ``join`` to rejoin.
-_ASK_AGAIN: Final = 2.0
+_REJOIN_SECONDS: Final = 2.0
 #: Holds the function that the signal handler calls to announce a stop. Empty unless a node with ``stop_delay`` is open.
 _announcers: list[Callable[[], float]] = []
 
@@ -147,7 +147,7 @@ async def opened(
                 if settings.when_removed == "exit":
                     end()
                     return None
-            await asyncio.sleep(_ASK_AGAIN)
+            await asyncio.sleep(_REJOIN_SECONDS)
 
     node = await until([stop], opening())  # may wait until the host name resolves, or until the node is added
     if node is None:
@@ -210,15 +210,15 @@ async def _watch(node: paxos.Node) -> None:
     """Logs the problems in the status while there is no leader. Alarms and leader changes are logged by the node itself."""
     loop = asyncio.get_running_loop()
     since = loop.time()
-    warn_after = _LONELY
+    warn_after = _LEADERLESS_SECONDS
     while True:
         status = await node.status()
         if status.leader_id or not status.formed:  # before the formation, the node logs its own reasons for waiting
             since = loop.time()
-            warn_after = _LONELY
+            warn_after = _LEADERLESS_SECONDS
         elif loop.time() - since > warn_after:
             for problem in await asyncio.to_thread(problems_of, node):
                 logger.warning("no leader: %s. %s", problem.text, problem.advice)
             # The time between two warnings doubles.
             warn_after = (loop.time() - since) * 2
-        await asyncio.sleep(WATCH_PERIOD)
+        await asyncio.sleep(WATCH_EVERY_SECONDS)

@@ -9,7 +9,7 @@ import logging
 from typing import Final
 
 import paxos
-from paxos.cli.run_process import WATCH_PERIOD, raise_file_limit
+from paxos.cli.run_process import WATCH_EVERY_SECONDS, raise_file_limit
 from paxos.cli.run_settings import REDIS, RedisSettings, RunSettings
 from paxos.config import DEFAULTS, own_name_known, parse_address, reachable_from
 from paxos.kv import KvServer
@@ -28,7 +28,7 @@ _FILES_PER_NODE: Final = 2
 #: Warn if the open-file limit allows fewer clients than this.
 FEW_CLIENTS: Final = 3000
 #: The length of leases in seconds, unless ``redis.lease`` gives one.
-_LEASE: Final = 0.25
+_LEASE_SECONDS: Final = 0.25
 
 
 def client_limit(nodes: int) -> int:
@@ -109,7 +109,7 @@ class RedisPort:
         host, port = parse_address(self._redis.bind)
         if reachable_from(host) == "nowhere":  # a wildcard address: advertise this node's host from cluster= instead
             host, _ = parse_address(self._settings.cluster[self._settings.node_id])
-        lease = (self._redis.lease or _LEASE) if self._redis.reads == "lease" else 0.0
+        lease = (self._redis.lease or _LEASE_SECONDS) if self._redis.reads == "lease" else 0.0
         while True:
             try:
                 await group.wait_ready()
@@ -120,7 +120,7 @@ class RedisPort:
                 return
             except paxos.PaxosError as error:  # retry: the group may yet elect a leader, or move back to this node
                 logger.debug("the group of the keys is not ready: %s", error)
-            await asyncio.sleep(WATCH_PERIOD)
+            await asyncio.sleep(WATCH_EVERY_SECONDS)
 
 
 def _group_of_keys(node: paxos.Node) -> paxos.Group:
@@ -153,7 +153,7 @@ async def _set_lease(node: paxos.Group, seconds: float) -> None:
                 await node.admin.set_lease(seconds)
             except paxos.PaxosError as error:
                 logger.warning("the length of leases was not set: %s", error)
-                await asyncio.sleep(WATCH_PERIOD)
+                await asyncio.sleep(WATCH_EVERY_SECONDS)
             else:
                 logger.info("leases last %g s now, as the settings of this leader say (before: %g s)", seconds, old)
                 break

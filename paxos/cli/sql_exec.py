@@ -13,7 +13,7 @@ import paxos.sql
 from paxos.cli.output import complain
 from paxos.cli.sql_shell import reads_option
 from paxos.cli.target import RequestFailed, Target, at_option
-from paxos.sql.protocol import LEASES
+from paxos.sql.protocol import LEASE_SECONDS
 
 
 def _databases(pairs: Sequence[str]) -> dict[str, str]:
@@ -45,7 +45,7 @@ Examples:
 @click.option("--create", is_flag=True, help="Make the databases that do not exist.")
 @at_option
 @reads_option
-@click.option("--lock-timeout", type=click.FloatRange(*LEASES), default=60.0, show_default=True,
+@click.option("--lock-timeout", type=click.FloatRange(*LEASE_SECONDS), default=60.0, show_default=True,
               help="Seconds for which a transaction may keep other processes waiting.")  # fmt: skip
 def command(
     words: Sequence[str], pairs: Sequence[str], create: bool, at: Target, reads: str, lock_timeout: float

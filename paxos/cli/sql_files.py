@@ -28,12 +28,12 @@ from paxos.offline.moments import Moment, position_text
 from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.sql.database import Database, pages_of
 from paxos.sql.file import last_writer
-from paxos.sql.protocol import PAGE
+from paxos.sql.protocol import PAGE_BYTES
 
 _Progress: TypeAlias = Callable[[str, int, int], None]
 
 #: Pages that are copied between two updates of the progress bar.
-_STEP: Final = 1024
+_STEP_PAGES: Final = 1024
 
 
 def _pragma(db: sqlite3.Connection, name: str) -> int:
@@ -81,7 +81,7 @@ def _source(file: Path, progress: _Progress) -> Iterator[sqlite3.Connection]:
             with interruptible(source):
                 _check(source, file)
             progress("checking the file", 1, 1)
-            if _pragma(source, "page_size") != PAGE:
+            if _pragma(source, "page_size") != PAGE_BYTES:
                 # /tmp is often in memory. SQLite prefers the same folders for its own temporary files.
                 folder = os.environ.get("SQLITE_TMPDIR") or os.environ.get("TMPDIR") or "/var/tmp"
                 copy = Path(
@@ -96,7 +96,7 @@ def _source(file: Path, progress: _Progress) -> Iterator[sqlite3.Connection]:
 def _converted(source: sqlite3.Connection, copy: Path, progress: _Progress) -> sqlite3.Connection:
     progress("changing the size of pages", 0, 1)
     source.execute("rollback")
-    source.execute(f"pragma page_size={PAGE}")
+    source.execute(f"pragma page_size={PAGE_BYTES}")
     with interruptible(source):
         source.execute("vacuum into ?", [str(copy)])  # unlike a plain VACUUM, this keeps all rowids
     progress("changing the size of pages", 1, 1)
@@ -148,7 +148,7 @@ def import_(database: str, file: Path, at: Target, replace: bool, timeout: float
                     refuse_content()  # somebody may have written before this connection got the lock
                     last_writer().watch_commits(functools.partial(progress, "sending to the nodes"))
                 locked = True
-                progress("reading the file", pages - left, pages - min(left, _STEP))  # omit the step that sends
+                progress("reading the file", pages - left, pages - min(left, _STEP_PAGES))  # omit the step that sends
 
         refuse_content()
         with _source(file, progress) as source:
@@ -156,12 +156,12 @@ def import_(database: str, file: Path, at: Target, replace: bool, timeout: float
             earlier = paxos.sql.last_error()
             try:
                 # Use at least two steps: the last step commits, and `step` must run its checks before that.
-                source.backup(db, pages=max(min(_STEP, pages - 1), 1), progress=step)
+                source.backup(db, pages=max(min(_STEP_PAGES, pages - 1), 1), progress=step)
             except sqlite3.OperationalError as error:  # plain sqlite3 reports only an error code, so look up the cause
                 if (reason := paxos.sql.last_error()) is None or reason is earlier:
                     raise
                 raise reason from error
-    click.echo(f"{file} is imported into the database {database!r}: {pages * PAGE:,} bytes")
+    click.echo(f"{file} is imported into the database {database!r}: {pages * PAGE_BYTES:,} bytes")
 
 
 @click.command(
@@ -223,7 +223,7 @@ def _write_pages(database: Database, file: Path, progress: _Progress) -> None:
     with new_file(file) as unfinished:
         for pages in pages_of(database):
             unfinished.write(pages)
-            if unfinished.tell() % (_STEP * PAGE) < len(pages):
+            if unfinished.tell() % (_STEP_PAGES * PAGE_BYTES) < len(pages):
                 sync_data(unfinished.fileno())  # one large sync at the end would delay a node's log writes
                 progress("copying", unfinished.tell(), database.stored_bytes())
         unfinished.flush()
@@ -250,5 +250,5 @@ def _export_live(database: str, file: Path, at: Target, reads: str) -> int:
 
         copy.executescript("pragma journal_mode=off; pragma synchronous=off")  # `new_file` syncs or removes the file
         pages = _begin_reading(db)
-        db.backup(copy, pages=_STEP, progress=step)
-    return pages * PAGE
+        db.backup(copy, pages=_STEP_PAGES, progress=step)
+    return pages * PAGE_BYTES

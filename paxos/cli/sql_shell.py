@@ -28,7 +28,7 @@ from paxos.cli.target import RequestFailed, Target, at_option
 #: A table is printed in parts of this many rows, so that a large result needs little memory.
 _TABLE_ROWS: Final = 1000
 #: Number of SQLite virtual machine steps between two checks for Ctrl-C.
-_STEPS: Final = 10_000
+_STEPS_PER_CHECK: Final = 10_000
 _HISTORY_LINES: Final = 1000
 _HELP: Final = """\
 .tables          the names of the tables and views
@@ -70,7 +70,7 @@ def connected(at: Target, database: str, **options: Any) -> Iterator[sqlite3.Con
 def interruptible(db: sqlite3.Connection) -> Iterator[None]:
     """Lets Ctrl-C end a statement with KeyboardInterrupt. A commit that has begun goes on, so that its outcome is known."""
     before = signal.signal(signal.SIGINT, lambda number, frame: db.interrupt())
-    db.set_progress_handler(lambda: None, _STEPS)  # signal handlers run only while Python code executes
+    db.set_progress_handler(lambda: None, _STEPS_PER_CHECK)  # signal handlers run only while Python code executes
     try:
         yield
     except sqlite3.OperationalError as error:

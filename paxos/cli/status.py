@@ -19,11 +19,11 @@ from paxos.errors import WHY_LITTLE_ROOM
 EXIT: Final = {"healthy": 0, "degraded": 3, "down": 4}
 _COLORS: Final = {"healthy": "green", "degraded": "yellow", "down": "red"}
 #: The numbers of groups, of alarms and of slow commands and calls that are printed without --all.
-GROUPS, ALARMS, SLOW = 20, 8, 6
+GROUPS_SHOWN, ALARMS_SHOWN, SLOW_CALLS_SHOWN = 20, 8, 6
 #: Seconds between two views of --watch.
-PERIOD: Final = 2.0
+WATCH_EVERY_SECONDS: Final = 2.0
 #: Print a note about a certificate that expires within this many seconds.
-SOON: Final = 30 * 86400
+SOON_SECONDS: Final = 30 * 86400
 
 
 def _lines(told: dict[str, Any], every: bool) -> Iterator[str]:
@@ -42,9 +42,9 @@ def _lines(told: dict[str, Any], every: bool) -> Iterator[str]:
     for problem in told["problems"]:
         yield from _item(f"problem: {problem['text']}", f"what to do: {problem['advice']}")
     yield from (f"waiting: {sentence}" for sentence in told["waiting"])
-    yield from _slow(told["slow"], None if every else SLOW)
-    yield from _groups(told, None if every else GROUPS)
-    yield from _alarms(told["alarms"], None if every else ALARMS)
+    yield from _slow(told["slow"], None if every else SLOW_CALLS_SHOWN)
+    yield from _groups(told, None if every else GROUPS_SHOWN)
+    yield from _alarms(told["alarms"], None if every else ALARMS_SHOWN)
 
 
 def _item(head: str, *paragraphs: str) -> Iterator[str]:
@@ -62,7 +62,7 @@ def _expiring(told: dict[str, Any]) -> Iterator[str]:
     """Lists certificates that expire soon but have no alarm yet: the alarm may wait for the last fifth of their lifetime."""
     warned = {alarm["node_id"] for alarm in told["alarms"] if alarm["kind"] == "certificate" and alarm["active"]}
     ends = {each["node_id"]: each["certificate_expires"] for each in told["members"] if each["node_id"] not in warned}
-    if soon := {node: left for node, end in ends.items() if end and 0 < (left := end - time.time()) < SOON}:
+    if soon := {node: left for node, end in ends.items() if end and 0 < (left := end - time.time()) < SOON_SECONDS}:
         yield ""
         yield from _item(
             f"note: a certificate of {_nodes(soon)} expires in {_duration(min(soon.values()))}",
@@ -232,7 +232,7 @@ def command(at: Target, every: bool, watch: bool, as_json: bool) -> int:
             click.echo("\n".join(_lines(told, every)))
         if not watch:
             return EXIT[told["health"]]
-        time.sleep(PERIOD)
+        time.sleep(WATCH_EVERY_SECONDS)
         try:
             told = _ask(at, every)
         except RequestFailed as error:  # the node may be restarting

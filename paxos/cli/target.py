@@ -21,7 +21,7 @@ import click
 from paxos import AccessDenied, Client, ConfigError, NotAvailable, OutcomeUnknown, PaxosError
 from paxos.cli.config_option import config_options, has_config, setting, settings
 from paxos.cli.params import parsed
-from paxos.config import AUTHORITIES, CATCH_UP, CERTIFICATE, address_text, parse_address, reachable_from
+from paxos.config import AUTHORITIES, CATCH_UP_SECONDS, CERTIFICATE, address_text, parse_address, reachable_from
 from paxos.remote.client import link
 from paxos.remote.client.admin_calls import ask
 from paxos.remote.client.backups import FetchedBackup
@@ -37,7 +37,7 @@ from paxos.remote.server.acl_file import read_password
 _T = TypeVar("_T")
 
 #: Timeout in seconds for each connection step, and the extra wait after a call's own timeout. It allows for a struggling node.
-STEP_TIMEOUT: Final = 10.0
+STEP_SECONDS: Final = 10.0
 _WHICH_ADDRESS: Final = "Name the address that a running node has as serve, not one of cluster, redis or metrics"
 #: Maps a phrase in the error of a failed connection to advice. The first match wins.
 _ADVICE: Final = {
@@ -75,7 +75,7 @@ class Operator(Client):
         """Returns the signature of the node's cluster, or an empty string. This call needs no permission."""
         return self._link.cluster_identity.signature
 
-    async def ask(self, name: str, /, timeout: float = STEP_TIMEOUT, **arguments: object) -> Any:
+    async def ask(self, name: str, /, timeout: float = STEP_SECONDS, **arguments: object) -> Any:
         done = self._link.loop.create_future()
         ask(self._link, done, link.TargetGroup(), name, timeout, VERBS[name].encode(arguments))
         return await done
@@ -114,7 +114,7 @@ class Target:
         """Sends a BACKUP call with ``args``, and yields the stream of its reply; see :class:`FetchedBackup`."""
         with (
             closing(LinkThread(self._connect())) as thread,
-            FetchedBackup(thread.post, lambda: None, args, CATCH_UP, stall, progress) as stream,
+            FetchedBackup(thread.post, lambda: None, args, CATCH_UP_SECONDS, stall, progress) as stream,
         ):
             try:
                 yield stream
@@ -132,9 +132,9 @@ class Target:
         return RequestFailed(f"{self.address}: {error}. {advice}")
 
     async def _connect(self) -> link.ClientLink:
-        made = link.ClientLink(self.address, ClusterIdentity(), self.login, STEP_TIMEOUT).follow_groups(Routes)
+        made = link.ClientLink(self.address, ClusterIdentity(), self.login, STEP_SECONDS).follow_groups(Routes)
         try:
-            return await made.reached(5 * STEP_TIMEOUT)
+            return await made.reached(5 * STEP_SECONDS)
         except (NotAvailable, AccessDenied) as error:
             if made.all_reasons().endswith((os.strerror(errno.ECONNREFUSED), os.strerror(errno.ENOENT))):
                 text = f"{self.address}: nothing listens there. If that node is down, ask another one. {_WHICH_ADDRESS}"

@@ -14,7 +14,7 @@ from functools import partial
 
 from paxos.alarm import Alarms
 from paxos.errors import Diverged, OutcomeUnknown, PaxosError
-from paxos.group.applying.applier import TURN, Applier
+from paxos.group.applying.applier import TURN_NS, Applier
 from paxos.group.applying.fetcher import Fetcher
 from paxos.group.applying.recovery import GroupRecovery
 from paxos.group.calls.proposals import Proposals
@@ -32,7 +32,7 @@ from paxos.group.members.current_members import KnownMembers
 from paxos.group.members.known_leader import Leader, Leadership
 from paxos.group.system.agreed import Agreed
 from paxos.group.system.answers import Runs
-from paxos.group.system.records import SKIPS, Tombstone
+from paxos.group.system.records import SKIPS_ID, Tombstone
 from paxos.group.tasks.background import Guard
 from paxos.group.tasks.completion import Completion, complete, complete_with
 from paxos.group.tasks.garbage import unfreeze
@@ -60,7 +60,7 @@ from paxos.native.engine.engine_events import (
 )
 
 #: A checkpoint of a new group waits this many ns for the first instance.
-FIRST_STATE = 5 * 10**9
+FIRST_STATE_WAIT_NS = 5 * 10**9
 #: Lets ``handle`` continue with the events that it has left, without those that have waited for a restore.
 REST: list[EngineEvent] = []
 
@@ -182,7 +182,7 @@ class GroupRuntime:
         applier = self.applier
         if restored is not None:
             applier.restored(restored)
-        later, until = applier.own_thread, self.engine.now() + TURN if self.id else sys.maxsize
+        later, until = applier.own_thread, self.engine.now() + TURN_NS if self.id else sys.maxsize
         if applier.applied + 1 < first_logged:
             while not (later or applier.suspended) and self.recovery.apply_piece(self._read_records, until):
                 later = self.engine.now() >= until
@@ -317,7 +317,7 @@ class GroupRuntime:
     def _find_tombstone(self, runs: Runs) -> bool:
         """Stops the group and returns True on a tombstone (rule 41). Tombstones are never applied, so no checkpoint hides one."""
         for id_, records in runs:
-            if id_ == SKIPS and Tombstone(self.id).encode() in records:
+            if id_ == SKIPS_ID and Tombstone(self.id).encode() in records:
                 self.state.change(StateChange.DROP)
                 return True
         return False
@@ -341,7 +341,7 @@ class GroupRuntime:
         self._do_due_work()
         self.guard(notify, self)
         self.guard(self.checkpoints.start_postponed)
-        self.handle((), notify, self.engine.now() + TURN)
+        self.handle((), notify, self.engine.now() + TURN_NS)
 
     def out_of_memory(self, error: MemoryError) -> None:
         """Fails the group after a MemoryError. Events may have been lost, so the group must not apply later instances."""
@@ -540,9 +540,9 @@ class GroupRuntime:
 
         async def make() -> None:
             # A named group may be new. It has no state until its first leader has taken over.
-            until = self.engine.now() + FIRST_STATE
+            until = self.engine.now() + FIRST_STATE_WAIT_NS
             while self.name and self.applied < 0 and self.state.serves and (now := self.engine.now()) < until:
-                await self._readiness.wait(min(now + FIRST_STATE // 100, until))
+                await self._readiness.wait(min(now + FIRST_STATE_WAIT_NS // 100, until))
             self.checkpoints.make(repeat_if_old)
             await ended
 

@@ -9,7 +9,7 @@ from functools import partial
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.checks.voters import electorate
 from paxos.group.group import GroupRuntime
-from paxos.group.members.known_leader import LEASE_MAX, Leader, Leadership, ask
+from paxos.group.members.known_leader import LEASE_MAX_SECONDS, Leader, Leadership, ask
 from paxos.group.system.records import EMPTY
 from paxos.group.tasks.completion import NOBODY, Completion
 
@@ -73,8 +73,8 @@ def set_lease(group: GroupRuntime, seconds: float, completion: Completion) -> No
     duration is not valid.
     """
     leader = _as_leader(group, "change the lease")
-    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= LEASE_MAX:
-        raise ConfigError(f"a lease of {seconds!r} s: give a number of seconds from 0 (none) to {LEASE_MAX}")
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= LEASE_MAX_SECONDS:
+        raise ConfigError(f"a lease of {seconds!r} s: give a number of seconds from 0 (none) to {LEASE_MAX_SECONDS}")
     lease = int(seconds * 1e9)
     text = "the new length of leases may or may not be chosen"
     group.leadership.wait(

@@ -9,13 +9,13 @@ from paxos.kv import snapshot_format
 from paxos.kv import values
 
 cdef enum:
-    SET_HEAD = 7        # version, operation, flags, and the length of the key
-    GET_HEAD = 2
-    NAMED = 13          # the bytes of a command up to its key: "*3", "$3" and "SET" with their line breaks
+    SET_HEAD_BYTES = 7  # version, operation, flags, and the length of the key
+    GET_HEAD_BYTES = 2
+    BYTES_BEFORE_KEY = 13  # the bytes of a command up to its key: "*3", "$3" and "SET" with their line breaks
     MAX_DIGITS = 7      # so a length cannot overflow
 
 cdef uint8_t VERSION = values.VERSION, OP_SET = values.OP_SET, OP_GET = values.OP_GET
-cdef Py_ssize_t KEY = snapshot_format.KEY
+cdef Py_ssize_t KEY_BYTES = snapshot_format.KEY_BYTES
 cdef object OK = resp_replies.OK
 
 
@@ -27,13 +27,13 @@ cdef struct Span:
 cdef bint take_name(Span *rest, const char *head, const char *name) noexcept:
     """Consumes the 8 bytes of `head` and a case-insensitive 3-letter name. Returns False if the input does not match."""
     cdef int i
-    if rest.size < NAMED or memcmp(rest.data, head, 8) or memcmp(rest.data + 11, b"\r\n", 2):
+    if rest.size < BYTES_BEFORE_KEY or memcmp(rest.data, head, 8) or memcmp(rest.data + 11, b"\r\n", 2):
         return False
     for i in range(3):
         if rest.data[8 + i] | 0x20 != name[i]:
             return False
-    rest.data += NAMED
-    rest.size -= NAMED
+    rest.data += BYTES_BEFORE_KEY
+    rest.size -= BYTES_BEFORE_KEY
     return True
 
 
@@ -54,7 +54,7 @@ cdef bint take_word(Span *rest, Span *word) noexcept:
 
 
 cdef bytes encoded(bint writes, Span key, Span value):
-    cdef Py_ssize_t head = SET_HEAD if writes else GET_HEAD
+    cdef Py_ssize_t head = SET_HEAD_BYTES if writes else GET_HEAD_BYTES
     cdef bytes command = PyBytes_FromStringAndSize(NULL, head + key.size + value.size)
     cdef uint8_t *out = <uint8_t *>PyBytes_AS_STRING(command)
     cdef int i
@@ -73,7 +73,7 @@ def fast_path_commands(bytes data not None, frozenset allowed not None, Py_ssize
     cdef Span rest = Span(PyBytes_AS_STRING(data), len(data))
     cdef Span key = Span(NULL, 0), value = Span(NULL, 0)
     cdef Py_ssize_t size = 0
-    if not NAMED <= rest.size <= most_bytes:
+    if not BYTES_BEFORE_KEY <= rest.size <= most_bytes:
         return None
     cdef bint writes = rest.data[1] == c"3"
     if not (b"SET" in allowed if writes else b"GET" in allowed):
@@ -117,10 +117,10 @@ def fast_path_replies(outcomes, int protocol, Py_ssize_t most_bytes):
 cdef Py_ssize_t key_size(bytes command) noexcept:
     """Returns the length of the key, or -1 unless the command is a valid SET without options."""
     cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(command)
-    if len(command) < SET_HEAD or p[0] != VERSION or p[1] != OP_SET or p[2]:
+    if len(command) < SET_HEAD_BYTES or p[0] != VERSION or p[1] != OP_SET or p[2]:
         return -1
     cdef uint64_t size = p[3] | p[4] << 8 | p[5] << 16 | <uint64_t>p[6] << 24
-    if size > <uint64_t>(len(command) - SET_HEAD):
+    if size > <uint64_t>(len(command) - SET_HEAD_BYTES):
         return -1
     return <Py_ssize_t>size
 
@@ -134,14 +134,14 @@ def apply_sets(commands, list results not None, dict data not None, dict deadlin
         size = key_size(<bytes>command) if type(command) is bytes else -1
         if size < 0 or <uint64_t>used >= limit:
             return command, used
-        p = PyBytes_AS_STRING(command) + SET_HEAD
+        p = PyBytes_AS_STRING(command) + SET_HEAD_BYTES
         key = PyBytes_FromStringAndSize(p, size)
         old = data.get(key)
         if old is not None and (type(old) is not bytes or (deadlines and key in deadlines)):
             return command, used
-        new = PyBytes_FromStringAndSize(p + size, len(<bytes>command) - SET_HEAD - size)
+        new = PyBytes_FromStringAndSize(p + size, len(<bytes>command) - SET_HEAD_BYTES - size)
         data[key] = new
-        used += len(new) + (KEY + size if old is None else -len(<bytes>old))
+        used += len(new) + (KEY_BYTES + size if old is None else -len(<bytes>old))
         if old is None:
             added(key)
         if changed is not None:
@@ -154,12 +154,12 @@ def read_gets(queries, dict data not None, dict deadlines not None):
     cdef list results = []
     cdef const char *p
     for query in queries:
-        if type(query) is not bytes or len(<bytes>query) < GET_HEAD:
+        if type(query) is not bytes or len(<bytes>query) < GET_HEAD_BYTES:
             return None
         p = PyBytes_AS_STRING(query)
         if p[0] != VERSION or p[1] != OP_GET:
             return None
-        key = PyBytes_FromStringAndSize(p + GET_HEAD, len(<bytes>query) - GET_HEAD)
+        key = PyBytes_FromStringAndSize(p + GET_HEAD_BYTES, len(<bytes>query) - GET_HEAD_BYTES)
         found = data.get(key)
         if found is not None and (type(found) is not bytes or (deadlines and key in deadlines)):
             return None

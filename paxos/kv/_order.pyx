@@ -10,7 +10,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t
 from libc.string cimport memcpy, memmove
 
 cdef enum:
-    ROOM = 64           # entries in a block
+    BLOCK_ENTRIES = 64  # entries in a block
 
 
 cdef struct Entry:
@@ -25,7 +25,7 @@ cdef class Block:
 
     cdef Py_ssize_t size
     cdef Py_ssize_t in_order        # this many entries at the start are sorted
-    cdef Entry entries[ROOM]
+    cdef Entry entries[BLOCK_ENTRIES]
 
     def __dealloc__(self):
         for i in range(self.size):
@@ -138,9 +138,9 @@ cdef class Order:
     cpdef add(self, int64_t number, bytes key):
         cdef Py_ssize_t index = self.block_of(number, key)
         cdef Block block = <Block>self.blocks[index] if self.blocks else self.insert_block(0)
-        if block.size == ROOM:
+        if block.size == BLOCK_ENTRIES:
             block.sort()
-            block.move_to(self.insert_block(index + 1), ROOM // 2)
+            block.move_to(self.insert_block(index + 1), BLOCK_ENTRIES // 2)
             self.note_last(index)
             self.note_last(index + 1)
             return self.add(number, key)
@@ -166,10 +166,10 @@ cdef class Order:
         block.in_order -= 1
         memmove(block.entries + at, block.entries + at + 1, (block.size - at) * sizeof(Entry))
         # Merge nearly empty blocks, which would otherwise use memory that is not charged to any key.
-        if index and (<Block>self.blocks[index - 1]).size + block.size <= ROOM // 2:
+        if index and (<Block>self.blocks[index - 1]).size + block.size <= BLOCK_ENTRIES // 2:
             block.move_to(<Block>self.blocks[index - 1], 0)
             self.note_last(index - 1)
-        elif index + 1 < len(self.blocks) and (<Block>self.blocks[index + 1]).size + block.size <= ROOM // 2:
+        elif index + 1 < len(self.blocks) and (<Block>self.blocks[index + 1]).size + block.size <= BLOCK_ENTRIES // 2:
             (<Block>self.blocks[index + 1]).move_to(block, 0)
             self.note_last(index + 1)
         self.note_last(index)

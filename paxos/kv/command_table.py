@@ -27,9 +27,9 @@ from paxos.kv.client_state import Multi, Service, Session, Work
 from paxos.kv.info import REDIS_VERSION, WITH_USAGE, wanted_sections
 from paxos.kv.lacking import LACKING
 from paxos.kv.machine import NOT_AN_INTEGER, parse_int64
-from paxos.kv.patterns import MAX_PATTERN
+from paxos.kv.patterns import MAX_PATTERN_BYTES
 from paxos.kv.resp_replies import OK, PONG, ErrorReply, Local, Map, Reply, Status
-from paxos.kv.transactions import NEVER, Transaction
+from paxos.kv.transactions import NO_VERSION, Transaction
 from paxos.remote.server.users import CATEGORIES, DEFAULT, NOBODY
 
 Args: TypeAlias = list[bytes]
@@ -57,10 +57,10 @@ class CommandSpec:
     subcommands: Mapping[bytes, CommandSpec] = field(default_factory=dict)
 
 
-_ANY: Final = 1 << 30
-_MAX_WATCHED: Final = 1000
+_ANY_ARGS: Final = 1 << 30
+_MAX_WATCHED_KEYS: Final = 1000
 #: ``SCAN`` looks at about this many keys at most, whatever its ``COUNT`` is.
-_MAX_SCANNED: Final = 1000
+_MAX_SCANNED_KEYS: Final = 1000
 #: The most ``SCAN`` commands in a transaction. Each may take milliseconds, and the node does nothing else meanwhile.
 _MAX_SCANS: Final = 16
 #: For each option that sets a deadline: whether its number is relative or absolute, and the unit in ms.
@@ -199,10 +199,10 @@ def _discard(session: Session, args: Args) -> Local:
 def _watch(session: Session, args: Args) -> Local | Work:
     watched = session.watched
     names = {name: key for key in args[1:] if (name := v.watched_name(key)) not in watched}
-    if len(names) + len(watched) > _MAX_WATCHED:
-        return Local(ErrorReply(f"ERR a transaction can watch at most {_MAX_WATCHED} keys"))
-    # Start with NEVER, so that the transaction is not executed if fetching the versions fails.
-    watched.update(dict.fromkeys(names, NEVER))
+    if len(names) + len(watched) > _MAX_WATCHED_KEYS:
+        return Local(ErrorReply(f"ERR a transaction can watch at most {_MAX_WATCHED_KEYS} keys"))
+    # Start with NO_VERSION, so that the transaction is not executed if fetching the versions fails.
+    watched.update(dict.fromkeys(names, NO_VERSION))
 
     async def work() -> Reply:
         if names:
@@ -385,13 +385,13 @@ def _scan(session: Session, args: Args) -> bytes | Local:
         if option == b"COUNT":
             if (number := parse_int64(arg)) is None or number < 1:
                 return BAD_INTEGER if number is None else SYNTAX_ERROR
-            count = min(number, _MAX_SCANNED)
+            count = min(number, _MAX_SCANNED_KEYS)
         elif option == b"TYPE":
             types = v.TYPES.get(arg.lower(), 0)
         elif option != b"MATCH":
             return SYNTAX_ERROR
-        elif len(pattern := arg) > MAX_PATTERN:
-            return Local(ErrorReply(f"ERR the pattern has {len(arg)} bytes, and the limit is {MAX_PATTERN}"))
+        elif len(pattern := arg) > MAX_PATTERN_BYTES:
+            return Local(ErrorReply(f"ERR the pattern has {len(arg)} bytes, and the limit is {MAX_PATTERN_BYTES}"))
     return v.encode_scan(int(args[1]), count, types, pattern)
 
 
@@ -481,12 +481,12 @@ def _reset(session: Session, args: Args) -> Local:
 
 
 def _valid_name(name: bytes) -> bool:
-    return len(name) <= _MAX_NAME and all(33 <= byte <= 126 for byte in name)
+    return len(name) <= _NAME_BYTES and all(33 <= byte <= 126 for byte in name)
 
 
-_MAX_NAME: Final = 1000
+_NAME_BYTES: Final = 1000
 _BAD_NAME: Final = Local(
-    ErrorReply(f"ERR Client names cannot contain spaces, newlines or special characters, or over {_MAX_NAME} bytes.")
+    ErrorReply(f"ERR Client names cannot contain spaces, newlines or special characters, or over {_NAME_BYTES} bytes.")
 )
 
 
@@ -635,14 +635,14 @@ COMMANDS: Final[dict[bytes, CommandSpec]] = {
     b"DECRBY": CommandSpec(3, 3, "write string fast", _decrby, last_key=1),
     b"GET": CommandSpec(2, 2, "read string fast", _one_key(v.OP_GET), last_key=1),
     b"GETDEL": CommandSpec(2, 2, "write string fast", _one_key(v.OP_GETDEL), last_key=1),
-    b"GETEX": CommandSpec(2, _ANY, "write string fast", _getex, last_key=1),
+    b"GETEX": CommandSpec(2, _ANY_ARGS, "write string fast", _getex, last_key=1),
     b"GETRANGE": CommandSpec(4, 4, "read string slow", _range(v.OP_GETRANGE), last_key=1),
     b"INCR": CommandSpec(2, 2, "write string fast", lambda _, args: v.encode_incrby(args[1], 1), last_key=1),
     b"INCRBY": CommandSpec(3, 3, "write string fast", _incrby, last_key=1),
-    b"MGET": CommandSpec(2, _ANY, "read string fast", _many(v.OP_MGET), last_key=-1),
-    b"MSET": CommandSpec(3, _ANY, "write string slow", _mset, last_key=-1, key_step=2),
+    b"MGET": CommandSpec(2, _ANY_ARGS, "read string fast", _many(v.OP_MGET), last_key=-1),
+    b"MSET": CommandSpec(3, _ANY_ARGS, "write string slow", _mset, last_key=-1, key_step=2),
     b"PSETEX": CommandSpec(4, 4, "write string slow", _setex(b"PX"), last_key=1),
-    b"SET": CommandSpec(3, _ANY, "write string slow", _set, last_key=1),
+    b"SET": CommandSpec(3, _ANY_ARGS, "write string slow", _set, last_key=1),
     b"SETEX": CommandSpec(4, 4, "write string slow", _setex(b"EX"), last_key=1),
     b"SETNX": CommandSpec(3, 3, "write string fast", _setnx, last_key=1),
     b"STRLEN": CommandSpec(2, 2, "read string fast", _one_key(v.OP_STRLEN), last_key=1),
@@ -653,24 +653,24 @@ COMMANDS: Final[dict[bytes, CommandSpec]] = {
     b"LREM": CommandSpec(4, 4, "write list slow", _lrem, last_key=1),
     b"LTRIM": CommandSpec(4, 4, "write list slow", _range(v.OP_LTRIM), last_key=1),
     b"RPOP": CommandSpec(2, 3, "write list fast", _pop(v.OP_RPOP), last_key=1),
-    b"RPUSH": CommandSpec(3, _ANY, "write list fast", _many(v.OP_RPUSH), last_key=1),
+    b"RPUSH": CommandSpec(3, _ANY_ARGS, "write list fast", _many(v.OP_RPUSH), last_key=1),
     # keys of any type
     b"DBSIZE": CommandSpec(1, 1, "keyspace read fast", _bare(v.OP_DBSIZE)),
-    b"DEL": CommandSpec(2, _ANY, "keyspace write slow", _many(v.OP_DEL), last_key=-1),
-    b"EXISTS": CommandSpec(2, _ANY, "keyspace read fast", _many(v.OP_EXISTS), last_key=-1),
-    b"FLUSHALL": CommandSpec(1, _ANY, "keyspace write slow dangerous", _flush),
-    b"FLUSHDB": CommandSpec(1, _ANY, "keyspace write slow dangerous", _flush),
+    b"DEL": CommandSpec(2, _ANY_ARGS, "keyspace write slow", _many(v.OP_DEL), last_key=-1),
+    b"EXISTS": CommandSpec(2, _ANY_ARGS, "keyspace read fast", _many(v.OP_EXISTS), last_key=-1),
+    b"FLUSHALL": CommandSpec(1, _ANY_ARGS, "keyspace write slow dangerous", _flush),
+    b"FLUSHDB": CommandSpec(1, _ANY_ARGS, "keyspace write slow dangerous", _flush),
     b"KEYS": CommandSpec(2, 2, "keyspace read slow dangerous", _keys),
-    b"SCAN": CommandSpec(2, _ANY, "keyspace read slow", _scan),
+    b"SCAN": CommandSpec(2, _ANY_ARGS, "keyspace read slow", _scan),
     b"TYPE": CommandSpec(2, 2, "keyspace read fast", _one_key(v.OP_TYPE), last_key=1),
-    b"UNLINK": CommandSpec(2, _ANY, "keyspace write fast", _many(v.OP_DEL), last_key=-1),
+    b"UNLINK": CommandSpec(2, _ANY_ARGS, "keyspace write fast", _many(v.OP_DEL), last_key=-1),
     # expiry
-    b"EXPIRE": CommandSpec(3, _ANY, "keyspace write fast", _expire(b"EX"), last_key=1),
-    b"EXPIREAT": CommandSpec(3, _ANY, "keyspace write fast", _expire(b"EXAT"), last_key=1),
+    b"EXPIRE": CommandSpec(3, _ANY_ARGS, "keyspace write fast", _expire(b"EX"), last_key=1),
+    b"EXPIREAT": CommandSpec(3, _ANY_ARGS, "keyspace write fast", _expire(b"EXAT"), last_key=1),
     b"EXPIRETIME": CommandSpec(2, 2, "keyspace read fast", _ttl(v.AT | v.TTL_SECONDS), last_key=1),
     b"PERSIST": CommandSpec(2, 2, "keyspace write fast", _one_key(v.OP_PERSIST), last_key=1),
-    b"PEXPIRE": CommandSpec(3, _ANY, "keyspace write fast", _expire(b"PX"), last_key=1),
-    b"PEXPIREAT": CommandSpec(3, _ANY, "keyspace write fast", _expire(b"PXAT"), last_key=1),
+    b"PEXPIRE": CommandSpec(3, _ANY_ARGS, "keyspace write fast", _expire(b"PX"), last_key=1),
+    b"PEXPIREAT": CommandSpec(3, _ANY_ARGS, "keyspace write fast", _expire(b"PXAT"), last_key=1),
     b"PEXPIRETIME": CommandSpec(2, 2, "keyspace read fast", _ttl(v.AT), last_key=1),
     b"PTTL": CommandSpec(2, 2, "keyspace read fast", _ttl(0), last_key=1),
     b"TTL": CommandSpec(2, 2, "keyspace read fast", _ttl(v.TTL_SECONDS), last_key=1),
@@ -679,38 +679,38 @@ COMMANDS: Final[dict[bytes, CommandSpec]] = {
     b"EXEC": CommandSpec(1, 1, "slow transaction", _exec, after_multi="runs"),
     b"MULTI": CommandSpec(1, 1, "fast transaction", _multi, after_multi="refused"),
     b"UNWATCH": CommandSpec(1, 1, "fast transaction", _unwatch),
-    b"WATCH": CommandSpec(2, _ANY, "fast transaction", _watch, last_key=-1, after_multi="refused"),
+    b"WATCH": CommandSpec(2, _ANY_ARGS, "fast transaction", _watch, last_key=-1, after_multi="refused"),
     # the connection
-    b"AUTH": CommandSpec(2, _ANY, "fast connection", _auth, after_multi="refused", for_everybody=True),
-    b"CLIENT": CommandSpec(2, _ANY, "", _unknown_subcommand, subcommands={
+    b"AUTH": CommandSpec(2, _ANY_ARGS, "fast connection", _auth, after_multi="refused", for_everybody=True),
+    b"CLIENT": CommandSpec(2, _ANY_ARGS, "", _unknown_subcommand, subcommands={
         b"GETNAME": CommandSpec(2, 2, "slow connection", lambda session, _: Local(session.name or None)),
         b"ID": CommandSpec(2, 2, "slow connection", lambda session, _: Local(session.client_id)),
         b"INFO": CommandSpec(2, 2, "slow connection", lambda session, _: Local(session.line() + b"\n")),
-        b"LIST": CommandSpec(2, _ANY, "admin slow dangerous connection", _client_list),
+        b"LIST": CommandSpec(2, _ANY_ARGS, "admin slow dangerous connection", _client_list),
         b"NO-EVICT": CommandSpec(3, 3, "admin slow dangerous connection", _on_or_off),
         b"NO-TOUCH": CommandSpec(3, 3, "slow connection", _on_or_off),
         b"SETINFO": CommandSpec(4, 4, "slow connection", _client_setinfo),
         b"SETNAME": CommandSpec(3, 3, "slow connection", _client_setname),
     }),
     b"ECHO": CommandSpec(2, 2, "fast connection", lambda _, args: Local(args[1])),
-    b"HELLO": CommandSpec(1, _ANY, "fast connection", _hello, after_multi="refused", for_everybody=True),
+    b"HELLO": CommandSpec(1, _ANY_ARGS, "fast connection", _hello, after_multi="refused", for_everybody=True),
     b"PING": CommandSpec(1, 2, "fast connection", lambda _, args: Local(PONG if len(args) == 1 else args[1])),
-    b"QUIT": CommandSpec(1, _ANY, "fast connection", lambda *_: BYE, after_multi="runs", for_everybody=True),
+    b"QUIT": CommandSpec(1, _ANY_ARGS, "fast connection", lambda *_: BYE, after_multi="runs", for_everybody=True),
     b"READONLY": CommandSpec(1, 1, "fast connection", _ok),
     b"READWRITE": CommandSpec(1, 1, "fast connection", _ok),
     b"RESET": CommandSpec(1, 1, "fast connection", _reset, after_multi="runs", for_everybody=True),
     b"SELECT": CommandSpec(2, 2, "fast connection", _select),
     # the start of an HTTP request
-    b"HOST:": CommandSpec(1, _ANY, "", _http, after_multi="runs", for_everybody=True),
-    b"POST": CommandSpec(1, _ANY, "", _http, after_multi="runs", for_everybody=True),
+    b"HOST:": CommandSpec(1, _ANY_ARGS, "", _http, after_multi="runs", for_everybody=True),
+    b"POST": CommandSpec(1, _ANY_ARGS, "", _http, after_multi="runs", for_everybody=True),
     # the server
-    b"ACL": CommandSpec(2, _ANY, "", _unknown_subcommand, subcommands={
+    b"ACL": CommandSpec(2, _ANY_ARGS, "", _unknown_subcommand, subcommands={
         b"CAT": CommandSpec(2, 3, "slow", _acl_cat),
         b"LOAD": CommandSpec(2, 2, "admin slow dangerous", lambda session, _: Work(lambda: session.server.load_users(session))),
         b"USERS": CommandSpec(2, 2, "admin slow dangerous", lambda session, _: Local([*sorted(session.server.gate.users)])),
         b"WHOAMI": CommandSpec(2, 2, "slow", lambda session, _: Local(session.user.name)),
     }),
-    b"CLUSTER": CommandSpec(2, _ANY, "", _unknown_subcommand, subcommands={
+    b"CLUSTER": CommandSpec(2, _ANY_ARGS, "", _unknown_subcommand, subcommands={
         b"INFO": CommandSpec(2, 2, "slow", _cluster(cluster.info)),
         b"KEYSLOT": CommandSpec(3, 3, "slow", lambda _, args: Local(cluster.slot_of(args[2]))),
         b"MYID": CommandSpec(2, 2, "slow", _cluster(cluster.my_id)),
@@ -718,17 +718,17 @@ COMMANDS: Final[dict[bytes, CommandSpec]] = {
         b"SHARDS": CommandSpec(2, 2, "slow", _cluster(cluster.shards)),
         b"SLOTS": CommandSpec(2, 2, "slow", _cluster(cluster.slots)),
     }),
-    b"COMMAND": CommandSpec(1, _ANY, "slow connection", lambda *_: Local([*map(describe, COMMANDS)]), subcommands={
+    b"COMMAND": CommandSpec(1, _ANY_ARGS, "slow connection", lambda *_: Local([*map(describe, COMMANDS)]), subcommands={
         b"COUNT": CommandSpec(2, 2, "slow connection", lambda *_: Local(len(COMMANDS))),
-        b"DOCS": CommandSpec(2, _ANY, "slow connection", lambda *_: Local(Map([]))),
-        b"INFO": CommandSpec(2, _ANY, "slow connection", _command_info),
-        b"LIST": CommandSpec(2, _ANY, "slow connection", lambda *_: Local([name.lower() for name in COMMANDS])),
+        b"DOCS": CommandSpec(2, _ANY_ARGS, "slow connection", lambda *_: Local(Map([]))),
+        b"INFO": CommandSpec(2, _ANY_ARGS, "slow connection", _command_info),
+        b"LIST": CommandSpec(2, _ANY_ARGS, "slow connection", lambda *_: Local([name.lower() for name in COMMANDS])),
     }),
     b"CONFIG": CommandSpec(2, 100, "", _unknown_subcommand, after_multi="refused", subcommands={
         b"GET": CommandSpec(3, 100, "admin slow dangerous", _config_get),
         b"SET": CommandSpec(4, 4, "admin slow dangerous", _config_set),
     }),
-    b"INFO": CommandSpec(1, _ANY, "slow dangerous", _info),
+    b"INFO": CommandSpec(1, _ANY_ARGS, "slow dangerous", _info),
 }
 # fmt: on
 

@@ -26,7 +26,7 @@ from paxos.kv.resp_replies import ErrorReply, Local, Reply, encode, size_of
 from paxos.kv.transactions import Transaction
 from paxos.kv.values import OP_SCAN
 from paxos.remote.server._resp_parser import ProtocolError
-from paxos.remote.server.budgets import BYTE, MANY, SMALL
+from paxos.remote.server.budgets import FEW_BYTES, MANY_COMMANDS, SECONDS_PER_BYTE
 from paxos.remote.server.permits import error_without_data
 from paxos.remote.server.port import PortClients, PortConnection
 from paxos.remote.server.users import NOBODY
@@ -152,8 +152,8 @@ class KvConnection(PortConnection, asyncio.Protocol):
             if size > _FEW_BYTES:
                 self._send_and_start()
         else:
-            if len(data) > SMALL:
-                self.account.owe(len(data) * BYTE)
+            if len(data) > FEW_BYTES:
+                self.account.owe(len(data) * SECONDS_PER_BYTE)
             self._reader.feed(data)
             self._take()
 
@@ -196,7 +196,7 @@ class KvConnection(PortConnection, asyncio.Protocol):
         self._send_and_start()
         if paced:
             account.spend(len(commands))
-        elif len(commands) > MANY:
+        elif len(commands) > MANY_COMMANDS:
             self._clients.budgets.begin_rounds()
         if stranger is not None or session.user is not account.user or session.user is NOBODY:
             self._limit_stranger(session.user, len(commands))

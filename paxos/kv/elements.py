@@ -7,7 +7,7 @@ from itertools import chain
 from typing import Final
 
 #: The most elements in a block. A push or a pop copies one block.
-BLOCK: Final = 256
+BLOCK_ELEMENTS: Final = 256
 
 
 class Elements:
@@ -37,9 +37,9 @@ class Elements:
 
     def extend(self, items: Sequence[bytes]) -> None:
         self._length += len(items)
-        for at in range(0, len(items), BLOCK):
-            block = tuple(items[at : at + BLOCK])  # no copy, if ``items`` is a block
-            if self._blocks and len(self._blocks[-1]) + len(block) <= BLOCK:
+        for at in range(0, len(items), BLOCK_ELEMENTS):
+            block = tuple(items[at : at + BLOCK_ELEMENTS])  # no copy, if ``items`` is a block
+            if self._blocks and len(self._blocks[-1]) + len(block) <= BLOCK_ELEMENTS:
                 block = self._blocks.pop() + block
             self._blocks.append(block)
 

@@ -31,9 +31,9 @@ from paxos.kv.elements import Elements
 from paxos.kv.patterns import compiled
 from paxos.kv.resp_replies import OK, ErrorReply, Map, NullArray, Part, Reply, Status, Unsure, size_of, too_large
 from paxos.kv.snapshot_format import (
-    DEADLINE,
-    ELEMENT,
-    NO_LIMIT,
+    DEADLINE_BYTES,
+    ELEMENT_BYTES,
+    NO_LIMIT_BYTES,
     KvState,
     Value,
     bytes_of,
@@ -56,11 +56,11 @@ FULL_EXEC: Final = ErrorReply(f"EXECABORT Transaction discarded because of: {FUL
 #: executed.
 WATCHED_KEYS: Final = 16384
 #: An instance frees at most this many expired keys, and one more for each deadline that it sets.
-SWEEP: Final = 1000
+SWEEP_KEYS: Final = 1000
 #: The longest timer for a deadline, in seconds. The cap is needed because timers use steady time, while agreed time may jump.
-LONGEST_WAIT: Final = 60
+LONGEST_WAIT_SECONDS: Final = 60
 #: ``TTL`` needs no new instance if the two estimates of the agreed time differ by at most this many ms.
-TTL_ERROR: Final = 100
+TTL_ERROR_MS: Final = 100
 
 
 class UnsupportedValue(RuntimeError):
@@ -129,7 +129,7 @@ class KvStateMachine(StateMachine):
         self._clock.note_instance()
         #: The memory that the data needs: the sum of ``bytes_of`` for all keys, and the deadlines.
         self._used = sum([bytes_of(key, value) for key, value in state.data.items()])
-        self._used += sum(map(len, state.deadlines)) + DEADLINE * len(state.deadlines)
+        self._used += sum(map(len, state.deadlines)) + DEADLINE_BYTES * len(state.deadlines)
         #: The effective memory limit. It is lifted while an EXEC transaction runs.
         self._limit = state.limit
         self._reads: dict[int, Callable[[bytes], Reply]] = {
@@ -187,7 +187,7 @@ class KvStateMachine(StateMachine):
         return {"keys": keys, "deadlines": deadlines}
 
     def _paxos_limits(self) -> list[tuple[str, int, int]]:
-        return [] if self._state.limit == NO_LIMIT else [("memory-bytes", self._used, self._state.limit)]
+        return [] if self._state.limit == NO_LIMIT_BYTES else [("memory-bytes", self._used, self._state.limit)]
 
     def digest(self) -> tuple[int, int, int]:
         """Returns the key count, memory use and memory limit. Nodes compare these, because most replies are just ``OK``."""
@@ -307,16 +307,16 @@ class KvStateMachine(StateMachine):
     _paxos_upkeep = True  # a paused group hides expired keys anyway, so it may free them
 
     def wake_at(self) -> float | None:
-        """Returns the steady time of the earliest deadline, but at most ``LONGEST_WAIT`` seconds from now."""
+        """Returns the steady time of the earliest deadline, but at most ``LONGEST_WAIT_SECONDS`` from now."""
         if not self._deadlines or (first := self._by_deadline.first()) is None:
             return None
         context = self.paxos
-        return context.steady + min((first[0] - int(context.now * 1000)) / 1000, LONGEST_WAIT)
+        return context.steady + min((first[0] - int(context.now * 1000)) / 1000, LONGEST_WAIT_SECONDS)
 
     def wake(self) -> None:
         """Frees some expired keys. If more are left, :meth:`wake_at` asks for another instance."""
         self._take_time()
-        self._sweep(SWEEP)
+        self._sweep(SWEEP_KEYS)
 
     def _take_time(self) -> None:
         state, now = self._state, int(self.paxos.now * 1000)
@@ -362,7 +362,7 @@ class KvStateMachine(StateMachine):
         self._clear_deadline(key)
         self._deadlines[key] = deadline
         self._by_deadline.add(deadline, key)
-        self._used += DEADLINE + len(key)
+        self._used += DEADLINE_BYTES + len(key)
         self._find = self._find_living
         if self._watched:
             self._changed(key)
@@ -374,7 +374,7 @@ class KvStateMachine(StateMachine):
         if deadline is None:
             return False
         self._by_deadline.remove(deadline, key)
-        self._used -= DEADLINE + len(key)
+        self._used -= DEADLINE_BYTES + len(key)
         if not self._deadlines:
             self._find = self._data.get
         if self._watched:
@@ -414,9 +414,9 @@ class KvStateMachine(StateMachine):
         if whole:
             if self._used >= self._limit and any([write and write[1] in v.GROWING for write in writes]):
                 return FULL_EXEC
-            self._limit = NO_LIMIT  # the limit must not reject a command in mid-transaction
+            self._limit = NO_LIMIT_BYTES  # the limit must not reject a command in mid-transaction
         replies: list[Reply] = []
-        room = resp_replies.MAX_ANSWER // 2  # shared by all pops, so that the popped elements fit in the EXEC reply
+        room = resp_replies.MAX_ANSWER_BYTES // 2  # shared by all pops, so that their elements fit in the EXEC reply
         for write, command in zip(writes, asked or writes, strict=True):
             if write and self._used >= self._limit and write[1] in v.GROWING:
                 replies.append(FULL)
@@ -566,7 +566,7 @@ class KvStateMachine(StateMachine):
         if ms is None:
             return -1
         if not flags & v.AT:
-            self._unsure |= self._latest - self._earliest > TTL_ERROR
+            self._unsure |= self._latest - self._earliest > TTL_ERROR_MS
             ms = max(ms - self._latest, 0)
         return (ms + 500) // 1000 if flags & v.TTL_SECONDS else ms
 
@@ -593,7 +593,7 @@ class KvStateMachine(StateMachine):
         if old is None:
             self._put(key, old, tail)
             return len(tail)
-        if len(old) + len(tail) > v.MAX_STRING:
+        if len(old) + len(tail) > v.MAX_STRING_BYTES:
             return TOO_LONG
         if type(old) is not bytearray:
             old = self._data[key] = bytearray(old)  # type: ignore[arg-type]
@@ -633,7 +633,7 @@ class KvStateMachine(StateMachine):
         if type(found) is not Elements:
             return WRONGTYPE
         found.extend(items)
-        self._used += sum(map(len, items)) + ELEMENT * len(items)
+        self._used += sum(map(len, items)) + ELEMENT_BYTES * len(items)
         if self._watched:
             self._changed(key)
         return len(found)
@@ -646,7 +646,7 @@ class KvStateMachine(StateMachine):
         if type(found) is not Elements:
             return WRONGTYPE
         popped: list[Reply] = [*islice(found if left else reversed(found), 1 if count < 0 else count)]
-        if (size := size_of(popped)) > min(room, resp_replies.MAX_ANSWER):  # the elements would never reach the client
+        if (size := size_of(popped)) > min(room, resp_replies.MAX_ANSWER_BYTES):  # they would never reach the client
             return too_large(size, ", or half of that for all pops of a transaction. Nothing was removed")
         if popped:
             self._shrunk(key, found.pop(len(popped), left))
@@ -672,7 +672,7 @@ class KvStateMachine(StateMachine):
 
     def _shrunk(self, key: bytes, removed: list[bytes]) -> None:
         """Notes that a list has lost elements. Removes the key if the list is empty."""
-        self._used -= sum(map(len, removed)) + ELEMENT * len(removed)
+        self._used -= sum(map(len, removed)) + ELEMENT_BYTES * len(removed)
         if not self._data[key]:
             self._remove(key)
         elif self._watched:
@@ -719,14 +719,14 @@ class KvStateMachine(StateMachine):
     def _memory(self, value: bytes) -> Reply:
         """Returns the fields of :class:`paxos.kv.info.Usage`."""
         state = self._state
-        limit = 0 if state.limit == NO_LIMIT else state.limit
+        limit = 0 if state.limit == NO_LIMIT_BYTES else state.limit
         return [self._used, limit, int(state.fixed), len(self), len(self._deadlines), self._expired]
 
     def _maxmemory(self, value: bytes) -> Reply:
         limit, fixed = v.decode_maxmemory(value)
         state = self._state
         if fixed:
-            state.limit, state.fixed = limit or NO_LIMIT, True
+            state.limit, state.fixed = limit or NO_LIMIT_BYTES, True
         elif not state.fixed:
             state.limit = min(state.limit, limit)
         self._limit = state.limit

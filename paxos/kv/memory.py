@@ -21,12 +21,12 @@ logger = logging.getLogger("paxos")
 
 #: The data may take a quarter of the memory. The process that makes checkpoints holds a second copy of the data. A node
 #: that fetches a checkpoint holds the old and the new data for a moment.
-SHARE: Final = 4
+MEMORY_DIVISOR: Final = 4
 
 
 async def lower_memory_limit(group: Group) -> None:
     """Makes one attempt of :func:`offer_memory`."""
-    limit = available_memory() // SHARE
+    limit = available_memory() // MEMORY_DIVISOR
     _, now, fixed, *_ = cast("list[int]", await group.read(encode_bare(OP_MEMORY)))
     if not fixed and (limit < now or not now):
         await group.propose(encode_maxmemory(limit, fixed=False))

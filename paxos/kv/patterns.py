@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Final
 
 #: The largest size of a pattern, in bytes.
-MAX_PATTERN: Final = 1024
+MAX_PATTERN_BYTES: Final = 1024
 
 # An unclosed character class extends to the end of the pattern.
 _TOKEN: Final = re.compile(rb"\[(\^?)((?:\\.|[^\]]-.|[^\]])*+)\]?|\\?(.)", re.DOTALL)

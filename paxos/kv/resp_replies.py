@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 from paxos.kv.elements import Elements
 
 #: Largest size of one answer, in bytes. ``GETRANGE`` and ``LRANGE`` read larger strings and lists in parts.
-MAX_ANSWER: Final = 64 * 1024 * 1024
+MAX_ANSWER_BYTES: Final = 64 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,17 +99,19 @@ def size_of(reply: object) -> int:
 
 def too_large(size: int, why: str = "") -> ErrorReply:
     """The error in place of an answer that is too large."""
-    return ErrorReply(f"ERR the answer has {size} bytes, and the limit is {MAX_ANSWER}{why}: ask for less at a time")
+    return ErrorReply(
+        f"ERR the answer has {size} bytes, and the limit is {MAX_ANSWER_BYTES}{why}: ask for less at a time"
+    )
 
 
 def encode(reply: object, protocol: int, out: bytearray) -> None:
-    """Appends the bytes of ``reply`` in RESP version ``protocol`` to ``out``. A reply above ``MAX_ANSWER`` becomes an
+    """Appends the bytes of ``reply`` in RESP version ``protocol`` to ``out``. A reply above ``MAX_ANSWER_BYTES`` becomes an
     error.
 
     :raises TypeError: the object is not a reply. ``out`` may then contain partial output.
     """
     # This function runs for every command, and isinstance() would take twice as long.
-    if type(reply) is bytes and len(reply) <= MAX_ANSWER:
+    if type(reply) is bytes and len(reply) <= MAX_ANSWER_BYTES:
         out += b"$%d\r\n" % len(reply)
         out += reply
         out += b"\r\n"
@@ -121,7 +123,7 @@ def encode(reply: object, protocol: int, out: bytearray) -> None:
         out += b"_\r\n" if protocol == 3 else b"$-1\r\n"
     elif type(reply) is NullArray:
         out += b"_\r\n" if protocol == 3 else b"*-1\r\n"
-    elif type(reply) in (list, Elements, Part, bytes) and (size := size_of(reply)) > MAX_ANSWER:
+    elif type(reply) in (list, Elements, Part, bytes) and (size := size_of(reply)) > MAX_ANSWER_BYTES:
         encode(too_large(size), protocol, out)
     elif type(reply) is list:
         out += b"*%d\r\n" % len(reply)

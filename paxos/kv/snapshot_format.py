@@ -28,7 +28,7 @@ from typing import Final, TypeAlias
 
 from paxos import SnapshotReader, SnapshotWriter
 from paxos.kv.elements import Elements
-from paxos.kv.values import MAX_STRING
+from paxos.kv.values import MAX_STRING_BYTES
 
 MAGIC: Final = b"PXKV"
 VERSION: Final = 7
@@ -41,21 +41,21 @@ _KEY: Final = struct.Struct("<BI")
 _LENGTH: Final = struct.Struct("<I")
 _COUNT: Final = struct.Struct("<Q")
 _TIME: Final = struct.Struct("<q")
-_STRING: Final = 1
-_LIST: Final = 2
-_EXPIRES: Final = 128
+_STRING_CODE: Final = 1
+_LIST_CODE: Final = 2
+_EXPIRES_FLAG: Final = 128
 #: Number of bytes to read or write at a time.
-_PIECE: Final = 1 << 18
+_PIECE_BYTES: Final = 1 << 18
 
 Value: TypeAlias = bytes | bytearray | Elements
 
 #: Means "no memory limit". It is larger than any possible size.
-NO_LIMIT: Final = (1 << 64) - 1
+NO_LIMIT_BYTES: Final = (1 << 64) - 1
 #: Memory that Python needs for a key, and for an element of a list, in addition to their bytes.
-KEY: Final = 152
-ELEMENT: Final = 56
+KEY_BYTES: Final = 152
+ELEMENT_BYTES: Final = 56
 #: Memory for a deadline, in addition to a second copy of its key.
-DEADLINE: Final = 144
+DEADLINE_BYTES: Final = 144
 
 
 @dataclass(slots=True)
@@ -66,7 +66,7 @@ class KvState:
     """The last applied instance, or -1."""
     data: dict[bytes, Value] = field(default_factory=dict)
     """Strings and lists by their keys."""
-    limit: int = NO_LIMIT
+    limit: int = NO_LIMIT_BYTES
     """The memory limit, in bytes as :func:`bytes_of` counts them."""
     fixed: bool = False
     """Whether an operator has chosen the limit."""
@@ -91,8 +91,8 @@ class KvState:
 def bytes_of(key: bytes, value: Value) -> int:
     """Returns the memory that a key and its value need, in bytes. This number depends only on the key and the value, so
     all nodes compute the same number."""
-    size = KEY + len(key)
-    return size + (sum(map(len, value)) + ELEMENT * len(value) if type(value) is Elements else len(value))
+    size = KEY_BYTES + len(key)
+    return size + (sum(map(len, value)) + ELEMENT_BYTES * len(value) if type(value) is Elements else len(value))
 
 
 class MalformedSnapshot(ValueError):
@@ -117,21 +117,21 @@ def write_snapshot(writer: SnapshotWriter, state: KvState) -> None:
     def put(item: bytes | bytearray) -> None:
         nonlocal out
         out += _LENGTH.pack(len(item))
-        if len(item) >= _PIECE:
+        if len(item) >= _PIECE_BYTES:
             writer.write(bytes(out))
             out = bytearray()
             writer.write(bytes(item))
             return
         out += item
-        if len(out) >= _PIECE:
+        if len(out) >= _PIECE_BYTES:
             writer.write(bytes(out))
             out = bytearray()
 
     for key in sorted(data):
         value = data[key]
-        kind = _LIST if isinstance(value, Elements) else _STRING
+        kind = _LIST_CODE if isinstance(value, Elements) else _STRING_CODE
         if key in deadlines:
-            out += _KEY.pack(kind | _EXPIRES, len(key)) + key + _TIME.pack(deadlines[key])
+            out += _KEY.pack(kind | _EXPIRES_FLAG, len(key)) + key + _TIME.pack(deadlines[key])
         else:
             out += _KEY.pack(kind, len(key)) + key
         if isinstance(value, Elements):
@@ -163,7 +163,7 @@ class _Source:
         parts = [self._piece[self._at :]]
         missing = size - len(parts[0])
         while missing:
-            self._piece = self._reader.read(_PIECE)
+            self._piece = self._reader.read(_PIECE_BYTES)
             self._at = 0
             if not self._piece:
                 raise MalformedSnapshot(f"the state ends at byte {self.offset}, in {what} of {size} bytes")
@@ -217,9 +217,9 @@ def read_snapshot(reader: SnapshotReader) -> KvState:
 
     def item(what: str) -> bytes:
         (length,) = _LENGTH.unpack(source.take(_LENGTH.size, "a length"))
-        if length > MAX_STRING:
+        if length > MAX_STRING_BYTES:
             raise MalformedSnapshot(
-                f"{what} of {length} bytes at byte {source.offset} is above the limit of {MAX_STRING}"
+                f"{what} of {length} bytes at byte {source.offset} is above the limit of {MAX_STRING_BYTES}"
             )
         return source.take(length, what)
 
@@ -229,18 +229,18 @@ def read_snapshot(reader: SnapshotReader) -> KvState:
     for _ in range(count):
         at = source.offset
         kind, length = _KEY.unpack(source.take(_KEY.size, "the head of a key"))
-        if length > MAX_STRING:
-            raise MalformedSnapshot(f"a key of {length} bytes at byte {at} is above the limit of {MAX_STRING}")
+        if length > MAX_STRING_BYTES:
+            raise MalformedSnapshot(f"a key of {length} bytes at byte {at} is above the limit of {MAX_STRING_BYTES}")
         key = source.take(length, "a key")
         if before is not None and key <= before:
             raise MalformedSnapshot(f"the keys are not in order at byte {at}")
         before = key
-        if kind & _EXPIRES:
-            kind ^= _EXPIRES
+        if kind & _EXPIRES_FLAG:
+            kind ^= _EXPIRES_FLAG
             (deadlines[key],) = _TIME.unpack(source.take(_TIME.size, "a deadline"))
-        if kind == _STRING:
+        if kind == _STRING_CODE:
             data[key] = item("a string")
-        elif kind == _LIST:
+        elif kind == _LIST_CODE:
             (elements,) = _COUNT.unpack(source.take(_COUNT.size, "the length of a list"))
             if elements == 0:
                 raise MalformedSnapshot(f"the list at byte {at} is empty, but the service has no empty lists")

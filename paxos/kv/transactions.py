@@ -18,11 +18,11 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 from weakref import WeakValueDictionary
 
-from paxos.kv.resp_replies import MAX_ANSWER, ErrorReply, Local, Reply, size_of, too_large
+from paxos.kv.resp_replies import MAX_ANSWER_BYTES, ErrorReply, Local, Reply, size_of, too_large
 from paxos.kv.values import POPS, READ_ONLY, encode_exec
 
 #: A version that no watched key has.
-NEVER: Final = 0
+NO_VERSION: Final = 0
 
 
 class Transaction:
@@ -71,7 +71,7 @@ class Transaction:
             return answer
         answers = iter(answer)
         replies = [next(answers) if isinstance(entry, bytes) else entry.reply for entry in self._entries]
-        left = MAX_ANSWER - size_of([None] * len(replies))  # the array and its errors need room, too
+        left = MAX_ANSWER_BYTES - size_of([None] * len(replies))  # the array and its errors need room, too
         pops = [isinstance(entry, bytes) and entry[1] in POPS for entry in self._entries]
         for at in sorted(range(len(replies)), key=lambda at: not pops[at]):  # pops first: they cannot be read again
             size = size_of(replies[at])

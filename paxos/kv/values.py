@@ -112,7 +112,7 @@ INT64_MIN: Final = -(1 << 63)
 INT64_MAX: Final = (1 << 63) - 1
 
 #: Largest size of a string, in bytes. It cannot be an option, because all nodes must use the same limit.
-MAX_STRING: Final = 512 * 1024 * 1024
+MAX_STRING_BYTES: Final = 512 * 1024 * 1024
 
 _SET_HEAD: Final = struct.Struct("<BBBI")
 _TIMED_HEAD: Final = struct.Struct("<BBBq")

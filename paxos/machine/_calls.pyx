@@ -32,9 +32,9 @@ cdef dict answering = {}
 ANSWERING = answering
 
 cdef enum:
-    CACHED = 1024               # plans
-    LONGEST_HEAD = 0x10000      # bytes
-    LONGEST_CACHED = 0x800      # bytes of a head
+    CACHED_PLANS = 1024         # plans
+    LONGEST_HEAD_BYTES = 0x10000
+    LONGEST_CACHED_BYTES = 0x800  # bytes of a head
 
 
 # A query lives as long as its read. Objects from the free list do not trigger the garbage collector, which would
@@ -150,14 +150,14 @@ cdef class Decoder:
         cdef const char *start = call
         if plan is not None and len(call) >= len(plan.head) and memcmp(start, <const char *>plan.head, len(plan.head)) == 0:
             return plan
-        cdef const char *end = <const char *>memchr(start, ord(")"), min(len(call), <Py_ssize_t>LONGEST_HEAD))
+        cdef const char *end = <const char *>memchr(start, ord(")"), min(len(call), <Py_ssize_t>LONGEST_HEAD_BYTES))
         head = PyBytes_FromStringAndSize(start, 0 if end == NULL else end + 1 - start)
         plan = self.plans.get(head)
         if plan is None:
-            if len(self.plans) >= CACHED:
+            if len(self.plans) >= CACHED_PLANS:
                 self.plans.clear()
             plan = <CallPlan?>self.new_plan(head)
-            if len(head) <= LONGEST_CACHED:
+            if len(head) <= LONGEST_CACHED_BYTES:
                 self.plans[head] = plan
         self.last = plan
         return plan

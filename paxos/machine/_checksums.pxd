@@ -2,7 +2,7 @@
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 cdef enum:
-    HISTORY = 32
+    HISTORY_INSTANCES = 32
 
 # The stub _checksums.pyi explains the class.
 cdef class Tally:
@@ -12,8 +12,8 @@ cdef class Tally:
     cdef public int64_t stop_at
     cdef readonly bint enabled
     cdef uint64_t noted             # the number of entries written to the ring buffer below
-    cdef uint64_t instances[HISTORY]
-    cdef uint32_t totals[HISTORY]   # the running total after each entry of `instances`
+    cdef uint64_t instances[HISTORY_INSTANCES]
+    cdef uint32_t totals[HISTORY_INSTANCES]  # the running total after each entry of `instances`
 
     cpdef int add(self, uint64_t instance, uint32_t machine, list results, bint typed, uint64_t event=*) except -1
 

@@ -4,7 +4,7 @@ from typing_extensions import disjoint_base
 
 __test__: dict[str, str]
 #: The number of past totals that a tally remembers: one for each recent instance with results.
-REMEMBERED: int
+REMEMBERED_INSTANCES: int
 
 def checksum_of(value: object) -> int:
     """Returns a checksum of 32 bits.

@@ -36,9 +36,9 @@ cdef enum:
     DICT = 14
 
 cdef enum:
-    ITEMS = 4096                    # the most items to hash in one result, because a result may be the whole state
-    DEEPEST = 32
-    SHORT_FORM = 0xC1               # marks a typed result whose next four bytes are its checksum
+    MOST_ITEMS = 4096               # the most items to hash in one result, because a result may be the whole state
+    MOST_LEVELS = 32
+    SHORT_FORM_CODE = 0xC1          # marks a typed result whose next four bytes are its checksum
     SHORT_BYTES = 5
 
 
@@ -128,7 +128,7 @@ cdef uint64_t _of_container(object value, Py_ssize_t items, int depth) except? 0
     cdef uint64_t kind = SEQUENCE if base is list or base is tuple else DICT if base is dict else SET
     cdef Py_ssize_t count = base.__len__(value)     # a subclass may override __len__
     cdef uint64_t state = _pair(kind, count), unordered = 0
-    if count == 0 or count > items or depth == DEEPEST:
+    if count == 0 or count > items or depth == MOST_LEVELS:
         return state
     items = (items - count) // count
     if kind == SEQUENCE:
@@ -143,7 +143,7 @@ cdef uint64_t _of_container(object value, Py_ssize_t items, int depth) except? 0
     return _mix(state, unordered)
 
 
-REMEMBERED = <int>HISTORY
+REMEMBERED_INSTANCES = <int>HISTORY_INSTANCES
 
 
 def checksum_of(value):
@@ -166,14 +166,14 @@ cdef class Tally:
         cdef uint64_t state = _mix(_mix(1, event if event else instance), machine)
         for result in results:
             if (typed and type(result) is bytes and PyBytes_GET_SIZE(result) > SHORT_BYTES
-                    and <uint8_t>PyBytes_AS_STRING(result)[0] == SHORT_FORM):
+                    and <uint8_t>PyBytes_AS_STRING(result)[0] == SHORT_FORM_CODE):
                 state = _mix(state, _of_bytes(BYTES, PyBytes_AS_STRING(result), SHORT_BYTES))
             else:
-                state = _mix(state, _of(result, ITEMS, 0))
+                state = _mix(state, _of(result, MOST_ITEMS, 0))
         self.total += _fold(state)  # a sum, because nodes may call the state machines of an instance in another order
-        if self.noted == 0 or self.instances[self.noted % HISTORY] != instance:
+        if self.noted == 0 or self.instances[self.noted % HISTORY_INSTANCES] != instance:
             self.noted += 1
-        self.instances[self.noted % HISTORY], self.totals[self.noted % HISTORY] = instance, self.total
+        self.instances[self.noted % HISTORY_INSTANCES], self.totals[self.noted % HISTORY_INSTANCES] = instance, self.total
         return 0
 
     def forget_totals(self):
@@ -181,7 +181,7 @@ cdef class Tally:
 
     def total_before(self, uint64_t end):
         cdef uint64_t back
-        for back in range(min(self.noted, <uint64_t>HISTORY) if self.known else 0):
-            if self.instances[(self.noted - back) % HISTORY] < end:
-                return self.totals[(self.noted - back) % HISTORY]
+        for back in range(min(self.noted, <uint64_t>HISTORY_INSTANCES) if self.known else 0):
+            if self.instances[(self.noted - back) % HISTORY_INSTANCES] < end:
+                return self.totals[(self.noted - back) % HISTORY_INSTANCES]
         return None

@@ -19,8 +19,8 @@ from paxos.machine.declarations import ClassRules, own_events, rules_of, subclas
 from paxos.machine.statemachine import StateMachine
 
 #: The maximum sizes, in bytes, of an event's value and of its topic.
-LARGEST_EVENT: Final = 256 << 10
-LONGEST_TOPIC: Final = 8 << 10
+LARGEST_EVENT_BYTES: Final = 256 << 10
+LONGEST_TOPIC_BYTES: Final = 8 << 10
 
 #: ``record(topic, data)`` adds an event to the log of a group. Empty data stands for an event that was refused.
 Record: TypeAlias = Callable[[bytes, bytes], None]
@@ -49,8 +49,8 @@ def encoded(rules: ClassRules, topic: object, event: object) -> tuple[bytes, byt
     if not isinstance(topic, str):
         raise Unfit(f"has the topic {brief(topic)}, which is not a str")
     name = topic_bytes(topic)
-    if len(name) > LONGEST_TOPIC:
-        raise Unfit(f"has the topic {brief(topic)} of {len(name):,} bytes, but the limit is {LONGEST_TOPIC:,}")
+    if len(name) > LONGEST_TOPIC_BYTES:
+        raise Unfit(f"has the topic {brief(topic)} of {len(name):,} bytes, but the limit is {LONGEST_TOPIC_BYTES:,}")
     if type(event) not in rules.events:
         kinds = *own_events(rules.owner), type(event)  # a base, such as a recipe, may have classes that are not public
         wanted = " | ".join(["None" if each is type(None) else each.__name__ for each in kinds])
@@ -61,9 +61,10 @@ def encoded(rules: ClassRules, topic: object, event: object) -> tuple[bytes, byt
         data = rules.results.encode_result(event, True)
     except Unstorable as error:
         raise Unfit(f"cannot be stored: event{path_to(error.value, event)} {error}") from None
-    if len(data) > LARGEST_EVENT:
+    if len(data) > LARGEST_EVENT_BYTES:
         raise Unfit(
-            f"has {len(data):,} bytes, but the limit is {LARGEST_EVENT:,}. Emit a key, and let the subscribers read the rest"
+            f"has {len(data):,} bytes, but the limit is {LARGEST_EVENT_BYTES:,}. Emit a key, and let the subscribers "
+            "read the rest"
         )
     return name, data
 

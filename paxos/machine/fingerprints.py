@@ -13,15 +13,15 @@ import msgspec
 
 from paxos.machine._fingerprints import digests
 from paxos.machine.codec.caching import cached
-from paxos.machine.codec.call_codec import LONGEST_NAME
+from paxos.machine.codec.call_codec import MAX_NAME_CHARS
 from paxos.machine.codec.class_codec import ClassCodec, read_layout
 from paxos.machine.codec.classes import FIELDS_SET, describe, type_name
 from paxos.machine.codec.errors import Malformed, Unknown
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.declarations import rules_of
 
-_CACHED: Final = 256  # entries in each cache (call heads, layouts)
-_LONGEST_CACHED: Final = 1 << 14  # bytes; a longer head or layout is not cached
+_CACHED_ENTRIES: Final = 256  # entries in each cache (call heads, layouts)
+_LONGEST_CACHED_BYTES: Final = 1 << 14  # a longer head or layout is not cached
 _label: Final = msgspec.msgpack.encode
 
 #: The key of a call, and its value as it was before ``validate``.
@@ -34,14 +34,14 @@ class _Forms:
 
     def __init__(self, codec: ClassCodec) -> None:
         self._codec = codec
-        self._known_head = lru_cache(_CACHED)(self._head)
-        self._known_layout = lru_cache(_CACHED)(self._layout)
+        self._known_head = lru_cache(_CACHED_ENTRIES)(self._head)
+        self._known_layout = lru_cache(_CACHED_ENTRIES)(self._layout)
 
     def head_of(self, head: bytes) -> tuple[bytes, _Labels]:
-        return (self._known_head if len(head) <= _LONGEST_CACHED else self._head)(head)
+        return (self._known_head if len(head) <= _LONGEST_CACHED_BYTES else self._head)(head)
 
     def layout_of(self, text: bytes) -> tuple[bytes, int | None, _Labels]:
-        return (self._known_layout if len(text) <= _LONGEST_CACHED else self._layout)(text)
+        return (self._known_layout if len(text) <= _LONGEST_CACHED_BYTES else self._layout)(text)
 
     @staticmethod
     def _head(head: bytes) -> tuple[bytes, _Labels]:
@@ -53,7 +53,7 @@ class _Forms:
             name, fields, names, _ = read_layout(text)
         except (msgspec.DecodeError, UnicodeError) as error:
             raise Malformed(f"a layout is not valid: {error}") from error
-        if any(len(each) > LONGEST_NAME for each in (name, *fields, *(names or ()))):  # refused calls come here, too
+        if any(len(each) > MAX_NAME_CHARS for each in (name, *fields, *(names or ()))):  # refused calls come here, too
             raise Malformed("a name is too long")
         # Ignore pydantic's set of given fields: a retry may pass a field that the first call left at its default.
         labels = tuple(None if each == FIELDS_SET else _label(each) for each in (fields if names is None else names))

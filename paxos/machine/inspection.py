@@ -13,7 +13,7 @@ from paxos.errors import ConfigError
 Span = tuple[int, int]
 UNVERSIONED: Final[Span] = 1, 1
 #: The end of a span that has no highest version.
-NEWEST: Final = 0xFFFF_FFFF
+NEWEST_VERSION: Final = 0xFFFF_FFFF
 
 
 def span_text(span: Span) -> str:

@@ -26,14 +26,14 @@ from paxos.machine.tables.table import SortedMapping
 
 _VALUE, _RAISED, _REFUSED, _UNSENDABLE, _EVENT_REFUSED, _FAILED = b"v", b"e", b"r", b"u", b"n", b"f"
 _UNDONE: Final = b"t"  # replaces _FAILED in a transactional class
-_HEAD: Final = 6  # bytes
-_GROUPS: Final = 8  # levels of exception groups
-_LARGEST_ERROR: Final = 1 << 20  # bytes; the exception of a query may have the whole state in it
-_LARGEST_FAILURE: Final = 4000  # bytes; small, because the outcome is stored for retries of the call
+_HEAD_BYTES: Final = 6
+_GROUP_LEVELS: Final = 8  # levels of exception groups
+_LARGEST_ERROR_BYTES: Final = 1 << 20  # the exception of a query may have the whole state in it
+_LARGEST_FAILURE_BYTES: Final = 4000  # small, because the outcome is stored for retries of the call
 _MAIN: Final = "__main__", "__mp_main__"
 _BUILT_IN: Final = {name: kind for name, kind in vars(builtins).items() if name.endswith("Error")}
 _ITERATOR: Final = b"i"
-_MOST_YIELDED: Final = 10_000_000  # items; a generator may be infinite
+_MOST_ITEMS: Final = 10_000_000  # items; a generator may be infinite
 #: Results that are views of other data, by their letter: the class, what the node sends, and how the caller rebuilds the view.
 _VIEWS: Final[dict[bytes, tuple[type, Callable[[Any], object], Callable[[Any], object]]]] = {
     b"k": (KeysView, list, lambda keys: dict.fromkeys(hashable(keys)).keys()),
@@ -50,12 +50,12 @@ def _outcome(letter: bytes, counted: str, rest: bytes) -> bytes:
 
 def compared(outcome: Any) -> Any:
     """Returns the part of an outcome that is the same on all correct nodes. Messages and the order of sets may differ."""
-    return outcome[: _HEAD - 1] if outcome[:1] == SUMMED else outcome
+    return outcome[: _HEAD_BYTES - 1] if outcome[:1] == SUMMED else outcome
 
 
 def is_exception(outcome: bytes) -> bool:
     """Whether a command has raised an exception, declared or not."""
-    return outcome[:1] == SUMMED and outcome[_HEAD - 1 : _HEAD] in (_RAISED, _FAILED, _UNDONE)
+    return outcome[:1] == SUMMED and outcome[_HEAD_BYTES - 1 : _HEAD_BYTES] in (_RAISED, _FAILED, _UNDONE)
 
 
 def refused(why: str) -> bytes:
@@ -79,8 +79,8 @@ def of_command(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
 def of_transaction(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
     """Like :func:`of_command`, but raises TypeError for a result that cannot be sent. It runs before the transaction commits."""
     outcome = of_command(result, error, codec)
-    if outcome[_HEAD - 1 : _HEAD] == _UNSENDABLE:
-        raise TypeError(outcome[_HEAD:].decode()) from None
+    if outcome[_HEAD_BYTES - 1 : _HEAD_BYTES] == _UNSENDABLE:
+        raise TypeError(outcome[_HEAD_BYTES:].decode()) from None
     return outcome
 
 
@@ -88,9 +88,9 @@ def of_query(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
     """Like :func:`of_command`, but also exhausts an iterator now, before the state can change."""
     if not isinstance(result, Iterator):
         return of_command(result, error, codec)
-    items = list(itertools.islice(result, _MOST_YIELDED + 1))
-    if len(items) > _MOST_YIELDED:
-        return _unsendable(None, Unstorable(None, f"yields more than {_MOST_YIELDED:,} items. Return a part of them"))
+    items = list(itertools.islice(result, _MOST_ITEMS + 1))
+    if len(items) > _MOST_ITEMS:
+        return _unsendable(None, Unstorable(None, f"yields more than {_MOST_ITEMS:,} items. Return a part of them"))
     return _of_content(_ITERATOR, items, codec)
 
 
@@ -99,7 +99,7 @@ def _of_content(letter: bytes, content: object, codec: ClassCodec) -> bytes:
         data = codec.encode_result(content, True)
     except Unstorable as error:
         return _unsendable(content, error)
-    return _outcome(letter, compared(data).hex(), data[_HEAD:] if data[:1] == SUMMED else data)
+    return _outcome(letter, compared(data).hex(), data[_HEAD_BYTES:] if data[:1] == SUMMED else data)
 
 
 def _unsendable(result: object, error: Unstorable) -> bytes:
@@ -109,18 +109,18 @@ def _unsendable(result: object, error: Unstorable) -> bytes:
 def raised(error: BaseException, codec: ClassCodec, declared: bool = True, undone: bool = False) -> bytes:
     """Returns the outcome of a command that has raised an exception. Nodes compare only the class."""
     if not declared:
-        return _bounded(_UNDONE if undone else _FAILED, error, codec, _LARGEST_FAILURE, 300)
-    return _outcome(_RAISED, type_name(type(error)), codec.encode_result(_parts(error, codec, _GROUPS), False))
+        return _bounded(_UNDONE if undone else _FAILED, error, codec, _LARGEST_FAILURE_BYTES, 300)
+    return _outcome(_RAISED, type_name(type(error)), codec.encode_result(_parts(error, codec, _GROUP_LEVELS), False))
 
 
 def raised_by_query(error: BaseException, codec: ClassCodec) -> bytes:
     """Like :func:`raised`, for the query of a client."""
-    return _bounded(_RAISED, error, codec, _LARGEST_ERROR, 1000)
+    return _bounded(_RAISED, error, codec, _LARGEST_ERROR_BYTES, 1000)
 
 
 def _bounded(letter: bytes, error: BaseException, codec: ClassCodec, largest: int, characters: int) -> bytes:
     """Cuts an exception of more than ``largest`` bytes down to its classes and the first ``characters`` of its text."""
-    parts = _parts(error, codec, _GROUPS)
+    parts = _parts(error, codec, _GROUP_LEVELS)
     data = codec.encode_result(parts, False)
     if len(data) > largest:
         text = error_text(error)[:characters]
@@ -197,7 +197,7 @@ def decoded(
 def of_event(data: bytes, codecs: Sequence[ClassCodec]) -> Any:
     """Returns the value of an event, which is encoded like a result. Raises VersionRefused or TypeError."""
     try:
-        return _value(data, _HEAD if data[:1] == SUMMED else 0, codecs, "the event")
+        return _value(data, _HEAD_BYTES if data[:1] == SUMMED else 0, codecs, "the event")
     except _NoResult as why:
         raise why.for_reader(str(why)) from None
 
@@ -207,11 +207,11 @@ def _decoded(
 ) -> Any:
     if data[:1] != SUMMED:
         return _value(data, 0, codecs)
-    letter = data[_HEAD - 1 : _HEAD]
+    letter = data[_HEAD_BYTES - 1 : _HEAD_BYTES]
     if letter == _VALUE:
-        return _value(data, _HEAD, codecs)
+        return _value(data, _HEAD_BYTES, codecs)
     if letter == _ITERATOR or letter in _VIEWS:
-        items = _value(data, _HEAD, codecs)
+        items = _value(data, _HEAD_BYTES, codecs)
         try:
             if type(items) is not (dict if letter in b"md" else list):  # a forged range could fill the memory
                 raise TypeError(f"its items are a {type(items).__name__}")
@@ -219,11 +219,11 @@ def _decoded(
         except Exception as error:
             raise _NoResult(f"this process cannot read its result: {error}") from error
     if is_exception(data):
-        parts = _value(data, _HEAD, codecs)
-        if not _are_parts(parts, _GROUPS, set()):
+        parts = _value(data, _HEAD_BYTES, codecs)
+        if not _are_parts(parts, _GROUP_LEVELS, set()):
             raise _NoResult("this process cannot read its exception")
         raise _exception(parts, codecs, declared) if letter == _RAISED else _failure(parts, what, codecs, letter)
-    text = data[_HEAD:].decode("utf-8", "replace")
+    text = data[_HEAD_BYTES:].decode("utf-8", "replace")
     if letter == _REFUSED:
         raise VersionRefused(f"{what} {text}")
     if letter == _EVENT_REFUSED:

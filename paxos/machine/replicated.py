@@ -38,7 +38,7 @@ from paxos.machine.deploy.old_state import fill
 from paxos.machine.deploy.route import check_conversion, route
 from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, Schema, conversions_in, schema_of
 from paxos.machine.deploy.steps import CONVERT, REVERSE, Steps
-from paxos.machine.events import LONGEST_TOPIC, Record, Unfit, encoded, event_value, topic_bytes
+from paxos.machine.events import LONGEST_TOPIC_BYTES, Record, Unfit, encoded, event_value, topic_bytes
 from paxos.machine.failed_calls import REPORTS
 from paxos.machine.hooks import check_attributes, check_hooks
 from paxos.machine.inspection import of_library
@@ -63,7 +63,7 @@ T = TypeVar("T")
 
 _FORMAT: Final = 3  # of the snapshots
 _HEAD: Final = struct.Struct("<I")  # the format
-_SMALL_REST: Final = 1 << 19  # bytes that an in-place move may copy; more would stall writes
+_MAX_COPY_BYTES: Final = 1 << 19  # bytes that an in-place move may copy; more would stall writes
 
 
 class Replicated(StateMachine):
@@ -492,7 +492,7 @@ def _beginning(topic: object) -> bytes:
     """Returns the beginning of an invalid topic, cut to the longest prefix that a subscriber can have."""
     if not isinstance(topic, str):
         return b""
-    return topic_bytes(topic[:LONGEST_TOPIC])
+    return topic_bytes(topic[:LONGEST_TOPIC_BYTES])
 
 
 def _not_in_command(machine: Replicated, event: object) -> TypeError:
@@ -623,7 +623,7 @@ def moves_in_place(root: StateMachine, kind: type) -> bool:
     """Checks, without side effects, whether ``kind`` can adopt the state with little copying and the same ``after_restore``."""
     try:
         machine = new_object(root, kind)
-        return _plan(root, machine, _SMALL_REST) is not None and _rebuilding(machine) == _rebuilding(serving(root))
+        return _plan(root, machine, _MAX_COPY_BYTES) is not None and _rebuilding(machine) == _rebuilding(serving(root))
     except Exception:
         return False  # the trial conversion will report this error in the user's code
 

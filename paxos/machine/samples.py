@@ -33,21 +33,21 @@ from paxos.machine.replicated import Replicated, checksum_of_tables, serving, st
 from paxos.machine.statemachine import StateMachine, has_marks
 
 #: The maximum size, in bytes, of the description of a sample.
-LARGEST: Final = 64 << 10
+LARGEST_BYTES: Final = 64 << 10
 
 # Work is counted in the steps of a ChecksumWalk.
-_SAMPLE: Final = 1 << 15  # the budget for a sample when it is chosen
-_LIMIT: Final = 3 * _SAMPLE  # higher: choose() wastes steps on failed attempts, and the state may grow before take()
-_PART, _NAME, _ITEM = 128, 48, 12  # the Python overhead of a _Part, of an attribute or key, and of an index
-_SMALL: Final = 512  # a value that costs no more than this is hardly worth splitting
-_LARGEST_KEY: Final = 128  # a Checksum with more steps could exceed its depth limit
-_ROOM: Final = 16 << 10  # bytes of a sample, roughly; the state machines of a group share LARGEST
-_LONGEST_KEY: Final = 512  # bytes
-_DEEPEST: Final = 64  # levels of parts
-_LARGEST_INT: Final = 1 << 22  # bytes; Python reads all of an integer to return a piece of it
+_SAMPLE_STEPS: Final = 1 << 15  # the budget for a sample when it is chosen
+_MOST_STEPS: Final = 3 * _SAMPLE_STEPS  # choose() wastes steps on failures, and the state may grow before take()
+_PART_STEPS, _NAME_STEPS, _ITEM_STEPS = 128, 48, 12  # the overhead of a _Part, of an attribute or key, and of an index
+_SMALL_STEPS: Final = 512  # a value that costs no more than this is hardly worth splitting
+_LARGEST_KEY_STEPS: Final = 128  # a Checksum with more steps could exceed its depth limit
+_ROOM_BYTES: Final = 16 << 10  # bytes of a sample, roughly; the state machines of a group share LARGEST_BYTES
+_MAX_KEY_BYTES: Final = 512
+_MOST_LEVELS: Final = 64  # levels of parts
+_LARGEST_INT_BYTES: Final = 1 << 22  # Python reads all of an integer to return a piece of it
 #: Indexing these containers is slow, so limit an index's distance from the start (dict) or from either end (the others).
 _REACH: Final = {dict: 1 << 20, OrderedDict: 1 << 12, deque: 1 << 19}
-_ORDER_REACH: Final = 1 << 17  # replaces _REACH when a dict is sampled by index to check its order
+_ORDER_REACH_ITEMS: Final = 1 << 17  # replaces _REACH when a dict is sampled by index to check its order
 #: The items of these classes have no parts. Each number says how many items cost one step.
 _FLAT: Final = {str: 32, bytes: 128, bytearray: 32, array.array: 16, int: 16}
 _MISSING: Final = object()
@@ -71,7 +71,7 @@ _decode: Final = msgspec.msgpack.Decoder(_Part).decode
 
 
 def choose(machine: StateMachine, seed: int) -> bytes | None:
-    """Returns at most ``LARGEST`` bytes that describe a sample, or None if this state machine has no comparable state.
+    """Returns at most ``LARGEST_BYTES`` that describe a sample, or None if this state machine has no comparable state.
 
     Empty bytes mean the whole state. A different ``seed`` should give a different sample. Call this between two instances. Only
     one node chooses, so the answer need not be deterministic.
@@ -81,7 +81,7 @@ def choose(machine: StateMachine, seed: int) -> bytes | None:
         return b""
     if not _is_in_attributes(root):
         return None
-    part, _ = _Chooser(root, seed).part(root, _SAMPLE, 0)
+    part, _ = _Chooser(root, seed).part(root, _SAMPLE_STEPS, 0)
     return b"" if part is None else msgspec.msgpack.encode(part)
 
 
@@ -98,8 +98,8 @@ def take(machine: StateMachine, chosen: bytes) -> int | None:
         return rows ^ checksum_of(root.digest())  # type: ignore[attr-defined]
     if not _is_in_attributes(root):
         return None
-    if len(chosen) > LARGEST:
-        raise ValueError(f"a sample has {len(chosen)} bytes; the limit is {LARGEST}")
+    if len(chosen) > LARGEST_BYTES:
+        raise ValueError(f"a sample has {len(chosen)} bytes; the limit is {LARGEST_BYTES}")
     try:
         return rows ^ _Taker(root).checksum(root, _decode(chosen) if chosen else None, 0) & 0xFFFFFFFF
     except (TooLarge, Malformed, MissingResource):
@@ -114,7 +114,9 @@ def has_samples(machine: StateMachine) -> bool:
 def is_small(machine: StateMachine) -> bool:
     """Whether the library writes the snapshots of a state machine, and its state is no larger than a sample."""
     root = serving(machine)
-    return _is_in_attributes(root) and ChecksumWalk(root, _SAMPLE, exact=True).cost(root, _SAMPLE) is not None
+    return (
+        _is_in_attributes(root) and ChecksumWalk(root, _SAMPLE_STEPS, exact=True).cost(root, _SAMPLE_STEPS) is not None
+    )
 
 
 def _has_own_digest(root: StateMachine) -> bool:
@@ -174,15 +176,15 @@ class _Taker:
     def __init__(self, root: StateMachine) -> None:
         self._root = root
         self._codec = state_in(root).codec
-        self._walk = ChecksumWalk(root, _LIMIT, exact=False)
+        self._walk = ChecksumWalk(root, _MOST_STEPS, exact=False)
 
     def checksum(self, value: Any, part: _Part | None, depth: int) -> int:
         walk = self._walk
         if part is None:
             return walk.whole(value)
-        if depth > _DEEPEST:
-            raise ValueError(f"a sample has more than {_DEEPEST} levels")
-        walk.spend(_PART)
+        if depth > _MOST_LEVELS:
+            raise ValueError(f"a sample has more than {_MOST_LEVELS} levels")
+        walk.spend(_PART_STEPS)
         base = base_of(value)
         if base is None:
             return walk.whole(type(value))
@@ -191,22 +193,22 @@ class _Taker:
         total = walk.joined(0 if value is self._root else walk.whole(type(value)), _length(value, base))
         slots, own, skipped = attribute_tables(value)
         for name, inner in part.attributes.items():
-            walk.spend(_ITEM)
+            walk.spend(_ITEM_STEPS)
             found = slots.get(name, _MISSING if name in skipped else own.get(name, _MISSING))
             total = walk.joined(total, 0 if found is _MISSING else self.checksum(found, inner, depth + 1))
         for key, inner in part.keys.items() if issubclass(base, dict) else ():
             total = walk.joined(total, self._entry(value, key, inner, depth + 1))
         for number, item in enumerate(_items(walk, value, base, part.start, part.count)):
-            walk.spend(_ITEM // 2)
+            walk.spend(_ITEM_STEPS // 2)
             total = walk.joined(total, self.checksum(item, part.items.get(number), depth + 1))
         walk.leave()
         return total
 
     def _entry(self, mapping: dict[Any, Any], name: bytes, part: _Part | None, depth: int) -> int:
         walk = self._walk
-        walk.spend(_ITEM + len(name) // 4)
-        if len(name) > _LONGEST_KEY:
-            raise ValueError(f"a key in a sample has {len(name)} bytes; the limit is {_LONGEST_KEY}")
+        walk.spend(_ITEM_STEPS + len(name) // 4)
+        if len(name) > _MAX_KEY_BYTES:
+            raise ValueError(f"a key in a sample has {len(name)} bytes; the limit is {_MAX_KEY_BYTES}")
         key = self._codec.decode_result(name)
         if type(key) not in (str, int, bytes):
             walk.spend(_key_steps(self._codec, key))
@@ -223,17 +225,17 @@ class _Taker:
 
 def _key_steps(codec: ClassCodec, key: object) -> int:
     """Returns the steps for making and hashing a key. Raises TooLarge or Unstorable if hashing might not end."""
-    checksum = Checksum(_LARGEST_KEY)
+    checksum = Checksum(_LARGEST_KEY_STEPS)
     checksum.add(key)
     if checksum.left <= 0:  # with shared references, a few bytes can expand to a billion tuples
         raise TooLarge
     codec.encode_arguments(b"", (key,), None)  # refuses cycles
-    return 8 * (_LARGEST_KEY - checksum.left)
+    return 8 * (_LARGEST_KEY_STEPS - checksum.left)
 
 
 def _allowance(steps: int, share: int, items: int) -> int:
     """Returns the budget for the next of ``items`` remaining items: ``share``, or more if few items remain."""
-    return max(min(share, steps), steps // items, _PART)
+    return max(min(share, steps), steps // items, _PART_STEPS)
 
 
 class _Chooser:
@@ -241,9 +243,9 @@ class _Chooser:
 
     def __init__(self, root: StateMachine, seed: int) -> None:
         self._codec = state_in(root).codec
-        self._walk = ChecksumWalk(root, _LIMIT, exact=False)
+        self._walk = ChecksumWalk(root, _MOST_STEPS, exact=False)
         self._random = random.Random(seed)
-        self._room = _ROOM
+        self._room = _ROOM_BYTES
         #: A divided budget runs out after a few levels. So some samples spend it all on the first large value at each level.
         self._dives = self._random.randrange(4) == 0
 
@@ -254,24 +256,24 @@ class _Chooser:
     def part(self, value: Any, steps: int, depth: int) -> tuple[_Part | None, int]:
         walk = self._walk
         # Try to hash the value whole, but cap the attempt: if it fails, the deeper levels still need steps.
-        attempt = _SMALL if self._dives and depth else max(walk.left // 3, _SMALL // 8)
+        attempt = _SMALL_STEPS if self._dives and depth else max(walk.left // 3, _SMALL_STEPS // 8)
         if (cost := walk.cost(value, min(steps, attempt))) is not None:
             return None, cost
-        part, cost, base = _Part(), _PART, base_of(value)
-        walk.left -= _PART
+        part, cost, base = _Part(), _PART_STEPS, base_of(value)
+        walk.left -= _PART_STEPS
         self._room -= 8
-        if base is None or depth == _DEEPEST or steps <= _PART or not self._goes_on or not walk.enter(value):
+        if base is None or depth == _MOST_LEVELS or steps <= _PART_STEPS or not self._goes_on or not walk.enter(value):
             return part, cost
         has_items = base is defaultdict or _length(value, base) > 0
         cost += self._attributes(value, part, (steps - cost) // (2 if has_items else 1), depth + 1)
         if has_items and self._goes_on:
             # Usually many items get a few steps each. Sometimes a few items get many steps, to cover large items sooner.
-            share = steps if self._dives else max(_SMALL, steps >> self._random.randrange(8))
+            share = steps if self._dives else max(_SMALL_STEPS, steps >> self._random.randrange(8))
             # Sometimes sample a dict by index: only that checks the order, and reaches the keys that `_name` cannot encode.
             by_keys = base is defaultdict or (issubclass(base, dict) and self._random.randrange(8) > 0)
             used = self._keys(value, part, steps - cost, share, depth + 1) if by_keys else 0
             if not part.keys and base is not defaultdict:
-                reach = _ORDER_REACH if base is dict and not by_keys else _REACH.get(base)
+                reach = _ORDER_REACH_ITEMS if base is dict and not by_keys else _REACH.get(base)
                 used = self._indexes(value, reach, part, steps - cost, share, depth + 1)
             cost += used
         walk.leave()
@@ -279,27 +281,27 @@ class _Chooser:
 
     def _attributes(self, value: object, part: _Part, steps: int, depth: int) -> int:
         slots, own, skipped = attribute_tables(value)
-        found = [*slots.items(), *self._neighbours(own, 1 + steps // _NAME)]
+        found = [*slots.items(), *self._neighbours(own, 1 + steps // _NAME_STEPS)]
         self._random.shuffle(found)
         cost, large = 0, []
         for name, each in found:
             if cost >= steps or not self._goes_on:
                 break
-            if type(name) is not str or name in skipped or len(name) > _LONGEST_KEY or not name.isprintable():
+            if type(name) is not str or name in skipped or len(name) > _MAX_KEY_BYTES or not name.isprintable():
                 continue
             self._room -= len(name.encode()) + 4
-            self._walk.left -= _NAME
-            used = self._walk.cost(each, min(_SMALL, steps // 4))
+            self._walk.left -= _NAME_STEPS
+            used = self._walk.cost(each, min(_SMALL_STEPS, steps // 4))
             part.attributes[name] = None if used is not None else _Part()
-            cost += _ITEM + (_PART if used is None else used)
+            cost += _ITEM_STEPS + (_PART_STEPS if used is None else used)
             if used is None:
                 large.append((name, each))
         for number, (name, each) in enumerate(large):
             if cost >= steps or not self._goes_on:
                 break
             sharers = 1 if self._dives else min(len(large) - number, 4)
-            part.attributes[name], used = self.part(each, _PART + (steps - cost) // sharers, depth)
-            cost += used - _PART
+            part.attributes[name], used = self.part(each, _PART_STEPS + (steps - cost) // sharers, depth)
+            cost += used - _PART_STEPS
         return cost
 
     def _neighbours(self, mapping: dict[Any, Any], count: int) -> list[tuple[Any, Any]]:
@@ -307,7 +309,7 @@ class _Chooser:
         walk, length = self._walk, dict.__len__(mapping)
         count, left = min(count, length), walk.left
         found: list[Any] = []
-        walk.left = _LIMIT
+        walk.left = _MOST_STEPS
         if length > 1 << 16:
             # Python hides where a dict's entry array ends, so guess: it has at least `length` slots, of at least 20 bytes each.
             end = dict.__sizeof__(mapping) // 20
@@ -320,11 +322,11 @@ class _Chooser:
             found = walk.entries_from(mapping, 0, self._random.randrange(length), count)
         found += walk.entries_from(mapping, 0, 0, count - len(found) // 2)
         # Skipping many deleted entries is slow. It may use up the budget, but some steps remain to sample this dict.
-        walk.left = max(left - (_LIMIT - walk.left), min(left, _SAMPLE) if left > _SAMPLE else 0)
+        walk.left = max(left - (_MOST_STEPS - walk.left), min(left, _SAMPLE_STEPS) if left > _SAMPLE_STEPS else 0)
         return list(zip(found[::2], found[1::2], strict=True))
 
     def _keys(self, mapping: dict[Any, Any], part: _Part, steps: int, share: int, depth: int) -> int:
-        cost, entries = 0, self._neighbours(mapping, 1 + steps // _NAME)
+        cost, entries = 0, self._neighbours(mapping, 1 + steps // _NAME_STEPS)
         for number, (key, each) in enumerate(entries):
             if cost >= steps or not self._goes_on:
                 break
@@ -342,41 +344,41 @@ class _Chooser:
 
     def _name(self, mapping: dict[Any, Any], key: object) -> tuple[bytes | None, int]:
         """Returns the encoded key (None if nodes could not look it up), and its cost in steps."""
-        steps = _NAME
-        if self._walk.cost(key, _SMALL) is None:
+        steps = _NAME_STEPS
+        if self._walk.cost(key, _SMALL_STEPS) is None:
             return None, steps
         try:
             plain = type(key) in (str, int, bytes)
             steps += 0 if plain else 2 * _key_steps(self._codec, key)
             name = self._codec.encode_result(key, False)
             # A lookup with a decoded copy of the key would not find NaN, or an object that equals only itself.
-            if len(name) > _LONGEST_KEY or not (plain or dict.__contains__(mapping, self._codec.decode_result(name))):
+            if len(name) > _MAX_KEY_BYTES or not (plain or dict.__contains__(mapping, self._codec.decode_result(name))):
                 return None, steps
         except (Unstorable, Malformed, TooLarge):
-            return None, _SMALL
+            return None, _SMALL_STEPS
         return name, steps
 
     def _indexes(self, value: Any, reach: int | None, part: _Part, steps: int, share: int, depth: int) -> int:
         walk, base = self._walk, base_of(value)
         length = _length(value, base)
-        if steps <= 0 or (base is int and length > _LARGEST_INT):
+        if steps <= 0 or (base is int and length > _LARGEST_INT_BYTES):
             return 0
         if base in _FLAT:
             count = 1 + steps * _FLAT[base] // 2
         else:
-            count = 1 + min(steps, share * 64) // _ITEM // (2 if issubclass(base, dict) else 1)
+            count = 1 + min(steps, share * 64) // _ITEM_STEPS // (2 if issubclass(base, dict) else 1)
         start = self._random.randrange(length if base is deque else min(length, reach or length))
         if base is OrderedDict and self._random.randrange(2):
             start = length - 1 - start
         if base is deque and min(start, length - start) > _REACH[deque]:
             count = 1
         part.start, part.count = start, count
-        left, walk.left = walk.left, _LIMIT // 2
+        left, walk.left = walk.left, _MOST_STEPS // 2
         try:
             items = _items(walk, value, base, part.start, part.count)
         except TooLarge:
             items = []
-        fetching, cost, taken = _LIMIT // 2 - walk.left, 0, 0
+        fetching, cost, taken = _MOST_STEPS // 2 - walk.left, 0, 0
         walk.left = left
         if base in _FLAT and items:
             cost, taken = steps // 2, part.count
@@ -388,8 +390,8 @@ class _Chooser:
             inner, used = self.part(item, _allowance(steps - cost, share, len(items) - number), depth)
             if inner is not None:
                 part.items[number] = inner
-            walk.left -= _ITEM
-            cost, taken = cost + _ITEM + used, number // width + 1
+            walk.left -= _ITEM_STEPS
+            cost, taken = cost + _ITEM_STEPS + used, number // width + 1
         walk.left -= fetching
         part.count = taken
         return cost + fetching

@@ -34,7 +34,7 @@ from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMach
 from paxos.machine.tables.stored import tables_in
 
 _SIZE: Final = struct.Struct("<I")  # of a piece
-_LARGEST_PIECE: Final = 8 << 20  # bytes
+_LARGEST_PIECE_BYTES: Final = 8 << 20
 #: Attributes that abc, namedtuple and pydantic put into classes.
 _OF_LIBRARIES: Final = frozenset(
     {"_abc_impl", "_field_defaults", "model_config", "model_fields", "model_computed_fields"}
@@ -144,8 +144,8 @@ class StateSpec:
 def write_pieces(writer: SnapshotWriter, stream: Iterable[bytes]) -> None:
     """Writes a stream of bytes for :func:`next_piece`."""
     for data in stream:
-        for start in range(0, len(data), _LARGEST_PIECE):
-            piece = data[start : start + _LARGEST_PIECE]
+        for start in range(0, len(data), _LARGEST_PIECE_BYTES):
+            piece = data[start : start + _LARGEST_PIECE_BYTES]
             writer.write(_SIZE.pack(len(piece)))
             writer.write(piece)
     writer.write(_SIZE.pack(0))
@@ -154,8 +154,8 @@ def write_pieces(writer: SnapshotWriter, stream: Iterable[bytes]) -> None:
 def next_piece(reader: SnapshotReader, name: str) -> bytes:
     """Returns the next piece of the state of the class ``name``, or no bytes after the last one."""
     (size,) = _SIZE.unpack(read_exactly(reader, _SIZE.size, f"the values of {name}"))
-    if size > _LARGEST_PIECE:
-        raise ValueError(f"the checkpoint has a piece of {size} bytes; the limit is {_LARGEST_PIECE}")
+    if size > _LARGEST_PIECE_BYTES:
+        raise ValueError(f"the checkpoint has a piece of {size} bytes; the limit is {_LARGEST_PIECE_BYTES}")
     return read_exactly(reader, size, f"the values of {name}") if size else b""
 
 

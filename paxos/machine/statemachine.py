@@ -14,7 +14,7 @@ from paxos.machine.context import Context, context_of, read_without_node
 from paxos.machine.inspection import known_versions, of_library
 
 #: State machine ids from this number on are reserved for the library.
-RESERVED: Final = 0xFFFF_FF00
+FIRST_RESERVED_ID: Final = 0xFFFF_FF00
 
 
 class SnapshotWriter(Protocol):
@@ -468,9 +468,9 @@ def make_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
     makers = {0: factory} if callable(factory) else dict(factory)
     if not makers:
         raise ConfigError("state_machine= is an empty mapping; give a class, a factory, or {id: factory}")
-    if reserved := [id_ for id_ in makers if id_ >= RESERVED]:
+    if reserved := [id_ for id_ in makers if id_ >= FIRST_RESERVED_ID]:
         raise ConfigError(
-            f"state_machine= has the id {reserved[0]}; ids from {RESERVED} on belong to the library: use a smaller one"
+            f"state_machine= has the id {reserved[0]}; ids from {FIRST_RESERVED_ID} on belong to the library: use a smaller one"
         )
     machines = {id_: make() for id_, make in makers.items()}
     for id_, machine in machines.items():

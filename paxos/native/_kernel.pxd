@@ -34,7 +34,7 @@ cdef enum:
     READABLE = 1
     WRITABLE = 4
     BROKEN = 24                     # an error or a hang-up; always reported, even if not requested
-    WATCHED = 128                   # maximum number of descriptors in a Poller
+    MOST_DESCRIPTORS = 128          # maximum number of descriptors in a Poller
 
 cdef struct Ready:
     void *owner
@@ -44,15 +44,15 @@ cdef struct Poller:
     int epoll                       # -1 with the portable calls, which use the fields below
     Wake wake
     int count
-    int fds[WATCHED]
-    Ready wanted[WATCHED]
+    int fds[MOST_DESCRIPTORS]
+    Ready wanted[MOST_DESCRIPTORS]
 
 # Each signal of `wake` ends a wait once, with an event whose owner is NULL. Call poller_close even if this call fails.
 cdef int poller_open(Poller *p, const Wake *wake) noexcept nogil
 cdef int poller_add(Poller *p, int fd, unsigned int events, void *owner) noexcept nogil
 cdef int poller_change(Poller *p, int fd, unsigned int events, void *owner) noexcept nogil
 cdef void poller_remove(Poller *p, int fd) noexcept nogil   # does nothing if `fd` was not added
-# Returns the number of events. `ready` needs room for WATCHED of them.
+# Returns the number of events. `ready` needs room for MOST_DESCRIPTORS of them.
 cdef int poller_wait(Poller *p, Ready *ready, int timeout_ms) noexcept nogil
 cdef int poller_close(const Poller *p) noexcept nogil
 

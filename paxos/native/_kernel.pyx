@@ -151,7 +151,7 @@ cdef extern from * nogil:
 cdef enum:
     SECOND = 1000000000
     STATX_NLINK = 4
-    PARENT_EVERY = 10000            # microseconds between two checks of the parent process
+    PARENT_CHECK_MICROSECONDS = 10000  # microseconds between two checks of the parent process
 
 # Linux's struct statx, which older C libraries do not declare.
 cdef struct Statx:
@@ -304,7 +304,7 @@ cdef int poller_add(Poller *p, int fd, unsigned int events, void *owner) noexcep
     cdef epoll_event e
     if not portable:
         return px_epoll_add(p.epoll, fd, _event(&e, events, owner))
-    if p.count == WATCHED:
+    if p.count == MOST_DESCRIPTORS:
         return _fail(ENOSPC)
     p.fds[p.count], p.wanted[p.count] = fd, Ready(owner, events)
     p.count += 1
@@ -333,7 +333,7 @@ cdef void poller_remove(Poller *p, int fd) noexcept nogil:
 
 
 cdef int _poll(Poller *p, Ready *ready, int timeout_ms) noexcept nogil:
-    cdef pollfd fds[WATCHED]
+    cdef pollfd fds[MOST_DESCRIPTORS]
     cdef int i, n = 0
     for i in range(p.count):
         fds[i].fd, fds[i].events, fds[i].revents = p.fds[i], <short>p.wanted[i].events, 0
@@ -349,11 +349,11 @@ cdef int _poll(Poller *p, Ready *ready, int timeout_ms) noexcept nogil:
 
 
 cdef int poller_wait(Poller *p, Ready *ready, int timeout_ms) noexcept nogil:
-    cdef epoll_event events[WATCHED]
+    cdef epoll_event events[MOST_DESCRIPTORS]
     cdef int i, n
     if portable:
         return _poll(p, ready, timeout_ms)
-    n = px_epoll_wait(p.epoll, events, WATCHED, timeout_ms)
+    n = px_epoll_wait(p.epoll, events, MOST_DESCRIPTORS, timeout_ms)
     for i in range(n):
         ready[i] = Ready(events[i].data.ptr, events[i].events)
     return n
@@ -460,7 +460,7 @@ cdef void hide_from_forks(void *memory, size_t size) noexcept nogil:
 
 cdef void *_follow(void *parent) noexcept nogil:
     while getppid() == <ssize_t>parent:
-        usleep(PARENT_EVERY)
+        usleep(PARENT_CHECK_MICROSECONDS)
     _exit(1)
     return NULL
 

@@ -16,20 +16,20 @@ from paxos.logger import logger
 from paxos.native.network._engine import Engine
 from paxos.native.network.credentials import CertificateExpiry, Credentials, Sources
 
-_DAY: Final = 86_400
+_DAY_SECONDS: Final = 86_400
 #: Seconds between two reads of the files.
-PERIOD = 2.0
+READ_EVERY_SECONDS = 2.0
 
 
 def expires_soon(expiry: CertificateExpiry, now: float) -> bool:
     """Whether an alarm is due. Tools renew when a third of the lifetime is left, so by now the renewal has failed."""
-    return expiry.expires - now < min(30 * _DAY, (expiry.expires - expiry.issued) / 5)
+    return expiry.expires - now < min(30 * _DAY_SECONDS, (expiry.expires - expiry.issued) / 5)
 
 
 class Renewal(ABC):
     """The credentials that one port uses. Raises ConfigError if the initial credentials cannot be used.
 
-    :param node: the id of this node, or ``CLIENTS``.
+    :param node: the id of this node, or ``CLIENTS_ID``.
     :param who: what messages call the port's peers, such as "other nodes".
     """
 
@@ -94,7 +94,7 @@ class CertificateAlarms:
             self._told.clear()
             self._alarms.end("certificate")
         for text in troubles:
-            if now - self._told.get(text, 0) > _DAY:
+            if now - self._told.get(text, 0) > _DAY_SECONDS:
                 self._told[text] = now
                 self._alarms.sound("certificate", "%s", text, level=logging.ERROR)
 
@@ -113,7 +113,7 @@ class NodeCertificates(Renewal):
             await reading.error()
             self.step(reading.result)
             alarms.check()
-            await tasks.sleep(PERIOD)
+            await tasks.sleep(READ_EVERY_SECONDS)
 
     def _take(self, found: Credentials) -> None:
         if not found.trusted() & self._used.trusted():

@@ -20,11 +20,11 @@ from paxos.group.tasks.completion import nanoseconds
 from paxos.native.network._join_request import ask
 from paxos.native.network.credentials import Sources
 from paxos.native.protocol.signatures import new_signature
-from paxos.node.joining import ANSWER_WITHIN, CONNECT_WITHIN, why_closed
+from paxos.node.joining import ANSWER_SECONDS, CONNECT_SECONDS, why_closed
 
 EMPTY, FORMING, FORMED, LOST = range(4)
 #: Seconds between two polls of the nodes.
-AGAIN: Final = 0.2
+POLL_SECONDS: Final = 0.2
 
 
 class _Answer(msgspec.Struct, array_like=True):
@@ -59,15 +59,15 @@ def init(
 
     def send(node: int, question: str) -> bytes:
         try:
-            with socket.create_connection(book[node], CONNECT_WITHIN) as sock:
-                return ask(sock, credentials, own, question, b"", ANSWER_WITHIN, lambda _, data: data)
+            with socket.create_connection(book[node], CONNECT_SECONDS) as sock:
+                return ask(sock, credentials, own, question, b"", ANSWER_SECONDS, lambda _, data: data)
         except (EOFError, ConnectionResetError) as error:
             raise OSError(why_closed(error)) from None
         except ConfigError as error:
             raise ConfigError(f"init cannot ask node {node} at {address_text(*book[node])}: {error}") from None
 
     def pause() -> bool:
-        time.sleep(AGAIN)
+        time.sleep(POLL_SECONDS)
         return time.monotonic_ns() < deadline
 
     return form_cluster(sorted(book), new_signature(), send, pause)

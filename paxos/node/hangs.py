@@ -21,9 +21,9 @@ from paxos.native.engine._running import CallSlots
 from paxos.node.cluster.groups import Groups
 
 #: The regular work of a healthy node may pause for this many seconds.
-USUAL_PAUSE: Final = 1.5
+USUAL_PAUSE_SECONDS: Final = 1.5
 #: Seconds between two checks while the regular work is late.
-AGAIN: Final = 0.5
+CHECK_AGAIN_SECONDS: Final = 0.5
 
 
 class Hangs:
@@ -45,7 +45,7 @@ class Hangs:
         self._round += 1
         self._end_watch()
         check = partial(self._check, self._round, threading.get_ident(), [])
-        self._end_watch = self._background.watch(self._limit + USUAL_PAUSE, check)
+        self._end_watch = self._background.watch(self._limit + USUAL_PAUSE_SECONDS, check)
 
     def _check(self, round_: int, thread: int, named: list[GroupRuntime | None]) -> None:
         frame = sys._current_frames().get(thread)
@@ -57,7 +57,7 @@ class Hangs:
             if not named or group not in (None, *named):
                 named.append(group)
                 self._sound(group, frame)
-        self._background.watch(AGAIN, partial(self._check, round_, thread, named))
+        self._background.watch(CHECK_AGAIN_SECONDS, partial(self._check, round_, thread, named))
 
     def _sound(self, group: GroupRuntime | None, frame: FrameType) -> None:
         (self._groups.first if group is None else group).alarms.sound(

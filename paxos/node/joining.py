@@ -31,10 +31,10 @@ from paxos.native.network._join_request import ask
 from paxos.native.network.credentials import Credentials, Sources
 
 #: The connect timeout and the response timeout, in seconds. A member closes the connection after 5 s.
-CONNECT_WITHIN: Final = 2.0
-ANSWER_WITHIN: Final = 4.0
+CONNECT_SECONDS: Final = 2.0
+ANSWER_SECONDS: Final = 4.0
 #: Reasons in a REFUSE frame.
-NOT_FORMED, OTHER_CLUSTER = 1, 2
+NOT_FORMED_CODE, OTHER_CLUSTER_CODE = 1, 2
 #: The entries of a data directory, in the order of moving. The log is last, because opening the directory recreates it.
 DATA: Final = ("state", "set-aside", "group-[0-9]*", "quarantine", "checkpoints", "log")
 
@@ -228,13 +228,13 @@ def _ask(
     """Asks one member. Raises OSError or EOFError if a later attempt may succeed."""
 
     def take(reason: int, data: bytes) -> JoinAnswer | None:
-        if reason == OTHER_CLUSTER:
+        if reason == OTHER_CLUSTER_CODE:
             raise ChangeRefused(
                 f"{text_of_peer(data)} than the data directory of this node. Correct join=. To move the node to that "
                 "cluster, give it a new directory, and keep the old one"
             )
         if reason:
-            raise (OSError if reason == NOT_FORMED else ChangeRefused)(text_of_peer(data))
+            raise (OSError if reason == NOT_FORMED_CODE else ChangeRefused)(text_of_peer(data))
         try:
             answer = decode(data)
         except ValueError as error:
@@ -246,10 +246,10 @@ def _ask(
         return answer
 
     with sockets.new(family) as sock:
-        sock.settimeout(CONNECT_WITHIN)
+        sock.settimeout(CONNECT_SECONDS)
         sock.connect(where)
         asked = address_text(*sock.getpeername()[:2])
-        answer = ask(sock, credentials, node, address, bytes.fromhex(signature), ANSWER_WITHIN, take)
+        answer = ask(sock, credentials, node, address, bytes.fromhex(signature), ANSWER_SECONDS, take)
     # A member that has formed its cluster alone may know itself only as 0.0.0.0.
     lost = {n: asked for n, at in answer.addresses.items() if reachable_from(parse_address(at)[0]) == "nowhere"}
     return msgspec.structs.replace(answer, addresses=answer.addresses | lost)

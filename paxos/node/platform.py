@@ -12,7 +12,7 @@ from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.checkpoints.maker import AppliedState, Maker
 from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.policy import CheckpointPolicy
-from paxos.group.checkpoints.scrub import PAUSE
+from paxos.group.checkpoints.scrub import PASS_PAUSE_SECONDS
 from paxos.group.system.shared_folders import SharedFolder
 from paxos.group.tasks.background import Background, NodeBackground, Workers
 from paxos.machine._call_limit import CallClock
@@ -21,7 +21,7 @@ from paxos.native.engine._node_engine import GroupEngine, NodeEngine
 from paxos.native.engine._running import SIZE
 from paxos.node.archive.archive_format import Archive
 from paxos.node.archive.store_requests import RunApart
-from paxos.node.cluster.restore_group import STRIDE
+from paxos.node.cluster.restore_group import STRIDE_INSTANCES
 
 
 class NewMaker(Protocol):
@@ -76,8 +76,8 @@ class Platform:
     strict: bool = False
     """Whether an unexpected exception is raised, and not only reported as an alarm."""
     manager: Callable[..., CheckpointManager] = CheckpointManager
-    scrub_pause: float = PAUSE
-    restore_stride: int = STRIDE
+    scrub_pause: float = PASS_PAUSE_SECONDS
+    restore_stride: int = STRIDE_INSTANCES
     """Smaller in simulations, whose judge needs memory for each instance below an initial checkpoint."""
     whole_after: int | None = None
     """Overrides the bytes between two marks that include the system state; see :mod:`paxos.group.system.marks`."""

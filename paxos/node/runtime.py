@@ -15,7 +15,7 @@ from typing import Final
 from weakref import WeakKeyDictionary, ref
 
 from paxos.errors import IF_MAJORITY_LOST, NodeClosed, error_repr
-from paxos.group.applying.applier import LEFT_BEHIND, TURN
+from paxos.group.applying.applier import LEFT_BEHIND, TURN_NS
 from paxos.group.calls.slow import SlowCalls
 from paxos.group.checkpoints.scrub import Scrub
 from paxos.group.group import REST, GroupRuntime
@@ -40,19 +40,19 @@ from paxos.node.status.survey import Survey
 from paxos.node.upkeep import Upkeep
 from paxos.status import NodeStatus
 
-#: The largest number of values that a single group applies in one turn of the event loop. ``TURN`` limits the time.
+#: The largest number of values that a single group applies in one turn of the event loop. ``TURN_NS`` limits the time.
 VALUES_OF_ONE: Final = 2048
 #: The same limit on a node with several groups. With more values, a group's state would be evicted from the CPU caches before its
 #: callers resume.
 VALUES_OF_MANY: Final = 256
 #: While the node is behind, its turn lasts as long as that of its host, up to this many ns. Else a busy host would starve it.
-LONGEST_TURN: Final = 100_000_000
+LONGEST_TURN_NS: Final = 100_000_000
 #: The largest number of events of one group that are handled at once. Each event of the first group may make groups.
-PIECE: Final = 64
+EVENTS_AT_ONCE: Final = 64
 #: ns between two checks for a group that should make a checkpoint.
-CHECK_EVERY: Final = 50_000_000
+CHECK_EVERY_NS: Final = 50_000_000
 #: After this many seconds, a closing node logs what it is waiting for.
-LONG_CLOSE: Final = 1.0
+LONG_CLOSE_SECONDS: Final = 1.0
 
 PINNING: Final = "the function that snapshot() has returned"
 
@@ -96,7 +96,7 @@ class _Unhandled(deque[tuple[int, list[EngineEvent] | None]]):
     def resume(self, now: int) -> int:
         """Returns the ns that the turn after ``leave`` may take."""
         host, self.left_at = now - (self.left_at or now), None
-        return min(max(host, TURN), LONGEST_TURN)
+        return min(max(host, TURN_NS), LONGEST_TURN_NS)
 
 
 class NodeRuntime:
@@ -173,7 +173,7 @@ class NodeRuntime:
         engine, appliers = self.engine, self.groups.appliers
         applied: dict[int, None] = {}
         now = engine.now()
-        until = now + (TURN if self._unhandled.left_at is None else self._unhandled.resume(now))
+        until = now + (TURN_NS if self._unhandled.left_at is None else self._unhandled.resume(now))
         if not self._unhandled:
             events: dict[int, list[EngineEvent]] = {}
             limit = VALUES_OF_ONE if len(appliers) == 1 else VALUES_OF_MANY
@@ -205,7 +205,7 @@ class NodeRuntime:
         elif self._unhandled:
             self._handle_events(until)
         if now >= self._check_at and not self.first.closed:
-            self._check_at = now + CHECK_EVERY
+            self._check_at = now + CHECK_EVERY_NS
             self.first.guard(self._scheduler.start_if_due)
             if self.survey.room.has_states and not self.first.applier.applying:
                 self.first.guard(self._limits.check, self.first)  # a bulk import can fill a small volume within seconds
@@ -260,9 +260,9 @@ class NodeRuntime:
             id_, events = self._unhandled.popleft()
             if events is not None:
                 self._active[id_] = None
-                if len(events) > PIECE and len(running) > 1:
-                    self._unhandled.appendleft((id_, events[PIECE:]))
-                    events = events[:PIECE]
+                if len(events) > EVENTS_AT_ONCE and len(running) > 1:
+                    self._unhandled.appendleft((id_, events[EVENTS_AT_ONCE:]))
+                    events = events[:EVENTS_AT_ONCE]
             if (group := running.get(id_)) is not None:  # else it was dropped, or could not be made
                 notice = self.cluster.versions.notice if id_ else self.cluster.notice
                 if group.handle(() if events is None else events, notice, until):
@@ -304,7 +304,7 @@ class NodeRuntime:
         if not any([events is None for _, events in self._unhandled]):
             self._unhandled += late or [(0, None)]
         if not self.behind:
-            self._handle_events(self.engine.now() + TURN)
+            self._handle_events(self.engine.now() + TURN_NS)
         if not self.first.closed:
             for group in [group for group in self.groups.running.values() if group.publisher.feeds]:
                 group.guard(group.publisher.check)
@@ -413,7 +413,7 @@ class NodeRuntime:
         groups = self.groups.snapshot().values()
         for group in groups:
             group.stop()
-        ended = self._platform.background.watch(LONG_CLOSE, partial(self._report_wait, seconds))
+        ended = self._platform.background.watch(LONG_CLOSE_SECONDS, partial(self._report_wait, seconds))
         self._platform.workers.close(seconds)
         ended()
         for group in groups:

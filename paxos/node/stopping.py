@@ -9,9 +9,9 @@ from weakref import WeakKeyDictionary
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 
 #: The timeout in seconds for draining the calls in flight after ``stop_delay``.
-GRACE: Final = 2.0
+GRACE_SECONDS: Final = 2.0
 #: Seconds between two calls of ``Stop.waits``.
-LOOK_EVERY: Final = 0.01
+POLL_SECONDS: Final = 0.01
 
 
 class Stop:
@@ -43,7 +43,7 @@ class Stop:
         if not self._delay:
             return False
         if self._answers_until is None:
-            self._answers_until = time.monotonic() + runtime.first.peers.stretch(GRACE)
+            self._answers_until = time.monotonic() + runtime.first.peers.stretch(GRACE_SECONDS)
         idle = not runtime.tasks.awaited() and not any(
             group.proposals.under_way() or group.reads.waiting for group in runtime.groups.snapshot().values()
         )

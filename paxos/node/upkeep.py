@@ -13,11 +13,11 @@ from paxos.group.tasks.background import Background
 from paxos.native.engine._node_engine import NodeEngine
 
 #: The ns per second for the upkeep that a node begins itself. Answering the checks of other nodes may cost as much again.
-BUDGET: Final = 10_000_000
+BUDGET_NS: Final = 10_000_000
 #: After this many ns, upkeep yields to the event loop, and the next kind of work gets its turn.
-SLICE: Final = 2_000_000
+SLICE_NS: Final = 2_000_000
 #: A step is charged at most this many ns, because the process may have been paused.
-LONGEST_STEP: Final = 5 * BUDGET
+LONGEST_STEP_NS: Final = 5 * BUDGET_NS
 
 #: A kind of work. It does one step for a group, and returns whether the group needs another one, a second or more later.
 Work: TypeAlias = Callable[[GroupRuntime], bool | None]
@@ -61,7 +61,7 @@ class Upkeep:
 
     def tick(self) -> None:
         """Call this once a second, after ``add``."""
-        left = BUDGET
+        left = BUDGET_NS
         for rank, work in enumerate(sorted(self._debts, key=self._debts.__getitem__)):
             paid = min(self._debts[work], left // (len(self._debts) - rank))
             self._debts[work] -= paid
@@ -73,7 +73,7 @@ class Upkeep:
 
     def run(self) -> None:
         """Does steps for one slice. Their messages share packets, and their records share log writes."""
-        until, self._pauses = self._engine.now() + SLICE, False
+        until, self._pauses = self._engine.now() + SLICE_NS, False
         self._engine.gather(True)
         try:
             for key in list(self._queues):
@@ -83,11 +83,11 @@ class Upkeep:
             self._engine.gather(False)
         if any(map(self._may_run, self._queues)):
             self._pauses = True
-            self._background.later(SLICE / 1e9, self.run)
+            self._background.later(SLICE_NS / 1e9, self.run)
 
     def _may_run(self, key: tuple[Work, bool]) -> bool:
         work, urgent = key
-        return bool(self._queues[key]) and (urgent or self._debts[work] < BUDGET)
+        return bool(self._queues[key]) and (urgent or self._debts[work] < BUDGET_NS)
 
     def _run_queue(self, key: tuple[Work, bool], until: int) -> None:
         queue = self._queues[key] = self._queues.pop(key)  # the other kinds come first the next time
@@ -102,6 +102,6 @@ class Upkeep:
         begun, self._charged = self._engine.now(), 0
         goes_on = work(group)
         if not urgent:
-            self._debts[work] += min(self._engine.now() - begun + self._charged, LONGEST_STEP)
+            self._debts[work] += min(self._engine.now() - begun + self._charged, LONGEST_STEP_NS)
             if goes_on:
                 self._again[work].append(group.id)

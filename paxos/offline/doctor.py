@@ -31,7 +31,7 @@ from paxos.kernel import clock_is_synchronized
 from paxos.machine.statemachine import StateMachine
 from paxos.native.log._segments import LogStore
 from paxos.native.network._join_request import ask
-from paxos.native.network.credentials import CLIENTS, Sources, read_for_clients
+from paxos.native.network.credentials import CLIENTS_ID, Sources, read_for_clients
 from paxos.node.archive.archive_format import ClusterArchive
 from paxos.node.archive.stores import FolderStore
 from paxos.node.certificate_expiry_and_renewal import expires_soon
@@ -41,16 +41,17 @@ from paxos.node.status.room_to_grow import largest_states
 from paxos.offline.recovery.survivors import QUARANTINE
 
 #: The time limit of each measurement, in seconds. It is short, so a node on the same disk hardly notices it.
-SECONDS = 1.0
-_SAMPLES: Final = 500
-#: Limits for a sync, in seconds. Only a cache is faster than _TOO_FAST. A good SSD is far faster than _SLOW.
-_TOO_FAST, _SLOW = 0.0001, 0.01
+MEASURE_SECONDS = 1.0
+_MOST_SAMPLES: Final = 500
+#: Limits for a sync, in seconds. Only a cache is faster than _CACHED_SYNC_SECONDS. A good SSD is far faster than
+#: _SLOW_SYNC_SECONDS.
+_CACHED_SYNC_SECONDS, _SLOW_SYNC_SECONDS = 0.0001, 0.01
 #: The timeouts of a connection attempt and of a trial write, in seconds.
-_CONNECT, _WRITE = 3.0, 60.0
-_FAR: Final = 0.7  # seconds; the default time limits suffice for round trips of about 600 ms
+_CONNECT_SECONDS, _WRITE_SECONDS = 3.0, 60.0
+_FAR_SECONDS: Final = 0.7  # the default time limits suffice for round trips of about 600 ms
 #: With fewer free bytes than this, the measurements could fill up the disk of a running node.
-_LEAST_ROOM: Final = 256 << 20
-_SEGMENT: Final = 4 << 20
+_LEAST_ROOM_BYTES: Final = 256 << 20
+_SEGMENT_BYTES: Final = 4 << 20
 _RECORD_ACCEPT: Final = 6
 _VALUE: Final = bytes(100)  # as in `paxos bench`
 
@@ -122,7 +123,7 @@ class Doctor:
             with contextlib.suppress(FileNotFoundError):  # a running node deletes segments
                 wanted -= path.stat().st_size
         text = f"{free / 2**30:.1f} GiB are free, and the log may need {max(wanted, 0) / 2**30:.1f} GiB of them"
-        if free < _LEAST_ROOM:
+        if free < _LEAST_ROOM_BYTES:
             self._may_write = False
             yield DoctorFinding(
                 "room", "problem", f"only {free >> 20} MiB are free, too few to measure the disk: make room"
@@ -155,7 +156,7 @@ class Doctor:
         try:
             with (
                 self._scratch() as folder,
-                LogStore(folder, 1, segment_size=_SEGMENT, direct=self._options.tuning.direct_io) as log,
+                LogStore(folder, 1, segment_size=_SEGMENT_BYTES, direct=self._options.tuning.direct_io) as log,
             ):
                 for _ in _sampling(times):
                     log.append(_RECORD_ACCEPT, 0, len(times), _VALUE)
@@ -167,9 +168,9 @@ class Doctor:
             return
         self.sync = statistics.median(times)
         text = f"a sync with {mode} takes {_ms(self.sync)}, the slowest of {len(times)} took {_ms(max(times))}"
-        if self.sync < _TOO_FAST:
+        if self.sync < _CACHED_SYNC_SECONDS:
             advice = "only a cache is so fast: make sure that it survives a loss of power, or switch it off"
-        elif self.sync > _SLOW:
+        elif self.sync > _SLOW_SYNC_SECONDS:
             advice = "each write waits for that: use an SSD that no other busy program writes to"
         elif max(times) > self._options.election_timeout:
             advice = "such a pause can cause an election: look for other load on this disk"
@@ -217,7 +218,7 @@ class Doctor:
     def certificates(self, node: int, clients: Sequence[tuple[Path, Path | None]]) -> Iterator[DoctorFinding]:
         """Validates the credentials as a node does: those for other nodes, and ``tls`` and ``client_ca`` of each client port."""
         ports = [("other nodes", node, Sources(self._options).read)]
-        ports += [("clients", CLIENTS, partial(read_for_clients, *files)) for files in clients]
+        ports += [("clients", CLIENTS_ID, partial(read_for_clients, *files)) for files in clients]
         folders = filter(None, [self._options.tls, *(folder for folder, _ in clients)])
         for path in dict.fromkeys([self._options.secret, *(Path(folder, KEY) for folder in folders)]):
             if isinstance(path, str | os.PathLike) and os.path.isfile(path) and os.stat(path).st_mode & stat.S_IROTH:
@@ -282,7 +283,7 @@ class Doctor:
             else:
                 trips.append(seconds)
                 text = f"{who} {'takes' if listens else 'refuses'} a connection after {_ms(seconds)}"
-                if seconds > _FAR:
+                if seconds > _FAR_SECONDS:
                     yield DoctorFinding(
                         "addresses", "warning", f"{text}, which is long: give your calls longer timeouts"
                     )
@@ -313,8 +314,10 @@ class Doctor:
         except ConfigError:
             return  # the check of the certificates reports this
         try:
-            with socket.create_connection(address, _CONNECT) as sock:
-                said = ask(sock, credentials, node, "", b"", _CONNECT, lambda _, text: text_of_peer(text), trial=True)
+            with socket.create_connection(address, _CONNECT_SECONDS) as sock:
+                said = ask(
+                    sock, credentials, node, "", b"", _CONNECT_SECONDS, lambda _, text: text_of_peer(text), trial=True
+                )
         except ConfigError as error:
             yield passed_on("handshake", f"{who}: {error}")
         except (EOFError, OSError) as error:
@@ -358,7 +361,7 @@ class Doctor:
             for id_ in trial:
                 opening = Node.open(
                     Path(folder, str(id_)), node_id=id_, cluster=trial, state_machine=_Nothing, mirror=False,
-                    tuning=Tuning(segment_bytes=_SEGMENT, direct_io=self._options.tuning.direct_io),
+                    tuning=Tuning(segment_bytes=_SEGMENT_BYTES, direct_io=self._options.tuning.direct_io),
                 )  # fmt: skip
                 nodes[id_] = await stack.enter_async_context(opening)
             await _write(nodes[1])
@@ -374,10 +377,10 @@ class Doctor:
 
 async def _write(node: Node) -> None:
     """Makes a trial write. An election on a busy machine delays it, but does not fail it."""
-    retry = Retry(time.monotonic() + _WRITE)  # the trial has no state, so a write may be applied twice
+    retry = Retry(time.monotonic() + _WRITE_SECONDS)  # the trial has no state, so a write may be applied twice
     while True:
         try:
-            await node.propose(_VALUE, timeout=_WRITE)
+            await node.propose(_VALUE, timeout=_WRITE_SECONDS)
         except PaxosError as error:
             await asyncio.sleep(retry.after(error, time.monotonic()))
         else:
@@ -391,8 +394,8 @@ class _Nothing(StateMachine):
 
 def _sampling(times: list[float]) -> Iterator[None]:
     """Drives the caller's loop, and appends the duration of each iteration to ``times``, in seconds."""
-    end = time.perf_counter() + SECONDS
-    while not times or (len(times) < _SAMPLES and time.perf_counter() < end):
+    end = time.perf_counter() + MEASURE_SECONDS
+    while not times or (len(times) < _MOST_SAMPLES and time.perf_counter() < end):
         began = time.perf_counter()
         yield
         times.append(time.perf_counter() - began)
@@ -421,7 +424,7 @@ def _knock(host: str, port: int) -> tuple[float, bool]:
         try:
             for _ in range(3):
                 with socket.socket(family, kind) as sock:
-                    sock.settimeout(_CONNECT)
+                    sock.settimeout(_CONNECT_SECONDS)
                     began, refused = time.perf_counter(), True
                     with contextlib.suppress(ConnectionRefusedError):
                         sock.connect(address)

@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from paxos.errors import InvalidValue
 from paxos.group.system.agreed import wall_of
 from paxos.group.system.answers import Runs
-from paxos.group.system.callers import NODES, WINDOW
+from paxos.group.system.callers import NODES, WINDOW_BATCHES
 from paxos.group.system.deploy.schemas import code_of
 from paxos.group.system.parts import PartTable
 from paxos.group.system.records import (
     BATCHES,
-    CALLS,
-    SYSTEM,
+    CALLS_ID,
+    SYSTEM_ID,
     AbandonKey,
     Calls,
     JoinParts,
@@ -28,7 +28,7 @@ from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.errors import Malformed, MissingResource
 from paxos.machine.commands import command_in
 from paxos.machine.methods import parsed_head
-from paxos.machine.statemachine import RESERVED, StateMachine, StateMachineFactory
+from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachine, StateMachineFactory
 from paxos.offline.log_records import value_checksum
 from paxos.offline.moments import Moment, has_reached
 from paxos.offline.replay import GroupSource, machines_of
@@ -125,14 +125,14 @@ class _Values:
             batch: Calls | KeyedCalls | None = None
             in_batch = 0
             for index, data in enumerate(run, index):  # noqa: B020
-                if id_ < RESERVED:
+                if id_ < FIRST_RESERVED_ID:
                     yield index, data, id_, data, []
                 elif batch is not None and in_batch < batch.count:
                     yield index, data, batch.machine, data, self._repeated(batch, in_batch, instance, index)
                     in_batch += 1
-                elif id_ == CALLS:
+                elif id_ == CALLS_ID:
                     batch, in_batch = record if isinstance(record := decode(data), BATCHES) else None, 0
-                elif id_ == SYSTEM and (found := self._single(decode(data), instance, index)) is not None:
+                elif id_ == SYSTEM_ID and (found := self._single(decode(data), instance, index)) is not None:
                     yield index, data, *found
             index += bool(run)
 
@@ -144,7 +144,7 @@ class _Values:
             value = bytes(record.beginning) if whole is None else whole
             found = (
                 self._single(decode(value), instance, index)
-                if record.machine == SYSTEM
+                if record.machine == SYSTEM_ID
                 else (record.machine, value, [])
             )
             if found is not None and whole is None:
@@ -153,18 +153,18 @@ class _Values:
         elif isinstance(record, AbandonKey):
             self._keys.setdefault(record.key, ("its key was abandoned at", instance, index))
         elif isinstance(record, BATCHES):
-            value = record.value if isinstance(record, Calls) else record.rest[record.EACH :]
+            value = record.value if isinstance(record, Calls) else record.rest[record.CALL_BYTES :]
             return record.machine, value, self._repeated(record, 0, instance, index)
         return None
 
     def _repeated(self, batch: Calls | KeyedCalls, in_batch: int, instance: int, index: int) -> list[str]:
         if isinstance(batch, KeyedCalls):
-            key = batch.rest[batch.EACH * in_batch : batch.EACH * in_batch + 16]
+            key = batch.rest[batch.CALL_BYTES * in_batch : batch.CALL_BYTES * in_batch + 16]
             note, *earlier = self._keys.setdefault(key, ("repeats the key of", instance, index))
         else:
             caller = self._callers.setdefault(batch.caller[len(NODES) :], _Caller(0, {}))
             if batch.watermark > caller.watermark:
-                for number in range(caller.watermark, min(batch.watermark, caller.watermark + WINDOW)):
+                for number in range(caller.watermark, min(batch.watermark, caller.watermark + WINDOW_BATCHES)):
                     caller.batches.pop(number, None)
                 caller.watermark = batch.watermark
             if batch.number < caller.watermark:

@@ -29,9 +29,9 @@ from paxos.machine.tables.stored import tables_in
 from paxos.machine.tables.table import Table
 
 #: The maximum nesting depth, chosen to fit Python's stack.
-DEEPEST = 100
+MOST_LEVELS = 100
 #: An object that occurs in several places is printed each time if it has at most this many parts, and none is nested.
-_REPEATED = 16
+_REPEATED_PARTS = 16
 
 
 def state_of(machine: StateMachine) -> object:
@@ -90,7 +90,7 @@ def _key(key: object) -> str:
 _Path: TypeAlias = "tuple[_Path, object] | None"
 
 
-def to_json(value: object, depth: int = DEEPEST, rows: int | None = None) -> object:
+def to_json(value: object, depth: int = MOST_LEVELS, rows: int | None = None) -> object:
     """Returns a value as dicts, lists, texts and numbers. Parts below ``depth`` levels are only counted.
 
     A shared object appears only at its shallowest position, and the other positions refer to that one. Otherwise objects that
@@ -108,7 +108,7 @@ def to_json(value: object, depth: int = DEEPEST, rows: int | None = None) -> obj
         parent[step] = level = _level(part)
         if not isinstance(level, dict | list) or not level:
             continue
-        if id(part) in seen and (len(level) > _REPEATED or any(_has_parts(each) for _, each in _items(level))):
+        if id(part) in seen and (len(level) > _REPEATED_PARTS or any(_has_parts(each) for _, each in _items(level))):
             parent[step] = f"<same as {_path_text(seen[id(part)][1])}>"
         elif left <= 0:
             parent[step] = _counted(len(level))

@@ -16,7 +16,7 @@ from paxos.offline.replay import GroupSource
 #: That timestamp is ignored if a later instance falls below the time again: the clocks were ahead, and ``reset_time`` was called.
 Moment = int | datetime
 #: A timestamp within this many ns of the given time is never ignored: the user probably copied it from the history.
-SHOWN: Final = 10**6
+PRECISION_NS: Final = 10**6
 
 _1970: Final = datetime.fromtimestamp(0, UTC)
 
@@ -96,7 +96,7 @@ def _end_at(source: GroupSource, end: int, last: int, limit: int) -> int:
         if (wall := wall_of(runs)) >= limit:
             if not last:  # an empty state would mislead, because a dropped group may have had this name at that time
                 raise TooEarly(f"{group_title(source.name)} begins only with instance {end}, at {time_text(wall)}")
-            if wall < limit + SHOWN:
+            if wall < limit + PRECISION_NS:
                 return end
             reached = reached or end
         elif wall:

@@ -15,11 +15,11 @@ from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import has_checkpoints
 from paxos.group.system.answers import Runs
 from paxos.group.system.deploy.schemas import code_of
-from paxos.group.system.records import BATCHES, CALLS, SYSTEM, Check, JoinParts, Samples, decode
+from paxos.group.system.records import BATCHES, CALLS_ID, SYSTEM_ID, Check, JoinParts, Samples, decode
 from paxos.group.system.results import OtherResults
 from paxos.machine.deploy.comparison import summed
 from paxos.machine.deploy.nondeterminism import refusal_of
-from paxos.machine.statemachine import RESERVED, StateMachineFactory
+from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachineFactory
 from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, raised_at, replica, scratch_files
 
 __all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "changes_in", "rehearse", "replayed"]
@@ -92,13 +92,13 @@ class _Replay:
         try:
             self._compare_tail(tail)
             for instance, runs in instances:
-                records = [decode(value) for id_, values in runs if id_ == SYSTEM for value in values]
+                records = [decode(value) for id_, values in runs if id_ == SYSTEM_ID for value in values]
                 for record in records:
                     if isinstance(record, Check) and record.first == copy.state.results.first != instance:
                         self._compare(record)
                 copy.apply(instance, runs)
                 wrapped = any(isinstance(record, (*BATCHES, JoinParts)) for record in records)
-                if wrapped or any(id_ < RESERVED or id_ == CALLS for id_, _ in runs):
+                if wrapped or any(id_ < FIRST_RESERVED_ID or id_ == CALLS_ID for id_, _ in runs):
                     self._replayed += 1
                     self._open.append(instance)
                 self._compare_tail(tail)

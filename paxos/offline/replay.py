@@ -32,7 +32,7 @@ from paxos.group.system.deploy.code_in_force import Goal
 from paxos.group.system.deploy.schemas import Schemas, with_accepted_code
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import SKIPS, SYSTEM, Check, Tombstone, decode
+from paxos.group.system.records import SKIPS_ID, SYSTEM_ID, Check, Tombstone, decode
 from paxos.group.system.results import Results
 from paxos.group.system.skip_list import SkipList
 from paxos.group.system.system_machine import SystemMachine
@@ -93,7 +93,7 @@ class OfflineReplica:
     def __init__(self, state: Machines) -> None:
         self.state = state
         #: The user's state machines by id.
-        self.machines = {id_: machine for id_, machine in state.machines.items() if id_ != SYSTEM}
+        self.machines = {id_: machine for id_, machine in state.machines.items() if id_ != SYSTEM_ID}
         #: The next instance to apply.
         self.next = 0
 
@@ -218,7 +218,7 @@ def cluster_state(store: CheckpointStore, manifest: Manifest | None) -> SystemMa
     """Returns the system state in a checkpoint of the first group. It has the table of groups, and the schemas."""
     system = SystemMachine({0: NoMachine()}, {}, GroupTable() if manifest is None else table_in(store, manifest))
     if manifest is not None:
-        with store.open_stream(manifest, SYSTEM) as stream:
+        with store.open_stream(manifest, SYSTEM_ID) as stream:
             try:
                 system.restore(stream)
             except (ValueError, OverflowError, RecursionError, LookupError) as error:
@@ -295,7 +295,7 @@ class GroupSource(ABC):
         for instance, runs in self._chosen(first):
             if instance >= self.end:  # the source was cut at a moment
                 return
-            if any(id_ == SKIPS and tombstone in map(decode, values) for id_, values in runs):
+            if any(id_ == SKIPS_ID and tombstone in map(decode, values) for id_, values in runs):
                 self.end = instance  # no node applies this instance, or a later one (rule 41)
                 return
             self.progress(f"reading {group_title(self.name)}", instance - first, self.end - first)

@@ -28,8 +28,8 @@ from paxos.offline.log_records import Record, formation_fields, incarnation_text
 #: total (for example in bytes or in records).
 Progress = Callable[[str, int, int], object]
 
-BLOCK: Final = 4096
-LOG_END: Final = 1
+BLOCK_BYTES: Final = 4096
+LOG_END_FLAG: Final = 1
 _MAGIC: Final = 0x31535850
 _HEADER: Final = struct.Struct("<IIIIQQQQQQII")
 _WRITE: Final = struct.Struct("<IIIBBHIIQQIIII")
@@ -220,7 +220,7 @@ class StoppedNode:
         number, cut = found.cut
         _, offset, length = found.erase[-1]
         # The old bytes end with the last write of an earlier segment, which takes one block.
-        earlier = self._written_for(number, offset + length - BLOCK)
+        earlier = self._written_for(number, offset + length - BLOCK_BYTES)
         recycled = earlier is not None and earlier < number
         return "good" if recycled and self._written_for(number, cut) != number else "torn"
 
@@ -240,10 +240,10 @@ class StoppedNode:
 
     def _header(self, number: int) -> dict[str, Any] | None:
         data = self.bytes_of(number)
-        if len(data) < BLOCK:
+        if len(data) < BLOCK_BYTES:
             return None
         magic, crc, version, node, own, size, high, low, durable, oldest, previous, _ = _HEADER.unpack_from(data)
-        if magic != _MAGIC or checksum(data[8:BLOCK]) != crc:
+        if magic != _MAGIC or checksum(data[8:BLOCK_BYTES]) != crc:
             return None
         return {
             "crc": f"{crc:08x}", "version": version, "node": node, "number": own, "size": size,
@@ -258,15 +258,15 @@ class StoppedNode:
             return
         data = self.bytes_of(number)
         limit = end[1] if number == end[0] else len(data)
-        offset = BLOCK
+        offset = BLOCK_BYTES
         while offset + _WRITE.size <= limit:
             flags = data[offset + 14]
             restart_count, length, records, oldest = _WRITE.unpack_from(data, offset)[-4:]
-            if length < BLOCK:
+            if length < BLOCK_BYTES:
                 return
-            yield Write(offset, restart_count, length, records, oldest, bool(flags & LOG_END))
+            yield Write(offset, restart_count, length, records, oldest, bool(flags & LOG_END_FLAG))
             offset += length
-            if flags & LOG_END:
+            if flags & LOG_END_FLAG:
                 return
 
     def segments(self) -> list[Segment]:
@@ -275,7 +275,7 @@ class StoppedNode:
         result = []
         for number in self.numbers():
             header = self._header(number)
-            used, writes, records = BLOCK, 0, 0
+            used, writes, records = BLOCK_BYTES, 0, 0
             if header is None:
                 used = 0
             else:

@@ -26,7 +26,7 @@ from paxos.offline.stopped_node import Progress, StoppedNode, silent
 
 #: Rows of the table in native/log/_recovery.pyx. When recovery runs on a single segment, they do not indicate damage. They only
 #: show that the rest of the log is missing.
-ENDED, OLDEST_MISSING = 7, 5
+ENDED_CODE, OLDEST_MISSING_CODE = 7, 5
 _OFFSET: Final = re.compile(r"^(?P<name>\S+?)(?:, offset (?P<offset>\d+))?: (?P<why>.*)", re.DOTALL)
 
 
@@ -225,7 +225,7 @@ class _LogCheck:
             if number == known:
                 continue
             alone = recover([(number, node.bytes_of(number))])
-            if alone.outcome in ("damaged", "unsupported") and alone.row not in (ENDED, OLDEST_MISSING):
+            if alone.outcome in ("damaged", "unsupported") and alone.row not in (ENDED_CODE, OLDEST_MISSING_CODE):
                 self.find(node.name_of(number), (alone.where or (0, 0))[1], "damage", alone.why,
                           "The same as above: the node uses or replaces the whole log.")  # fmt: skip
 

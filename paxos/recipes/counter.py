@@ -9,7 +9,7 @@ from paxos.recipes.base import Recipe
 from paxos.recipes.handle import AnyGroup, Handle
 from paxos.recipes.loop_or_thread import blocking
 
-_LARGEST: Final = (1 << 63) - 1  # a checkpoint cannot store larger numbers
+_LARGEST_COUNT: Final = (1 << 63) - 1  # a checkpoint cannot store larger numbers
 
 
 class Counter(Recipe):
@@ -24,10 +24,10 @@ class Counter(Recipe):
     def add(self, name: str, amount: int) -> int:
         """Adds ``amount``, which may be negative, and returns the new total."""
         total = self._totals.get(name, 0) + amount
-        if abs(total) > _LARGEST:
+        if abs(total) > _LARGEST_COUNT:
             # Python refuses to format a number of more than 4,300 digits, and that error would stop the nodes.
             shown = total if total.bit_length() <= 256 else f"a number of {total.bit_length():,} bits"
-            raise OverflowError(f"the counter {name!r:.200} would be {shown}, but the limit is {_LARGEST}")
+            raise OverflowError(f"the counter {name!r:.200} would be {shown}, but the limit is {_LARGEST_COUNT}")
         self._totals[name] = total
         if not total:
             del self._totals[name]

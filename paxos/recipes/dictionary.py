@@ -31,12 +31,12 @@ from paxos.recipes.loop_or_thread import blocking, finish
 V = TypeVar("V", default=Any)
 
 #: The maximum size of a value in an event, in bytes. Larger values would evict the group's other events too soon.
-LARGEST_IN_EVENT: Final = 16 << 10
+LARGEST_IN_EVENT_BYTES: Final = 16 << 10
 #: One query reads at most this many keys. It also stops once its values exceed this many bytes.
 PAGE_KEYS: Final = 100
 PAGE_BYTES: Final = 256 << 10
 #: The maximum number of expired keys that one call of ``wake`` removes.
-EXPIRED_AT_ONCE: Final = 20
+EXPIRED_KEYS_AT_ONCE: Final = 20
 _TOPIC: Final = "dict/"
 
 Key: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
@@ -112,7 +112,7 @@ class Dict(Recipe, Generic[V]):
         self._newest = self.paxos.next_number(self._newest)
         self._entries[key] = self._newest, value
         self._set_deadline(key, ttl)
-        fits = self._item_bytes(value) <= LARGEST_IN_EVENT
+        fits = self._item_bytes(value) <= LARGEST_IN_EVENT_BYTES
         self.emit(_TOPIC + key, KeyChanged("set", self._newest, value if fits else None))
         self._expire(2)  # also expire keys here: an instance may add more keys than its `wake` removes
 
@@ -145,7 +145,7 @@ class Dict(Recipe, Generic[V]):
         return next(iter(self._by_deadline))[0] if self._deadlines else None
 
     def wake(self) -> None:
-        self._expire(EXPIRED_AT_ONCE)
+        self._expire(EXPIRED_KEYS_AT_ONCE)
 
     def _expire(self, most: int) -> None:
         while most and self._deadlines and self._is_due(key := next(iter(self._by_deadline))[1]):

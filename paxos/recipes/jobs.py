@@ -24,13 +24,13 @@ T = TypeVar("T", default=Any)
 #: The topic prefix of the event that wakes the worker of a waiting ticket. The rest of the topic is the ticket.
 CALLS: Final = "queues/"
 #: Woken workers have this many seconds to take a job. After that, twice as many workers are woken.
-ANSWER: Final = 0.2
+ANSWER_SECONDS: Final = 0.2
 #: The maximum number of timers that one ``wake`` handles, and of waiting workers that it notifies.
-AT_ONCE: Final = 32
+MOST_WAKES: Final = 32
 #: Seconds after which a ticket expires. A live worker then asks again, so only dead workers drop off the wait list.
-TICKET_LIFETIME: Final = 3600.0
+TICKET_SECONDS: Final = 3600.0
 #: The maximum length of the error text that a job stores, in characters.
-LONGEST_ERROR: Final = 1000
+LONGEST_ERROR_CHARS: Final = 1000
 #: A list of dead letters stops once its items exceed this many bytes.
 LETTER_BYTES: Final = 1 << 20
 
@@ -181,7 +181,7 @@ class JobMachine(Recipe, Generic[T]):
             self._job_waiters[ticket] = place = name, queue.next_place()
             self._job_wait_lists[place] = ticket
             queue.waiting += 1
-            self._plan_job_timer((_TICKET, ticket), now + TICKET_LIFETIME)
+            self._plan_job_timer((_TICKET, ticket), now + TICKET_SECONDS)
         self._tidy(name)
         return found
 
@@ -198,7 +198,7 @@ class JobMachine(Recipe, Generic[T]):
         elif not waited and name in self._job_queues and self._job_queues[name].ready:
             self._call(name, 1)  # wake another worker: this one may have been woken for the ready job
         if unsure:
-            self._plan_job_timer((_TICKET, ticket), self.paxos.steady + TICKET_LIFETIME)
+            self._plan_job_timer((_TICKET, ticket), self.paxos.steady + TICKET_SECONDS)
 
     @command
     def extend_job(self, ticket: Ticket, visibility: Visibility) -> bool:
@@ -212,7 +212,7 @@ class JobMachine(Recipe, Generic[T]):
         self,
         ticket: Ticket,
         delay: Delay,
-        error: Annotated[str, msgspec.Meta(max_length=LONGEST_ERROR)],
+        error: Annotated[str, msgspec.Meta(max_length=LONGEST_ERROR_CHARS)],
         spare: bool = False,
     ) -> bool:
         """Ends an attempt as failed. The job is retried after ``delay`` seconds. Returns False if the attempt was already over.
@@ -372,7 +372,8 @@ class JobMachine(Recipe, Generic[T]):
                 del self._job_queues[name]
         elif (_WAIT_LIST, name) not in self._job_timers:
             self._plan_job_timer(
-                (_WAIT_LIST, name), self.paxos.steady + (ANSWER if queue.calls < AT_ONCE else ANSWER / AT_ONCE)
+                (_WAIT_LIST, name),
+                self.paxos.steady + (ANSWER_SECONDS if queue.calls < MOST_WAKES else ANSWER_SECONDS / MOST_WAKES),
             )
 
     # -- timers
@@ -384,7 +385,7 @@ class JobMachine(Recipe, Generic[T]):
         return next(iter(self._job_schedule))[0] if self._job_timers else None
 
     def wake(self) -> None:
-        self._handle_timers(AT_ONCE)
+        self._handle_timers(MOST_WAKES)
 
     def _handle_timers(self, most: int) -> None:
         while most > 0 and self._job_timers and (first := next(iter(self._job_schedule)))[0] <= self.paxos.steady:
@@ -392,7 +393,7 @@ class JobMachine(Recipe, Generic[T]):
             most -= 1
             if kind == _WAIT_LIST:
                 self._plan_job_timer(timer, None)
-                self._job_queues[key].calls = calls = min(2 * self._job_queues[key].calls, AT_ONCE)
+                self._job_queues[key].calls = calls = min(2 * self._job_queues[key].calls, MOST_WAKES)
                 self._call(key, calls)
                 most -= calls
             elif kind == _RESUME:

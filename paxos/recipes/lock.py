@@ -45,21 +45,21 @@ Name: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
 ClaimId: TypeAlias = Annotated[bytes, msgspec.Meta(max_length=32)]
 
 #: The holder relies on only this fraction of the lease. The rest is a margin for the holder's clean-up and for clock drift.
-SURE: Final = 0.75
+SURE_SHARE: Final = 0.75
 #: A waiter that is asked to confirm its claim must do so within this many seconds, or within its lease if that is shorter.
-ANSWER: Final = 2.0
+ANSWER_SECONDS: Final = 2.0
 #: A waiter need not confirm its grant if it has sent a command within this many seconds, and within a quarter of its lease.
-RECENT: Final = 5.0
+RECENT_SECONDS: Final = 5.0
 #: If a holder has kept the lock for less than this many seconds, the next holder will probably be quick, too.
-BRIEF: Final = 0.1
+BRIEF_SECONDS: Final = 0.1
 #: For this many seconds, a caller tries to withdraw a claim, and the lock refuses a claim that was withdrawn.
-WITHDRAWAL: Final = 600.0
+WITHDRAWAL_SECONDS: Final = 600.0
 #: A caller that is cancelled waits at most this many seconds for its withdrawal. The withdrawal then continues in the background.
-FAREWELL: Final = 0.25
+FAREWELL_SECONDS: Final = 0.25
 #: The minimum timeout of a command in seconds, even if ``wait`` ends earlier. The first command may need six round trips.
-ROUND_TRIP: Final = 4.0
+MIN_TIMEOUT_SECONDS: Final = 4.0
 #: One ``wake`` expires, or requests confirmation from, at most this many claims.
-PIECE: Final = 50
+CLAIMS_AT_ONCE: Final = 50
 
 
 class LockLost(PaxosError):
@@ -170,7 +170,7 @@ class Lock(Recipe):
             for _, old in islice(self._withdrawn_by_end.keys(stop=(self.paxos.steady,)), 2):
                 schedule(self._withdrawn, self._withdrawn_by_end, old, None)
             if claim not in self._withdrawn:
-                schedule(self._withdrawn, self._withdrawn_by_end, claim, self.paxos.steady + WITHDRAWAL)
+                schedule(self._withdrawn, self._withdrawn_by_end, claim, self.paxos.steady + WITHDRAWAL_SECONDS)
         return self._end_claim(name, claim) if (name, claim) in self._lock_claims else None
 
     @query
@@ -200,7 +200,7 @@ class Lock(Recipe):
         return next(iter(self._ends))[0] if self._ends else None
 
     def wake(self) -> None:
-        for _ in range(PIECE):
+        for _ in range(CLAIMS_AT_ONCE):
             if self._ends and (first := next(iter(self._ends)))[0] <= self.paxos.steady:
                 _, name, claim = first
                 called = self._lock_claims[name, claim].called
@@ -246,7 +246,7 @@ class Lock(Recipe):
         entry = self._lock_claims[name, claim := next(waiters)]
         del self._lock_waiters[name, entry.place]
         lock.waiting -= 1
-        if lock.waiting and self.paxos.steady - lock.since < BRIEF:
+        if lock.waiting and self.paxos.steady - lock.since < BRIEF_SECONDS:
             # Ask the following waiter to confirm now, so that its command shares an instance with the next release.
             after = next(waiters)
             if not (self._lock_claims[name, after].asked or self._is_recent(self._lock_claims[name, after])):
@@ -259,13 +259,13 @@ class Lock(Recipe):
             self._ask(name, claim)
 
     def _is_recent(self, entry: _Entry) -> bool:
-        return self.paxos.steady - entry.heard < min(RECENT, entry.lease / 4)
+        return self.paxos.steady - entry.heard < min(RECENT_SECONDS, entry.lease / 4)
 
     def _ask(self, name: str, claim: bytes) -> None:
         entry = self._lock_claims[name, claim]
         if not entry.asked:
             entry.asked = True
-            self._end_at(name, claim, self.paxos.steady + min(ANSWER, entry.lease))
+            self._end_at(name, claim, self.paxos.steady + min(ANSWER_SECONDS, entry.lease))
             self.emit(_topic(claim), Grant(None))
 
     def _call_next(self) -> None:
@@ -395,7 +395,7 @@ class _Claim(Handle):
             if isinstance(error, GeneratorExit):  # the coroutine is destroyed, so it must not await
                 self._withdraw_later()
             elif self._may_exist(error):
-                await self._release(ROUND_TRIP if isinstance(error, LockBusy) else FAREWELL)
+                await self._release(MIN_TIMEOUT_SECONDS if isinstance(error, LockBusy) else FAREWELL_SECONDS)
             raise
         return self.token
 
@@ -432,7 +432,7 @@ class _Claim(Handle):
         finally:
             if events is not None:
                 events.close()
-        self.token, self.sure = token, self._asked + SURE * terms.lease
+        self.token, self.sure = token, self._asked + SURE_SHARE * terms.lease
 
     def _is_fresh(self) -> bool:
         """Returns whether a lease from the last ``acquire`` leaves time for its first renewal (rule 52)."""
@@ -441,7 +441,7 @@ class _Claim(Handle):
     async def _acquire(self, until: float) -> int | None:
         """Returns the token, or None if another claim holds the lock."""
         terms, now = self._terms, self._now
-        self._timeout = min(terms.timeout, max(until - now(), ROUND_TRIP))
+        self._timeout = min(terms.timeout, max(until - now(), MIN_TIMEOUT_SECONDS))
         give_up = now() + self._timeout
         while now() < give_up:
             self._number, self._asked = self._number + 1, now()
@@ -468,7 +468,7 @@ class _Claim(Handle):
 
     async def _renew(self, lock: weakref.ref[object]) -> None:
         lease, now = self._terms.lease, self._now
-        asked = self.sure - SURE * lease
+        asked = self.sure - SURE_SHARE * lease
         while not await self._ended.wait_for(max(asked + lease / 8 - now(), 0)) and self.holds():
             if lock() is None:  # the lock object was garbage-collected, so nobody can leave the block
                 self.user, self._lost = None, True
@@ -483,7 +483,7 @@ class _Claim(Handle):
             if not self.holds():
                 return
             if renewed:
-                self.sure, self._trouble = asked + SURE * lease, None
+                self.sure, self._trouble = asked + SURE_SHARE * lease, None
             else:
                 self._lost = True
                 if self._on_loss is not None:
@@ -524,8 +524,8 @@ class _Claim(Handle):
             work.close()
 
     async def _withdraw(self) -> None:
-        self._timeout = ROUND_TRIP
-        give_up = self._now() + WITHDRAWAL
+        self._timeout = MIN_TIMEOUT_SECONDS
+        give_up = self._now() + WITHDRAWAL_SECONDS
         with contextlib.suppress(PaxosError):  # such as NodeClosed; the claim ends by itself
             while self._now() < give_up:
                 try:

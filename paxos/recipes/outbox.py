@@ -47,17 +47,18 @@ _TOPIC: Final = "outbox/"
 _NAME: Final = "\0outbox"  # the name of the outbox's queue; the class may also be a Queue with other queues
 _IDS: Final = uuid.UUID("5c0b1f0e-7d0a-4c55-9a43-6f7574626f78")
 #: The timeout of each call to a group, in seconds.
-_TIMEOUT: Final = 5.0
-#: No search for effects begins while this many visits (see _Delivery) are running. Visits older than ``_SLOW`` seconds are not
-#: counted, so slow groups cannot block the others for long.
-_VISITS: Final = 32
-_SLOW: Final = 0.1
-#: Finished effects are deleted together: after _GATHER seconds, or once _SHARE of the group's running effects have finished.
-_GATHER, _SHARE = 0.05, 1 / 4
+_TIMEOUT_SECONDS: Final = 5.0
+#: No search for effects begins while this many visits (see _Delivery) are running. Visits older than ``_SLOW_VISIT_SECONDS`` are
+#: not counted, so slow groups cannot block the others for long.
+_MOST_VISITS: Final = 32
+_SLOW_VISIT_SECONDS: Final = 0.1
+#: Finished effects are deleted together: after _GATHER_SECONDS, or once _GATHER_SHARE of the group's running effects have
+#: finished.
+_GATHER_SECONDS, _GATHER_SHARE = 0.05, 1 / 4
 #: The maximum number of effects that one search takes.
-_MOST_TAKEN: Final = 256
+_MOST_EFFECTS: Final = 256
 #: The initial and the maximum backoff after an error in a group, in seconds.
-_PAUSES: Final = 0.1, 5.0
+_PAUSE_SECONDS: Final = 0.1, 5.0
 
 
 @dataclass(frozen=True)
@@ -216,7 +217,7 @@ class _Delivery:
         self._stopped = self._told_of_others = False
         self._due: deque[_Tenant] = deque()
         self._visits: dict[object, asyncio.Task[Any] | None] = {}
-        self._young: dict[object, float] = {}  # the visits that count towards _VISITS, and until when
+        self._young: dict[object, float] = {}  # the visits that count towards _MOST_VISITS, and until when
         self._finished: dict[Worker, tuple[_Tenant, list[Job[Any]]]] = {}  # the effects that wait for their deletion
         self._timers: list[tuple[float, int, Callable[[], object]]] = []
         self._numbers = itertools.count()
@@ -230,7 +231,7 @@ class _Delivery:
         finally:
             self._stopped = True
             self._news.set()
-            await self._idle.wait_for(_TIMEOUT)  # meanwhile, the visits return their effects to the queues
+            await self._idle.wait_for(_TIMEOUT_SECONDS)  # meanwhile, the visits return their effects to the queues
 
     async def _follow_groups(self) -> bool:
         """Returns True when the node or the client is closed, and False after an error."""
@@ -253,7 +254,7 @@ class _Delivery:
                 self._post(partial(self._follow, {0: ""} | {each.id: each.name for each in held}))
                 if not confirmed:
                     return False
-                await self._runner.sleep(_PAUSES[0])  # debounce, so that one listing covers many new groups
+                await self._runner.sleep(_PAUSE_SECONDS[0])  # debounce, so that one listing covers many new groups
         except (NodeClosed, *TEMPORARY_ERRORS) as error:
             logger.debug("the outbox cannot list the groups, and tries again: %s", error)
             return False
@@ -278,7 +279,7 @@ class _Delivery:
                 while self._timers and self._timers[0][0] <= now:
                     heapq.heappop(self._timers)[2]()
                 self._young = {visit: until for visit, until in self._young.items() if until > now}
-                while self._due and len(self._young) < _VISITS:
+                while self._due and len(self._young) < _MOST_VISITS:
                     self._begin_visit(partial(self._look, self._due.popleft()))
                 until = min(self._young.values()) if self._due else math.inf
                 if not self._stopped:
@@ -337,8 +338,8 @@ class _Delivery:
         """Collects finished effects. They are deleted in one write, and the next search fills their slots in one write."""
         _, jobs = self._finished.setdefault(worker, (tenant, []))
         jobs.append(job)
-        if (enough := len(jobs) >= _SHARE * len(tenant.running)) or len(jobs) == 1:
-            self._later(0 if enough else _GATHER, partial(self._flush, worker, jobs))
+        if (enough := len(jobs) >= _GATHER_SHARE * len(tenant.running)) or len(jobs) == 1:
+            self._later(0 if enough else _GATHER_SECONDS, partial(self._flush, worker, jobs))
 
     def _flush(self, worker: Worker, jobs: list[Job[Any]]) -> None:
         if worker in self._finished and self._finished[worker][1] is jobs:
@@ -349,7 +350,7 @@ class _Delivery:
         self._consider(tenant)
 
     def _begin_visit(self, work: Callable[[], Awaitable[None]]) -> None:
-        self._young[work], self._visits[work] = self._runner.now() + _SLOW, None
+        self._young[work], self._visits[work] = self._runner.now() + _SLOW_VISIT_SECONDS, None
         self._runner.spawn(self._visit(work), "paxos-outbox")
 
     def _ended(self, visit: object) -> None:
@@ -386,7 +387,7 @@ class _Delivery:
                 tenant.group = self._node.group(tenant.name)  # after a restore, the handle is out of date
             elif not tenant.failures and not isinstance(error, EventsLost | NodeClosed | NotHere):
                 logger.warning("the outbox of the group %r waits, and tries again: %r", tenant.name, error)
-            pause = min(_PAUSES[0] * 2 ** min(tenant.failures, 20), _PAUSES[1])
+            pause = min(_PAUSE_SECONDS[0] * 2 ** min(tenant.failures, 20), _PAUSE_SECONDS[1])
             tenant.failures += 1
             self._post(partial(self._later, pause, partial(self._looked, tenant, True)))
         finally:
@@ -395,7 +396,7 @@ class _Delivery:
 
     async def _take(self, tenant: _Tenant, worker: Worker, ready: int) -> list[Job[Any]] | None:
         """Takes ready effects. Returns None if the group is paused, in which case the group emits an event when it resumes."""
-        jobs = await worker.take_many(min(ready, self._concurrency - len(tenant.running), _MOST_TAKEN))
+        jobs = await worker.take_many(min(ready, self._concurrency - len(tenant.running), _MOST_EFFECTS))
         return None if not jobs and (await self._runner.result(tenant.group.status())).paused else jobs
 
     async def _count_ready(self, tenant: _Tenant) -> int:
@@ -403,7 +404,7 @@ class _Delivery:
         result = self._runner.result
         if tenant.events is None:
             try:
-                tenant.events = tenant.group.events(_TOPIC, timeout=_TIMEOUT)
+                tenant.events = tenant.group.events(_TOPIC, timeout=_TIMEOUT_SECONDS)
                 if isinstance(tenant.events, Subscription):
                     await tenant.events.__aenter__()
             except ConfigError:  # the group has no typed state machine
@@ -412,7 +413,7 @@ class _Delivery:
         while await result(tenant.events.get(0)) is not None:
             pass
         try:
-            counts: Counts = await result(tenant.group.read(Outbox.count_jobs(_NAME), timeout=_TIMEOUT))
+            counts: Counts = await result(tenant.group.read(Outbox.count_jobs(_NAME), timeout=_TIMEOUT_SECONDS))
         except (TypeError, VersionRefused):  # the group has no outbox, but an upgrade may bring one
             return 0
         return counts.ready
@@ -420,8 +421,8 @@ class _Delivery:
     async def _worker_of(self, tenant: _Tenant) -> Worker | None:
         for kind in self._kinds if tenant.worker is None else ():
             with contextlib.suppress(TypeError):  # the group has another class
-                await self._runner.result(tenant.group.read(kind.count_jobs(_NAME), timeout=_TIMEOUT))
-                tenant.worker = Worker(kind, tenant.group, _NAME, None, _TIMEOUT, self._rules)
+                await self._runner.result(tenant.group.read(kind.count_jobs(_NAME), timeout=_TIMEOUT_SECONDS))
+                tenant.worker = Worker(kind, tenant.group, _NAME, None, _TIMEOUT_SECONDS, self._rules)
                 break
         if tenant.worker is None:
             logger.warning("the group %r has side effects, but run_outbox() was not given its class", tenant.name)

@@ -26,18 +26,18 @@ from paxos import (
     VersionRefused,
 )
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, Handle
-from paxos.recipes.jobs import CALLS, LONGEST_ERROR, Counts, DeadLetter, Job, JobMachine
+from paxos.recipes.jobs import CALLS, LONGEST_ERROR_CHARS, Counts, DeadLetter, Job, JobMachine
 from paxos.recipes.loop_or_thread import Flag, blocking
 
 T = TypeVar("T", default=Any)
 
 logger: Final = logging.getLogger("paxos")
 #: The longest pause between two attempts in seconds, unless the first pause is longer.
-LONGEST_PAUSE: Final = 600.0
+LONGEST_PAUSE_SECONDS: Final = 600.0
 #: Seconds for which a clean-up may delay a cancellation or an error. The clean-up then continues in the background.
-CLEAN_UP: Final = 1.0
+CLEAN_UP_SECONDS: Final = 1.0
 #: The minimum retry delay of an unreadable job, in seconds. Without it, the same worker would take the job again at once.
-UNREADABLE_PAUSE: Final = 0.1
+UNREADABLE_PAUSE_SECONDS: Final = 0.1
 
 # The jobs that ``with`` blocks of this process hold, by ticket. Setting a job's flag stops its renewals.
 _renewed: Final[dict[str, Flag]] = {}
@@ -57,7 +57,7 @@ class Rules:
             raise ConfigError(f"pause={self.pause!r:.80} must be a number of seconds from 0 to 86,400")
 
     def pause_after(self, attempt: int) -> float:
-        return min(self.pause * 2.0 ** min(attempt - 1, 60), max(LONGEST_PAUSE, self.pause))
+        return min(self.pause * 2.0 ** min(attempt - 1, 60), max(LONGEST_PAUSE_SECONDS, self.pause))
 
 
 class Jobs(Handle):
@@ -184,7 +184,7 @@ class Worker(Jobs):
             return 0
         id_, attempt = held
         logger.warning("attempt %d at job %d has failed: %s", attempt, id_, error)
-        pause = replace(self.rules, pause=max(self.rules.pause, UNREADABLE_PAUSE)).pause_after(attempt)
+        pause = replace(self.rules, pause=max(self.rules.pause, UNREADABLE_PAUSE_SECONDS)).pause_after(attempt)
         # `spare` prevents a dead letter: during a deployment, the job may be unreadable for all workers until the upgrade.
         await self._execute(self._kind.nack_job(ticket, pause, _short(str(error)), spare=True))
         return id_
@@ -224,7 +224,7 @@ class Worker(Jobs):
     async def _clean_up(self, *calls: Command[Any]) -> None:
         """Executes clean-up commands. Retries them in the background if the caller is cancelled again or the node is cut off."""
         try:
-            await self._execute_all(calls, CLEAN_UP)
+            await self._execute_all(calls, CLEAN_UP_SECONDS)
         except (PartialOutcome, *TEMPORARY_ERRORS):
             self._runner.spawn(self._insist(*calls), "paxos-queue")
         except (PaxosError, TypeError) as error:  # the original call has usually raised the same error
@@ -325,4 +325,4 @@ def _described(error: BaseException) -> str:
 
 
 def _short(error: str) -> str:
-    return error[:LONGEST_ERROR] if isinstance(error, str) else error
+    return error[:LONGEST_ERROR_CHARS] if isinstance(error, str) else error

@@ -2,9 +2,9 @@
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 cdef enum:
-    PAGE = 4096
-    BASE = 24
-    FAN = 256               # entries in an inner block
+    PAGE_BYTES = 4096
+    BASE_BYTES = 24
+    FAN_ENTRIES = 256       # entries in an inner block
     # The error codes; 0 means success.
     DAMAGED = 1
     FAILED = 2              # errno has the reason
@@ -18,8 +18,8 @@ cdef struct Root:
     int64_t size
 
 cdef struct Block:
-    uint64_t hashes[FAN]
-    uint64_t locations[FAN]
+    uint64_t hashes[FAN_ENTRIES]
+    uint64_t locations[FAN_ENTRIES]
 
 cdef struct Cached:
     TreeLink link
@@ -27,7 +27,7 @@ cdef struct Cached:
 
 cdef struct Head:
     int64_t generation, serving, position
-    char base[BASE]
+    char base[BASE_BYTES]
     Root root
     uint64_t hash
 

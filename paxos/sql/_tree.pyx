@@ -55,20 +55,20 @@ cdef extern from *:
     void xor_page(char *into, const char *other) nogil
 
 cdef enum:
-    HEADS = 3               # the number of slots at the start of the file that hold heads
-    CACHED = 61             # the number of inner blocks in the cache
-    FEW = 32                # fewer dropped slots than this are not worth a search for pins
+    HEAD_SLOTS = 3          # the number of slots at the start of the file that hold heads
+    CACHED_BLOCKS = 61      # the number of inner blocks in the cache
+    FEW_SLOTS = 32          # fewer dropped slots than this are not worth a search for pins
     MISFIT = 3
     # Limits on the pins that readers in other processes may hold (rule 59).
     MOST_PINS = 1000
-    RESERVE = 8192          # slots that pins may hold in addition to one copy of the store
-    SEARCH = 20_000         # microseconds for one search for pins
+    RESERVE_SLOTS = 8192    # slots that pins may hold in addition to one copy of the store
+    SEARCH_MICROSECONDS = 20_000  # microseconds for one search for pins
 
 cdef struct Entry:          # describes one page in a write command
     uint32_t number, checksum
 
 cdef struct Batch:
-    Entry entries[FAN]
+    Entry entries[FAN_ENTRIES]
     const char *pages
     int count, done
     int64_t size            # of the new tree
@@ -86,24 +86,24 @@ def hash64(bytes data not None, uint64_t seed):
 
 
 cdef uint32_t checksum(uint32_t number, const char *page) noexcept nogil:
-    return crc32c(crc32c(0, &number, 4), page, PAGE)
+    return crc32c(crc32c(0, &number, 4), page, PAGE_BYTES)
 
 
 def differences(changes):
     cdef uint32_t count = len(changes)
     cdef bytes old, new, entries = PyBytes_FromStringAndSize(NULL, 4 + count * sizeof(Entry))
-    cdef bytes pages = PyBytes_FromStringAndSize(NULL, <int64_t>count * PAGE)
+    cdef bytes pages = PyBytes_FromStringAndSize(NULL, <int64_t>count * PAGE_BYTES)
     cdef Entry entry
     cdef int64_t at
     memcpy(<char *>entries, &count, 4)
     for at in range(count):
         entry.number, old, new = changes[at]
-        if len(old) != PAGE or len(new) != PAGE:
-            raise ValueError(f"a page has {PAGE} bytes, but these have {len(old)} and {len(new)}")
+        if len(old) != PAGE_BYTES or len(new) != PAGE_BYTES:
+            raise ValueError(f"a page has {PAGE_BYTES} bytes, but these have {len(old)} and {len(new)}")
         entry.checksum = checksum(entry.number, new)
         memcpy(<char *>entries + 4 + at * sizeof(Entry), &entry, sizeof(Entry))
-        memcpy(<char *>pages + at * PAGE, <const char *>old, PAGE)
-        xor_page(<char *>pages + at * PAGE, new)
+        memcpy(<char *>pages + at * PAGE_BYTES, <const char *>old, PAGE_BYTES)
+        xor_page(<char *>pages + at * PAGE_BYTES, new)
     return entries, pages
 
 
@@ -124,9 +124,9 @@ cdef inline TreeLink child(const Block *block, int64_t at) noexcept nogil:
 
 cdef TreeLink link_to(const void *data, int level, int64_t first, uint32_t slot) noexcept nogil:
     cdef TreeLink link
-    link.hash, link.location = xxh64(data, PAGE // 2 if level else PAGE, 8 * first + level), slot
+    link.hash, link.location = xxh64(data, PAGE_BYTES // 2 if level else PAGE_BYTES, 8 * first + level), slot
     if level:
-        link.location |= xxh64((<const Block *>data).locations, PAGE // 2, 0) & ~<uint64_t>UINT32_MAX
+        link.location |= xxh64((<const Block *>data).locations, PAGE_BYTES // 2, 0) & ~<uint64_t>UINT32_MAX
     return link
 
 
@@ -184,9 +184,9 @@ cdef class Trees:
     cdef int through_file(self, bint writes, uint32_t slot, char *data, int size) noexcept with gil:
         try:
             if writes:
-                self.file.write(<int64_t>slot * PAGE, data[:size])
+                self.file.write(<int64_t>slot * PAGE_BYTES, data[:size])
                 return 0
-            found = self.file.read(<int64_t>slot * PAGE, size)
+            found = self.file.read(<int64_t>slot * PAGE_BYTES, size)
             if len(found) != size:
                 return DAMAGED
             memcpy(data, <const char *>found, size)
@@ -201,9 +201,9 @@ cdef class Trees:
             return self.through_file(writes, slot, <char *>data, size)
         while done < size:
             if writes:
-                more = pwrite(self.descriptor, <char *>data + done, size - done, <int64_t>slot * PAGE + done)
+                more = pwrite(self.descriptor, <char *>data + done, size - done, <int64_t>slot * PAGE_BYTES + done)
             else:
-                more = pread(self.descriptor, <char *>data + done, size - done, <int64_t>slot * PAGE + done)
+                more = pread(self.descriptor, <char *>data + done, size - done, <int64_t>slot * PAGE_BYTES + done)
             if more == 0 or (more < 0 and errno != EINTR):
                 return FAILED if more else DAMAGED
             done += max(more, 0)
@@ -211,7 +211,7 @@ cdef class Trees:
 
     cdef int verified(self, TreeLink link, int level, int64_t first, void *into) noexcept nogil:
         """Reads a slot and checks its hash. All pages and inner blocks are read this way (rules 55 and 59)."""
-        cdef int code = self.transfer(False, <uint32_t>link.location, into, PAGE)
+        cdef int code = self.transfer(False, <uint32_t>link.location, into, PAGE_BYTES)
         self.wrong = first
         if code:
             return code
@@ -222,10 +222,10 @@ cdef class Trees:
         """Points `found` to an inner block in the cache. The next call may overwrite that block."""
         cdef int code = 0
         if self.cache == NULL:
-            self.cache = <Cached *>calloc(CACHED, sizeof(Cached))
+            self.cache = <Cached *>calloc(CACHED_BLOCKS, sizeof(Cached))
             if self.cache == NULL:
                 return FAILED
-        cdef Cached *cached = self.cache + <uint32_t>link.location % CACHED
+        cdef Cached *cached = self.cache + <uint32_t>link.location % CACHED_BLOCKS
         if cached.link.hash != link.hash or cached.link.location != link.location:
             code = self.verified(link, level, first, &cached.block)
             cached.link.hash, cached.link.location = link.hash, 0 if code else link.location
@@ -240,7 +240,7 @@ cdef class Trees:
             code = self.block(link[0], above, number - number % span(above), &block)
             if code:
                 return code
-            link[0] = child(block, number // span(above - 1) % FAN)
+            link[0] = child(block, number // span(above - 1) % FAN_ENTRIES)
         return 0
 
     cdef int page(self, Root root, int64_t number, char *into) noexcept nogil:
@@ -250,13 +250,13 @@ cdef class Trees:
     def read(self, root, uint32_t first, int64_t count):
         cdef Root tree = root_of(root)
         count = max(0, min(count, tree.size - first))
-        cdef bytes pages = PyBytes_FromStringAndSize(NULL, count * PAGE)
+        cdef bytes pages = PyBytes_FromStringAndSize(NULL, count * PAGE_BYTES)
         cdef char *into = pages
         cdef int64_t at
         cdef int code = 0
         with nogil:
             for at in range(count):
-                code = code or self.page(tree, first + at, into + at * PAGE)
+                code = code or self.page(tree, first + at, into + at * PAGE_BYTES)
         self.check(code)
         return pages
 
@@ -269,7 +269,7 @@ cdef class Trees:
         return slots
 
     def beyond(self, root, first, limit):
-        return [number for number in range(first, min(first + FAN, root[2]))
+        return [number for number in range(first, min(first + FAN_ENTRIES, root[2]))
                 if max(self.path(root, number)[0 if number == first else height(root[2]):]) >= limit]
 
     # -- A pin is a shared lock on the byte whose offset is the generation. The node tests for these locks, but takes none.
@@ -307,7 +307,7 @@ cdef class Trees:
         cdef Head head
         self.unpin()
         self.check(self.pin_head(&head))
-        return head.serving != 0, head.position, head.base[:BASE], fields_of(head.root)
+        return head.serving != 0, head.position, head.base[:BASE_BYTES], fields_of(head.root)
 
     def is_pinned_before(self, int64_t generation):
         return generation > 0 and find_lock(self.descriptor, 0, generation) is not None
@@ -315,7 +315,7 @@ cdef class Trees:
     def pins(self, int64_t before=INT64_MAX):
         found, ranges = [], [(0, before, False)]
         self.searched = 0
-        while ranges and len(found) < MOST_PINS and self.searched < SEARCH:
+        while ranges and len(found) < MOST_PINS and self.searched < SEARCH_MICROSECONDS:
             first, end, locked = ranges.pop()
             if locked:          # the kernel merges adjacent locks, and a long lock hides others: treat each byte as a pin
                 found += range(end - 1, first - 1, -1)[:MOST_PINS - len(found)]
@@ -329,7 +329,7 @@ cdef class Trees:
         begun = thread_time()
         lock = find_lock(self.descriptor, first, end - first)
         if self.direct:         # no timing in a simulation. Cap each sample, so that one stall cannot evict a reader
-            self.searched += min(int((thread_time() - begun) * 1e6), SEARCH // 4)
+            self.searched += min(int((thread_time() - begun) * 1e6), SEARCH_MICROSECONDS // 4)
         return lock
 
 
@@ -383,11 +383,11 @@ cdef class Slots(Trees):
         if code != DAMAGED:     # a loss of power may have torn the head, but then no reader has survived
             self.check(code)
             self.generation = max(self.generation, head.generation)
-        self.check(self.extend(max(end, HEADS)))
-        self.used, self.largest, self.own_pins = HEADS, self.end, {}
+        self.check(self.extend(max(end, HEAD_SLOTS)))
+        self.used, self.largest, self.own_pins = HEAD_SLOTS, self.end, {}
         for root in roots:
             self.count_tree(root_of(root), 1)
-        for slot in range(HEADS, self.end):
+        for slot in range(HEAD_SLOTS, self.end):
             if not self.lifetimes[slot].holders:
                 self.lifetimes[slot].born = -1  # see `collect`
                 self.drop(slot)
@@ -418,7 +418,7 @@ cdef class Slots(Trees):
         if code:
             return code
         cdef Block block = cached[0]
-        for at in range(FAN):
+        for at in range(FAN_ENTRIES):
             if code or not block.locations[at]:
                 break
             code = self.count(child(&block, at), level - 1, first + at * span(level - 1), step)
@@ -447,8 +447,8 @@ cdef class Slots(Trees):
         self.taken[slot], self.lifetimes[slot].born = True, self.generation + 1
         link[0] = link_to(data, level, first, <uint32_t>slot)
         if level and self.cache != NULL:
-            self.cache[slot % CACHED].link, self.cache[slot % CACHED].block = link[0], (<const Block *>data)[0]
-        return self.transfer(True, <uint32_t>slot, <void *>data, PAGE)
+            self.cache[slot % CACHED_BLOCKS].link, self.cache[slot % CACHED_BLOCKS].block = link[0], (<const Block *>data)[0]
+        return self.transfer(True, <uint32_t>slot, <void *>data, PAGE_BYTES)
 
     cdef int rewrite(self, Root old, Batch *batch, int level, int64_t first, TreeLink *link) noexcept nogil:
         """Copies the subtree at `link` on write, applying the batch's pages and size. Points `link` to the copy."""
@@ -459,7 +459,7 @@ cdef class Slots(Trees):
         cdef int at, code
         if not level:
             batch.done += 1
-            return self.store(batch.pages + (batch.done - 1) * PAGE, 0, first, link)
+            return self.store(batch.pages + (batch.done - 1) * PAGE_BYTES, 0, first, link)
         memset(&block, 0, sizeof(block))
         if level > height(old.size):    # a batch is too small to add two levels
             block.hashes[0], block.locations[0] = link.hash, link.location
@@ -468,7 +468,7 @@ cdef class Slots(Trees):
             if code:
                 return code
             block = cached[0]
-        for at in range(FAN):
+        for at in range(FAN_ENTRIES):
             start = first + at * span(level - 1)
             end = start + span(level - 1)
             if start >= batch.size:
@@ -493,10 +493,10 @@ cdef class Slots(Trees):
         cdef Root new, old = root_of(root)
         cdef Batch batch
         cdef int at, code
-        batch.count, batch.pages, batch.size = min(len(numbers), FAN), pages, size
+        batch.count, batch.pages, batch.size = min(len(numbers), FAN_ENTRIES), pages, size
         for at in range(batch.count):
             batch.entries[at].number = numbers[at]
-        if len(pages) != batch.count * PAGE or not max(numbers, default=-1) < size <= end_after(&batch, old.size, -1):
+        if len(pages) != batch.count * PAGE_BYTES or not max(numbers, default=-1) < size <= end_after(&batch, old.size, -1):
             raise ValueError(f"the pages {numbers} do not lead from {old.size} pages to {size}")
         with nogil:
             code = self.build(old, &batch, &new)
@@ -505,7 +505,7 @@ cdef class Slots(Trees):
 
     cdef int add_old_pages(self, Root old, const Batch *batch, char *page) noexcept nogil:
         """Turns differences into new pages. It verifies the old pages, so a wrong checksum is the writer's fault (rule 55)."""
-        cdef char before[PAGE]
+        cdef char before[PAGE_BYTES]
         cdef int at, code
         for at in range(batch.count):
             if batch.entries[at].number < old.size:
@@ -515,19 +515,19 @@ cdef class Slots(Trees):
                 xor_page(page, before)
             if checksum(batch.entries[at].number, page) != batch.entries[at].checksum:
                 return MISFIT
-            page += PAGE
+            page += PAGE_BYTES
         return 0
 
     def patch(self, root, bytes entries not None, bytes differences not None, int64_t last, size):
         cdef Root new, old = root_of(root)
         cdef Batch batch
         cdef int code
-        batch.count = min(len(entries) // sizeof(Entry), FAN)
+        batch.count = min(len(entries) // sizeof(Entry), FAN_ENTRIES)
         memcpy(batch.entries, <const char *>entries, batch.count * sizeof(Entry))
         cdef int64_t end = end_after(&batch, old.size, last)
         if batch.count:
             last = batch.entries[batch.count - 1].number
-        if end < 0 or len(differences) != batch.count * PAGE or not (size is None or last < size <= end):
+        if end < 0 or len(differences) != batch.count * PAGE_BYTES or not (size is None or last < size <= end):
             return None
         cdef bytearray pages = bytearray(differences)
         batch.pages, batch.size = pages, end if size is None else size
@@ -539,12 +539,12 @@ cdef class Slots(Trees):
     def publish(self, bint serving, int64_t position, bytes base not None, root, list dropped not None, durable):
         cdef Head head
         cdef int code
-        if len(base) != BASE:
-            raise ValueError(f"a base has {BASE} bytes, not {len(base)}")
+        if len(base) != BASE_BYTES:
+            raise ValueError(f"a base has {BASE_BYTES} bytes, not {len(base)}")
         while dropped:
             self.count_tree(root_of(dropped.pop()), -1)
         head.generation, head.serving, head.position, head.root = self.generation + 1, serving, position, root_of(root)
-        memcpy(head.base, <const char *>base, BASE)
+        memcpy(head.base, <const char *>base, BASE_BYTES)
         head.hash = xxh64(&head, sizeof(Head) - 8, self.name)
         with nogil:
             code = self.transfer(True, 0, &head, sizeof(Head))
@@ -568,7 +568,7 @@ cdef class Slots(Trees):
 
     def collect(self, list durable not None):
         cdef int64_t[MOST_PINS] pins, held
-        cdef int64_t at, left = 0, allowed = self.largest + self.largest // 8 + RESERVE
+        cdef int64_t at, left = 0, allowed = self.largest + self.largest // 8 + RESERVE_SLOTS
         cdef Dropped each
         cdef list own = [self.generation, *self.own_pins.copy().values()], found = self.pins(self.generation + 1)[::-1]
         cdef int pin, count = len(found), oldest = count
@@ -591,7 +591,7 @@ cdef class Slots(Trees):
                 self.taken[each.slot], self.lowest = False, min(self.lowest, each.slot)
         self.dropped_count, self.largest = left, min(self.largest, self.used + left)
         # After a slow search for pins, delay the next search, so that its cost is spread over more commits.
-        self.collect_at = left + left // 16 + FEW + self.searched // 1000 * FAN
+        self.collect_at = left + left // 16 + FEW_SLOTS + self.searched // 1000 * FAN_ENTRIES
 
     def cut(self, int64_t most):
         cdef int64_t before = self.end

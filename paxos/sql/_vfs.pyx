@@ -37,7 +37,7 @@ from paxos.sql._sqlite cimport (
     OPEN_MAIN_JOURNAL, OPEN_READWRITE, OPEN_SUPER_JOURNAL, OPEN_TEMP_JOURNAL, OPEN_WAL, DBCONFIG_ENABLE_FKEY,
     Api, Methods, Vfs,
 )
-from paxos.sql._tree cimport BASE, DAMAGED, PAGE, Head, Root, Trees
+from paxos.sql._tree cimport BASE_BYTES, DAMAGED, PAGE_BYTES, Head, Root, Trees
 
 cdef extern from *:
     """
@@ -69,10 +69,10 @@ cdef extern from "<dlfcn.h>":
     int dladdr(const void *address, Dl_info *found)
 
 cdef enum:
-    EPOCH = 8               # the length of the epoch at the start of a base, in bytes
-    IN_MEMORY = 4194304     # bytes of changes, or of journal, kept in memory before spilling to a temporary file
-    BLOCK = 256             # entries in a block of the table of changed pages
-    REMEMBERED = 1024       # statements whose writes a connection remembers; sqlite3 caches 128 by default
+    EPOCH_BYTES = 8         # the length of the epoch at the start of a base, in bytes
+    IN_MEMORY_BYTES = 4194304  # bytes of changes, or of journal, kept in memory before spilling to a temporary file
+    BLOCK_ENTRIES = 256     # entries in a block of the table of changed pages
+    REMEMBERED_STATEMENTS = 1024  # statements whose writes a connection remembers; sqlite3 caches 128 by default
 
 #: The indexes of the members of ``Api`` in ``sqlite3_api_routines``.
 ROUTINES = {
@@ -110,7 +110,7 @@ cdef int no_control(void *file, int operation, void *argument) noexcept nogil:
 
 
 cdef int sector(void *file) noexcept nogil:
-    return PAGE
+    return PAGE_BYTES
 
 
 cdef int device(void *file) noexcept nogil:
@@ -149,20 +149,20 @@ cdef struct Spool:
 
 cdef int spool_write(void *file, const char *data, int amount, int64_t offset) noexcept nogil:
     cdef Spool *spool = <Spool *>file
-    cdef int64_t end = offset + amount, first = max(0, min(end, IN_MEMORY) - offset), room
+    cdef int64_t end = offset + amount, first = max(0, min(end, IN_MEMORY_BYTES) - offset), room
     cdef char *memory
     cdef int code
     if spool.forks != forks:
         with gil:
             return call(hooks, b"refuse_inherited", ())
-    if spool.room < min(end, IN_MEMORY):
-        room = min(2 * end, IN_MEMORY)
+    if spool.room < min(end, IN_MEMORY_BYTES):
+        room = min(2 * end, IN_MEMORY_BYTES)
         memory = <char *>realloc(spool.memory, room)
         if memory == NULL:
             return NOMEM
         spool.memory, spool.room = memory, room
-    if spool.size < min(offset, IN_MEMORY):
-        memset(spool.memory + spool.size, 0, min(offset, IN_MEMORY) - spool.size)
+    if spool.size < min(offset, IN_MEMORY_BYTES):
+        memset(spool.memory + spool.size, 0, min(offset, IN_MEMORY_BYTES) - spool.size)
     if first:
         memcpy(spool.memory + offset, data, first)
     if first < amount:
@@ -176,7 +176,7 @@ cdef int spool_write(void *file, const char *data, int amount, int64_t offset) n
                 free(spool.file)
                 spool.file = NULL
                 return code
-        code = spool.file.methods.write(spool.file, data + first, <int>(amount - first), offset + first - IN_MEMORY)
+        code = spool.file.methods.write(spool.file, data + first, <int>(amount - first), offset + first - IN_MEMORY_BYTES)
         if code != OK:
             return code
     spool.size = max(spool.size, end)
@@ -185,14 +185,14 @@ cdef int spool_write(void *file, const char *data, int amount, int64_t offset) n
 
 cdef int spool_read(void *file, char *into, int amount, int64_t offset) noexcept nogil:
     cdef Spool *spool = <Spool *>file
-    cdef int64_t there = max(0, min(amount, spool.size - offset)), first = max(0, min(there, IN_MEMORY - offset))
+    cdef int64_t there = max(0, min(amount, spool.size - offset)), first = max(0, min(there, IN_MEMORY_BYTES - offset))
     cdef int code
     if spool.forks != forks:
         return IOERR
     if first:
         memcpy(into, spool.memory + offset, first)
     if first < there:
-        code = spool.file.methods.read(spool.file, into + first, <int>(there - first), offset + first - IN_MEMORY)
+        code = spool.file.methods.read(spool.file, into + first, <int>(there - first), offset + first - IN_MEMORY_BYTES)
         if code != OK:
             return code
     return short_read(into, there, amount)
@@ -203,7 +203,7 @@ cdef int spool_truncate(void *file, int64_t size) noexcept nogil:
     if spool.forks != forks:
         return IOERR
     spool.size = min(spool.size, size)
-    return spool.file.methods.truncate(spool.file, max(0, size - IN_MEMORY)) if spool.file != NULL else OK
+    return spool.file.methods.truncate(spool.file, max(0, size - IN_MEMORY_BYTES)) if spool.file != NULL else OK
 
 
 cdef int spool_size(void *file, int64_t *size) noexcept nogil:
@@ -289,7 +289,7 @@ cdef class Summary:
             if key is not None and writes:
                 self.noted.update(writes)   # also after an error, because OR FAIL keeps the rows that were already changed
                 self.remembered[key] = writes
-                if len(self.remembered) > REMEMBERED:
+                if len(self.remembered) > REMEMBERED_STATEMENTS:
                     del self.remembered[next(iter(self.remembered))]
             if file.level < LOCK_RESERVED:
                 self.noted.clear()
@@ -339,7 +339,7 @@ cdef class Pages:
     cdef readonly int level
     cdef void **connection
     cdef PyObject *borrowed     # see `plain`; a reference would keep the connection open for ever
-    cdef char state[BASE]
+    cdef char state[BASE_BYTES]
     cdef readonly int64_t position, size, old_size
     cdef public double trusted_until
     cdef public bint linearizable, stale, ahead, invited
@@ -363,7 +363,7 @@ cdef class Pages:
 
     @property
     def base(self):
-        return self.state[:BASE]
+        return self.state[:BASE_BYTES]
 
     @property
     def owner(self):
@@ -419,14 +419,14 @@ cdef class Pages:
             return code
         if not head.serving:
             code = BUSY
-        elif self.position and memcmp(head.base, self.state, EPOCH) != 0:
+        elif self.position and memcmp(head.base, self.state, EPOCH_BYTES) != 0:
             code = MISMATCH     # SQLite would keep its parsed schema if the new history has the same "schema cookie"
         elif head.position < least:
             code = BUSY
         else:
-            if memcmp(head.base, self.state, BASE) != 0:
+            if memcmp(head.base, self.state, BASE_BYTES) != 0:
                 self.cache_is_old = self.has_read   # else SQLite's second read would increment data_version
-                memcpy(self.state, head.base, BASE)
+                memcpy(self.state, head.base, BASE_BYTES)
             self.has_read = True
             self.position, self.root, self.size, self.old_size = head.position, head.root, head.root.size, head.root.size
             return OK
@@ -440,21 +440,21 @@ cdef class Pages:
         if self.forks != forks or self.store is None:
             return IOERR
         if number >= self.old_size and (entry == NULL or not (changed and entry.changed)):
-            memset(into, 0, PAGE)
+            memset(into, 0, PAGE_BYTES)
             return OK
         if slot:
-            return spool_read(&self.spool, into, PAGE, <int64_t>(slot - 1) * PAGE)
+            return spool_read(&self.spool, into, PAGE_BYTES, <int64_t>(slot - 1) * PAGE_BYTES)
         return code_of(self.store.page(self.root, number, into))
 
     # -- the changes
 
     cdef Entry *entry(self, int64_t number) noexcept nogil:
-        if number // BLOCK >= self.block_count or self.blocks[number // BLOCK] == NULL:
+        if number // BLOCK_ENTRIES >= self.block_count or self.blocks[number // BLOCK_ENTRIES] == NULL:
             return NULL
-        return self.blocks[number // BLOCK] + number % BLOCK
+        return self.blocks[number // BLOCK_ENTRIES] + number % BLOCK_ENTRIES
 
     cdef int keep(self, int64_t number, const char *data) noexcept nogil:
-        cdef int64_t block = number // BLOCK, count = 2 * block + 1
+        cdef int64_t block = number // BLOCK_ENTRIES, count = 2 * block + 1
         cdef Entry **blocks
         if block >= self.block_count:
             blocks = <Entry **>realloc(self.blocks, count * sizeof(Entry *))
@@ -463,12 +463,12 @@ cdef class Pages:
             memset(blocks + self.block_count, 0, (count - self.block_count) * sizeof(Entry *))
             self.blocks, self.block_count = blocks, count
         if self.blocks[block] == NULL:
-            self.blocks[block] = <Entry *>calloc(BLOCK, sizeof(Entry))
+            self.blocks[block] = <Entry *>calloc(BLOCK_ENTRIES, sizeof(Entry))
             if self.blocks[block] == NULL:
                 return NOMEM
         cdef Entry *entry = self.entry(number)
-        cdef int64_t slot = entry.written if entry.written else self.spool.size // PAGE + 1
-        cdef int code = spool_write(&self.spool, data, PAGE, (slot - 1) * PAGE)
+        cdef int64_t slot = entry.written if entry.written else self.spool.size // PAGE_BYTES + 1
+        cdef int code = spool_write(&self.spool, data, PAGE_BYTES, (slot - 1) * PAGE_BYTES)
         if code == OK:
             self.changed, self.size = self.changed + (not entry.changed), max(self.size, number + 1)
             entry.written, entry.changed = <uint32_t>slot, True
@@ -479,7 +479,7 @@ cdef class Pages:
         cdef int64_t block, number
         cdef Entry *entry
         for block in range(self.block_count if self.changed else 0):
-            for number in range(BLOCK if self.blocks[block] != NULL else 0):
+            for number in range(BLOCK_ENTRIES if self.blocks[block] != NULL else 0):
                 entry = self.blocks[block] + number
                 if entry.changed and committed:
                     entry.committed, entry.written = entry.written, entry.committed
@@ -488,21 +488,21 @@ cdef class Pages:
         self.size = self.old_size = self.size if committed else self.old_size
 
     def changes(self, int64_t number):
-        cdef char old[PAGE]
-        cdef char new[PAGE]
+        cdef char old[PAGE_BYTES]
+        cdef char new[PAGE_BYTES]
         cdef Entry *entry
         cdef int code
         found = []
-        while number < self.size and len(found) < BLOCK:
+        while number < self.size and len(found) < BLOCK_ENTRIES:
             entry = self.entry(number)
             if entry != NULL and entry.changed:
                 with nogil:
                     code = self.load(<uint32_t>number, old, False) or self.load(<uint32_t>number, new, True)
                 if code != OK:
                     return found, number, code
-                if number >= self.old_size or memcmp(old, new, PAGE) != 0:
-                    found.append((number, old[:PAGE], new[:PAGE]))
-            number = number + 1 if entry != NULL else (number // BLOCK + 1) * BLOCK
+                if number >= self.old_size or memcmp(old, new, PAGE_BYTES) != 0:
+                    found.append((number, old[:PAGE_BYTES], new[:PAGE_BYTES]))
+            number = number + 1 if entry != NULL else (number // BLOCK_ENTRIES + 1) * BLOCK_ENTRIES
         return found, number, OK
 
     def end_invitation(self):
@@ -519,10 +519,10 @@ cdef class Pages:
         self.cache_is_old, self.linearizable = True, False
 
     def committed(self, bytes base):
-        if len(base) != BASE:
-            raise ValueError(f"a base has {BASE} bytes, not {len(base)}")
+        if len(base) != BASE_BYTES:
+            raise ValueError(f"a base has {BASE_BYTES} bytes, not {len(base)}")
         self.position += base != self.base
-        memcpy(self.state, <const char *>base, BASE)
+        memcpy(self.state, <const char *>base, BASE_BYTES)
         self.settle(True)
 
     # -- callbacks from SQLite
@@ -537,9 +537,9 @@ cdef class Pages:
             return IOERR
 
     cdef int read_bytes(self, char *into, int amount, int64_t offset) noexcept nogil:
-        cdef char page[PAGE]
-        cdef int64_t number = offset // PAGE
-        cdef int start = offset % PAGE, code
+        cdef char page[PAGE_BYTES]
+        cdef int64_t number = offset // PAGE_BYTES
+        cdef int start = offset % PAGE_BYTES, code
         if self.level == LOCK_NONE:     # SQLite reads the header without a lock at open, but only as a hint
             return short_read(into, 0, amount)
         if offset == 24 and amount == 16:
@@ -551,7 +551,7 @@ cdef class Pages:
             return OK
         if number >= self.size:
             return short_read(into, 0, amount)
-        if start + amount > PAGE:
+        if start + amount > PAGE_BYTES:
             return self.call(b"refuse_page_size")
         code = self.load(<uint32_t>number, page, True)
         if code != OK:
@@ -562,19 +562,19 @@ cdef class Pages:
         return OK
 
     cdef int write_page(self, const char *data, int amount, int64_t offset) noexcept nogil:
-        cdef char page[PAGE]
+        cdef char page[PAGE_BYTES]
         if self.committing or self.broken:
             return self.call(b"refuse_entered")
-        if amount != PAGE or offset % PAGE or (offset == 0 and number_at(data + 16) >> 16 != PAGE):
+        if amount != PAGE_BYTES or offset % PAGE_BYTES or (offset == 0 and number_at(data + 16) >> 16 != PAGE_BYTES):
             return self.call(b"refuse_page_size")
         if offset:
-            return self.keep(offset // PAGE, data)
+            return self.keep(offset // PAGE_BYTES, data)
         # SQLite increments the change counter and its copy at each commit. `base` does their job, so zero both: most commits then
         # need not send this page. Modify `data` in place, because it is SQLite's cached page and must match the store.
         memset(<char *>data + 24, 0, 4)
         memset(<char *>data + 92, 0, 4)
         memcpy(self.version, data + 24, 16)
-        memcpy(page, data, PAGE)
+        memcpy(page, data, PAGE_BYTES)
         if page[18] == 2 or page[19] == 2:  # a backup has copied the header of a file in WAL mode
             page[18] = page[19] = 1
             self.cache_is_old = True
@@ -652,10 +652,10 @@ cdef class Pages:
         return OK
 
     cdef int store_changes(self, bint early) noexcept nogil:
-        cdef char zeros[PAGE]
+        cdef char zeros[PAGE_BYTES]
         cdef int64_t number
         cdef int code
-        memset(zeros, 0, PAGE)
+        memset(zeros, 0, PAGE_BYTES)
         for number in range(self.old_size, self.size):  # fill the holes: SQLite does not write unused pages
             if self.entry(number) == NULL or not self.entry(number).changed:
                 if self.keep(number, zeros) != OK:
@@ -729,12 +729,12 @@ cdef int file_write(void *file, const char *data, int amount, int64_t offset) no
 
 
 cdef int file_truncate(void *file, int64_t size) noexcept nogil:
-    (<Pages>(<Handle *>file).pages).size = size // PAGE
+    (<Pages>(<Handle *>file).pages).size = size // PAGE_BYTES
     return OK
 
 
 cdef int file_size(void *file, int64_t *size) noexcept nogil:
-    size[0] = (<Pages>(<Handle *>file).pages).size * PAGE
+    size[0] = (<Pages>(<Handle *>file).pages).size * PAGE_BYTES
     return OK
 
 

@@ -17,7 +17,7 @@ from weakref import WeakSet
 
 from paxos.sql._vfs import ConnectionGate, by_statement, finalize, guarded, register
 from paxos.sql.file import OPTIONS, READS, DatabaseFile, opening
-from paxos.sql.protocol import LEASES
+from paxos.sql.protocol import LEASE_SECONDS
 from paxos.sql.write_thread import Definitions, WriteThread
 
 T = TypeVar("T")
@@ -78,11 +78,13 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
         raise TypeError(f"uri() got an unexpected keyword argument {min(unknown)!r}")
     if (limit := options.get("lock_timeout")) is not None:
         try:
-            valid = LEASES[0] <= float(limit) <= LEASES[1]  # options from a SQLAlchemy URL are strings
+            valid = LEASE_SECONDS[0] <= float(limit) <= LEASE_SECONDS[1]  # options from a SQLAlchemy URL are strings
         except (TypeError, ValueError):
             valid = False
         if not valid:
-            raise ValueError(f"lock_timeout must be {LEASES[0]:g} to {LEASES[1]:g} seconds, not {limit!r}")
+            raise ValueError(
+                f"lock_timeout must be {LEASE_SECONDS[0]:g} to {LEASE_SECONDS[1]:g} seconds, not {limit!r}"
+            )
     if sqlite3.sqlite_version_info < (3, 26) or not register(DatabaseFile):
         raise sqlite3.NotSupportedError(
             f"paxos.sql cannot use the SQLite {sqlite3.sqlite_version} of {sys.executable}. It needs 3.26 or later, with "

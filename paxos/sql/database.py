@@ -17,14 +17,14 @@ import paxos
 from paxos.errors import DamagedState, NotAvailable, StorageError
 from paxos.kernel import boot_name
 from paxos.sql.open_stores import Seat
-from paxos.sql.page_store import AT_ONCE, Opener, PageStore, create
-from paxos.sql.presence import GRACE, LINGER, WatchedOwner, Watcher, local_owners
+from paxos.sql.page_store import PAGES_AT_ONCE, Opener, PageStore, create
+from paxos.sql.presence import GRACE_SECONDS, LINGER_SECONDS, WatchedOwner, Watcher, local_owners
 from paxos.sql.protocol import (
-    LEASES,
+    LEASE_SECONDS,
     MOST_PAGES,
     MOST_WAITERS,
-    PAGE,
-    PART_TIME,
+    PAGE_BYTES,
+    PART_SECONDS,
     WriteLock,
     WriteOutcome,
     following,
@@ -35,10 +35,10 @@ from paxos.sql.store_file import StoreFile
 
 _FORMAT: Final = 1  # of the store and of snapshots
 _LENGTH: Final = struct.Struct("<I")
-_LONGEST_STATE: Final = 1 << 16  # bytes
+_LONGEST_STATE_BYTES: Final = 1 << 16
 #: The pages that one instance may touch. A small value can expand to many pages, and an instance has thousands of values.
-_BUDGET: Final = 4 * MOST_PAGES
-_ALARM_AFTER: Final = 3.0  # alarm when others have waited this many seconds; SQLite's default timeout is 5
+_PAGES_PER_INSTANCE: Final = 4 * MOST_PAGES
+_ALARM_AFTER_SECONDS: Final = 3.0  # alarm when others have waited this many seconds; SQLite's default timeout is 5
 
 
 class _Lease(msgspec.Struct, array_like=True):
@@ -134,7 +134,7 @@ class Database(paxos.Replicated):
     def _forget(self) -> None:
         self._state = _State()
         self._located = b""  # the answer of `locate`, until the next instance
-        self._spent = 0  # the part of _BUDGET that this instance has used
+        self._spent = 0  # the part of _PAGES_PER_INSTANCE that this instance has used
         self._restored = False
 
     def _opened(self) -> PageStore:
@@ -146,7 +146,9 @@ class Database(paxos.Replicated):
     # -- the write lock. Safety does not depend on it; it only saves writers from retries.
 
     @paxos.command
-    def take(self, owner: int, seconds: float, limit: float = LEASES[1], name: str = "", site: str = "") -> WriteLock:
+    def take(
+        self, owner: int, seconds: float, limit: float = LEASE_SECONDS[1], name: str = "", site: str = ""
+    ) -> WriteLock:
         """Gives ``owner`` the write lock, or a place in the queue.
 
         :param seconds: the owner loses the lock or its place after this long without a renewal.
@@ -155,8 +157,10 @@ class Database(paxos.Replicated):
         :param site: the folder in which the owner shows its presence. That folder's node renews or releases the lock.
         """
         with self._changing(owner) as state:
-            sound = 0 < owner < 1 << 63 and all([LEASES[0] <= each <= LEASES[1] for each in (seconds, limit)])
-            # The name and the site have separate limits, because a later call replaces only the site. See _LONGEST_STATE.
+            sound = 0 < owner < 1 << 63 and all(
+                [LEASE_SECONDS[0] <= each <= LEASE_SECONDS[1] for each in (seconds, limit)]
+            )
+            # The name and the site have separate limits, because a later call replaces only the site. See _LONGEST_STATE_BYTES.
             if sound and (name + site).isprintable() and len(name.encode()) <= 90 and len(site.encode()) <= 50:
                 if not self._renew(owner, False) and len(state.line) <= MOST_WAITERS:
                     # Convert the numbers, because the type check accepts True as an int.
@@ -196,7 +200,7 @@ class Database(paxos.Replicated):
             if lease.owner == owner:
                 wanted = len(state.line) > 1 or state.upload is not None or lease.wanted_at < math.inf
                 # A lone writer delays nobody, so it gets a longer lease: on a slow network, renewals queue behind its upload.
-                seconds = lease.seconds if len(state.line) > 1 else max(lease.seconds, PART_TIME)
+                seconds = lease.seconds if len(state.line) > 1 else max(lease.seconds, PART_SECONDS)
                 lease.until = self.paxos.steady + seconds if wanted else math.inf
                 state.busy = state.busy if at else busy and wanted
                 return True
@@ -272,7 +276,7 @@ class Database(paxos.Replicated):
         state, watched = self._state, []
         for at, lease in enumerate(state.line):
             if lease.until < math.inf:
-                grace = LINGER if at or lease.lingers else GRACE
+                grace = LINGER_SECONDS if at or lease.lingers else GRACE_SECONDS
                 awaited = not at and len(state.line) > 1 and not state.busy
                 watched.append(WatchedOwner(lease.owner, lease.serial, lease.site, lease.seconds, grace, awaited))
         return self._folders, watched
@@ -289,7 +293,7 @@ class Database(paxos.Replicated):
         return f"{line[0].name} has had the write lock for {self.paxos.steady - line[0].held_at:.1f} s"
 
     def _lock_warning(self) -> str | None:
-        if not (line := self._state.line) or self.paxos.steady < line[0].wanted_at + _ALARM_AFTER:
+        if not (line := self._state.line) or self.paxos.steady < line[0].wanted_at + _ALARM_AFTER_SECONDS:
             return None
         if not self._state.busy:
             return f"{self.holder()}, and its node is silent. Other writers go on within {line[0].seconds:.0f} s"
@@ -346,10 +350,10 @@ class Database(paxos.Replicated):
             return WriteOutcome.NO_WRITE_LOCK
         # Only the last part has a size. For any other part, use the size of the upload so far.
         wanted = size if size is not None else upload.end if upload is not None else 0
-        if wanted > state.size and 0 < self.paxos.quota < wanted * PAGE:
+        if wanted > state.size and 0 < self.paxos.quota < wanted * PAGE_BYTES:
             self._abandon()
             return WriteOutcome.OVER_QUOTA
-        if self._spent >= _BUDGET:
+        if self._spent >= _PAGES_PER_INSTANCE:
             return WriteOutcome.AGAIN
         self._spent += MOST_PAGES
         store, last = self._opened(), None if upload is None else upload.last
@@ -401,17 +405,20 @@ class Database(paxos.Replicated):
         self._seat.rest()
 
     def _paxos_scrub(self, piece: int) -> Callable[[], int] | None:
-        return self._store.scrub(piece * AT_ONCE)
+        return self._store.scrub(piece * PAGES_AT_ONCE)
 
     def stored_bytes(self) -> int:
-        return max(self._state.end(), 1) * PAGE
+        return max(self._state.end(), 1) * PAGE_BYTES
 
     def local_status(self) -> tuple[dict[str, float], str | None]:
         with contextlib.suppress(OSError, DamagedState):  # the next instance raises the same error
             self._store.tend(self._opened)
         self._seat.rest()
         self._seat.age()
-        return {"database_bytes": self._state.size * PAGE, "store_bytes": self._store.size()}, self._lock_warning()
+        return {
+            "database_bytes": self._state.size * PAGE_BYTES,
+            "store_bytes": self._store.size(),
+        }, self._lock_warning()
 
     # -- the files
 
@@ -474,11 +481,14 @@ class Database(paxos.Replicated):
         def write() -> None:
             with contextlib.closing(reader):
                 writer.write(_LENGTH.pack(len(encoded)) + encoded)
-                for first in range(0, reader.pages[2], AT_ONCE):
-                    writer.write(reader.read(reader.pages, first, AT_ONCE))
-                for first in range(0, reader.upload[2], AT_ONCE):
-                    old, new = reader.read(reader.pages, first, AT_ONCE), reader.read(reader.upload, first, AT_ONCE)
-                    pages = [slice(at, at + PAGE) for at in range(0, len(new), PAGE)]
+                for first in range(0, reader.pages[2], PAGES_AT_ONCE):
+                    writer.write(reader.read(reader.pages, first, PAGES_AT_ONCE))
+                for first in range(0, reader.upload[2], PAGES_AT_ONCE):
+                    old, new = (
+                        reader.read(reader.pages, first, PAGES_AT_ONCE),
+                        reader.read(reader.upload, first, PAGES_AT_ONCE),
+                    )
+                    pages = [slice(at, at + PAGE_BYTES) for at in range(0, len(new), PAGE_BYTES)]
                     changed = bytes([old[page] != new[page] for page in pages])
                     writer.write(changed + b"".join([new[page] for page in compress(pages, changed)]))
 
@@ -486,7 +496,7 @@ class Database(paxos.Replicated):
 
     def restore(self, reader: paxos.SnapshotReader) -> None:
         (length,) = _LENGTH.unpack(_read(reader, _LENGTH.size))
-        if length > _LONGEST_STATE:
+        if length > _LONGEST_STATE_BYTES:
             raise ValueError(f"the database in the checkpoint has a head of {length} bytes")
         state = _decoded(_read(reader, length), "the database in the checkpoint")
         old = self._store.path
@@ -495,12 +505,12 @@ class Database(paxos.Replicated):
         create(old.parent, self._opener)
         self.open_files(old.parent)
         store, upload = self._opened(), state.upload or _Upload(b"", -1, 0, 0)
-        for first in range(0, state.size, AT_ONCE):
-            numbers = [*range(first, min(first + AT_ONCE, state.size))]
-            store.put(numbers, _read(reader, len(numbers) * PAGE), upload=False)
-        for first in range(0, upload.end, AT_ONCE):
-            numbers = [*compress(range(first, upload.end), _read(reader, min(AT_ONCE, upload.end - first)))]
-            store.put(numbers, _read(reader, len(numbers) * PAGE), upload=True)
+        for first in range(0, state.size, PAGES_AT_ONCE):
+            numbers = [*range(first, min(first + PAGES_AT_ONCE, state.size))]
+            store.put(numbers, _read(reader, len(numbers) * PAGE_BYTES), upload=False)
+        for first in range(0, upload.end, PAGES_AT_ONCE):
+            numbers = [*compress(range(first, upload.end), _read(reader, min(PAGES_AT_ONCE, upload.end - first)))]
+            store.put(numbers, _read(reader, len(numbers) * PAGE_BYTES), upload=True)
         if (store.pages[0], store.upload[0]) != (state.root, upload.root):
             raise ValueError("the pages in the checkpoint do not fit the hash of its state")
         self._state, self._restored = state, True
@@ -510,5 +520,5 @@ def pages_of(database: Database) -> Iterator[bytes]:
     """Yields the committed pages, which together are a plain SQLite file. The store verifies each against its tree of hashes."""
     with contextlib.closing(database._opened().reader()) as reader:
         database._seat.rest()
-        for first in range(0, reader.pages[2], AT_ONCE):
-            yield reader.read(reader.pages, first, AT_ONCE)
+        for first in range(0, reader.pages[2], PAGES_AT_ONCE):
+            yield reader.read(reader.pages, first, PAGES_AT_ONCE)

@@ -33,7 +33,7 @@ from paxos.sql.store_file import StoreFile
 OPTIONS: Final = ("lock_timeout", "user", "password", "tls_ca", "tls_cert", "tls_key")
 READS: Final = ("linearizable", "lease", "request", "stale")
 #: Stale readers and waiting writers contact their node after this many seconds: the store cannot show that the node died.
-_TRUSTED: Final = 1.0
+_TRUST_SECONDS: Final = 1.0
 _AGAIN: Final = "A connection stays in its history, so make a new one"
 _FACTORY: Final = "Give factory=paxos.sql.Connection to sqlite3.connect, or use paxos.sql.connect"
 _logger: Final = logging.getLogger("paxos.sql")
@@ -232,7 +232,7 @@ class DatabaseFile(Pages):
             self._process = os.getpid()
         now = time.monotonic()
         # Skip the read: the busy handler tries about ten times in 0.2 s, so many waiting writers would slow the holder down.
-        if waited and now < self._asked + _TRUSTED and self._session.is_refused():
+        if waited and now < self._asked + _TRUST_SECONDS and self._session.is_refused():
             self._refused, self.ahead = True, False  # a rerun by `run_ahead` would wait a second time
             return False
         states = reached() if self._reads == "request" else None
@@ -247,7 +247,7 @@ class DatabaseFile(Pages):
                 if stale and least is not None and (path != least.path or position < least.position):
                     stale = False
                     continue
-                if now >= self._checked + _TRUSTED:
+                if now >= self._checked + _TRUST_SECONDS:
                     self._checked = now
                     if self._store is not None and _identity(self._path) != _identity(self._store.descriptor):
                         self._let_go()
@@ -271,7 +271,7 @@ class DatabaseFile(Pages):
         if states is not None and not stale:
             least = states[self._address, self._group] = Location(path, position)
         self.reached, self.ahead = None if least is None else states, self.ahead and stale
-        self._behind, self.trusted_until = False, self._checked + _TRUSTED
+        self._behind, self.trusted_until = False, self._checked + _TRUST_SECONDS
         self.linearizable = not (stale or lease)
         return True
 
@@ -279,7 +279,7 @@ class DatabaseFile(Pages):
         return reached() is self.reached
 
     def _watermark(self, now: float) -> int:
-        if self._path and (self.lease_file < 0 or now >= self._checked + _TRUSTED):  # a restart replaces the file
+        if self._path and (self.lease_file < 0 or now >= self._checked + _TRUST_SECONDS):  # a restart replaces the file
             self._close_lease()
             with contextlib.suppress(OSError), open(f"{os.path.dirname(self._path)}.lease", "rb", 0) as file:
                 if file.read()[24:] == clock_name() != b"":

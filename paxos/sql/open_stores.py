@@ -13,9 +13,9 @@ from collections.abc import Callable
 from typing import Final
 
 #: The process may open one store per this many descriptors. A store takes one descriptor, and so does each of its readers.
-_SHARE: Final = 32
-_MOST: Final = 2048  # each open store also has a cache
-_IDLE: Final = 3  # a store is released after more than this many calls of `Seat.age` without a use
+_DESCRIPTORS_PER_STORE: Final = 32
+_MOST_STORES: Final = 2048  # each open store also has a cache
+_IDLE_ROUNDS: Final = 3  # a store is released after more than this many calls of `Seat.age` without a use
 
 _lock = threading.Lock()
 _open: Final[dict[Seat, None]] = {}  # the least recently used comes first
@@ -23,7 +23,7 @@ _open: Final[dict[Seat, None]] = {}  # the least recently used comes first
 
 def _most() -> int:
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    return _MOST if limit == resource.RLIM_INFINITY else min(limit // _SHARE, _MOST)
+    return _MOST_STORES if limit == resource.RLIM_INFINITY else min(limit // _DESCRIPTORS_PER_STORE, _MOST_STORES)
 
 
 class Seat:
@@ -59,7 +59,7 @@ class Seat:
     def age(self) -> None:
         """Releases a store that nobody uses. Call this at intervals."""
         self._age += 1
-        if self._age > _IDLE:
+        if self._age > _IDLE_ROUNDS:
             with _lock:
                 self._vacate()
 

@@ -19,7 +19,7 @@ from weakref import WeakSet
 
 from paxos.errors import DamagedState, StorageError
 from paxos.sql._tree import Slots, Trees, hash64
-from paxos.sql.protocol import PAGE
+from paxos.sql.protocol import PAGE_BYTES
 from paxos.sql.store_file import StoreFile
 
 #: A tree: its hash, its location in the file, and the number of its pages. Only the location differs between nodes.
@@ -27,20 +27,20 @@ Root = tuple[int, int, int]
 Opener = Callable[[Path, int], StoreFile]
 
 EMPTY: Final[Root] = 0, 0, 0
-AT_ONCE: Final = 256  # pages in one step
+PAGES_AT_ONCE: Final = 256  # pages in one step
 _FORMAT: Final = 1
 #: The format, the generation, the roots of the pages, the upload and the notes, and the bytes of the marks and the state.
 _DURABLE: Final = struct.Struct("<13Q")
 _MARK: Final = struct.Struct("<qQ")  # its instance and its length
-_DUE: Final = 4000  # a sync begins after this many pages and instances
+_SYNC_PAGES: Final = 4000  # a sync begins after this many pages and instances
 #: Startup replays the unsynced commits, and in a large store each replayed page costs a disk read. So `tend` syncs a large
-#: store (at least _LARGE slots) much earlier: after _DUE_IF_LARGE pages and instances.
-_LARGE, _DUE_IF_LARGE = 32768, 250
-_CUT: Final = 8192  # the most slots to truncate in one step, because truncating gigabytes is slow
-_SPARE: Final = 8  # this many wasted slots do not justify moving pages
-_ROUNDS: Final = 3  # rounds of shrinking. One may not be enough: readers and commits may hold the last slots
-_TRIES: Final = 100  # the most steps for which a move of pages waits for the current instance to end
-_AT_A_TIME: Final = 16  # the most idle stores (of maybe thousands) to shrink at once; each needs a thread and an fd
+#: store (at least _LARGE_STORE_PAGES slots) much earlier: after _SYNC_PAGES_IF_LARGE pages and instances.
+_LARGE_STORE_PAGES, _SYNC_PAGES_IF_LARGE = 32768, 250
+_CUT_SLOTS: Final = 8192  # the most slots to truncate in one step, because truncating gigabytes is slow
+_SPARE_SLOTS: Final = 8  # this many wasted slots do not justify moving pages
+_SHRINK_ROUNDS: Final = 3  # rounds of shrinking. One may not be enough: readers and commits may hold the last slots
+_WAIT_STEPS: Final = 100  # the most steps for which a move of pages waits for the current instance to end
+_STORES_AT_ONCE: Final = 16  # the most idle stores (of maybe thousands) to shrink; each needs a thread and an fd
 
 _shrinking: Final[WeakSet[Iterator[None]]] = WeakSet()
 logger = logging.getLogger("paxos.sql")
@@ -48,7 +48,7 @@ logger = logging.getLogger("paxos.sql")
 
 def _sealed(path: Path, head: bytes) -> bytes:
     """Pads a durable head and appends its hash. The hash covers the store's name, so another store's head fails the check."""
-    head = head.ljust(PAGE - 8, b"\0")
+    head = head.ljust(PAGE_BYTES - 8, b"\0")
     return head + hash64(head, hash64(os.fsencode(path.stem), 0)).to_bytes(8, "little")
 
 
@@ -56,7 +56,7 @@ def create(directory: Path, opener: Opener) -> None:
     """Makes an empty, durable store. Its name is new, so no reader mistakes it for an earlier store."""
     path = directory / f"{secrets.token_hex(8)}.new"
     with contextlib.closing(opener(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)) as file:
-        file.write(0, bytes(PAGE) + 2 * _sealed(path, bytes([_FORMAT])))
+        file.write(0, bytes(PAGE_BYTES) + 2 * _sealed(path, bytes([_FORMAT])))
         file.sync()
         file.rename(path.with_suffix(".db"))
 
@@ -110,7 +110,7 @@ class PageStore:
 
     def _durable_head(self, file: StoreFile) -> tuple[tuple[int, ...], int]:
         """Returns the newer intact head, and its slot. A loss of power may have torn the other head."""
-        found = {slot: file.read(slot * PAGE, PAGE) for slot in (1, 2)}
+        found = {slot: file.read(slot * PAGE_BYTES, PAGE_BYTES) for slot in (1, 2)}
         sound = [(_DURABLE.unpack_from(it), slot) for slot, it in found.items() if it == _sealed(self.path, it[:-8])]
         if not sound:
             raise self.damaged("it has no sound durable head")
@@ -127,8 +127,8 @@ class PageStore:
         self._committed = self.pages, self.upload
         self._marks_end, length = head[11:]
         self._slots = Slots(self._file)
-        self._slots.adopt(head[1], self._file.size() // PAGE, roots)
-        first, start = divmod(self._marks_end, PAGE)
+        self._slots.adopt(head[1], self._file.size() // PAGE_BYTES, roots)
+        first, start = divmod(self._marks_end, PAGE_BYTES)
         #: The state of the last commit. A new store has none.
         self.state = self._slots.read(self._notes, first, self._notes[2])[start : start + length]
         self._publish([])
@@ -138,7 +138,7 @@ class PageStore:
 
     def size(self) -> int:
         """Returns the bytes of the file."""
-        return self._slots.end * PAGE
+        return self._slots.end * PAGE_BYTES
 
     def _publish(self, dropped: list[Root]) -> None:
         self._head = self._slots.publish(*self._shown, self._committed[0], dropped, self.durable)
@@ -155,17 +155,17 @@ class PageStore:
             if (root := self._slots.patch(onto, entries, differences, last, size)) is None:
                 return False
             self._replace(root, size is None)
-            self._unsynced += len(differences) // PAGE
+            self._unsynced += len(differences) // PAGE_BYTES
         return True
 
     def put(self, numbers: Sequence[int], pages: bytes, *, upload: bool) -> None:
-        """Stores up to ``AT_ONCE`` pages of a checkpoint. Store the committed pages before the upload's pages."""
+        """Stores up to ``PAGES_AT_ONCE`` pages of a checkpoint. Store the committed pages before the upload's pages."""
         with self._lock:
             onto = self.pages if self.upload == EMPTY else self.upload
             size = max(onto[2], max(numbers, default=-1) + 1)
             self._replace(self._slots.put(onto, numbers, pages, size), upload)
             self._unsynced += len(numbers)
-        if self._unsynced >= _DUE:  # one sync of gigabytes would hold up the log
+        if self._unsynced >= _SYNC_PAGES:  # one sync of gigabytes would hold up the log
             self._file.sync()
             self._unsynced = 0
 
@@ -176,7 +176,7 @@ class PageStore:
         else:
             self._replaced.append(self.pages)
             if root[2] < self.pages[2] or self.upload != EMPTY:  # as after VACUUM
-                self._rounds = _ROUNDS
+                self._rounds = _SHRINK_ROUNDS
             self.pages, self.upload = root, EMPTY
 
     def abandon(self) -> None:
@@ -192,9 +192,9 @@ class PageStore:
             self._shown, self._committed = (True, position, base), (self.pages, self.upload)
             self.state, self._oldest = state, oldest
             self._marks.append(mark)
-            self._unsynced += 1 + len(mark[1]) // PAGE
+            self._unsynced += 1 + len(mark[1]) // PAGE_BYTES
             self._publish(self._replaced)
-        if self._unsynced >= _DUE:
+        if self._unsynced >= _SYNC_PAGES:
             self.sync_soon()
 
     # -- reading
@@ -218,7 +218,7 @@ class PageStore:
         return reader
 
     def scrub(self, first: int) -> Callable[[], int] | None:
-        """Returns a function that verifies ``AT_ONCE`` pages of each tree. Any thread may call it at any time."""
+        """Returns a function that verifies ``PAGES_AT_ONCE`` pages of each tree. Any thread may call it at any time."""
         if first >= max(self.pages[2], self.upload[2], self._notes[2]):
             return None
 
@@ -226,7 +226,7 @@ class PageStore:
             with contextlib.closing(self.reader(committed=True)) as reader:
                 self.verify_heads(reader.source)
                 roots = reader.pages, reader.upload, reader.notes
-                return sum([len(reader.read(root, first, AT_ONCE)) for root in roots])
+                return sum([len(reader.read(root, first, PAGES_AT_ONCE)) for root in roots])
 
         return verify
 
@@ -293,7 +293,7 @@ class PageStore:
         yield
         self._file.sync()  # the slots must be durable before the head that points to them
         older = 3 - self._durable_head(self._file)[1]
-        self._file.write(older * PAGE, _sealed(self.path, head))
+        self._file.write(older * PAGE_BYTES, _sealed(self.path, head))
         yield
         self._file.sync()
         with self._lock:
@@ -304,12 +304,12 @@ class PageStore:
         """Appends the new marks and then the state to the tree of notes. Rewrites the tree if old marks must be dropped."""
         marks, end = (self._marks, self._marks_end) if self._oldest == self._stored_oldest else (self._all_marks(), 0)
         added = b"".join([_MARK.pack(instance, len(mark)) + mark for instance, mark in marks])
-        data = self._slots.read(self._notes, end // PAGE, 1)[: end % PAGE] + added + self.state
-        data += bytes(-len(data) % PAGE)
+        data = self._slots.read(self._notes, end // PAGE_BYTES, 1)[: end % PAGE_BYTES] + added + self.state
+        data += bytes(-len(data) % PAGE_BYTES)
         trees = [self._notes]
-        for at in range(0, len(data), AT_ONCE * PAGE):
-            piece = data[at : at + AT_ONCE * PAGE]
-            numbers = range((end + at) // PAGE, (end + at + len(piece)) // PAGE)
+        for at in range(0, len(data), PAGES_AT_ONCE * PAGE_BYTES):
+            piece = data[at : at + PAGES_AT_ONCE * PAGE_BYTES]
+            numbers = range((end + at) // PAGE_BYTES, (end + at + len(piece)) // PAGE_BYTES)
             trees.append(self._slots.put(trees[-1], numbers, piece, numbers.stop))
         self._notes, self._marks_end, self._marks, self._stored_oldest = trees.pop(), end + len(added), [], self._oldest
         self._publish(trees)
@@ -317,42 +317,42 @@ class PageStore:
     # -- shrinking
 
     def _waste(self) -> int:
-        return self._slots.end - self._slots.used * 9 // 8 - 2 * _SPARE
+        return self._slots.end - self._slots.used * 9 // 8 - 2 * _SPARE_SLOTS
 
     def tend(self, open_it: Callable[[], object]) -> None:
         """Shrinks a file with much free space, and syncs a large store to keep its replay short. Call this at intervals."""
         before, self._tended = self._tended, self._slots.generation
-        idle = before == self._tended and len(_shrinking) < _AT_A_TIME
+        idle = before == self._tended and len(_shrinking) < _STORES_AT_ONCE
         if self._waste() <= 0:
             self._rounds = 0
         # A busy store soon reuses the slots that it frees between two syncs.
-        elif self._work is None and self.upload == EMPTY and (idle or self._rounds or self._waste() > 2 * _DUE):
+        elif self._work is None and self.upload == EMPTY and (idle or self._rounds or self._waste() > 2 * _SYNC_PAGES):
             open_it()
             oldest = min(self._slots.own_pins.copy().values(), default=before)
             if oldest >= before and not self._slots.is_pinned_before(before):  # else a long reader holds the slots
                 self._rounds = max(self._rounds - 1, 0)
                 _shrinking.add(work := self._shrinking())
                 self._begin(work)
-        if self._slots.used >= _LARGE and self._unsynced >= _DUE_IF_LARGE:
+        if self._slots.used >= _LARGE_STORE_PAGES and self._unsynced >= _SYNC_PAGES_IF_LARGE:
             open_it()
             self.sync_soon()
 
     def _shrinking(self) -> Iterator[None]:
         yield from self._syncing()
-        limit = self._slots.used * 33 // 32 + _SPARE
+        limit = self._slots.used * 33 // 32 + _SPARE_SLOTS
         for notes, size in ((True, self._notes[2]), (False, self.pages[2])):
-            for first in range(0, size, AT_ONCE):
-                for _ in range(_TRIES):
+            for first in range(0, size, PAGES_AT_ONCE):
+                for _ in range(_WAIT_STEPS):
                     if self._closing or self.upload != EMPTY:
                         return
                     if self._move(notes, first, limit):
                         break
                     yield
-                yield from self._syncing() if self._unsynced >= _DUE else [None]
+                yield from self._syncing() if self._unsynced >= _SYNC_PAGES else [None]
         yield from self._syncing()
         while not self._closing:
             with self._lock:
-                if not self._slots.cut(_CUT):
+                if not self._slots.cut(_CUT_SLOTS):
                     return
                 self._file.truncate(self.size())
             yield
@@ -366,7 +366,7 @@ class PageStore:
             if slots.first_free() < limit and (numbers := slots.beyond(old, first, limit)):
                 # Read all pages at once, because each call may have to wait for the GIL while commits wait for the lock.
                 data = memoryview(slots.read(old, numbers[0], numbers[-1] + 1 - numbers[0]))
-                pages = b"".join([data[(number - numbers[0]) * PAGE :][:PAGE] for number in numbers])
+                pages = b"".join([data[(number - numbers[0]) * PAGE_BYTES :][:PAGE_BYTES] for number in numbers])
                 new = slots.put(old, numbers, pages, old[2])
                 self._notes, self.pages = (new, self.pages) if notes else (self._notes, new)
                 self._committed = self.pages, EMPTY

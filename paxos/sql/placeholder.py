@@ -19,7 +19,7 @@ _NOTE: Final = (
     "Put other wrappers before that command, keep PYTHONPATH, and avoid -I, -E and -S. `paxos sql export` makes a real file"
 )
 _PLACEHOLDER_BYTES: Final = 512
-_WRITE_VERSION: Final = 18  # an offset in the header. SQLite refuses to write a file if this byte is above 2
+_WRITE_VERSION_OFFSET: Final = 18  # an offset in the header. SQLite refuses to write a file if this byte is above 2
 
 
 def is_placeholder(path: str) -> bool:
@@ -54,7 +54,7 @@ def put_placeholder(path: str, group: str) -> None:
                 db.executescript(f"PRAGMA page_size={_PLACEHOLDER_BYTES}; PRAGMA writable_schema=ON")
                 db.execute("INSERT INTO sqlite_master VALUES ('table', ?, '', 0, 'no SQL')", [_NOTE])
             with open(draft, "r+b", 0) as file:
-                os.pwrite(file.fileno(), b"\xff", _WRITE_VERSION)
+                os.pwrite(file.fileno(), b"\xff", _WRITE_VERSION_OFFSET)
                 os.fchmod(file.fileno(), 0o644)  # programs of other users check it, too
                 sync_data(file.fileno())  # after a loss of power, SQLite would mistake an empty file for a database
             with contextlib.suppress(FileExistsError):

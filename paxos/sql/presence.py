@@ -18,11 +18,11 @@ from typing import Final, NamedTuple
 from paxos.kernel import boot_name, byte_is_locked, share_byte
 
 # All times are seconds. None of them matters for safety.
-GRACE: Final = 0.002  # a holder loses the write lock after being absent this long
-LINGER: Final = 0.02  # the same for a waiter, and for a holder that has announced another commit
-LONG: Final = 0.05  # after this time, the waiters are notified that a transaction is long
+GRACE_SECONDS: Final = 0.002  # a holder loses the write lock after being absent this long
+LINGER_SECONDS: Final = 0.02  # the same for a waiter, and for a holder that has announced another commit
+LONG_SECONDS: Final = 0.05  # after this time, the waiters are notified that a transaction is long
 # The CPU time limit for one check of the locks. Only a process with a flood of locks makes a check this slow.
-_MOST_WORK: Final = 0.02
+_MOST_WORK_SECONDS: Final = 0.02
 
 _BOOT: Final = boot_name()[:13]
 _descriptors: Final[dict[Presence, int]] = {}
@@ -122,12 +122,12 @@ class Watcher:
                 if each.site in sites:
                     key, now = (each.owner, each.serial), monotonic()
                     seen = self._seen[key] = before.get(key) or _Seen(now, now)
-                    pause = min(pause, each.grace if now < seen.since + LONG else LINGER)
+                    pause = min(pause, each.grace if now < seen.since + LONG_SECONDS else LINGER_SECONDS)
                     begun = thread_time()
                     present = byte_is_locked(sites[each.site], each.owner)
                     work += thread_time() - begun
                     self._judge(each, seen, now, present)
-                    if work > _MOST_WORK:  # back off: this thread must also apply the values of all groups
+                    if work > _MOST_WORK_SECONDS:  # back off: this thread must also apply the values of all groups
                         pause = 10 * work
                         break
         if pause < math.inf:
@@ -137,6 +137,6 @@ class Watcher:
     def _judge(self, each: WatchedOwner, seen: _Seen, now: float, present: bool) -> None:
         # `now` is taken before a check, and `absent_since` after a check. So an absence never seems longer than it was.
         seen.absent_since = math.inf if present else min(seen.absent_since, monotonic())
-        renewal = min(seen.renewed_at + each.seconds / 4, seen.since + LONG if each.awaited else math.inf)
+        renewal = min(seen.renewed_at + each.seconds / 4, seen.since + LONG_SECONDS if each.awaited else math.inf)
         if now >= (renewal if present else seen.absent_since + each.grace) and seen.answered():
             seen.renewed_at, seen.answered = now, self._report(each, present)

@@ -14,20 +14,20 @@ import zstandard
 
 from paxos.sql._tree import differences
 
-PAGE: Final = 4096
-ZEROS: Final = bytes(PAGE)
+PAGE_BYTES: Final = 4096
+ZEROS: Final = bytes(PAGE_BYTES)
 #: The most pages in one value. This limit bounds the memory and the time of a command.
 MOST_PAGES: Final = 240
 #: The most processes that may queue for the write lock. Others retry later.
 MOST_WAITERS: Final = 256
 #: The shortest and the longest time, in seconds, for which an owner may keep others waiting.
-LEASES: Final = 0.1, 86400.0
+LEASE_SECONDS: Final = 0.1, 86400.0
 #: The timeout, in seconds, for each part of a large commit.
-PART_TIME: Final = 30.0
+PART_SECONDS: Final = 30.0
 #: In the summary of a commit, this word means that the list of writes may be incomplete.
 UNKNOWN: Final = "unknown"
 
-_LONGEST_SUMMARY: Final = 2000  # bytes
+_LONGEST_SUMMARY_BYTES: Final = 2000
 _COUNT: Final = struct.Struct("<I")
 _ENTRY: Final = struct.Struct("<II")  # the number of a page, and its new checksum
 
@@ -93,26 +93,26 @@ def unpack(packed: bytes) -> tuple[bytes, bytes] | None:
     """Returns the entries and the differences of the pages, or None if the bytes are malformed."""
     count = int.from_bytes(packed[: _COUNT.size], "little")
     start = _COUNT.size + count * _ENTRY.size
-    if count > MOST_PAGES or not start < len(packed) <= start + 2 * (count + 1) * PAGE:
+    if count > MOST_PAGES or not start < len(packed) <= start + 2 * (count + 1) * PAGE_BYTES:
         return None
     frame = packed[start:]
     try:
         # Check the size first: the decompressor allocates as much memory as the frame header declares.
-        if zstandard.frame_content_size(frame) != count * PAGE:
+        if zstandard.frame_content_size(frame) != count * PAGE_BYTES:
             return None
         data = _zstd.decompressor.decompress(frame)
     except zstandard.ZstdError as error:
         if "Allocation" in str(error):  # other nodes may have enough memory, and results must not differ
             raise MemoryError(str(error)) from error
         return None
-    return (packed[_COUNT.size : start], data) if len(data) == count * PAGE else None
+    return (packed[_COUNT.size : start], data) if len(data) == count * PAGE_BYTES else None
 
 
 def pack_summary(names: Iterable[str]) -> bytes:
     """Returns the bytes that follow the last pages of a commit. Only the history reads them."""
     summary = "\0".join(sorted(names)).encode()
-    if len(summary) > _LONGEST_SUMMARY:
-        return summary[: summary.rfind(0, 0, _LONGEST_SUMMARY) + 1] + UNKNOWN.encode()
+    if len(summary) > _LONGEST_SUMMARY_BYTES:
+        return summary[: summary.rfind(0, 0, _LONGEST_SUMMARY_BYTES) + 1] + UNKNOWN.encode()
     return summary
 
 

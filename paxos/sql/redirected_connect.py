@@ -10,7 +10,7 @@ from paxos.sql.errors import Unavailable
 from paxos.sql.file import DatabaseFile
 from paxos.sql.placeholder import is_placeholder
 
-_FACTORY, _URI = 5, 7  # positions among the arguments of sqlite3.connect
+_FACTORY_INDEX, _URI_INDEX = 5, 7  # positions among the arguments of sqlite3.connect
 
 
 def translate(
@@ -24,11 +24,11 @@ def translate(
         )
     register(DatabaseFile)
     read_only = query.get("mode") == "ro" or query.get("immutable", "0").lower() not in ("0", "false", "no", "off")
-    factory = arguments[_FACTORY] if len(arguments) > _FACTORY else keywords.get("factory", Connection)
+    factory = arguments[_FACTORY_INDEX] if len(arguments) > _FACTORY_INDEX else keywords.get("factory", Connection)
     changes = (
         (0, "database", name + "&mode=ro" * read_only),
-        (_FACTORY, "factory", mixed(factory, Connection)),
-        (_URI, "uri", True),
+        (_FACTORY_INDEX, "factory", mixed(factory, Connection)),
+        (_URI_INDEX, "uri", True),
     )
     given, keywords = list(arguments), keywords.copy()
     for position, key, value in changes:

@@ -28,10 +28,10 @@ from paxos.sql.commit_chain import CommitChain
 from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted, reason
 from paxos.sql.protocol import (
-    LEASES,
+    LEASE_SECONDS,
     MOST_PAGES,
-    PAGE,
-    PART_TIME,
+    PAGE_BYTES,
+    PART_SECONDS,
     ZEROS,
     Change,
     WriteLock,
@@ -40,7 +40,7 @@ from paxos.sql.protocol import (
     pack,
     pack_summary,
 )
-from paxos.sql.write_lock import UNASKED, WriteLocks
+from paxos.sql.write_lock import UNASKED_PAGES, WriteLocks
 
 T = TypeVar("T")
 _REFUSALS: Final = {
@@ -53,8 +53,8 @@ _REFUSALS: Final = {
 }
 _OVER_QUOTA: Final = "the database would exceed its quota. Delete rows, or ask an operator for `paxos sql quota`"
 #: Seconds for which a statement waits for its node. The error must come before gunicorn kills the worker, after 30 s.
-_NODE_TIMEOUT: Final = 20.0
-_PAUSE: Final = 0.02
+_NODE_WAIT_SECONDS: Final = 20.0
+_PAUSE_SECONDS: Final = 0.02
 #: These texts in a client's error mean a wrong address or setting, so waiting does not help.
 _MISTAKES: Final = (
     "Permission denied",
@@ -169,14 +169,14 @@ class _Shared:
     def check_room(self, size: int, added: int, written: int, frees: bool) -> None:
         """Raises if a commit exceeds the quota or the disk space. ``added`` and ``written`` count only the unsent pages."""
         status = self.group.status()
-        if added > 0 and 0 < status.quota < size * PAGE:
+        if added > 0 and 0 < status.quota < size * PAGE_BYTES:
             raise _full(_OVER_QUOTA)
         # Reserve room for a checkpoint during the upload (old plus new pages), unless this commit frees pages.
         writable = status.room_to_change if frees else status.room_to_change // 3
         for verb, pages, room in ("add", added, status.room_to_grow), ("rewrite", written - max(added, 0), writable):
-            if pages * PAGE > room:
+            if pages * PAGE_BYTES > room:
                 raise _full(
-                    f"the transaction has yet to {verb} {pages * PAGE:,} bytes, but the nodes have room for {room:,}. "
+                    f"the transaction has yet to {verb} {pages * PAGE_BYTES:,} bytes, but the nodes have room for {room:,}. "
                     f"This database can have about {(status.stored_bytes + status.room_to_grow) >> 20:,} MiB, because "
                     f"{WHY_LITTLE_ROOM}. Enlarge the volumes, or delete rows in small transactions. "
                     "After PRAGMA secure_delete=fast, a DROP or a DELETE of adjacent rows needs little room"
@@ -270,8 +270,8 @@ def _filled(changes: Iterable[Change], old_size: int, size: int) -> Iterator[Cha
     """Yields the changes to send, with the gaps filled. SQLite may add a page without writing it, but a store has no holes."""
     end = old_size
     for number, old, new in changes:
-        if len(old) != PAGE or len(new) != PAGE:
-            raise NotCommitted(f"not committed: page {number} has {len(new)} bytes, but must have {PAGE}")
+        if len(old) != PAGE_BYTES or len(new) != PAGE_BYTES:
+            raise NotCommitted(f"not committed: page {number} has {len(new)} bytes, but must have {PAGE_BYTES}")
         if old_size <= number < size:
             yield from ((hole, ZEROS, ZEROS) for hole in range(end, number))
             yield number, old, new
@@ -300,13 +300,15 @@ class SqlSession:
     ) -> None:
         if not isinstance(address, str):
             raise ConfigError(f"a database needs the one address of a node on this machine, not {address!r:.200}")
-        if not (isinstance(lock_timeout, int | float) and LEASES[0] <= lock_timeout <= LEASES[1]):
-            raise ConfigError(f"lock_timeout={lock_timeout!r} must be {LEASES[0]:g} to {LEASES[1]:g} seconds")
+        if not (isinstance(lock_timeout, int | float) and LEASE_SECONDS[0] <= lock_timeout <= LEASE_SECONDS[1]):
+            raise ConfigError(
+                f"lock_timeout={lock_timeout!r} must be {LEASE_SECONDS[0]:g} to {LEASE_SECONDS[1]:g} seconds"
+            )
         self._arguments = address, group, float(lock_timeout), options
         self._used = self._lone = False
         #: The chain whose pending pages this connection reads.
         self.chain: CommitChain | None = None
-        self.node_timeout, self._interrupted_at = max(_NODE_TIMEOUT, timeout), 0.0
+        self.node_timeout, self._interrupted_at = max(_NODE_WAIT_SECONDS, timeout), 0.0
         self._shared = self._patiently(self._find)
 
     def interrupt(self) -> None:
@@ -317,7 +319,7 @@ class SqlSession:
         passes = isinstance(error, NotAvailable | paxos.NodeClosed | paxos.OutcomeUnknown | None)
         in_time = self._interrupted_at < since and time.monotonic() < since + self.node_timeout
         if again := passes and in_time and not any(phrase in str(error) for phrase in _MISTAKES):
-            time.sleep(_PAUSE)
+            time.sleep(_PAUSE_SECONDS)
         return again
 
     def _patiently(self, call: Callable[..., T], *arguments: object) -> T:
@@ -405,8 +407,8 @@ class SqlSession:
             onto = base
             frees = size < write_lock.size
             # An upload checks the free space before each part, because other databases use up space meanwhile.
-            asks = written > UNASKED or size // UNASKED > write_lock.size // UNASKED
-            timeout = max(PART_TIME if written > UNASKED else 0, self.node_timeout)
+            asks = written > UNASKED_PAGES or size // UNASKED_PAGES > write_lock.size // UNASKED_PAGES
+            timeout = max(PART_SECONDS if written > UNASKED_PAGES else 0, self.node_timeout)
             while True:
                 waiting += islice(pages, max(shared.most_pages + 1 - len(waiting), 0))
                 if not waiting and size == write_lock.size:
@@ -467,7 +469,7 @@ class SqlSession:
 
     def has_guests(self, written: int) -> bool:
         """Whether a commit of this many pages should begin a chain."""
-        return self._lone and written < UNASKED and self._shared.write_locks.next_guest() is not None
+        return self._lone and written < UNASKED_PAGES and self._shared.write_locks.next_guest() is not None
 
     def commit_chain(self, chain: CommitChain) -> bytes:
         """Like :meth:`commit`, but includes waiting autocommit writes. They get the outcome when the write lock is released."""
@@ -484,7 +486,7 @@ class SqlSession:
     def commit_as_guest(self, chain: CommitChain, size: int, changes: Iterable[Change], names: set[str]) -> bytes:
         """Like :meth:`commit`, but adds the changes to another connection's chain and waits for its outcome."""
         try:
-            return self._shared.write_locks.extend(self, chain, size, list(islice(changes, UNASKED + 1)), names)
+            return self._shared.write_locks.extend(self, chain, size, list(islice(changes, UNASKED_PAGES + 1)), names)
         except BaseException as error:
             if not isinstance(error, sqlite3.Error):
                 error.add_note("the transaction may be committed")

@@ -12,7 +12,7 @@ from typing import Final
 from paxos.errors import DamagedState
 from paxos.kernel import sync_data, sync_path
 
-_PAUSE: Final = 0.001  # seconds between two steps, in which the applying thread can lock the store
+_PAUSE_SECONDS: Final = 0.001  # seconds between two steps, in which the applying thread can lock the store
 
 
 class StoreFile:
@@ -56,7 +56,7 @@ class StoreFile:
 
         def run() -> None:
             while step():
-                time.sleep(_PAUSE)
+                time.sleep(_PAUSE_SECONDS)
 
         try:
             (thread := threading.Thread(target=run, name="paxos-sql-store", daemon=True)).start()

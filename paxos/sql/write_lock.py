@@ -22,30 +22,30 @@ from paxos.errors import NotAvailable, PaxosError
 from paxos.sql.commit_chain import CommitChain
 from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted
-from paxos.sql.presence import GRACE, LINGER, LONG, Presence
+from paxos.sql.presence import GRACE_SECONDS, LINGER_SECONDS, LONG_SECONDS, Presence
 from paxos.sql.protocol import (
     MOST_WAITERS,
-    PART_TIME,
+    PART_SECONDS,
     Change,
     WriteLock,
     topic,
 )
 
 # While others wait, a busy process keeps the write lock for this many times the duration of a hand-over.
-_SLICE: Final = 10
+_SLICE_FACTOR: Final = 10
 #: A commit checks for disk space if it has more pages than this, or if the database grows past a multiple of this number.
-UNASKED: Final = 64
+UNASKED_PAGES: Final = 64
 # All times are seconds. None of them matters for safety.
-_ROUND: Final = 0.25  # the limit for the sum of the time slices of all queued processes
+_ROUND_SECONDS: Final = 0.25  # the limit for the sum of the time slices of all queued processes
 #: The bounds of the estimated hand-over time. A process counts as busy if it begins its next transaction within that time.
-_LINGER: Final = 0.005, LINGER
-_GATHER: Final = 0.02  # the longest time that a commit waits for the statements of its guests
-_SILENT: Final = 0.25  # if a holder's node is silent for this long, the holder is assumed to be in a transaction
-_GONE: Final = 0.05  # how long a refused connection keeps its place if it does not wait
-_COMING: Final = 0.5  # how long a connection keeps its place after a wait
-_ATTEMPT: Final = 0.25  # the time limit for releasing the write lock at exit; the network delay is added
-_LEASE: Final = 2.0  # how long a process keeps its place if its node is silent; lock_timeout / 30 if that is longer
-_SUBSCRIBED: Final = 10.0  # a subscription stays open for this long after the last wait
+_HAND_OVER_SECONDS: Final = 0.005, LINGER_SECONDS
+_GATHER_SECONDS: Final = 0.02  # the longest time that a commit waits for the statements of its guests
+_SILENT_SECONDS: Final = 0.25  # if a holder's node is silent for this long, the holder counts as in a transaction
+_GONE_SECONDS: Final = 0.05  # how long a refused connection keeps its place if it does not wait
+_COMING_SECONDS: Final = 0.5  # how long a connection keeps its place after a wait
+_RELEASE_SECONDS: Final = 0.25  # the time limit for releasing the write lock at exit; the network delay is added
+_LEASE_SECONDS: Final = 2.0  # how long a process keeps its place if its node is silent; at least lock_timeout / 30
+_SUBSCRIBED_SECONDS: Final = 10.0  # a subscription stays open for this long after the last wait
 
 logger = logging.getLogger("paxos.sql")
 
@@ -98,7 +98,7 @@ class WriteLocks:
         self._asked_at = math.inf  # when other processes began to wait for this one
         self._begun_at = self._ended_at = self._waited_at = -math.inf
         self._quick = False  # whether the last transaction has begun soon after the one before it
-        self._linger = _LINGER[0]
+        self._linger = _HAND_OVER_SECONDS[0]
         # The duration of the fastest `take` so far, or 0. A read, or a distant node's answer, may take twice as long.
         self._quickest = 0.0
         self._events: paxos.SyncSubscription | None = None
@@ -109,7 +109,7 @@ class WriteLocks:
         return self.write_lock.holder == self.owner
 
     def _delay(self) -> float:
-        return min(2 * self._quickest, _LEASE)
+        return min(2 * self._quickest, _LEASE_SECONDS)
 
     def _queued(self) -> bool:
         return self.owner in self.write_lock.queue
@@ -154,7 +154,7 @@ class WriteLocks:
             first = self._first()
             place = self._places.setdefault(who, _Place())
             if self.active is not None or first not in (None, who):
-                place.until, place.coming = monotonic() + _GONE, False
+                place.until, place.coming = monotonic() + _GONE_SECONDS, False
                 self._hide_if_idle()
                 return False
             if not place.waited:
@@ -168,7 +168,7 @@ class WriteLocks:
                 if got:
                     self._places.pop(who, None)
                 else:
-                    self.active, place.until, place.coming = None, monotonic() + _GONE, False
+                    self.active, place.until, place.coming = None, monotonic() + _GONE_SECONDS, False
                     place.overtaken = self.write_lock.base != base
                     self._changed.notify_all()
                     self._hide_if_idle()
@@ -197,18 +197,18 @@ class WriteLocks:
                 self._events = self._shared.group.events(topic(self.owner), machine=Database)
                 self._tidy_later()
                 self._shared.locate(True)
-            self._await(who, is_decided, monotonic() + (0 if waited else _SILENT + self._delay()))
+            self._await(who, is_decided, monotonic() + (0 if waited else _SILENT_SECONDS + self._delay()))
         return self._holds() and self.write_lock.base == base
 
     def _join(self, timeout: float) -> None:
         begun, site = monotonic(), self._presence.site
-        seconds = min(max(_LEASE, self._limit / 30), PART_TIME)
+        seconds = min(max(_LEASE_SECONDS, self._limit / 30), PART_SECONDS)
         command = Database.take(self.owner, seconds, self._limit, _process_name(), site)
         self.learn(self._shared.group.execute(command, timeout=timeout))
         took = monotonic() - begun
         self._quickest = min(self._quickest or took, took)
-        self._linger = min(max(2 * took, _LINGER[0]), _LINGER[1])
-        self._missed, self._site, self._grace = False, site, GRACE
+        self._linger = min(max(2 * took, _HAND_OVER_SECONDS[0]), _HAND_OVER_SECONDS[1])
+        self._missed, self._site, self._grace = False, site, GRACE_SECONDS
 
     def _leave(self, timeout: float) -> None:
         self._missed = True  # a call that fails may still be applied
@@ -255,7 +255,7 @@ class WriteLocks:
             deaf = self._queued() and self._events is None
             if deaf or self._is_next(who) or (place := self._places.get(who)) is None:
                 return False
-            place.until, place.coming = monotonic() + _GONE, False
+            place.until, place.coming = monotonic() + _GONE_SECONDS, False
             self._hide_if_idle()
             return True
 
@@ -268,9 +268,9 @@ class WriteLocks:
         with self._lock:
             place = self._places.setdefault(who, _Place())
             # Extend the first wait: SQLite begins with waits that are too short for a hand-over.
-            until = monotonic() + (seconds if place.waited else max(seconds, LONG))
-            round_ends = monotonic() + _ROUND if place.overtaken and not place.waited else until
-            place.until, place.coming, place.waited, place.lone = until + _COMING, True, True, lone
+            until = monotonic() + (seconds if place.waited else max(seconds, LONG_SECONDS))
+            round_ends = monotonic() + _ROUND_SECONDS if place.overtaken and not place.waited else until
+            place.until, place.coming, place.waited, place.lone = until + _COMING_SECONDS, True, True, lone
             with contextlib.suppress(NotAvailable):  # the next attempt reports the error
                 self._show()
         try:
@@ -278,7 +278,7 @@ class WriteLocks:
             self._await(who, has_come, until)
             self._await(who, lambda: has_come() or self.write_lock.busy, round_ends)
         finally:
-            place.until = monotonic() + _COMING + self._delay()  # SQLite reads before it tries to lock again
+            place.until = monotonic() + _COMING_SECONDS + self._delay()  # SQLite reads before it tries to lock again
 
     def invitation(self, who: object) -> CommitChain | None:
         return chain if (chain := self._chain) is not None and chain.guest is who else None
@@ -294,8 +294,8 @@ class WriteLocks:
     def gather(self, chain: CommitChain) -> None:
         asked: set[object] = set()
         with self._lock:
-            self._chain, until = chain, monotonic() + _GATHER
-            while len(chain.pages) < UNASKED and monotonic() < until and (guest := self.next_guest(asked)):
+            self._chain, until = chain, monotonic() + _GATHER_SECONDS
+            while len(chain.pages) < UNASKED_PAGES and monotonic() < until and (guest := self.next_guest(asked)):
                 asked.add(guest)
                 chain.invite(guest)
                 self._changed.notify_all()
@@ -305,7 +305,7 @@ class WriteLocks:
     def extend(self, who: object, chain: CommitChain, size: int, changes: list[Change], names: set[str]) -> bytes:
         """Adds the write of a guest, and waits for the outcome of the chain."""
         with self._lock:
-            if self.invitation(who) is not chain or size < chain.size or len(changes) > UNASKED:
+            if self.invitation(who) is not chain or size < chain.size or len(changes) > UNASKED_PAGES:
                 raise NotCommitted("not committed: this write is too late or too large to share a commit")
             chain.add(size, changes, names)
             self._changed.notify_all()
@@ -318,7 +318,7 @@ class WriteLocks:
         raise copy.copy(chain.outcome)
 
     def _in_slice(self, ahead: float) -> bool:
-        seconds = min(_SLICE * self._linger, _ROUND / max(len(self.write_lock.queue), 1))
+        seconds = min(_SLICE_FACTOR * self._linger, _ROUND_SECONDS / max(len(self.write_lock.queue), 1))
         return monotonic() + ahead < self._asked_at + seconds
 
     def keeps(self) -> bool:
@@ -328,7 +328,7 @@ class WriteLocks:
         """
         with self._lock:
             keep = (self._quick or self._first() is not None) and self._in_slice(self._linger)
-            self._grace = LINGER if keep else GRACE
+            self._grace = LINGER_SECONDS if keep else GRACE_SECONDS
             return keep
 
     def end(self, who: object) -> None:
@@ -351,7 +351,7 @@ class WriteLocks:
             age = monotonic() - self._begun_at
             return f"another connection of this {_process_name()} has had the write lock for {age:.1f} s"
         try:
-            return self._shared.group.read(Database.holder(), consistency="stale", timeout=_ATTEMPT)
+            return self._shared.group.read(Database.holder(), consistency="stale", timeout=_RELEASE_SECONDS)
         except PaxosError as error:
             return f"the node does not name the holder: {error}"
 
@@ -362,7 +362,7 @@ class WriteLocks:
             with self._lock:
                 if self._timer is not None:
                     return
-                timer = self._timer = threading.Timer(2 * _COMING, self._tidy)
+                timer = self._timer = threading.Timer(2 * _COMING_SECONDS, self._tidy)
             timer.name, timer.daemon = "paxos-sql", True
             timer.start()
         except BaseException:
@@ -375,7 +375,7 @@ class WriteLocks:
         with self._lock:
             self._timer = None
             self._hide_if_idle()
-            if not self._places and monotonic() >= self._waited_at + _SUBSCRIBED:
+            if not self._places and monotonic() >= self._waited_at + _SUBSCRIBED_SECONDS:
                 self._unsubscribe()
         if self._places or self._events is not None:
             self._tidy_later()
@@ -396,7 +396,7 @@ class WriteLocks:
     def give_back(self) -> None:
         if self._holds() and not self._shared.gone:
             with contextlib.suppress(PaxosError):  # best effort: leaving only saves time if the node stops too
-                self._leave(_ATTEMPT + self._quickest)
+                self._leave(_RELEASE_SECONDS + self._quickest)
 
 
 def _process_name() -> str:

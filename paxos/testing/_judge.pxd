@@ -9,7 +9,7 @@ from paxos.native.engine._state cimport Host
 from paxos.native.protocol._types cimport Ballot, Frame, Value
 
 cdef enum:
-    RETAINED = 4                        # number of acceptances that the judge remembers for each instance and node
+    RETAINED_ACCEPTANCES = 4            # number of acceptances that the judge remembers for each instance and node
 
 cdef struct Vote:                   # what the disk of one node holds for one instance
     Ballot ballot                   # highest ballot under which the node has durably accepted a value; round 0: none

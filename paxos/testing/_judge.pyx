@@ -42,13 +42,13 @@ from libc.stdlib cimport free
 from libc.string cimport memcmp, memcpy, memset
 
 from paxos.native.protocol._codec cimport crc32c
-from paxos.native.log._log_format cimport LOG_END, RECORD_HEAD, log_aligned
+from paxos.native.log._log_format cimport LOG_END_FLAG, RECORD_HEAD_BYTES, log_aligned
 from paxos.native.protocol._membership cimport membership_read
 from paxos.native.engine._state cimport HostedGroup, group_of
 from paxos.native.protocol._formation cimport STATE_FORMED
 from paxos.native.protocol._replica cimport Replica, Slot, slot_of
 from paxos.native.protocol._types cimport (
-    ALPHA, Accept, Accepted, BLOCK, Ballot, Change, Dropped, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORMED,
+    ALPHA, Accept, Accepted, BLOCK_BYTES, Ballot, Change, Dropped, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORMED,
     FRAME_HEARTBEAT, FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PROMISE,
     FRAME_REJECT, FRAME_SLEEP, FRAME_STARTS, FRAME_WELCOME, Form, Frame, Heartbeat, Hello, MEMBER_VOTER, Leadership,
     Member, Membership, MembershipRow, Prepare, Promise, RECORD_ACCEPT, RECORD_BASE, RECORD_DROPPED, RECORD_FORMATION,
@@ -213,7 +213,7 @@ cdef void nodes_introduced(Judge *j, uint32_t index, const Frame *f, const uint8
     cdef Hello hello
     if f.inc_hi != l.own_hi or f.inc_lo != l.own_lo:
         judge_found(j, "an incarnation was used before it was durable (rule 10)", index, 0)
-    if f.position > l.durable // BLOCK:
+    if f.position > l.durable // BLOCK_BYTES:
         judge_found(j, "a position in a log was told before it was durable (rule 31)", index, 0)
     if f.type == FRAME_HELLO:
         memcpy(&hello, body, sizeof(hello))
@@ -236,8 +236,8 @@ cdef void nodes_introduced(Judge *j, uint32_t index, const Frame *f, const uint8
 # ---- records that become durable ----
 
 cdef void accepted(Vote *v, const Ballot *ballot, uint32_t crc) noexcept nogil:
-    v.ballots[v.count % RETAINED] = ballot[0]
-    v.crcs[v.count % RETAINED] = crc
+    v.ballots[v.count % RETAINED_ACCEPTANCES] = ballot[0]
+    v.crcs[v.count % RETAINED_ACCEPTANCES] = crc
     v.count += 1
     if ballot_compare(ballot, &v.ballot) >= 0:
         v.ballot = ballot[0]
@@ -352,31 +352,31 @@ cdef void judge_persisted(Judge *main, uint32_t index, uint64_t position, const 
     cdef size_t at = 0
     cdef uint64_t end, segment = position >> 32
     cdef uint32_t i
-    if size < RECORD_HEAD + sizeof(RecordWrite):
+    if size < RECORD_HEAD_BYTES + sizeof(RecordWrite):
         return
-    memcpy(&r, data, RECORD_HEAD)
+    memcpy(&r, data, RECORD_HEAD_BYTES)
     if r.type != RECORD_WRITE or r.size != sizeof(RecordWrite):
         return                      # these bytes are a segment header or zeros, not a write
-    memcpy(&write, data + RECORD_HEAD, sizeof(write))
+    memcpy(&write, data + RECORD_HEAD_BYTES, sizeof(write))
     # `instance` is the position of the write. After the last write of a segment, the log continues in the next one.
     end = r.instance + write.length
-    if r.flags & LOG_END:
-        end = (r.instance - <uint32_t>position) // segment * (segment + 1) + BLOCK
-    at = RECORD_HEAD + log_aligned(r.size)
+    if r.flags & LOG_END_FLAG:
+        end = (r.instance - <uint32_t>position) // segment * (segment + 1) + BLOCK_BYTES
+    at = RECORD_HEAD_BYTES + log_aligned(r.size)
     l.end = max(l.end, position + write.length)
     l.sealed = True
     for i in range(write.records):
-        if at + RECORD_HEAD > size:
+        if at + RECORD_HEAD_BYTES > size:
             return
-        memcpy(&r, data + at, RECORD_HEAD)
-        if at + RECORD_HEAD + r.size > size:
+        memcpy(&r, data + at, RECORD_HEAD_BYTES)
+        if at + RECORD_HEAD_BYTES + r.size > size:
             return
         l.sealed = l.sealed and (r.type == RECORD_WATERMARK or r.type == RECORD_STARTS)
         if r.type == RECORD_DROPPED:
-            dropped(main, index, data + at + RECORD_HEAD, r.size // sizeof(Dropped))
+            dropped(main, index, data + at + RECORD_HEAD_BYTES, r.size // sizeof(Dropped))
         else:
-            persisted_record(judge_of(main, r.group), index, again, &r, data + at + RECORD_HEAD)
-        at += RECORD_HEAD + log_aligned(r.size)
+            persisted_record(judge_of(main, r.group), index, again, &r, data + at + RECORD_HEAD_BYTES)
+        at += RECORD_HEAD_BYTES + log_aligned(r.size)
     l.durable = max(l.durable, end)
 
 
@@ -547,13 +547,13 @@ cdef bint by_quorum(const Judge *j, uint64_t instance) noexcept nogil:
         if instance >= j.ledgers[i].vote_count:
             continue
         v = &j.ledgers[i].votes[instance]
-        for k in range(min(v.count, <uint32_t>RETAINED)):
+        for k in range(min(v.count, <uint32_t>RETAINED_ACCEPTANCES)):
             mask = 0
             for n in range(j.nodes):
                 if instance >= j.ledgers[n].vote_count or v.crcs[k] != crc:
                     continue
                 other = &j.ledgers[n].votes[instance]
-                for m in range(min(other.count, <uint32_t>RETAINED)):
+                for m in range(min(other.count, <uint32_t>RETAINED_ACCEPTANCES)):
                     if other.crcs[m] == crc and ballot_compare(&other.ballots[m], &v.ballots[k]) == 0:
                         mask |= bit(n)
                         break

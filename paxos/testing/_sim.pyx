@@ -7,13 +7,13 @@ from libc.string cimport memset
 
 from paxos.native.engine._queues cimport queues_free, queues_init, queues_stop
 from paxos.native.engine._old_copies cimport copies_answer, copies_hello
-from paxos.native.protocol._formation cimport Formation, HELLO_FRAME, REFUSE_NONE, STATE_FORMED, formation_answered
+from paxos.native.protocol._formation cimport Formation, HELLO_FRAME_BYTES, REFUSE_NONE, STATE_FORMED, formation_answered
 from paxos.native.engine._node_engine cimport NodeEngine
 from paxos.native.protocol._membership cimport membership_alone, membership_index, votes
 from paxos.native.log._log_writer cimport store_length
 from paxos.native.engine._state cimport Host
 from paxos.native.protocol._starts cimport starts_find
-from paxos.native.protocol._types cimport Frame, NOWHERE, Start, bit, xzalloc
+from paxos.native.protocol._types cimport Frame, NO_ROW, Start, bit, xzalloc
 from paxos.testing._judge cimport Ledger, judge_acknowledged, judge_lost, judge_of
 from paxos.testing._random cimport random_between, random_next
 from paxos.testing._simdisk cimport (
@@ -432,7 +432,7 @@ cdef class SimEngine(NodeEngine):
 
         If this node is the only voter, it also asks the non-members that are listed in cluster=.
         """
-        cdef uint8_t hello[HELLO_FRAME]
+        cdef uint8_t hello[HELLO_FRAME_BYTES]
         cdef Formation *f = &self.host.formation
         cdef bint stranger
         cdef CWorld *w = self.world.w
@@ -441,7 +441,7 @@ cdef class SimEngine(NodeEngine):
         if self.host.restart_count == 1:
             return
         for i in range(w.node_count):
-            stranger = membership_index(&f.members, i + 1) == NOWHERE
+            stranger = membership_index(&f.members, i + 1) == NO_ROW
             if stranger and (f.state != STATE_FORMED or not membership_alone(self.host.groups[0].replica)
                              or i + 1 not in self.world.configured):
                 continue

@@ -5,9 +5,9 @@ from paxos.native.log._disk cimport Disk
 from paxos.native.log._data_dir cimport DataDir
 
 cdef enum:
-    SECTOR = 512                    # a disk writes each sector completely or not at all
-    NAME_SIZE = 48
-    MAX_OPEN = 64
+    SECTOR_BYTES = 512              # a disk writes each sector completely or not at all
+    NAME_BYTES = 48
+    MAX_OPEN_FILES = 64
 
 cdef enum Trouble:
     TROUBLE_SYNC = 1                # a write or a sync failed

@@ -53,7 +53,7 @@ cdef void changed(SimDisk *d, int kind, SimFile *file, SimFile *replaced, const 
     c.file = file
     c.replaced = replaced
     if old != NULL:
-        strncpy(c.old, old, NAME_SIZE - 1)
+        strncpy(c.old, old, NAME_BYTES - 1)
 
 
 cdef inline int descriptor(const SimDisk *d, int i) noexcept nogil:
@@ -62,11 +62,11 @@ cdef inline int descriptor(const SimDisk *d, int i) noexcept nogil:
     Each process gets different descriptors. So a late call of an ended process cannot reach the files of the next
     process.
     """
-    return <int>(d.ended_runs & 0xFFFFFF) * MAX_OPEN + i
+    return <int>(d.ended_runs & 0xFFFFFF) * MAX_OPEN_FILES + i
 
 
 cdef SimFile *opened(SimDisk *d, int fd) noexcept nogil:
-    return d.open[fd % MAX_OPEN] if fd >= 0 and descriptor(d, fd % MAX_OPEN) == fd else NULL
+    return d.open[fd % MAX_OPEN_FILES] if fd >= 0 and descriptor(d, fd % MAX_OPEN_FILES) == fd else NULL
 
 
 cdef int _open(Disk *disk, const char *name, int flags, int *fd) noexcept nogil:
@@ -86,12 +86,12 @@ cdef int _open(Disk *disk, const char *name, int flags, int *fd) noexcept nogil:
             d.trouble |= TROUBLE_FULL
             return ENOSPC
         f = <SimFile *>xzalloc(sizeof(SimFile))
-        strncpy(f.name, name, NAME_SIZE - 1)
+        strncpy(f.name, name, NAME_BYTES - 1)
         f.linked = True
         d.files = <SimFile **>array_reach(d.files, &d.file_count, d.file_count, sizeof(SimFile *))
         d.files[d.file_count - 1] = f
         changed(d, CHANGE_CREATE, f, NULL, NULL)
-    for i in range(MAX_OPEN):
+    for i in range(MAX_OPEN_FILES):
         if d.open[i] == NULL:
             d.open[i] = f
             d.direct[i] = flags & DISK_DIRECT
@@ -104,7 +104,7 @@ cdef int _close(Disk *disk, int fd) noexcept nogil:
     cdef SimDisk *d = <SimDisk *>disk.context
     if opened(d, fd) == NULL:
         return EBADF
-    d.open[fd % MAX_OPEN] = NULL
+    d.open[fd % MAX_OPEN_FILES] = NULL
     return 0
 
 
@@ -131,10 +131,10 @@ cdef void put(SimDisk *d, SimFile *f, const uint8_t *data, uint64_t size, uint64
         return
     d.torn += 1
     how = random_between(&d.random, 0, 2)
-    boundary = <uint64_t>random_between(&d.random, 0, <int64_t>(size // SECTOR)) * SECTOR
+    boundary = <uint64_t>random_between(&d.random, 0, <int64_t>(size // SECTOR_BYTES)) * SECTOR_BYTES
     surviving = <double>random_between(&d.random, 0, 4) / 4
     while at < size:
-        n = min(<uint64_t>SECTOR, size - at)
+        n = min(<uint64_t>SECTOR_BYTES, size - at)
         if (how == 0 and at < boundary) or (how == 1 and at >= boundary) or (how == 2 and random_chance(&d.random, surviving)):
             memcpy(f.data + offset + at, data + at, n)
         at += n
@@ -279,8 +279,8 @@ cdef int _rename(Disk *disk, const char *old, const char *new) noexcept nogil:
     if other != NULL:
         other.linked = False
     changed(d, CHANGE_RENAME, f, other, old)
-    memset(f.name, 0, NAME_SIZE)
-    strncpy(f.name, new, NAME_SIZE - 1)
+    memset(f.name, 0, NAME_BYTES)
+    strncpy(f.name, new, NAME_BYTES - 1)
     return 0
 
 
@@ -356,7 +356,7 @@ cdef void sweep(SimDisk *d) noexcept nogil:
     cdef bint used
     for i in range(d.file_count):
         used = d.files[i].linked or d.change_count > 0
-        for k in range(MAX_OPEN):
+        for k in range(MAX_OPEN_FILES):
             used = used or d.open[k] == d.files[i]
         if used:
             d.files[surviving] = d.files[i]
@@ -381,7 +381,7 @@ cdef void undo_change(Change *c) noexcept nogil:
     elif c.kind == CHANGE_UNLINK:
         c.file.linked = True
     else:
-        memcpy(c.file.name, c.old, NAME_SIZE)
+        memcpy(c.file.name, c.old, NAME_BYTES)
         if c.replaced != NULL:
             c.replaced.linked = True
 
@@ -390,7 +390,7 @@ cdef void undo_write(SimDisk *d, SimFile *f, Unsynced *u, double lost) noexcept 
     cdef uint64_t at = 0, n
     cdef uint64_t surviving = 0
     while at < u.size:
-        n = min(<uint64_t>SECTOR, u.size - at)
+        n = min(<uint64_t>SECTOR_BYTES, u.size - at)
         if random_chance(&d.random, lost) or u.lost:
             memcpy(f.data + u.offset + at, u.old + at, n)
         else:
@@ -435,9 +435,9 @@ cdef void simdisk_process_ended(SimDisk *d, bint power) noexcept nogil:
 
 
 cdef int simdisk_flip(SimDisk *d, uint64_t segment, uint64_t offset, int which) noexcept nogil:
-    cdef char name[NAME_SIZE]
+    cdef char name[NAME_BYTES]
     cdef SimFile *f
-    snprintf(name, NAME_SIZE, "%016llx.seg", <unsigned long long>segment)
+    snprintf(name, NAME_BYTES, "%016llx.seg", <unsigned long long>segment)
     f = find(d, name)
     if f == NULL or offset >= f.size:
         return -1
@@ -457,7 +457,7 @@ cdef void simdisk_wipe(SimDisk *d) noexcept nogil:
 
 cdef void simdisk_put(SimDisk *d, const char *name, const uint8_t *data, uint64_t size) noexcept nogil:
     cdef SimFile *f = <SimFile *>xzalloc(sizeof(SimFile))
-    strncpy(f.name, name, NAME_SIZE - 1)
+    strncpy(f.name, name, NAME_BYTES - 1)
     f.linked = True
     d.files = <SimFile **>array_reach(d.files, &d.file_count, d.file_count, sizeof(SimFile *))
     d.files[d.file_count - 1] = f

@@ -13,10 +13,10 @@ from paxos.testing._random cimport random_chance
 
 cdef enum:
     SECOND = 1000000000
-    PACKET = 1448                   # bytes
-    RETRANSMIT = 200000000          # Linux sends a lost packet again after a round trip and this many ns
-    UNSENT = 131072                 # bytes; this and UNACKNOWLEDGED (seconds) match the socket options in native/network/_conn
-    UNACKNOWLEDGED = 5
+    PACKET_BYTES = 1448
+    RETRANSMIT_NS = 200000000       # Linux sends a lost packet again after a round trip and this many ns
+    UNSENT_BYTES = 131072           # this and UNACKNOWLEDGED_SECONDS match the socket options in native/network/_conn
+    UNACKNOWLEDGED_SECONDS = 5
 
 
 cdef void forget_pieces(Wire *wire) noexcept nogil:
@@ -42,11 +42,11 @@ cdef void wire_free(Wire *wire) noexcept nogil:
 
 cdef bint wire_breaks(Wire *wire, int64_t now, bint cut) noexcept nogil:
     wire.stalled_at = (wire.stalled_at or now) if cut else 0
-    return cut and now - wire.stalled_at >= UNACKNOWLEDGED * <int64_t>SECOND
+    return cut and now - wire.stalled_at >= UNACKNOWLEDGED_SECONDS * <int64_t>SECOND
 
 
 cdef inline int64_t until_room(const Wire *wire, int64_t now) noexcept nogil:
-    return RETRANSMIT if wire.stalled_at else wire.free_at - now - UNSENT * <int64_t>SECOND // wire.rate
+    return RETRANSMIT_NS if wire.stalled_at else wire.free_at - now - UNSENT_BYTES * <int64_t>SECOND // wire.rate
 
 
 cdef void take_bytes(OutQueue *q, uint8_t *to, size_t size) noexcept nogil:
@@ -90,7 +90,7 @@ cdef int wire_join(Wire *wire, const Frame **frame, uint32_t max_frame) noexcept
 cdef int64_t wire_carry(Wire *wire, int64_t now, size_t size, int64_t delay, double loss, uint64_t *random) noexcept nogil:
     wire.carried += size
     wire.free_at = max(now, wire.free_at) + <int64_t>size * SECOND // wire.rate
-    if random_chance(random, (wire.loss + loss) * (1 + size // PACKET)):
-        delay += 2 * wire.delay + RETRANSMIT
+    if random_chance(random, (wire.loss + loss) * (1 + size // PACKET_BYTES)):
+        delay += 2 * wire.delay + RETRANSMIT_NS
     wire.arrival = max(wire.arrival, wire.free_at + wire.delay + delay)
     return wire.arrival

@@ -18,7 +18,7 @@ from libc.string cimport memcpy, memset, strstr
 from paxos.native.protocol._codec cimport FRAME_OK, crc32c, frame_check
 from paxos.native.engine._queues cimport GroupQueue, Status, queues_group, queues_sleep, queues_wanted
 from paxos.native.protocol._formation cimport (
-    HELLO_FRAME, HELLO_NEWER, MEMBERS_FRAME, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_OLD_COPY, formation_answered,
+    HELLO_FRAME_BYTES, HELLO_NEWER, MEMBERS_FRAME_BYTES, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_OLD_COPY, formation_answered,
     formation_hello, formation_members,
 )
 from paxos.native.engine._busy cimport busy_wake
@@ -33,12 +33,12 @@ from paxos.native.engine._round cimport (
     ROUND_NO_GROUP, ROUND_TAKEN, round_begin, round_deadline, round_end, round_frame, round_hello, round_peer,
     round_start, round_steps, round_write, round_writes,
 )
-from paxos.native.log._segment_pool cimport POOL_RETRY, SegmentPool, pool_full, pool_make, pool_wanted
+from paxos.native.log._segment_pool cimport POOL_RETRY_NS, SegmentPool, pool_full, pool_make, pool_wanted
 from paxos.native.engine._state cimport Host, HostedGroup, group_of
 from paxos.native.protocol._types cimport (
     EFFECT_CHOSEN, EFFECT_INSTALLED, EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP, Effect, FRAME_HELLO, FRAME_MAGIC,
     FRAME_PIECE, FRAME_PREPARE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_TRANSFER, Frame, Hello,
-    Membership, NOWHERE, Prepare, PrevoteReply, RECORD_LEARN, RECORD_PROMISE, Value, WIRE_VERSION, bit, xalloc, xzalloc,
+    Membership, NO_ROW, Prepare, PrevoteReply, RECORD_LEARN, RECORD_PROMISE, Value, WIRE_VERSION, bit, xalloc, xzalloc,
 )
 from paxos.testing._array cimport array_reach
 from paxos.testing._judge cimport (
@@ -368,21 +368,21 @@ cdef void link_members(void *context, const Membership *m) noexcept nogil:
         for k in range(w.process_count):
             if w.nodes[k].id == i + 1 and n.accepted & bit(k):
                 hang_up(n, k)
-        if row != NOWHERE:
+        if row != NO_ROW:
             dial_later(n, i, random_between(&w.random, MICROSECOND, 5 * MILLISECOND))
 
 
 cdef void dial(World *w, SimNode *n, uint32_t peer) noexcept nogil:
     """Connects to the node with the id `peer` + 1, or tries again later. The answer to the HELLO is known at once."""
     cdef uint8_t *hello
-    cdef uint8_t members[MEMBERS_FRAME]
+    cdef uint8_t members[MEMBERS_FRAME_BYTES]
     cdef size_t size
     cdef uint32_t row, target
     cdef bint answers
     if n.host == NULL or n.connected & bit(peer):
         return
     row = row_of(n, peer)
-    if row == NOWHERE:
+    if row == NO_ROW:
         return
     target = n.book[1 if n.second & bit(peer) else 0][peer]
     n.second ^= bit(peer)
@@ -426,16 +426,16 @@ cdef void world_hello(SimNode *n, uint32_t node, uint8_t *out) noexcept nogil:
         hello.newest = WIRE_VERSION + 1
         if n.only_newer:
             hello.oldest = WIRE_VERSION + 1
-        frame.crc = crc32c(0, out + 12, HELLO_FRAME - 12)
+        frame.crc = crc32c(0, out + 12, HELLO_FRAME_BYTES - 12)
     if not n.copy:
-        judge_sent(&n.world.judge, n.index, n.run_number, out, HELLO_FRAME, NULL)
+        judge_sent(&n.world.judge, n.index, n.run_number, out, HELLO_FRAME_BYTES, NULL)
 
 
 cdef void greet(World *w, SimNode *n, uint32_t peer, uint32_t target) noexcept nogil:
     """Sends a HELLO for the node with the id `peer` + 1 to a process."""
-    cdef uint8_t *hello = <uint8_t *>xalloc(HELLO_FRAME)
+    cdef uint8_t *hello = <uint8_t *>xalloc(HELLO_FRAME_BYTES)
     world_hello(n, peer + 1, hello)
-    heap_push(w, w.now + w.delay_low, EVENT_FRAME, target, n.index, 0, hello, HELLO_FRAME)
+    heap_push(w, w.now + w.delay_low, EVENT_FRAME, target, n.index, 0, hello, HELLO_FRAME_BYTES)
 
 
 cdef void down(World *w, SimNode *n, uint32_t peer, bint refused) noexcept nogil:
@@ -449,7 +449,7 @@ cdef void down(World *w, SimNode *n, uint32_t peer, bint refused) noexcept nogil
         if w.nodes[n.targets[peer]].accepted & bit(n.index):
             heap_push(w, w.now + distance(n, peer), EVENT_CLOSED, n.targets[peer], n.id - 1, 0, NULL, 0)
     w.nodes[n.targets[peer]].accepted &= ~bit(n.index)
-    if row_of(n, peer) != NOWHERE:
+    if row_of(n, peer) != NO_ROW:
         round_peer(n.host, row_of(n, peer), False)
     dial_later(n, peer, wait * 10 if refused else wait)
 
@@ -502,7 +502,7 @@ cdef void arrived(SimNode *n, const Event *e) noexcept nogil:
         if not n.accepted & bit(e.other) or (n.wires != NULL and e.order < w.nodes[e.other].wires[n.id - 1].first):
             w.lost += 1             # the connection has ended, or its HELLO has not arrived yet
             return
-        if n.wires != NULL and row_of(n, peer) != NOWHERE:
+        if n.wires != NULL and row_of(n, peer) != NO_ROW:
             if out_heard(queue_for(n, peer), n.host.now, frame):
                 return
             if frame.type == FRAME_PIECE:
@@ -607,7 +607,7 @@ cdef void schedule_spares(SimNode *n, bint failed) noexcept nogil:
     if n.spare_due or not pool_wanted(spares(n)):
         return
     n.spare_due = True
-    wait = <int64_t>POOL_RETRY if failed else random_between(&w.random, MILLISECOND, 20 * MILLISECOND)
+    wait = <int64_t>POOL_RETRY_NS if failed else random_between(&w.random, MILLISECOND, 20 * MILLISECOND)
     heap_push(w, w.now + wait, EVENT_SPARE, n.index, 0, n.run_number, NULL, 0)
 
 
@@ -687,7 +687,7 @@ cdef void step_round(void *context) noexcept nogil:
             dial(w, n, n.inbox.items[i].other)
         elif n.inbox.items[i].kind == EVENT_DOWN:
             down(w, n, n.inbox.items[i].other, n.inbox.items[i].size != 0)
-        elif row_of(n, n.inbox.items[i].other) != NOWHERE:
+        elif row_of(n, n.inbox.items[i].other) != NO_ROW:
             round_peer(n.host, row_of(n, n.inbox.items[i].other), False)
     world_clear(n)
     if round_steps(n.host):
@@ -792,7 +792,7 @@ cdef int world_stand(SimNode *n, uint32_t group) noexcept nogil:
         return RUN_UNTIL
     for i in range(r.members.count):
         row = i if group == 0 else g.member_indexes[i]
-        if i == r.self or row == NOWHERE or node_at(n, row) == n.id - 1:
+        if i == r.self or row == NO_ROW or node_at(n, row) == n.id - 1:
             continue
         memset(&e, 0, sizeof(e))
         e.kind = EVENT_FRAME

@@ -57,7 +57,7 @@ from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
 from paxos.testing._sim import SimEngine, Violation, World
 from paxos.testing.half_done import HalfDone
-from paxos.testing.simarchive import REQUEST_TAKES, SimStore
+from paxos.testing.simarchive import REQUEST_SECONDS, SimStore
 from paxos.testing.simbackground import SimBackground, SimMaker, SimWorkers
 from paxos.testing.simfolders import SimFolder, TemporaryFolder, image_of
 from paxos.testing.simlinks import Link, Links, each_direction
@@ -68,13 +68,13 @@ MS = 1_000_000
 SECOND = 1_000_000_000
 
 #: The time that correct wall clocks show at the simulated time 0, in ns since the epoch.
-EPOCH: Final = 1_800_000_000 * SECOND
+EPOCH_NS: Final = 1_800_000_000 * SECOND
 
 #: How long the scrub of each node pauses between two passes, in simulated seconds.
-SCRUB_PAUSE: Final = 0.5
+SCRUB_PAUSE_SECONDS: Final = 0.5
 
 #: Bytes after which a mark includes the whole system state. The seed picks one value, so that short runs have such marks too.
-WHOLE_AFTER: Final = (1 << 12, 1 << 15, 1 << 22)
+WHOLE_AFTER_BYTES: Final = (1 << 12, 1 << 15, 1 << 22)
 
 #: The options that both the engine and the Python side of a node use, with their defaults in a simulation.
 SHARED_OPTIONS: Final = {"max_value": 1 << 16, "batch_bytes": 1 << 16, "batch_values": 4096}
@@ -98,7 +98,7 @@ class Diverged(Violation):
         self.instance = instance
 
 
-SEED_STRIDE: Final = 2000
+RESTORE_STRIDE_INSTANCES: Final = 2000
 
 
 class Watched(StateMachine):
@@ -447,13 +447,14 @@ class SimReplica:
 
         archive = None if options.archive is None else Archive(self.store, ArchiveUrl.parse(options.archive).days)
         return Platform(
-            archive=None if archive is None else (archive, SimWorkers(threads, REQUEST_TAKES).run),
+            archive=None if archive is None else (archive, SimWorkers(threads, REQUEST_SECONDS).run),
             engine=handle, background=threads, workers=SimWorkers(threads),
-            wall_clock=lambda: EPOCH + cluster.now + self.skew, new_maker=new_maker, policy=cluster.policy,
+            wall_clock=lambda: EPOCH_NS + cluster.now + self.skew, new_maker=new_maker, policy=cluster.policy,
             directory=self.folder.path, addresses={}, simulated=True, strict=not self.copy,
             manager=partial(_Manager, cluster.verified),
-            scrub_pause=SCRUB_PAUSE, parts=cluster.parts, whole_after=WHOLE_AFTER[cluster.seed % len(WHOLE_AFTER)],
-            restore_stride=SEED_STRIDE, call_clock=self.call_clock, call_slots=self.call_slots,
+            scrub_pause=SCRUB_PAUSE_SECONDS, parts=cluster.parts,
+            whole_after=WHOLE_AFTER_BYTES[cluster.seed % len(WHOLE_AFTER_BYTES)],
+            restore_stride=RESTORE_STRIDE_INSTANCES, call_clock=self.call_clock, call_slots=self.call_slots,
         )  # fmt: skip
 
     def side(self, group: int) -> GroupRuntime | None:
@@ -650,7 +651,7 @@ class Cluster:
         history = self.histories.setdefault(machine.key, [])
         if self._restored and not history:
             history += [((), ())] * instance  # no node applies the instances of the backup
-        if instance > len(history) and machine.key[0] and instance % SEED_STRIDE == 0:
+        if instance > len(history) and machine.key[0] and instance % RESTORE_STRIDE_INSTANCES == 0:
             history += [([], []) for _ in range(len(history), instance)]  # covered by an initial checkpoint
         if instance == len(history):
             history.append((values, results))

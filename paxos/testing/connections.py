@@ -27,17 +27,17 @@ from paxos.testing.loop import SimLoop
 from paxos.testing.simlinks import Link
 
 #: The shortest and the longest delay of a write without faults, in seconds.
-DELAY: Final = 0.00005, 0.0005
+DELAY_SECONDS: Final = 0.00005, 0.0005
 #: The share of the writes that arrive in two pieces. This does not count as a fault.
-IN_PIECES: Final = 0.05
+IN_PIECES_SHARE: Final = 0.05
 #: The packet size of a link, in bytes.
-PACKET: Final = 1448
+PACKET_BYTES: Final = 1448
 #: The faults of a write, and their weights.
 FAULTS: Final = {"broken": 5, "half open": 4, "stalled": 2, "silent": 1}
 #: Upper bounds in seconds, picked at random: for a stall, and for the delay of requests on a half-open connection. For
 #: comparison, a call with a short timeout expires after about 10 seconds.
-STALLS: Final = 0.02, 0.3, 4.0
-LATE: Final = 0.01, 0.3, 3.0, 20.0
+STALL_SECONDS: Final = 0.02, 0.3, 4.0
+LATE_SECONDS: Final = 0.01, 0.3, 3.0, 20.0
 _SERVES: Final = "/simulated/node"
 
 
@@ -118,8 +118,8 @@ class _End(asyncio.Transport):
             self._post(data, delay)
             return
         now, free_at, back = self._net.loop.time(), self.client.free_at, self.port is None
-        for at in range(0, len(data), PACKET):
-            packet = data[at : at + PACKET]
+        for at in range(0, len(data), PACKET_BYTES):
+            packet = data[at : at + PACKET_BYTES]
             free_at[back] = max(free_at[back], now) + len(packet) / link.rate
             repair = link.round_trip + 0.2 if self._net.dice.random() < link.loss else 0
             self._post(packet, delay + free_at[back] - now + link.round_trip / 2 + repair)
@@ -174,7 +174,7 @@ class _End(asyncio.Transport):
             self._coming.clear()
             if self.port is not None:
                 self.port.ends.pop(self, None)
-            self.peer.post(None, DELAY[1])
+            self.peer.post(None, DELAY_SECONDS[1])
             self._net.loop.call_soon(self._protocol.connection_lost, error)
             self._net.loop.wake()
 
@@ -225,7 +225,7 @@ class Connections:
         ends = list(self._ports.pop(id_).ends)
         for end in ends:
             if not killed:
-                self.loop.call_later(DELAY[0], end.close)
+                self.loop.call_later(DELAY_SECONDS[0], end.close)
                 continue
             if end.client.breaks and self._faulty() and self.dice.random() < 0.3:
                 end.peer.silence()  # as after a loss of power
@@ -242,7 +242,7 @@ class Connections:
             client, node = self._endpoints[path]
         else:
             return None
-        await asyncio.sleep(self.dice.uniform(*DELAY) + (client.link.round_trip if client.link else 0))
+        await asyncio.sleep(self.dice.uniform(*DELAY_SECONDS) + (client.link.round_trip if client.link else 0))
         if (port := self._ports.get(node)) is None:
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
         serving, calling = await port.accept(), make()
@@ -259,27 +259,27 @@ class Connections:
     def carry(self, source: _End, data: bytes) -> None:
         """Carries one write to the other end."""
         dice, target = self.dice, source.peer
-        delay = dice.uniform(*DELAY)
+        delay = dice.uniform(*DELAY_SECONDS)
         fault = ""
         if dice.random() < source.client.breaks and self._faulty():
             (fault,) = dice.choices(list(FAULTS), list(FAULTS.values()))
             self.hits[f"connections {fault}"] += 1
-        elif dice.random() >= IN_PIECES:
+        elif dice.random() >= IN_PIECES_SHARE:
             target.post(data, delay)
             return
         cut = dice.choice([0, dice.randint(0, len(data)), dice.randint(0, len(data)), len(data)])
         target.post(data[:cut], delay)
         if fault == "broken":
-            source.post(None, dice.uniform(*DELAY))
+            source.post(None, dice.uniform(*DELAY_SECONDS))
             target.post(None, delay)
         elif fault == "half open":  # only the client notices the end
             near = source if source.port is None else target
             near.post(None, delay)
-            near.peer.post(data[cut:] if near is source else b"", dice.uniform(0.5, 1) * dice.choice(LATE))
+            near.peer.post(data[cut:] if near is source else b"", dice.uniform(0.5, 1) * dice.choice(LATE_SECONDS))
         elif fault == "silent":
             target.silence()
         else:
-            target.post(data[cut:], dice.uniform(0.5, 1) * dice.choice(STALLS) if fault else 2 * delay)
+            target.post(data[cut:], dice.uniform(0.5, 1) * dice.choice(STALL_SECONDS) if fault else 2 * delay)
 
     def note_request(self, at: float) -> None:
         """Notes the time at which bytes will reach a node."""

@@ -35,9 +35,9 @@ from paxos.testing.simfolders import TemporaryFolder, put_image
 #: themselves.
 CHILD: Final = "PAXOS_TESTING_REPLAY"
 #: The maximum time in seconds for the replay in another process.
-REPLAY_TIMEOUT: Final = 600
+REPLAY_SECONDS: Final = 600
 #: The number of times that a replica is replaced by one that was restored from its snapshot.
-RESTORED: Final = 200
+RESTORE_COUNT: Final = 200
 
 Factory = Callable[[], StateMachine]
 
@@ -102,7 +102,7 @@ def _replay(
     An exception in the state machine ends the replay. The text of the exception is the last result. With ``fresh``, a new
     state machine takes over from the present one before some of the instances.
     """
-    every = len(instances) // RESTORED + 1
+    every = len(instances) // RESTORE_COUNT + 1
     with closing(_Replica(machine)) as replica:
         for instance, values in enumerate(instances):
             if fresh is not None and instance % every == 0:
@@ -305,7 +305,7 @@ def _elsewhere(
     command = [*RUN_MODULE, "paxos.testing.determinism", *where]
     run = subprocess.run(
         command, input="\n".join(lines) + "\n", env={**environment(), "PYTHONHASHSEED": str(seed), CHILD: "1"},
-        capture_output=True, text=True, encoding="utf-8", check=False, timeout=REPLAY_TIMEOUT,
+        capture_output=True, text=True, encoding="utf-8", check=False, timeout=REPLAY_SECONDS,
     )  # fmt: skip
     if run.returncode != 0:
         raise ConfigError(f"{where[2]} of {where[1]} could not be replayed in another process:\n{run.stderr.strip()}")

@@ -30,7 +30,7 @@ Connect: TypeAlias = Callable[[Callable[[], Any], str], Awaitable[tuple[Any, Any
 SECOND: Final = 1_000_000_000
 #: The shortest simulated time (ns) that one iteration of the loop takes. Because of this minimum, time also passes
 #: while a test polls with ``sleep(0)``, as in a real loop.
-ITERATION: Final = 1_000
+ITERATION_NS: Final = 1_000
 #: Simulated nodes get file descriptors from this number on. Real file descriptors are always lower.
 FIRST_DESCRIPTOR: Final = 1 << 30
 
@@ -119,7 +119,7 @@ class _Selector(selectors.BaseSelector):
         if not self.ready:
             until = self.horizon
             if timeout is not None:
-                until = min(until, world.now + max(ITERATION, math.ceil(timeout * SECOND)))
+                until = min(until, world.now + max(ITERATION_NS, math.ceil(timeout * SECOND)))
             self.woken = False
             late = not world.run(until, self.interrupted) and until >= self.horizon
             self.check()

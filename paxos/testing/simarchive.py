@@ -10,7 +10,7 @@ from typing import Final
 from paxos.errors import StorageError
 
 #: The durations of a node's successive requests, in seconds. The sequence repeats.
-REQUEST_TAKES: Final = (0.1, 0.02, 0.1, 0.3, 0.002)
+REQUEST_SECONDS: Final = (0.1, 0.02, 0.1, 0.3, 0.002)
 
 
 class SimStore:

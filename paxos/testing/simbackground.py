@@ -22,10 +22,10 @@ from paxos.testing._sim import SimEngine, World
 
 SECOND: Final = 1_000_000_000
 #: The polling interval, in ns, while a method hangs.
-HANG_CHECKED: Final = SECOND // 10
+HANG_CHECK_NS: Final = SECOND // 10
 
 #: The seconds taken by successive functions that `snapshot` returns. The node applies later instances meanwhile.
-FUNCTION_TAKES: Final = (0.2, 0.002, 0.05, 1.0, 0.002)
+FUNCTION_SECONDS: Final = (0.2, 0.002, 0.05, 1.0, 0.002)
 
 #: While a simulated worker runs a method: the conditions that the method has given to ``hang_while``.
 _hangs: Final[ContextVar[list[Callable[[], bool]]]] = ContextVar("hangs")
@@ -80,9 +80,9 @@ class SimWorkers:
     """Runs the methods of state machines with ``own_thread``. Each takes simulated time, during which the node keeps running."""
 
     #: The durations of successive methods, in seconds. Some are long enough for timers and messages to interleave.
-    TAKES: Final = (0.0001, 0.0001, 0.001, 0.0001, 0.0001, 0.0001, 0.02)
+    WORK_SECONDS: Final = (0.0001, 0.0001, 0.001, 0.0001, 0.0001, 0.0001, 0.02)
 
-    def __init__(self, background: SimBackground, takes: Sequence[float] = TAKES) -> None:
+    def __init__(self, background: SimBackground, takes: Sequence[float] = WORK_SECONDS) -> None:
         self._background = background
         self._takes = itertools.cycle(takes)
 
@@ -101,7 +101,7 @@ class SimWorkers:
 
         def worked(result: object, error: BaseException | None) -> None:
             if not background.closed and any(condition() for condition in hangs):
-                world.call_at(world.now + HANG_CHECKED, lambda: worked(result, error))  # does not wake the node
+                world.call_at(world.now + HANG_CHECK_NS, lambda: worked(result, error))  # does not wake the node
             else:
                 background.later(half, lambda: done(result, error))
 
@@ -132,7 +132,7 @@ class SimMaker(Maker):
         applied: AppliedState,
         directory: Path,
     ) -> None:
-        super().__init__(engine, store, background, SimWorkers(node, FUNCTION_TAKES), applied, directory)
+        super().__init__(engine, store, background, SimWorkers(node, FUNCTION_SECONDS), applied, directory)
         self._node = node
         self._paced_rate, self._in_child = options.checkpoint_rate, options.mirror
         self._job: tuple[Writing, Made] | None = None

@@ -61,11 +61,11 @@ T = TypeVar("T")
 #: or returns False if the invariant does not hold.
 Invariant = Callable[["SimCluster", int], object]
 
-#: Limits in simulated seconds. FORMED_WITHIN: until the cluster is formed and has a leader. LEVEL_WITHIN: from the last
-#: fault until all nodes have caught up. LIMIT: from the last fault until the test must end.
-FORMED_WITHIN: Final = 60.0
-LEVEL_WITHIN: Final = 60.0
-LIMIT: Final = 600.0
+#: Limits in simulated seconds. FORMED_WITHIN_SECONDS: until the cluster is formed and has a leader. LEVEL_WITHIN_SECONDS: from
+#: the last fault until all nodes have caught up. RUN_LIMIT_SECONDS: from the last fault until the test must end.
+FORMED_WITHIN_SECONDS: Final = 60.0
+LEVEL_WITHIN_SECONDS: Final = 60.0
+RUN_LIMIT_SECONDS: Final = 600.0
 #: Options whose defaults differ from those of a real node. The sizes are much smaller, because each node of each seed writes a
 #: new log. A node that was down often needs a checkpoint, because no log is retained for lagging nodes.
 DEFAULTS: Final[NodeOptions] = {"max_value": 1 << 16, "max_wait": 0}
@@ -269,7 +269,7 @@ class SimCluster:
         self.check(machine, nodes=nodes, seconds=seconds, options=options, kinds=kinds, links=links)
         self.seed = seed
         self.seconds = seconds
-        self.limit = seconds + LIMIT if limit is None else limit
+        self.limit = seconds + RUN_LIMIT_SECONDS if limit is None else limit
         #: A random generator for the test's own choices. Its numbers depend only on the seed.
         self.random = random.Random(seed * 4 + 3)
         self.schedule = list(schedule_for(seed, nodes, seconds, fault_kinds(faults)) if schedule is None else schedule)
@@ -360,7 +360,7 @@ class SimCluster:
         with self._undisturbed():
             try:
                 if not self._began:
-                    self.loop.run_for(self.loop.create_task(self._formed()), 2 * FORMED_WITHIN)
+                    self.loop.run_for(self.loop.create_task(self._formed()), 2 * FORMED_WITHIN_SECONDS)
                     self._began = self.cluster.now
                     self.faults.play(self.schedule)
             except BaseException:
@@ -757,13 +757,13 @@ class SimCluster:
         self.cluster.world.heal()
 
     async def _formed(self) -> None:
-        until = self.loop.time() + FORMED_WITHIN
+        until = self.loop.time() + FORMED_WITHIN_SECONDS
         while self.leader() is None:
             if self.loop.time() > until:
-                raise Violation(f"no leader within {FORMED_WITHIN:g} s: {self._states()}")
+                raise Violation(f"no leader within {FORMED_WITHIN_SECONDS:g} s: {self._states()}")
             await asyncio.sleep(0.01)
 
-    async def settle(self, within: float = LEVEL_WITHIN) -> list[int]:
+    async def settle(self, within: float = LEVEL_WITHIN_SECONDS) -> list[int]:
         """Ends all faults, starts nodes that are down, and waits until all nodes have applied the same instances. Then
         compares the states of the nodes, in each group.
 

@@ -21,9 +21,9 @@ Image: TypeAlias = dict[str, bytes | None]
 #: A folder in memory. A sync takes no time there.
 MEMORY: Final = "/dev/shm"
 #: A loss of power reverts a folder to an earlier image. At most this many images are kept.
-IMAGES: Final = 4
+MOST_IMAGES: Final = 4
 #: The instances between two images. Most seeds lose few commits, and some lose many.
-GAPS: Final = (1, 2, 4, 16, 48)
+GAP_INSTANCES: Final = (1, 2, 4, 16, 48)
 #: The gap grows by one instance per this many bytes of state, so that a large state is seldom copied.
 BYTES_PER_INSTANCE: Final = 1 << 17
 
@@ -105,11 +105,11 @@ class SimFolder:
         self._gaps[directory] = self._gaps.get(directory, 0) - 1
         if images and self._gaps[directory] > 0:
             return
-        if len(images) == IMAGES:
-            del images[self._dice.randrange(IMAGES)]
+        if len(images) == MOST_IMAGES:
+            del images[self._dice.randrange(MOST_IMAGES)]
         images.append(image := image_of(directory))
         size = sum(len(data or b"") for data in image.values())
-        self._gaps[directory] = self._dice.choice(GAPS) + size // BYTES_PER_INSTANCE
+        self._gaps[directory] = self._dice.choice(GAP_INSTANCES) + size // BYTES_PER_INSTANCE
 
     def will_lose_power(self, power: bool) -> None:
         """Sets whether the current process will end with a loss of power."""

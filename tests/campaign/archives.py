@@ -24,30 +24,30 @@ from paxos.offline.backups.archive_catalog import ArchivedGroup, Catalog, list_a
 from paxos.offline.backups.archive_reader import ArchiveSource, group_in_archive
 from paxos.offline.moments import Moment, wall_at
 from paxos.offline.stopped_node import silent
-from paxos.testing.cluster import EPOCH, SECOND, Cluster, SimReplica, Violation
+from paxos.testing.cluster import EPOCH_NS, SECOND, Cluster, SimReplica, Violation
 from paxos.testing.simarchive import SimStore
 
 __all__ = ["Archives", "archiving", "has_archive", "is_listed"]
 
 #: The share of the seeds with an archive, unless the plan decides.
-SHARE: Final = 0.2
+ARCHIVE_SHARE: Final = 0.2
 #: The archive must be current this many simulated seconds after a run. Failed checkpoints are repeated after 60, and 30 more.
-CURRENT_WITHIN: Final = 150
+CURRENT_WITHIN_SECONDS: Final = 150
 #: The seconds that an archive keeps. A URL allows no fewer than the first.
-WINDOWS: Final = 8.64, 8.64, 20, 604800
+WINDOW_SECONDS: Final = 8.64, 8.64, 20, 604800
 #: So many groups are restored from each copy of the archive.
 RESTORES: Final = 2
 
 
 def has_archive(seed: int) -> bool:
-    return random.Random(f"has archive {seed}").random() < SHARE
+    return random.Random(f"has archive {seed}").random() < ARCHIVE_SHARE
 
 
 @contextmanager
 def archiving(seed: int) -> Iterator[Archives]:
     """Makes the objects of archives so small that a short run has all their kinds."""
     archives, dice = Archives(seed), random.Random(f"archive sizes {seed}")
-    packs, summed = dice.choice([(4, 2), (9, 3), (archive_format.PACKS, archive_format.SUMMED)])
+    packs, summed = dice.choice([(4, 2), (9, 3), (archive_format.VOLUME_PACKS, archive_format.PACKS_PER_INDEX)])
     report_gap = archiver.Archiver._report_gap
 
     def note_gap(self: archiver.Archiver, ids: Iterable[int], why: str) -> None:
@@ -55,9 +55,11 @@ def archiving(seed: int) -> Iterator[Archives]:
         report_gap(self, ids, why)
 
     with (
-        patch.multiple(archive_format, PACKS=packs, SUMMED=summed),
-        patch.multiple(archiver, PACKS=packs, PACK_BYTES=dice.choice([8 << 10, 16 << 20])),
-        patch.multiple(checkpoint_uploads, PART=dice.choice([500, 8 << 20]), LEAST_COST=dice.choice([1, 64 << 20])),
+        patch.multiple(archive_format, VOLUME_PACKS=packs, PACKS_PER_INDEX=summed),
+        patch.multiple(archiver, VOLUME_PACKS=packs, PACK_BYTES=dice.choice([8 << 10, 16 << 20])),
+        patch.multiple(
+            checkpoint_uploads, PART_BYTES=dice.choice([500, 8 << 20]), LEAST_COST_BYTES=dice.choice([1, 64 << 20])
+        ),
         patch.object(archiver.Archiver, "_report_gap", note_gap),  # the text of the alarm names only a few groups
     ):
         yield archives
@@ -75,7 +77,7 @@ class Archives:
 
     def __init__(self, seed: int) -> None:
         self._dice = random.Random(f"archive {seed}")
-        self._window = self._dice.choice(WINDOWS)
+        self._window = self._dice.choice(WINDOW_SECONDS)
         self.url = f"s3://campaign?days={self._window / 86400:.8f}"
         self.hits: Counter[str] = Counter()
         #: The ids of the groups for which a node has reported a gap.
@@ -149,9 +151,9 @@ class Archives:
         run(waited := 2.0)  # a node looks for new values once in a second
         # Timers may write for ever, so the lag need not reach 0.
         while late := [each.id for each in voters if each.up and (each.runtime.survey.archive_lag() or 0) > waited - 1]:
-            if (waited := waited + 0.5) > CURRENT_WITHIN:
+            if (waited := waited + 0.5) > CURRENT_WITHIN_SECONDS:
                 raise Violation(
-                    f"writes at the nodes {late} still wait for the archive after {CURRENT_WITHIN} s of calm"
+                    f"writes at the nodes {late} still wait for the archive after {CURRENT_WITHIN_SECONDS} s of calm"
                 )
             run(0.5)
         rows = cluster.rows()
@@ -206,7 +208,7 @@ class Archives:
         """Draws a moment. Most lie in one of the periods."""
         dice = self._dice
         period = dice.choice(group.periods)
-        time = dice.uniform(period.first_time, period.last_time) if period.first_time else EPOCH
+        time = dice.uniform(period.first_time, period.last_time) if period.first_time else EPOCH_NS
         instances = dice.randint(period.first, period.last), dice.randint(0, group.periods[-1].last + 1)
         return dice.choice([None, *instances, datetime.fromtimestamp(time / SECOND, UTC)])
 

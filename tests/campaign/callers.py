@@ -23,17 +23,17 @@ from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, Refused
 from paxos.testing.cluster import SimReplica, Violation
 from paxos.testing.simcluster import SimCluster
 
-__all__ = ["FIRST", "MAX_VALUE", "PART", "SERVED_WITHIN", "Caller", "Callers", "CallersCluster"]
+__all__ = ["FIRST", "MAX_VALUE_BYTES", "PART_BYTES", "SERVED_WITHIN_SECONDS", "Caller", "Callers", "CallersCluster"]
 
 T = TypeVar("T")
 
 #: The name by which these workloads know the first group.
 FIRST: Final = ""
 #: Each call must succeed within this many simulated seconds after the last fault.
-SERVED_WITHIN: Final = 90
+SERVED_WITHIN_SECONDS: Final = 90
 #: Values of more than twice this many bytes travel in parts of this size.
-PART: Final = 300
-MAX_VALUE: Final = 1 << 15
+PART_BYTES: Final = 300
+MAX_VALUE_BYTES: Final = 1 << 15
 
 
 class CallersCluster(SimCluster):
@@ -52,7 +52,7 @@ class CallersCluster(SimCluster):
             on_alarm=self._reopen_if_asked,
             log_budget=1 << 20,
             tuning=Tuning(segment_bytes=1 << 17) | options.pop("tuning", Tuning()),
-            max_value=MAX_VALUE,
+            max_value=MAX_VALUE_BYTES,
             **options,
         )
 
@@ -82,7 +82,7 @@ class CallersCluster(SimCluster):
 
     def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:
         direct, drifts, below = super()._below(nodes, options)
-        return direct, drifts, below | {"parts": (2 * PART, PART), "first": self._first}
+        return direct, drifts, below | {"parts": (2 * PART_BYTES, PART_BYTES), "first": self._first}
 
 
 @dataclass(slots=True, eq=False)
@@ -134,8 +134,10 @@ class Callers:
             try:
                 return await attempt()
             except (Refused, OutcomeUnknown) as error:
-                if self.sim.now > self.sim.seconds + SERVED_WITHIN:
-                    raise Violation(f"{what} still fails {SERVED_WITHIN} s after the last fault: {error!r}") from error
+                if self.sim.now > self.sim.seconds + SERVED_WITHIN_SECONDS:
+                    raise Violation(
+                        f"{what} still fails {SERVED_WITHIN_SECONDS} s after the last fault: {error!r}"
+                    ) from error
             await asyncio.sleep(pause)
             pause = min(2 * pause, 0.5)
 
@@ -202,6 +204,6 @@ class Callers:
     async def finish(self) -> None:
         """Waits until all tasks of the callers have ended."""
         while tasks := [task for caller in self.all for task in caller.tasks]:
-            if late := (await asyncio.wait(tasks, timeout=SERVED_WITHIN))[1]:
+            if late := (await asyncio.wait(tasks, timeout=SERVED_WITHIN_SECONDS))[1]:
                 names = sorted({getattr(task.get_coro(), "__qualname__", "") for task in late})
-                raise Violation(f"calls still wait {SERVED_WITHIN} s after the last fault: {', '.join(names)}")
+                raise Violation(f"calls still wait {SERVED_WITHIN_SECONDS} s after the last fault: {', '.join(names)}")

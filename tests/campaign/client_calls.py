@@ -19,11 +19,11 @@ from unittest.mock import patch
 
 import msgspec
 
-from campaign.callers import FIRST, MAX_VALUE, PART, Caller, Callers, CallersCluster
-from campaign.member_changes import ASKED_FOR
+from campaign.callers import FIRST, MAX_VALUE_BYTES, PART_BYTES, Caller, Callers, CallersCluster
+from campaign.member_changes import REQUEST_SECONDS
 from paxos import Tuning
 from paxos.errors import Applied, Fenced, KeyReused, OutcomeUnknown, PartialOutcome, PaxosError, Refused
-from paxos.group.system.answers import MAX_RESULT
+from paxos.group.system.answers import MAX_RESULT_BYTES
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
@@ -34,9 +34,9 @@ from paxos.testing.simlinks import Links
 __all__ = ["ClientCalls", "ClientsCluster", "Notes", "Request", "few_places", "judge"]
 
 #: A call of a client must end within this many simulated seconds after its time limit.
-ENDED_WITHIN: Final = 1.5
+ENDED_WITHIN_SECONDS: Final = 1.5
 #: The time limits of calls, in seconds.
-TIMEOUTS: Final = 0.001, 0.02, 0.3, 1.0, 3.0, 3.0, 8.0
+TIMEOUT_SECONDS: Final = 0.001, 0.02, 0.3, 1.0, 3.0, 3.0, 8.0
 #: The beginning of a value: the number of the request, and a letter for the kind of its result.
 _VALUE: Final = re.compile(rb"<(\d+)>")
 _SHORT, _LONG, _DECLINED, _DOUBTFUL = b"s", b"l", b"d", b"v"
@@ -54,7 +54,7 @@ def _enter(entries: list[int], value: bytes) -> bytes:
     """Adds a request. The result has its number and its place."""
     number = value[1:].partition(b">")[0]
     entries.append(int(number))
-    return b"%b %d " % (number, len(entries) - 1) + b" " * (MAX_RESULT if _kind_of(value) == _LONG else 0)
+    return b"%b %d " % (number, len(entries) - 1) + b" " * (MAX_RESULT_BYTES if _kind_of(value) == _LONG else 0)
 
 
 class Journal(Replicated):
@@ -273,7 +273,9 @@ class ClientCalls:
             *(callers.live(client, self._take_up_keys, 2) for client in callers.clients),
         )  # fmt: skip
         await callers.finish()
-        await asyncio.sleep(max(sim.connections.quiet_at - sim.loop.time(), ASKED_FOR + 1 if callers.changing else 0))
+        await asyncio.sleep(
+            max(sim.connections.quiet_at - sim.loop.time(), REQUEST_SECONDS + 1 if callers.changing else 0)
+        )
         for group in self._kinds:
             await self._judge(callers.clients, group)
 
@@ -309,7 +311,7 @@ class ClientCalls:
             await asyncio.sleep(pause)
             if not caller.up:
                 continue
-            group, timeout = dice.choice(list(self._kinds)), dice.choice(TIMEOUTS)
+            group, timeout = dice.choice(list(self._kinds)), dice.choice(TIMEOUT_SECONDS)
             (operation,) = dice.choices(list(operations), list(operations.values()))
             # Calls that begin together share a batch.
             for _ in range(dice.choice([1, 1, 3, 6]) if operation in (self._execute, self._with_key) else 1):
@@ -327,7 +329,7 @@ class ClientCalls:
     ) -> Any:
         """Makes a call. Checks that a client keeps its time limit. A paused node cannot do so."""
         call = getattr(self._callers.handle(caller, group), method)
-        until = self._sim.now + timeout + ENDED_WITHIN
+        until = self._sim.now + timeout + ENDED_WITHIN_SECONDS
         self.hits[
             f"{method}{' with a key' if more.get('key') else ''} at {'clients' if caller.client else 'nodes'}"
         ] += 1
@@ -335,14 +337,14 @@ class ClientCalls:
             return await call(argument, timeout=timeout, **more)
         finally:
             if caller.is_client and self._sim.now > until:
-                late = self._sim.now - until + ENDED_WITHIN
+                late = self._sim.now - until + ENDED_WITHIN_SECONDS
                 raise Violation(f"{method}() of {caller.name} has ended {late:.1f} s after its timeout={timeout}")
 
     def _new_request(self, caller: Caller, group: str, method: str, key: str | None = None) -> Request:
         """The larger values travel in parts, and the largest ones are refused."""
         dice, number, notes = self._dice, next(self._numbers), self._notes[group]
         (kind,) = dice.choices([_SHORT, _LONG, _DECLINED, _DOUBTFUL], [15, 1, 1, 3])
-        (size,) = dice.choices([0, 20, 700, MAX_VALUE], [150, 100, 49, 1])
+        (size,) = dice.choices([0, 20, 700, MAX_VALUE_BYTES], [150, 100, 49, 1])
         value = b"<%d>%b%b" % (number, kind, b"." * size)
         request = Request(number, value, f"{method} at {caller.name}", key, notes.length)
         notes.requests.append(request)
@@ -396,7 +398,7 @@ class ClientCalls:
 
     async def _propose_many(self, caller: Caller, group: str, timeout: float) -> None:
         requests = [self._new_request(caller, group, "propose_many") for _ in range(self._dice.choice([1, 3, 8]))]
-        if sum(len(request.value) + 8 for request in requests) < PART:  # only one instance has a certain order
+        if sum(len(request.value) + 8 for request in requests) < PART_BYTES:  # only one instance has a certain order
             for before, request in itertools.pairwise(requests):
                 request.after = before
         await self._write(caller, group, "propose_many", requests, timeout)
@@ -438,13 +440,13 @@ class ClientCalls:
             other, request = found
             if self._dice.random() < 0.25:
                 request = self._new_request(other, group, "execute with a used key", request.key)
-            await self._write(other, group, "execute", [request], self._dice.choice(TIMEOUTS))
+            await self._write(other, group, "execute", [request], self._dice.choice(TIMEOUT_SECONDS))
 
     async def _give_up(self, caller: Caller, group: str, timeout: float) -> None:
         """Abandons a key while its call may be under way. Then tries the call again."""
         if (found := await self._beside(caller, group, timeout)) is not None:
             other, request = found
-            await self._abandon(other, group, request, self._dice.choice(TIMEOUTS))
+            await self._abandon(other, group, request, self._dice.choice(TIMEOUT_SECONDS))
             await self._write(caller, group, "execute", [request], 1.0)
 
     async def _abandon(self, caller: Caller, group: str, request: Request, timeout: float) -> None:

@@ -10,9 +10,9 @@ from paxos.native.protocol._codec import checksum
 from paxos.testing._simdisk import SimDataDir
 
 #: The size of a segment's header.
-BLOCK: Final = 4096
+BLOCK_BYTES: Final = 4096
 #: The position of the first record in a write. The write itself begins with a record that describes the write.
-RECORD: Final = 56
+RECORD_OFFSET: Final = 56
 
 _FORMATION, _FORMED, _PROMISE, _ACCEPT, _LEARN, _WATERMARK, _BASE = 3, 4, 5, 6, 7, 8, 9
 #: For each type of record, the possible changes: (format of the field, position of the field in the record, function
@@ -54,12 +54,12 @@ def seed_of(segment: bytearray) -> int:
 
 def writes_of(segment: bytearray) -> list[list[int]]:
     """Returns the positions of the records in each write. The first record of a write describes the write."""
-    seed, found, at = seed_of(segment), [], BLOCK
+    seed, found, at = seed_of(segment), [], BLOCK_BYTES
     while at < len(segment) and struct.unpack_from("<I", segment, at)[0] == checksum(
-        segment[at + 4 : at + RECORD], seed
+        segment[at + 4 : at + RECORD_OFFSET], seed
     ):
         length, count = struct.unpack_from("<II", segment, at + 44)
-        records, place = [at], at + RECORD
+        records, place = [at], at + RECORD_OFFSET
         for _ in range(count):
             records.append(place)
             place += 32 + (struct.unpack_from("<I", segment, place + 8)[0] + 7) // 8 * 8

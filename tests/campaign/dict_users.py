@@ -13,7 +13,7 @@ from paxos.api.group import Group
 from paxos.errors import EventsLost
 from paxos.machine.commands import command
 from paxos.recipes import Change, Dict
-from paxos.recipes.dictionary import LARGEST_IN_EVENT, PAGE_KEYS
+from paxos.recipes.dictionary import LARGEST_IN_EVENT_BYTES, PAGE_KEYS
 
 __all__ = ["Board", "Watchers"]
 
@@ -72,7 +72,7 @@ class Watchers(Scene):
         elif dice.random() < 0.25:
             await Board.on(handle, timeout=1).delete(dice.choice(KEYS))
         else:
-            padding = LARGEST_IN_EVENT if dice.random() < 0.1 else 0
+            padding = LARGEST_IN_EVENT_BYTES if dice.random() < 0.1 else 0
             post = Board.post(dice.sample(KEYS, dice.choice([1, 1, 3])), padding, dice.choice([None, None, 0.1, 0.5]))
             await handle.execute(post, timeout=1)
 

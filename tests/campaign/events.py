@@ -14,12 +14,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from campaign.callers import SERVED_WITHIN, Caller, Callers, CallersCluster
+from campaign.callers import SERVED_WITHIN_SECONDS, Caller, Callers, CallersCluster
 from campaign.dict_users import Board, Watchers
 from campaign.job_users import Handlers, Shop, Workers
 from campaign.lock_users import LockUsers
-from campaign.member_changes import ASKED_FOR
-from campaign.scene import KIND, NOTICED_WITHIN, PASSING, Scene
+from campaign.member_changes import REQUEST_SECONDS
+from campaign.scene import KIND, NOTICED_WITHIN_SECONDS, PASSING, Scene
 from campaign.subscribers import Herald, Subscribers
 from paxos import Tuning
 from paxos.api.group import Group
@@ -32,11 +32,11 @@ from paxos.testing.simlinks import Links
 __all__ = ["Events", "EventsCluster", "scenes_of"]
 
 #: So many simulated seconds after the last fault, the last delayed frames have arrived, and the nodes are connected again.
-CALM: Final = 4.5
+CALM_SECONDS: Final = 4.5
 #: The share of the runs in which a node is cut off for a long time, after the other faults.
-CUT_OFF: Final = 0.12
+CUT_OFF_SHARE: Final = 0.12
 #: The share of the runs in which a node misses the values of a checkpoint.
-LEFT_BEHIND: Final = 0.3
+LEFT_BEHIND_SHARE: Final = 0.3
 
 
 class ThreadHerald(Herald):
@@ -116,11 +116,11 @@ class Events:
         )  # fmt: skip
         await self._calm_down()
         await self._all(lambda scene: scene.recover())
-        await self._all(lambda scene: scene.probe(SERVED_WITHIN))
+        await self._all(lambda scene: scene.probe(SERVED_WITHIN_SECONDS))
         for scene in self._scenes * (2 if len(self._scenes) == 1 else 1):
             await scene.probe(scene.prompt)
             await asyncio.sleep(self._dice.uniform(0, 0.1))
-        if self._dice.random() < CUT_OFF and not callers.changing and len(sim.nodes) >= 3:
+        if self._dice.random() < CUT_OFF_SHARE and not callers.changing and len(sim.nodes) >= 3:
             await self._cut_off()
         if self._dice.random() < 0.2:  # this may take 20 s
             await asyncio.sleep(max(sim.connections.quiet_at - sim.loop.time(), 0))
@@ -178,7 +178,7 @@ class Events:
     async def _leave_a_node_behind(self) -> None:
         """In some runs, cuts a node off until the others have made checkpoints. It may then need one, while its callers wait."""
         sim, dice = self._sim, self._dice
-        if dice.random() >= LEFT_BEHIND or len(sim.cluster.replicas) < 3 or sim.seconds < 1.5:
+        if dice.random() >= LEFT_BEHIND_SHARE or len(sim.cluster.replicas) < 3 or sim.seconds < 1.5:
             return
         await asyncio.sleep(dice.uniform(0, sim.seconds - 1.2))
         node, *others = dice.sample([each.id for each in sim.cluster.replicas], len(sim.cluster.replicas))
@@ -203,7 +203,9 @@ class Events:
         sim, callers = self._sim, self._callers
         for scene in self._scenes:
             scene.calm_down()
-        await asyncio.sleep(max(sim.seconds + (ASKED_FOR + CALM if callers.changing else CALM) - sim.now, 0))
+        await asyncio.sleep(
+            max(sim.seconds + (REQUEST_SECONDS + CALM_SECONDS if callers.changing else CALM_SECONDS) - sim.now, 0)
+        )
         if not callers.changing:
             await sim.settle()
 
@@ -229,12 +231,12 @@ class Events:
             await asyncio.sleep(self._dice.uniform(0.1, 0.6))
             sim.partition([node], others)
             cut.set()
-            await asyncio.sleep(NOTICED_WITHIN)
+            await asyncio.sleep(NOTICED_WITHIN_SECONDS)
 
         checks = [
             each.cut_off(self._at(node, each.group), self._at(others[0], each.group), cut) for each in self._scenes
         ]
         await asyncio.gather(partition(), *checks)
         sim.heal()
-        await self._all(lambda scene: scene.probe(SERVED_WITHIN))
+        await self._all(lambda scene: scene.probe(SERVED_WITHIN_SECONDS))
         self.hits["nodes cut off for long"] += 1

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from campaign.callers import FIRST, SERVED_WITHIN, Caller, Callers
-from campaign.scene import KIND, NEVER, NOTICED_WITHIN, PASSING, Scene
+from campaign.callers import FIRST, SERVED_WITHIN_SECONDS, Caller, Callers
+from campaign.scene import KIND, NEVER_SECONDS, NOTICED_WITHIN_SECONDS, PASSING, Scene
 from paxos import Members, Node
 from paxos.api.group import Group
 from paxos.errors import ChangeRefused, NodeClosed, NotAvailable, Refused
@@ -23,7 +23,7 @@ __all__ = ["Handlers", "Shop", "Workers"]
 
 QUEUE: Final = "jobs"
 #: The seconds that the work at a job or an effect takes.
-WORK: Final = 0, 0, 0, 0.003, 0.05, 0.8
+WORK_SECONDS: Final = 0, 0, 0, 0.003, 0.05, 0.8
 
 
 class Failed(Exception):
@@ -69,7 +69,7 @@ class Workers(Scene):
 
     async def _use_own_queue(self, handle: Group) -> None:
         name = self._own.setdefault(handle, f"own {len(self._own)}")
-        queue = Queue.on(handle, name, visibility=NEVER, timeout=self.dice.choice([0.3, 3]))
+        queue = Queue.on(handle, name, visibility=NEVER_SECONDS, timeout=self.dice.choice([0.3, 3]))
         await queue.put(0)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self.dice.choice([0.0003, 0.002, 0.01, 1]) * self.dice.random()), queue.job():
@@ -84,7 +84,9 @@ class Workers(Scene):
                 if dice.random() < 0.6:
                     async with queue.job() as job:
                         await self._do(job, begun)
-                elif (taken := await queue.get(dice.choice([0.1, NEVER]) if self.restless else NEVER)) is not None:
+                elif (
+                    taken := await queue.get(dice.choice([0.1, NEVER_SECONDS]) if self.restless else NEVER_SECONDS)
+                ) is not None:
                     await self._do_and_answer(queue, taken, begun)
 
     async def _do_and_answer(self, queue: AsyncQueue[int], job: Job[int], begun: float) -> None:
@@ -109,7 +111,7 @@ class Workers(Scene):
             raise self.violation(f"a worker has got {job} after its ack")
         self.hits["jobs taken again"] += job.attempt > 1
         if self.restless:
-            await asyncio.sleep(self.dice.choice(WORK))
+            await asyncio.sleep(self.dice.choice(WORK_SECONDS))
             if self.dice.random() < 0.2:
                 raise Failed
         self._done.add(job.item)
@@ -120,7 +122,7 @@ class Workers(Scene):
         name, done = f"probe at {self.sim.now}", list[int]()
 
         async def work(handle: Group) -> None:
-            done.append((await Queue.on(handle, name, visibility=NEVER).get()).item)
+            done.append((await Queue.on(handle, name, visibility=NEVER_SECONDS).get()).item)
 
         handles = [await self.working_handle(self.dice.choice(self.served())) for _ in range(3)]
         tasks = []
@@ -141,7 +143,7 @@ class Workers(Scene):
 
         task = self.callers.start(self.callers.at_nodes, work())
         await cut.wait()
-        await self.until(lambda: not task.done() and "a worker waits in silence", NOTICED_WITHIN)
+        await self.until(lambda: not task.done() and "a worker waits in silence", NOTICED_WITHIN_SECONDS)
 
     async def judge(self) -> None:
         async def is_empty() -> bool:
@@ -154,7 +156,7 @@ class Workers(Scene):
             except PASSING:
                 return True  # its process has ended, or its node is not a member
 
-        await self.until_true(is_empty, "the queue still has jobs", SERVED_WITHIN)
+        await self.until_true(is_empty, "the queue still has jobs", SERVED_WITHIN_SECONDS)
         dead = await self.surely("a read", lambda handle: Queue.on(handle, QUEUE).dead_letters(1000))
         self.hits["dead letters"] += len(dead)
         if early := [letter for letter in dead if letter.attempts != self._attempts]:
@@ -215,7 +217,7 @@ class Handlers(Scene):
             self.fail(f"{effect} had the id {self._ids[effect.item.order]} before")
         self.hits["effects tried again"] += effect.attempt > 1
         if self.restless:
-            await asyncio.sleep(self.dice.choice(WORK))
+            await asyncio.sleep(self.dice.choice(WORK_SECONDS))
             if self.dice.random() < 0.2:
                 raise Failed
         self._done[effect.item.order] = effect.group
@@ -243,7 +245,9 @@ class Handlers(Scene):
         if self.callers.changing and self._node_id not in (await self.surely("a read", members)).ids:
             self.lasting(self.callers.at_nodes, run_at_a_member)
         for group in self.callers.groups:
-            await self.until_true(partial(is_empty, group), f"the outbox of {group!r} still has effects", SERVED_WITHIN)
+            await self.until_true(
+                partial(is_empty, group), f"the outbox of {group!r} still has effects", SERVED_WITHIN_SECONDS
+            )
 
     async def probe(self, within: float) -> None:
         async def order(group: str) -> None:

@@ -17,7 +17,7 @@ from campaign.workload import Client, Workload
 from paxos.errors import Fenced, KeyReused, PaxosError, ResultNotKept
 from paxos.group.group import GroupRuntime
 from paxos.group.system.outcome import Outcome, required_key
-from paxos.group.system.records import SYSTEM
+from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.system_machine import SystemMachine
 from paxos.node.calls.keyed import abandon, execute
 from paxos.testing.cluster import MS, SimReplica, Violation
@@ -169,7 +169,7 @@ def judge_tables(replicas: Iterable[SimReplica], group: int = 0) -> None:
     first: tuple[int, object] | None = None
     for replica in replicas:
         side = replica.side(group)
-        table = side.applier.by_id.get(SYSTEM) if side is not None else None
+        table = side.applier.by_id.get(SYSTEM_ID) if side is not None else None
         if isinstance(table, SystemMachine):
             decided = len(table.agreed.keys), table.callers.decided(), table.parts.decided()
             if first is None:

@@ -20,12 +20,12 @@ from paxos.errors import PaxosError
 from paxos.group.leader_calls import hand_over, set_lease
 from paxos.testing.cluster import MS, SECOND, Cluster
 
-__all__ = ["DRIFT", "Leases", "lease_of"]
+__all__ = ["DRIFT_PPM", "Leases", "lease_of"]
 
 #: The largest error of a simulated clock, in millionths. A leader stops using its lease when 1/64 of the
 #: granted time is left. So leases are safe while any two clocks differ by at most 1.5 percent. This allows each clock
 #: to be up to 0.7 percent fast or slow.
-DRIFT: Final = 5_000
+DRIFT_PPM: Final = 5_000
 #: Types of frames. A leader asks for grants with the first one, and gets them with the second one.
 HEARTBEAT, HEARTBEAT_REPLY = 24, 25
 
@@ -56,7 +56,10 @@ class Leases:
         In half of the runs, every clock has the largest error.
         """
         edge = self.dice.random() < 0.5
-        return [self.dice.choice([-DRIFT, DRIFT]) if edge else self.dice.randint(-DRIFT, DRIFT) for _ in range(nodes)]
+        return [
+            self.dice.choice([-DRIFT_PPM, DRIFT_PPM]) if edge else self.dice.randint(-DRIFT_PPM, DRIFT_PPM)
+            for _ in range(nodes)
+        ]
 
     def begin(self, cluster: Cluster, seconds: float, changing: bool = False) -> None:
         """Sets the length of leases as soon as there is a leader, and changes the length from time to time. Each group has

@@ -20,7 +20,7 @@ from paxos.testing.cluster import Violation
 __all__ = ["LedgerReader"]
 
 #: A subscriber must have all events so many simulated seconds after all nodes have them.
-CAUGHT_UP_WITHIN: Final = 30
+CAUGHT_UP_WITHIN_SECONDS: Final = 30
 
 
 def _items(requests: Sequence[str]) -> tuple[list[Item], int]:
@@ -79,12 +79,14 @@ class LedgerReader:
     async def judge(self, requests: Sequence[str]) -> None:
         """Checks that the subscriber gets the events of all these requests of its ledger. Raises Violation."""
         items, last = _items(requests)
-        for _ in range(CAUGHT_UP_WITHIN * 10):
+        for _ in range(CAUGHT_UP_WITHIN_SECONDS * 10):
             if (now := self._reading) is not None and max([(now.first or 0) - 1, *now.places]) >= last:
                 break
             await asyncio.sleep(0.1)
         else:
-            raise Violation(f"{self._name} does not get the event of the entry {last} within {CAUGHT_UP_WITHIN} s")
+            raise Violation(
+                f"{self._name} does not get the event of the entry {last} within {CAUGHT_UP_WITHIN_SECONDS} s"
+            )
         for reading in self._readings:
             judge_reading(reading, items)
 
@@ -96,7 +98,7 @@ class LedgerReader:
         again = Reading(f"{self._name} at {who}", TOPIC, self._reading.first)
         try:
             async with (
-                asyncio.timeout(CAUGHT_UP_WITHIN),
+                asyncio.timeout(CAUGHT_UP_WITHIN_SECONDS),
                 handle.events(TOPIC, machine=AnyLedger, after=self._first_cursor) as events,
             ):
                 async for event in events:

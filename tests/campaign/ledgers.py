@@ -36,9 +36,9 @@ TOPIC: Final = "entries"
 #: The request of the command that no node can apply.
 POISON: Final = "poison"
 #: Seconds from a command until its timer is due.
-TIMER: Final = 0.3
+TIMER_SECONDS: Final = 0.3
 #: The entries on one page of the new ledger.
-PAGE: Final = 8
+PAGE_ENTRIES: Final = 8
 
 
 class Entry(NamedTuple):
@@ -78,7 +78,7 @@ class AnyLedger(Replicated):
     @command
     def enter(self, request: str, payload: bytes, timer: bool) -> Entry:
         if timer:
-            self.timers().append(self.paxos.steady + TIMER)
+            self.timers().append(self.paxos.steady + TIMER_SECONDS)
         return self.announce(self.note(request, payload))
 
     @command
@@ -152,7 +152,7 @@ class NewLedger(AnyNewLedger):
     page_size: int  # it comes from an argument, so the upgrade needs a verdict
     count: Transient[int] = 0
 
-    def __init__(self, page_size: int = PAGE) -> None:
+    def __init__(self, page_size: int = PAGE_ENTRIES) -> None:
         self.page_size = page_size
         self.last_page, self.due = [], deque()
         self.pages = [self.last_page]

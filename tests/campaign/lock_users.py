@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final
 
 from campaign.callers import Caller, Callers
-from campaign.scene import NEVER, NOTICED_WITHIN, PASSING, Scene
+from campaign.scene import NEVER_SECONDS, NOTICED_WITHIN_SECONDS, PASSING, Scene
 from paxos.api.group import Group
 from paxos.errors import NotAvailable
 from paxos.recipes import Lock, LockBusy, LockLost
@@ -35,11 +35,11 @@ class LockUsers(Scene):
     async def operate(self, caller: Caller) -> None:
         dice, handle = self.dice, self.handle(caller)
         if dice.random() < 0.4:
-            name, lease = self._own.setdefault(handle, f"own {len(self._own)}"), NEVER
+            name, lease = self._own.setdefault(handle, f"own {len(self._own)}"), NEVER_SECONDS
         else:
             name, lease = dice.choice(NAMES), dice.choice([0.5, 0.5, 2])
         # A process that has ended may have left its own lock behind.
-        wait = dice.choice([0, 0.002, 0.05, 0.5, 2 if lease == NEVER else math.inf])
+        wait = dice.choice([0, 0.002, 0.05, 0.5, 2 if lease == NEVER_SECONDS else math.inf])
         self._attempts += 1
         try:
             await self._hold(handle, name, lease, wait, dice.choice([0, 0, 0.003, 0.05, 0.3, 1.2]))
@@ -53,12 +53,12 @@ class LockUsers(Scene):
         async with Lock.on(handle, name, lease=lease, wait=wait, timeout=self.dice.choice([1, 5])) as token:
             self._enter(name, token)
             try:
-                await asyncio.sleep(seconds if self.restless or seconds == NEVER else 0)
+                await asyncio.sleep(seconds if self.restless or seconds == NEVER_SECONDS else 0)
             except asyncio.CancelledError:
                 self._leave(name, token)
                 if self.dice.random() < 0.7:
                     raise
-                await asyncio.sleep(lease % NEVER)
+                await asyncio.sleep(lease % NEVER_SECONDS)
                 self.hits["holders paused"] += 1
                 raise
             self._leave(name, token)
@@ -88,14 +88,14 @@ class LockUsers(Scene):
         name, served = f"probe at {self.sim.now}", list[int]()
 
         async def wait(handle: Group, number: int) -> None:
-            async with Lock.on(handle, name, lease=NEVER):
+            async with Lock.on(handle, name, lease=NEVER_SECONDS):
                 served.append(number)
 
         async def has_waiters(count: int) -> bool:
             return await node.read(Lock.waiting(name)) == count
 
         node, tasks = await self.working_handle(self.callers.at_nodes), []
-        async with Lock.on(node, name, lease=NEVER):
+        async with Lock.on(node, name, lease=NEVER_SECONDS):
             for number in range(3):
                 handle = await self.working_handle(self.dice.choice(self.served()))
                 tasks.append(self.callers.start(self.callers.at_nodes, wait(handle, number)))
@@ -111,7 +111,7 @@ class LockUsers(Scene):
 
         async def hold() -> None:
             with contextlib.suppress(LockLost):
-                await self._hold(here, "cut", 1, 0, NEVER)
+                await self._hold(here, "cut", 1, 0, NEVER_SECONDS)
 
         async def wait() -> None:
             await asyncio.sleep(0.02)
@@ -121,7 +121,9 @@ class LockUsers(Scene):
         tasks = [self.callers.start(self.callers.at_nodes, work) for work in (hold(), wait())]
         await cut.wait()
         await self.callers.repeat("a lock", partial(self._hold, other, "cut", 1, math.inf, 0))
-        await self.until(lambda: not all(task.done() for task in tasks) and "a user of a lock waits", NOTICED_WITHIN)
+        await self.until(
+            lambda: not all(task.done() for task in tasks) and "a user of a lock waits", NOTICED_WITHIN_SECONDS
+        )
 
     async def judge(self) -> None:
         async def is_free(handle: Group, name: str) -> bool:

@@ -21,7 +21,7 @@ from paxos.testing.simcluster import SimCluster
 __all__ = [
     "TALLY",
     "THREAD_TALLY",
-    "TRIMMED_WITHIN",
+    "TRIMMED_WITHIN_SECONDS",
     "Tally",
     "ThreadTally",
     "TroubledTenant",
@@ -36,7 +36,7 @@ THREAD_TALLY: Final = "tally with own_thread"
 #: The possible troubles of the tenant. Each run draws a number from 0 to 1, and gets the first trouble with a higher number.
 TROUBLES: Final = {"snapshot fails": 0.15, "apply hangs": 0.22, "snapshot hangs": 0.29}
 #: Each log must be within its budget this many simulated seconds after the last fault. A failed checkpoint is repeated after 60.
-TRIMMED_WITHIN: Final = 70
+TRIMMED_WITHIN_SECONDS: Final = 70
 #: The tenant proposes these values in each call. Each is too small to travel in parts.
 VALUES: Final = [bytes(500)] * 60
 
@@ -44,7 +44,7 @@ VALUES: Final = [bytes(500)] * 60
 def logs_over_budget(cluster: Cluster, replicas: Iterable[SimReplica]) -> str:
     """Describes the logs of running nodes that exceed their budget. The text is empty if there are none."""
     return "; ".join(
-        f"the log of node {replica.id} has {size} bytes, {TRIMMED_WITHIN} s after the last fault; its budget is "
+        f"the log of node {replica.id} has {size} bytes, {TRIMMED_WITHIN_SECONDS} s after the last fault; its budget is "
         f"{cluster.policy.budget}, and the group {replica.handle.oldest_log_user()} needs its oldest part"
         for replica in replicas
         if replica.handle is not None and (size := replica.handle.log_used()) > cluster.policy.budget
@@ -166,7 +166,7 @@ class TroubledTenant:
 
     async def _judge_other_voters(self) -> None:
         """Checks that a group that hangs on one node takes values at its other voters."""
-        sim, end = self._sim, self._sim.now + TRIMMED_WITHIN
+        sim, end = self._sim, self._sim.now + TRIMMED_WITHIN_SECONDS
         while len(others := set(_voters(sim, TALLY)) - self._troubles.nodes) > 1:
             try:
                 for node in sorted(others):
@@ -194,7 +194,7 @@ class TroubledTenant:
 
     async def _judge_counts(self) -> None:
         """Asks for checkpoints, as an operator would. Then checks that no voter has lost a value."""
-        sim, end = self._sim, self._sim.now + TRIMMED_WITHIN
+        sim, end = self._sim, self._sim.now + TRIMMED_WITHIN_SECONDS
         while True:
             for node in sim.nodes:
                 with suppress(PaxosError):
@@ -228,7 +228,7 @@ def _voters(sim: SimCluster, name: str = "") -> list[int]:
 
 async def judge_logs(sim: SimCluster) -> None:
     """Waits until the log of each voter is within its budget. Raises Violation if this takes too long."""
-    end = sim.now + TRIMMED_WITHIN
+    end = sim.now + TRIMMED_WITHIN_SECONDS
     while wrong := logs_over_budget(sim.cluster, [sim.cluster.replicas[id_ - 1] for id_ in _voters(sim)]):
         if sim.now > end:
             raise Violation(wrong)

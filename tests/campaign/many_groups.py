@@ -16,7 +16,7 @@ from typing import Final
 
 from campaign.callback import Callback
 from campaign.key_clients import KeyClient, judge_tables
-from campaign.member_changes import ASKED_FOR
+from campaign.member_changes import REQUEST_SECONDS
 from campaign.sites import round_trips
 from campaign.workload import LARGEST_BURST, Probe, Workload
 from paxos.config import Tuning
@@ -30,14 +30,14 @@ __all__ = ["KIND", "Majorities", "ManyGroups", "groups_of"]
 
 #: The only kind of groups in campaigns.
 KIND: Final = "registers"
-#: Limits in simulated seconds after the last fault. ANSWERED_WITHIN: each node must get a value chosen in each of its
-#: groups. LEVEL_WITHIN: then, all nodes must have the same values and their votes. SERVED_WITHIN: when all is calm, a
-#: node must answer a call, even if the group sleeps, or if its leadership is just moving to another node.
-ANSWERED_WITHIN: Final = 10
-LEVEL_WITHIN: Final = 30
+#: Limits in simulated seconds after the last fault. ANSWERED_WITHIN_SECONDS: each node must get a value chosen in each of its
+#: groups. LEVEL_WITHIN_SECONDS: then, all nodes must have the same values and their votes. SERVED_WITHIN_SECONDS: when all is
+#: calm, a node must answer a call, even if the group sleeps, or if its leadership is just moving to another node.
+ANSWERED_WITHIN_SECONDS: Final = 10
+LEVEL_WITHIN_SECONDS: Final = 30
 #: The members of the groups must follow those of the cluster within this many simulated seconds.
-FITTING_WITHIN: Final = 60
-SERVED_WITHIN: Final = 0.5
+FITTING_WITHIN_SECONDS: Final = 60
+SERVED_WITHIN_SECONDS: Final = 0.5
 
 
 def groups_of(seed: int) -> int:
@@ -218,8 +218,8 @@ class ManyGroups:
                 for id_, row in newest.groups.table.rows.items()
             )
 
-        self.cluster.run(ASKED_FOR + 1)  # until then, the last requests may still change the members
-        for _ in range(FITTING_WITHIN):
+        self.cluster.run(REQUEST_SECONDS + 1)  # until then, the last requests may still change the members
+        for _ in range(FITTING_WITHIN_SECONDS):
             if fitting():
                 return
             self.cluster.run(1.0)
@@ -227,7 +227,7 @@ class ManyGroups:
         assert newest is not None
         table = newest.groups.table
         raise Violation(
-            f"the groups have not followed the members within {FITTING_WITHIN} s: node {newest.id} knows the members "
+            f"the groups have not followed the members within {FITTING_WITHIN_SECONDS} s: node {newest.id} knows the members "
             f"{newest.group and newest.group.members.now.ids}, of which {table.leaving} leave, and the voters "
             f"{ ({id_: row.voters for id_, row in table.rows.items()}) }"
         )
@@ -250,7 +250,9 @@ class ManyGroups:
             return self.cluster.level(hosts, group) and all(host.status(group).votes for host in hosts)
 
         # A probe may wait behind a burst. Each of its values may fill an instance, and each window takes a round trip.
-        within = ANSWERED_WITHIN + round_trips(self.cluster, LARGEST_BURST / least_window(self.cluster, replicas))
+        within = ANSWERED_WITHIN_SECONDS + round_trips(
+            self.cluster, LARGEST_BURST / least_window(self.cluster, replicas)
+        )
         if not self.cluster.run_until(lambda: not silent(), within):
             group, node = silent()[0].workload.group, silent()[0].replica.id
             raise Violation(
@@ -260,10 +262,10 @@ class ManyGroups:
         for load in self.loads.values():
             load.stop()
         for id_ in rows:
-            if not self.cluster.run_until(lambda: id_ not in self.cluster.rows() or settled(id_), LEVEL_WITHIN):  # noqa: B023
+            if not self.cluster.run_until(lambda: id_ not in self.cluster.rows() or settled(id_), LEVEL_WITHIN_SECONDS):  # noqa: B023
                 raise Violation(
-                    f"the nodes have not caught up in group {id_}, or have no vote there, {LEVEL_WITHIN} s after the last "
-                    f"fault: {self._states(id_, replicas)}"
+                    f"the nodes have not caught up in group {id_}, or have no vote there, {LEVEL_WITHIN_SECONDS} s after "
+                    f"the last fault: {self._states(id_, replicas)}"
                 )
         for load in self.loads.values():
             load.finish()
@@ -287,8 +289,8 @@ class ManyGroups:
             except Refused as error:
                 self._refused(id_, replica, error)
             begun = self.cluster.now
-            if not self.cluster.run_until(call.done, SERVED_WITHIN + round_trips(self.cluster, 8)):
-                self.cluster.run_until(call.done, ANSWERED_WITHIN)
+            if not self.cluster.run_until(call.done, SERVED_WITHIN_SECONDS + round_trips(self.cluster, 8)):
+                self.cluster.run_until(call.done, ANSWERED_WITHIN_SECONDS)
                 took = (self.cluster.now - begun) / MS
                 raise Violation(
                     f"while all was calm, a proposal at node {replica.id} in group {id_} took {took:.0f} ms: "
@@ -304,7 +306,7 @@ class ManyGroups:
             load.judge()
         for id_ in list(self.cluster.rows()):
             # Parts of a large value may still be on their way.
-            self.cluster.run_until(partial(self.cluster.level, self._hosts(id_, replicas), id_), LEVEL_WITHIN)
+            self.cluster.run_until(partial(self.cluster.level, self._hosts(id_, replicas), id_), LEVEL_WITHIN_SECONDS)
             judge_tables(self._hosts(id_, replicas), id_)
 
     def _states(self, group: int, replicas: Sequence[SimReplica]) -> str:

@@ -36,12 +36,12 @@ from paxos.group.members.member_table import (
 from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica, Violation
 from paxos.testing.faults import Faults
 
-__all__ = ["ASKED_FOR", "Moves", "Operator"]
+__all__ = ["REQUEST_SECONDS", "Moves", "Operator"]
 
 #: All membership changes must be complete this many simulated seconds after the last fault.
-SETTLED_WITHIN: Final = 30
+SETTLED_WITHIN_SECONDS: Final = 30
 #: The time limit of an operator's requests in seconds.
-ASKED_FOR: Final = 5.0
+REQUEST_SECONDS: Final = 5.0
 
 
 class Moves:
@@ -241,9 +241,9 @@ class Moves:
         Other nodes need not catch up.
         """
         self.cluster.run(5.0)  # in this time, the last proposed change is either chosen or lost
-        if not self.cluster.run_until(lambda: not self._unrest(), SETTLED_WITHIN):
+        if not self.cluster.run_until(lambda: not self._unrest(), SETTLED_WITHIN_SECONDS):
             raise Violation(
-                f"membership changes of nodes {self._unrest()} are unfinished {SETTLED_WITHIN} s after the last "
+                f"membership changes of nodes {self._unrest()} are unfinished {SETTLED_WITHIN_SECONDS} s after the last "
                 f"fault: {self._newest()}"
             )
         rows = {row.node: row for row in self._newest().rows if row.node}
@@ -263,7 +263,7 @@ class Operator(Moves):
 
     def begin(self, seconds: float) -> None:
         super().begin(seconds)
-        self.cluster.world.call_at(self.end + int(3 * ASKED_FOR * SECOND), self._renew)
+        self.cluster.world.call_at(self.end + int(3 * REQUEST_SECONDS * SECOND), self._renew)
 
     def _renew(self) -> None:
         """Gives a new disk to each node that one request has removed and another one has added, as its alarm advises."""
@@ -310,5 +310,5 @@ class Operator(Moves):
         if leader.group is not None:
             with suppress(PaxosError):
                 leader.runtime.cluster.changes.request(
-                    Callback(lambda members: self.hits.update([kind.name.lower()])), change, ASKED_FOR
+                    Callback(lambda members: self.hits.update([kind.name.lower()])), change, REQUEST_SECONDS
                 )

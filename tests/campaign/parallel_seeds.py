@@ -25,7 +25,7 @@ from paxos.kernel import PORTABLE
 
 __all__ = ["Lot", "cores", "local", "lots", "on_ray"]
 
-LOT: Final = 8
+SEEDS_PER_LOT: Final = 8
 
 
 @dataclass(slots=True)
@@ -40,7 +40,7 @@ class Lot:
 
 def lots(first: int, end: int) -> list[range]:
     """Divides the seeds from ``first`` to ``end`` - 1 into lots."""
-    return [range(start, min(start + LOT, end)) for start in range(first, end, LOT)]
+    return [range(start, min(start + SEEDS_PER_LOT, end)) for start in range(first, end, SEEDS_PER_LOT)]
 
 
 def play(plan: Plan, seeds: range) -> Lot:

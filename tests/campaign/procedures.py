@@ -22,7 +22,7 @@ from paxos.testing.simcluster import SimCluster
 __all__ = ["SlowOperator"]
 
 #: Each step must succeed within this many simulated seconds without faults.
-STEP_WITHIN: Final = 90
+STEP_WITHIN_SECONDS: Final = 90
 #: The name of a group whose only voter is lost.
 LOST: Final = "lost"
 
@@ -153,13 +153,15 @@ class SlowOperator:
         await self._repeat(what, lambda: call(self._any_voter()))
 
     async def _repeat(self, what: str, attempt: Callable[[], Awaitable[object]]) -> None:
-        end = max(self._sim.now, self._sim.seconds) + STEP_WITHIN
+        end = max(self._sim.now, self._sim.seconds) + STEP_WITHIN_SECONDS
         while True:
             try:
                 await attempt()
             except PaxosError as error:
                 if self._sim.now > end:
-                    raise Violation(f"{what} still fails after {STEP_WITHIN} s without faults: {error!r}") from error
+                    raise Violation(
+                        f"{what} still fails after {STEP_WITHIN_SECONDS} s without faults: {error!r}"
+                    ) from error
                 await asyncio.sleep(0.25)
             else:
                 return

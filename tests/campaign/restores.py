@@ -39,7 +39,7 @@ from paxos.testing.faults import GROUPS
 __all__ = ["restore_archive", "run_with_restore"]
 
 #: The share of the runs with a backup and a restore. Few runs have zones, so their share is higher.
-SHARE: Final = 0.1
+RESTORE_SHARE: Final = 0.1
 SHARE_WITH_ZONES: Final = 0.3
 #: How often the operator tries to make a backup.
 ATTEMPTS: Final = 6
@@ -50,7 +50,7 @@ AGAIN: Final = (*GROUPS["crash"], *GROUPS["partition"], *GROUPS["pause"], "loss"
 def run_with_restore(sim: ServiceCluster, service: Service, work: Coroutine[Any, Any, None]) -> None:
     """Runs ``work``, which runs the ``service``. In some runs, also makes backups, restores them, and judges the new cluster."""
     dice = random.Random(f"backups {sim.seed}")
-    if dice.random() >= (SHARE_WITH_ZONES if sim.zones else SHARE):
+    if dice.random() >= (SHARE_WITH_ZONES if sim.zones else RESTORE_SHARE):
         sim.run(work)
         return
 
@@ -82,7 +82,7 @@ def run_with_restore(sim: ServiceCluster, service: Service, work: Coroutine[Any,
 def restore_archive(sim: ServiceCluster, service: Service, archives: Archives) -> None:
     """In some runs, makes a new cluster from a random moment of the archive, and judges it."""
     dice = random.Random(f"restored archive {sim.seed}")
-    if dice.random() >= (SHARE_WITH_ZONES if sim.zones else SHARE) or sim.cluster.newest() is None:
+    if dice.random() >= (SHARE_WITH_ZONES if sim.zones else RESTORE_SHARE) or sim.cluster.newest() is None:
         return
     groups = {each.name: each for each in list_archive(sim.archive)[0].groups}
     moment = archives.moment_in(groups[FIRST])

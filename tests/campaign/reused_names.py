@@ -28,7 +28,7 @@ __all__ = ["WITNESS", "ReusedNames", "Witness"]
 #: The kind of these groups.
 WITNESS: Final = "witness"
 #: The cluster must finish each drop within this many simulated seconds after the last fault.
-DROPPED_WITHIN: Final = 90
+DROPPED_WITHIN_SECONDS: Final = 90
 
 
 class Witness(Replicated):
@@ -85,8 +85,10 @@ class ReusedNames:
         """Runs until the faults end, and then until all drops have ended. Raises Violation."""
         await asyncio.gather(self._operate(), self._use(), self._use())
         while unfinished := self._dropping():
-            if self._sim.now > self._sim.seconds + DROPPED_WITHIN:
-                raise Violation(f"the drops of {unfinished} have not ended {DROPPED_WITHIN} s after the last fault")
+            if self._sim.now > self._sim.seconds + DROPPED_WITHIN_SECONDS:
+                raise Violation(
+                    f"the drops of {unfinished} have not ended {DROPPED_WITHIN_SECONDS} s after the last fault"
+                )
             await asyncio.sleep(0.5)
 
     def _dropping(self) -> list[str]:

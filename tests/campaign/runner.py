@@ -42,7 +42,7 @@ from campaign.failing_conversions import failing_conversions
 from campaign.inits import Inits
 from campaign.key_clients import KeyClient, judge_tables
 from campaign.leases import Leases, lease_of
-from campaign.long_logs import TRIMMED_WITHIN, logs_over_budget
+from campaign.long_logs import TRIMMED_WITHIN_SECONDS, logs_over_budget
 from campaign.many_groups import KIND, ManyGroups, groups_of, least_window
 from campaign.member_changes import Moves, Operator
 from campaign.restored_states import RestoredRegisters
@@ -58,9 +58,9 @@ from paxos import Tuning
 from paxos.alarm import Alarm
 from paxos.config import Options
 from paxos.errors import OutcomeUnknown, PaxosError, Refused
-from paxos.group.checkpoints.manager import MAKE_AGAIN
+from paxos.group.checkpoints.manager import MAKE_AGAIN_SECONDS
 from paxos.group.checkpoints.policy import CheckpointPolicy
-from paxos.group.checkpoints.progress import HANGS
+from paxos.group.checkpoints.progress import HANG_SECONDS
 from paxos.group.leader_calls import hand_over
 from paxos.native.log._recovery import recover
 from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica, Violation, quiet
@@ -73,28 +73,29 @@ __all__ = ["Outcome", "Plan", "run", "schedule_of", "shrink", "workload_of"]
 #: A function that gets the cluster and its faults at the end of a run.
 Inspect: TypeAlias = Callable[[Cluster, Faults], None]
 
-#: Time limits in simulated seconds. CHOSEN_WITHIN: after the last fault, each node must get a value chosen within this
-#: time. LEVEL_WITHIN: then, all nodes must catch up within this time.
-CHOSEN_WITHIN: Final = 10
-LEVEL_WITHIN: Final = 30
+#: Time limits in simulated seconds. CHOSEN_WITHIN_SECONDS: after the last fault, each node must get a value chosen within this
+#: time. LEVEL_WITHIN_SECONDS: then, all nodes must catch up within this time.
+CHOSEN_WITHIN_SECONDS: Final = 10
+LEVEL_WITHIN_SECONDS: Final = 30
 #: When all is calm, each voter must be able to take over the leadership within this many simulated seconds.
-LED_WITHIN: Final = 5
+LED_WITHIN_SECONDS: Final = 5
 #: Proposals that were made during a hand-over must end this many simulated seconds after it. Usually this takes 20 ms.
-MOVED_WITHIN: Final = 0.1
-#: ``CALM`` simulated seconds after the last fault, its last delayed frames have arrived, and all broken connections are
-#: open again. From then on, each of ``CALLS`` rounds of calls must end within SERVED_WITHIN. Usually this takes 1 to 4 ms.
-SERVED_WITHIN: Final = 0.01
+MOVED_WITHIN_SECONDS: Final = 0.1
+#: ``CALM_SECONDS`` simulated seconds after the last fault, its last delayed frames have arrived, and all broken connections are
+#: open again. From then on, each of ``CALLS`` rounds of calls must end within SERVED_WITHIN_SECONDS. Usually this takes 1 to 4
+#: ms.
+SERVED_WITHIN_SECONDS: Final = 0.01
 #: Time limit if nodes must ask several others for a value, and some of them do not have it.
-REPEATED_WITHIN: Final = 1
+REPEATED_WITHIN_SECONDS: Final = 1
 CALLS: Final = 24
-CALM: Final = 4.5
-#: After a failure, a node makes the next checkpoint after MAKE_AGAIN seconds by its own clock. A fault may cause this
+CALM_SECONDS: Final = 4.5
+#: After a failure, a node makes the next checkpoint after MAKE_AGAIN_SECONDS by its own clock. A fault may cause this
 #: failure late, because it ends the next child process.
-MADE_WITHIN: Final = 2 * MAKE_AGAIN
+MADE_WITHIN_SECONDS: Final = 2 * MAKE_AGAIN_SECONDS
 #: An idle log must be sealed within this many simulated seconds.
-SEALED_WITHIN: Final = 10
+SEALED_WITHIN_SECONDS: Final = 10
 #: The scrub of a node must find and repair all damage within this many simulated seconds.
-SCRUBBED_WITHIN: Final = 60
+SCRUBBED_WITHIN_SECONDS: Final = 60
 
 
 @dataclass(frozen=True, slots=True)
@@ -571,7 +572,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None, archiv
             if groups is not None:
                 groups.judge(members)
             if brief:  # parts of a large value may still be on their way
-                cluster.run_until(lambda: cluster.level(members), LEVEL_WITHIN)
+                cluster.run_until(lambda: cluster.level(members), LEVEL_WITHIN_SECONDS)
             judge_tables(members)
             if archives is not None:
                 code = dict.fromkeys(range(len(life.modes[0])), RestoredRegisters)
@@ -609,8 +610,8 @@ def _run_traffic(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
 
     cluster.when_ended(ended)
     with closing(cluster), _recorded(outcome, cluster, faults, inspect):
-        if not cluster.run_until(lambda: cluster.leader() is not None, LEVEL_WITHIN):
-            raise Violation(f"no first leader within {LEVEL_WITHIN} s: {_states(cluster.replicas)}")
+        if not cluster.run_until(lambda: cluster.leader() is not None, LEVEL_WITHIN_SECONDS):
+            raise Violation(f"no first leader within {LEVEL_WITHIN_SECONDS} s: {_states(cluster.replicas)}")
         if (leases := lease_of(seed)) is not None:
             leases.begin(cluster, plan.seconds, changing=False)
             workload.use_leases(leases.dice)
@@ -622,9 +623,9 @@ def _run_traffic(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
         workload.stop()  # its load may be more than the thinnest link can ever carry
         living = _recovers(cluster, faults, workload, None, None)
         # A voter that has lost its log ignores proposals until it has its vote. It then fetches their values again.
-        if not cluster.run_until(lambda: all(map(cluster.votes, living)), LEVEL_WITHIN):
-            raise Violation(f"a node has no vote {LEVEL_WITHIN} s after all had caught up: {_states(living)}")
-        cluster.run(CALM + round_trips(cluster, 10))
+        if not cluster.run_until(lambda: all(map(cluster.votes, living)), LEVEL_WITHIN_SECONDS):
+            raise Violation(f"a node has no vote {LEVEL_WITHIN_SECONDS} s after all had caught up: {_states(living)}")
+        cluster.run(CALM_SECONDS + round_trips(cluster, 10))
         if cluster.links:  # a single node has none
             outcome.operations.update(judge_burst(cluster, dice, living))
         workload.judge()
@@ -655,7 +656,7 @@ def _recovers(
     living = [replica for replica in members if replica.damaged is None]
     # Nodes that have lost data get no proposal yet, because they vote only after they have caught up.
     probes = [Probe(workload, replica) for replica in living if replica.id not in faults.rotten]
-    within = CHOSEN_WITHIN + round_trips(cluster, 30) + _backlog(cluster, living)
+    within = CHOSEN_WITHIN_SECONDS + round_trips(cluster, 30) + _backlog(cluster, living)
     if cluster.links and least_window(cluster, cluster.replicas) == 1:
         workload.stop()  # its load may be more than one instance in each round trip can carry
     if not cluster.run_until(lambda: all(p.answered or p.replica.damaged for p in probes), within):
@@ -667,8 +668,10 @@ def _recovers(
         )
     workload.stop()
     living = [replica for replica in living if replica.damaged is None]  # a node may have found damage in the meantime
-    if not cluster.run_until(lambda: cluster.level(living), LEVEL_WITHIN):
-        raise Violation(f"the nodes have not caught up {LEVEL_WITHIN} s after the last fault: {_states(living)}")
+    if not cluster.run_until(lambda: cluster.level(living), LEVEL_WITHIN_SECONDS):
+        raise Violation(
+            f"the nodes have not caught up {LEVEL_WITHIN_SECONDS} s after the last fault: {_states(living)}"
+        )
     workload.finish()
     if groups is not None:
         groups.peace(living)
@@ -689,8 +692,10 @@ def _peace(
     def voiceless() -> list[int]:
         return [replica.id for replica in voters() if not cluster.world.votes(replica.index)]
 
-    if not cluster.run_until(lambda: not voiceless(), LEVEL_WITHIN):
-        raise Violation(f"nodes {voiceless()} have no vote {LEVEL_WITHIN} s after all had caught up: {_states(living)}")
+    if not cluster.run_until(lambda: not voiceless(), LEVEL_WITHIN_SECONDS):
+        raise Violation(
+            f"nodes {voiceless()} have no vote {LEVEL_WITHIN_SECONDS} s after all had caught up: {_states(living)}"
+        )
     healthy = [replica for replica in living if replica.damaged is None]
     _serves(cluster, workload, healthy)
     _makes_checkpoints(cluster, healthy)
@@ -704,7 +709,7 @@ def _peace(
             _takes_over(cluster, workload, replica, healthy)
 
     if logs_over_budget(cluster, healthy) and not cluster.run_until(
-        lambda: not logs_over_budget(cluster, healthy), TRIMMED_WITHIN
+        lambda: not logs_over_budget(cluster, healthy), TRIMMED_WITHIN_SECONDS
     ):
         raise Violation(logs_over_budget(cluster, healthy))
 
@@ -714,8 +719,10 @@ def _peace(
     def unsealed() -> list[int]:
         return [replica.id for replica in living if replica.up and not is_sealed(cluster.world, replica.index)]
 
-    if not cluster.run_until(lambda: not unsealed(), SEALED_WITHIN):
-        raise Violation(f"the logs of nodes {unsealed()} are not sealed {SEALED_WITHIN} s after the last proposal")
+    if not cluster.run_until(lambda: not unsealed(), SEALED_WITHIN_SECONDS):
+        raise Violation(
+            f"the logs of nodes {unsealed()} are not sealed {SEALED_WITHIN_SECONDS} s after the last proposal"
+        )
     return [replica for replica in living if replica.damaged is None]
 
 
@@ -738,8 +745,8 @@ def _reported(cluster: Cluster, replicas: Sequence[SimReplica]) -> None:
         maker.dies = False
         if not maker.hanging:
             maker.hangs_since = None
-    if not cluster.run_until(lambda: not any(maker.hanging for _, maker, _ in hanging), HANGS + 10):
-        raise Violation(f"a checkpoint still hangs {HANGS + 10:g} s after the last fault")
+    if not cluster.run_until(lambda: not any(maker.hanging for _, maker, _ in hanging), HANG_SECONDS + 10):
+        raise Violation(f"a checkpoint still hangs {HANG_SECONDS + 10:g} s after the last fault")
     for replica, _, group in hanging:
         # A node whose log is damaged breaks off each other checkpoint, because it needs one for the repair.
         expected = {"checkpoint-failed", "log-damaged"}
@@ -794,10 +801,10 @@ class _Calls:
         begun = self._cluster.now
         if self._cluster.run_until(lambda: not self._waiting, seconds):
             return
-        if _truncated(replicas) and self._cluster.run_until(lambda: not self._waiting, REPEATED_WITHIN):
+        if _truncated(replicas) and self._cluster.run_until(lambda: not self._waiting, REPEATED_WITHIN_SECONDS):
             return
         late = list(self._waiting)
-        self._cluster.run_until(lambda: all(map(self._lost, self._waiting)), CHOSEN_WITHIN)
+        self._cluster.run_until(lambda: all(map(self._lost, self._waiting)), CHOSEN_WITHIN_SECONDS)
         took = (self._cluster.now - begun) / MS
         self._waiting.clear()
         if names := sorted({call[0] for call in late if not self._lost(call)}):
@@ -812,14 +819,14 @@ def _truncated(replicas: Sequence[SimReplica]) -> bool:
 
 def _serves(cluster: Cluster, workload: Workload, replicas: Sequence[SimReplica]) -> None:
     """Checks that each node answers proposals and reads at once while all is calm, and refuses nothing."""
-    cluster.run(CALM)
+    cluster.run(CALM_SECONDS)
     calls = _Calls(cluster, workload, "while all was calm")
     meter = Meter(cluster)
     for turn in range(CALLS):
         # In every other round only one node is called, because calls at the others could hide that this node sleeps.
         for replica in replicas if turn % 2 else [replicas[turn // 2 % len(replicas)]]:
             calls.begin(replica, reads=(turn // 2 // len(replicas) + replica.id) % 2 == 1)
-        calls.answered(SERVED_WITHIN + round_trips(cluster, 2 + calls.open), replicas)
+        calls.answered(SERVED_WITHIN_SECONDS + round_trips(cluster, 2 + calls.open), replicas)
         cluster.run(turn % 8 / 500)  # the next calls begin at another time between two heartbeats
     if cluster.links:
         meter.judge_elections()
@@ -831,10 +838,10 @@ def _makes_checkpoints(cluster: Cluster, replicas: Sequence[SimReplica]) -> None
     def unable() -> list[int]:
         return [r.id for r in replicas if r.group is not None and not r.group.checkpoints.may_make()]
 
-    end = cluster.now + int(MADE_WITHIN * SECOND)
+    end = cluster.now + int(MADE_WITHIN_SECONDS * SECOND)
     while unable():
         if cluster.now >= end:
-            raise Violation(f"nodes {unable()} can make no checkpoints {MADE_WITHIN:g} s after the last fault")
+            raise Violation(f"nodes {unable()} can make no checkpoints {MADE_WITHIN_SECONDS:g} s after the last fault")
         cluster.run(0.1)  # to look after each event would take longer than the events
 
 
@@ -844,7 +851,7 @@ def _takes_over(cluster: Cluster, workload: Workload, replica: SimReplica, repli
     The nodes must also answer the proposals that are made while the leadership moves.
     """
     calls = _Calls(cluster, workload, "during a hand-over")
-    for _ in range(LED_WITHIN * 10):
+    for _ in range(LED_WITHIN_SECONDS * 10):
         leader = cluster.leader()
         if leader is not None and leader is not replica and leader.group is not None:
             with suppress(PaxosError):  # the node is no longer leader
@@ -855,9 +862,9 @@ def _takes_over(cluster: Cluster, workload: Workload, replica: SimReplica, repli
                 cluster.run(0.001)
         if cluster.run_until(lambda: cluster.leader() is replica, 0.1 + round_trips(cluster, 8)):
             # With the smallest window and batches, each proposal needs a round trip of its own.
-            calls.answered(MOVED_WITHIN + round_trips(cluster, 4 + calls.open), replicas)
+            calls.answered(MOVED_WITHIN_SECONDS + round_trips(cluster, 4 + calls.open), replicas)
             return
-    raise Violation(f"node {replica.id} cannot take over the leadership within {LED_WITHIN} s when all is calm")
+    raise Violation(f"node {replica.id} cannot take over the leadership within {LED_WITHIN_SECONDS} s when all is calm")
 
 
 def _scrubbed(cluster: Cluster, faults: Faults, replicas: Sequence[SimReplica]) -> None:
@@ -873,11 +880,13 @@ def _scrubbed(cluster: Cluster, faults: Faults, replicas: Sequence[SimReplica]) 
         found = [replica for replica in replicas if replica.id in faults.rotten and replica.up]
         return [r.id for r in found if recover(log_bytes(cluster.world, r.index)).outcome not in ("good", "torn")]
 
-    for _ in range(SCRUBBED_WITHIN):
+    for _ in range(SCRUBBED_WITHIN_SECONDS):
         if not rotten():
             return
         cluster.run(1.0)
-    raise Violation(f"the logs of nodes {rotten()} are still damaged on disk {SCRUBBED_WITHIN} s after the last fault")
+    raise Violation(
+        f"the logs of nodes {rotten()} are still damaged on disk {SCRUBBED_WITHIN_SECONDS} s after the last fault"
+    )
 
 
 def _states(replicas: Sequence[SimReplica]) -> str:

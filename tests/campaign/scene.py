@@ -6,28 +6,28 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import ClassVar, Final, TypeVar
 
-from campaign.callers import SERVED_WITHIN, Caller, Callers
+from campaign.callers import SERVED_WITHIN_SECONDS, Caller, Callers
 from campaign.sites import round_trips
 from paxos.api.group import Group
 from paxos.errors import DiskFull, EventsLost, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, UnknownGroup
 from paxos.group.events.cursors import parse_cursor
 from paxos.testing.cluster import Violation
 
-__all__ = ["KIND", "NEVER", "NOTICED_WITHIN", "PASSING", "Scene"]
+__all__ = ["KIND", "NEVER_SECONDS", "NOTICED_WITHIN_SECONDS", "PASSING", "Scene"]
 
 T = TypeVar("T")
 
 #: The kind of all groups.
 KIND: Final = "features"
 #: More seconds than any run takes.
-NEVER: Final = 1000.0
+NEVER_SECONDS: Final = 1000.0
 #: The errors that faults may cause. A node that is not a member does not know the named groups.
 PASSING: Final = DiskFull, NotAvailable, NodeClosed, OutcomeUnknown, Overloaded, UnknownGroup
 #: When all is calm, a change must reach those who wait for it within this many simulated seconds. Usually this takes 1 to
 #: 4 ms. All timers that could cover for a lost wake-up are longer.
-PROMPT: Final = 0.04
+PROMPT_SECONDS: Final = 0.04
 #: A caller that waits at a node that is cut off must move, or get an error, within this many simulated seconds.
-NOTICED_WITHIN: Final = 9.0
+NOTICED_WITHIN_SECONDS: Final = 9.0
 
 
 class Scene:
@@ -42,7 +42,7 @@ class Scene:
         self.sim = callers.sim
         self.dice = callers.sim.random
         self.hits = callers.hits
-        self.prompt = PROMPT + round_trips(self.sim.cluster, 10)
+        self.prompt = PROMPT_SECONDS + round_trips(self.sim.cluster, 10)
         #: Whether the users pause, fail and give up. This ends with the faults.
         self.restless = True
         self._lasting: dict[object, asyncio.Task[None]] = {}
@@ -135,7 +135,7 @@ class Scene:
             earlier.cancel()
         self._lasting[user or caller] = self.callers.start(caller, work())
 
-    async def until(self, missing: Callable[[], object], seconds: float = SERVED_WITHIN) -> None:
+    async def until(self, missing: Callable[[], object], seconds: float = SERVED_WITHIN_SECONDS) -> None:
         """Waits until ``missing`` returns nothing. Its text is the violation after ``seconds``."""
         end, pause = self.sim.now + seconds, 0.002
         while what := missing():

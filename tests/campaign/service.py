@@ -31,7 +31,7 @@ from campaign.ledger_readers import LedgerReader
 from campaign.ledgers import EMITS, IN_MEMORY, POISON, AnyLedger, AnyNewLedger, Entry, Release
 from campaign.long_logs import TALLY, THREAD_TALLY, Tally, ThreadTally, TroubledTenant, Troubles, judge_logs
 from campaign.many_groups import Majorities
-from campaign.member_changes import ASKED_FOR
+from campaign.member_changes import REQUEST_SECONDS
 from campaign.poisoned_values import Poisoned, SkippingOperator
 from campaign.procedures import SlowOperator
 from campaign.reused_names import WITNESS, ReusedNames, Witness
@@ -62,7 +62,7 @@ from paxos.errors import (
 from paxos.group.system.outcome import Outcome
 from paxos.machine.commands import Query
 from paxos.machine.statemachine import StateMachineFactory
-from paxos.testing.cluster import EPOCH, SECOND, Disk, Violation
+from paxos.testing.cluster import EPOCH_NS, SECOND, Disk, Violation
 from paxos.testing.faults import Fault
 from paxos.testing.simcluster import SimCluster
 from paxos.testing.simlinks import Links
@@ -76,15 +76,15 @@ THREAD_KIND: Final = "ledger with own_thread"
 #: The name by which this workload knows the first group.
 FIRST: Final = ""
 #: Each call must succeed within this many simulated seconds after the last fault.
-SERVED_WITHIN: Final = 90
+SERVED_WITHIN_SECONDS: Final = 90
 #: The longest time limit of a call that may go through a client, in seconds.
-LONGEST_CALL: Final = 3.0
+LONGEST_CALL_SECONDS: Final = 3.0
 #: Faults set wall clocks wrong by an hour. The agreed time must stay within this many seconds of the right time.
-TIME_ERROR: Final = 2 * 3600
+TIME_ERROR_SECONDS: Final = 2 * 3600
 #: The seconds by which the wall clock of a single node may be ahead.
-YEAR: Final = 365 * 86400
+YEAR_SECONDS: Final = 365 * 86400
 #: All calls at a node must end within this many simulated seconds after the node has closed.
-ENDED_WITHIN: Final = 0.01
+ENDED_WITHIN_SECONDS: Final = 0.01
 
 
 @dataclass(slots=True)
@@ -135,7 +135,7 @@ def judge(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
         if entry.request and first is not None:
             raise Violation(f"group {group!r} has applied a request twice: {first} and {entry}")
         applied[entry.request] = entry
-        if abs(entry.time - EPOCH / SECOND) > TIME_ERROR:
+        if abs(entry.time - EPOCH_NS / SECOND) > TIME_ERROR_SECONDS:
             raise Violation(f"the agreed time of group {group!r} is far from all wall clocks: {entry}")
     for before, after in itertools.pairwise(entries):
         if after.time < before.time or after.steady < before.steady:
@@ -327,7 +327,7 @@ class Service:
             *([self.settings.run()] if self._tenants and not (self._sim.on_disk or self._changing) else []),
         )  # fmt: skip
         if self._changing:
-            await asyncio.sleep(ASKED_FOR + 1)  # until then, the last requests may still change the members
+            await asyncio.sleep(REQUEST_SECONDS + 1)  # until then, the last requests may still change the members
         await self._judge_all()  # while the troubled tenant still fails or hangs
         await troubled.recover()
         copying.cancel()
@@ -375,9 +375,9 @@ class Service:
                 raise Violation(f"{what} in group {group!r} has a key of its own, but: {error}") from error
             except (Refused, OutcomeUnknown) as error:
                 self.hits["refused" if isinstance(error, Refused) else "unknown"] += 1
-                if self._sim.now > self._calm_since + SERVED_WITHIN:
+                if self._sim.now > self._calm_since + SERVED_WITHIN_SECONDS:
                     raise Violation(
-                        f"{what} in group {group!r} still fails {SERVED_WITHIN} s after the last fault: {error!r}"
+                        f"{what} in group {group!r} still fails {SERVED_WITHIN_SECONDS} s after the last fault: {error!r}"
                     ) from error
             await asyncio.sleep(pause)
             pause = min(2 * pause, 0.5)
@@ -386,7 +386,7 @@ class Service:
     async def _execute(self, group: str, request: str, payload: bytes, key: str | None, timer: bool = False) -> Entry:
         """Makes one call of ``execute`` at a random node, and notes its result."""
         node = self._any_node()
-        timeout = self._dice.choice([0.05, 1.0, LONGEST_CALL])
+        timeout = self._dice.choice([0.05, 1.0, LONGEST_CALL_SECONDS])
         self.answers[group].asked.setdefault(request, self.real_time())
         handle, code = await self._caller(node, group)
         entry = await handle.execute(code.enter(request, payload, timer), key=key, timeout=timeout)
@@ -494,7 +494,7 @@ class Service:
 
     async def _in_batches(self, group: str) -> None:
         """Makes calls without keys that share a batch: with ``execute_many``, or in one iteration of the event loop."""
-        timeout = self._dice.choice([0.05, 1.0, LONGEST_CALL])
+        timeout = self._dice.choice([0.05, 1.0, LONGEST_CALL_SECONDS])
         requests = [self._new_request() for _ in range(3)]
         for request, _ in requests:
             self.answers[group].asked[request] = self.real_time()
@@ -636,7 +636,7 @@ class Service:
             calls.append(asyncio.create_task(self._patient_call(node, dice.choice(self.groups), dice.randrange(6))))
             await asyncio.sleep(dice.choice([0, 0, 0, 0.0002, 0.002]))
         await closing
-        _, waiting = await asyncio.wait(calls, timeout=ENDED_WITHIN)
+        _, waiting = await asyncio.wait(calls, timeout=ENDED_WITHIN_SECONDS)
         if waiting:
             raise Violation(f"node {replica.id} has closed, but {len(waiting)} of its calls still wait")
         self.hits["calls while a node halts"] += len([call.result() for call in calls])
@@ -769,7 +769,7 @@ class Service:
         sim, dice = self._sim, random.Random(f"one clock {self._sim.seed}")
         if dice.random() < 0.25 and not self._changing and len(sim.cluster.replicas) >= 3:
             await asyncio.sleep(dice.uniform(0, sim.seconds))
-            sim.set_clock(dice.choice(sim.cluster.replicas).id, YEAR)
+            sim.set_clock(dice.choice(sim.cluster.replicas).id, YEAR_SECONDS)
             self.hits["clocks a year ahead"] += 1
 
     async def _roll_out(self) -> None:
@@ -825,7 +825,7 @@ class Service:
 
     async def _judge_all(self) -> None:
         if self._connected is not None:  # a late request of the client may still change the states
-            await asyncio.sleep(max(self._sim.connections.quiet_at - self._sim.loop.time(), 0) + LONGEST_CALL)
+            await asyncio.sleep(max(self._sim.connections.quiet_at - self._sim.loop.time(), 0) + LONGEST_CALL_SECONDS)
         await asyncio.gather(*map(self._judge, self.groups))
         await judge_logs(self._sim)
         self.state_faults.judge()

@@ -25,7 +25,7 @@ __all__ = ["TILL", "TenantWithSettings", "till_of"]
 #: The kind of the tenant, and the name of its group.
 TILL: Final = "till"
 #: The group must serve within this many simulated seconds after the last fault.
-SERVED_WITHIN: Final = 90
+SERVED_WITHIN_SECONDS: Final = 90
 
 
 class Till(Replicated):
@@ -117,8 +117,8 @@ class TenantWithSettings:
             try:
                 return await call()
             except (Refused, OutcomeUnknown) as error:
-                if self._sim.now > self._sim.seconds + SERVED_WITHIN:
+                if self._sim.now > self._sim.seconds + SERVED_WITHIN_SECONDS:
                     raise Violation(
-                        f"the till still fails {SERVED_WITHIN} s after the last fault: {error!r}"
+                        f"the till still fails {SERVED_WITHIN_SECONDS} s after the last fault: {error!r}"
                     ) from error
             await asyncio.sleep(0.3)

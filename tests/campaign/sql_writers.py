@@ -21,7 +21,7 @@ import msgspec
 from typing_extensions import override
 
 from campaign.callers import Caller, Callers, CallersCluster
-from campaign.member_changes import ASKED_FOR
+from campaign.member_changes import REQUEST_SECONDS
 from campaign.scene import PASSING
 from campaign.state_faults import StateFaults
 from campaign.store_disk import SimFile, StoreDisk
@@ -30,7 +30,7 @@ from paxos.api.group import Group
 from paxos.errors import DamagedState, NotAvailable, OutcomeUnknown, Refused
 from paxos.sql.database import Database
 from paxos.sql.page_store import PageReader
-from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS, Change, WriteLock, WriteOutcome, following, pack
+from paxos.sql.protocol import MOST_PAGES, PAGE_BYTES, ZEROS, Change, WriteLock, WriteOutcome, following, pack
 from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
 from paxos.testing.simlinks import Links
@@ -39,9 +39,9 @@ __all__ = ["History", "SqlCluster", "SqlWriters", "State"]
 
 KIND: Final = "sql"
 #: The seconds for which silent writers keep their places.
-LEASES: Final = 0.1, 0.3, 1.0
+LEASE_SECONDS: Final = 0.1, 0.3, 1.0
 #: After the faults, dead writers may delay a new one by this many seconds: a holder that is asked only then, and some slack.
-DELAYED_FOR: Final = max(LEASES) + 1
+DELAYED_FOR: Final = max(LEASE_SECONDS) + 1
 
 
 class State(NamedTuple):
@@ -217,7 +217,7 @@ class SqlWriters:
             *(callers.live(client, lambda caller: None, 3) for client in callers.clients),
         )  # fmt: skip
         await callers.finish()
-        await asyncio.sleep(max(sim.connections.quiet_at - sim.loop.time(), ASKED_FOR * callers.changing))
+        await asyncio.sleep(max(sim.connections.quiet_at - sim.loop.time(), REQUEST_SECONDS * callers.changing))
         await asyncio.gather(*map(self._judge, callers.groups))
         state_faults.judge()
         if not callers.changing:
@@ -292,7 +292,7 @@ class SqlWriters:
 
     async def _in_turn(self, handle: Group, history: History, patience: float = 3) -> bool:
         """Waits for the write lock, and makes some transactions. Returns whether the last one was committed."""
-        dice, owner, lease = self._dice, next(self._numbers), self._dice.choice(LEASES)
+        dice, owner, lease = self._dice, next(self._numbers), self._dice.choice(LEASE_SECONDS)
         end = self._sim.now + patience
         write_lock = history.heard(await handle.execute(Database.take(owner, lease), timeout=1))
         while owner in write_lock.queue and self._sim.now < end:
@@ -323,7 +323,9 @@ class SqlWriters:
             stamp += dice.randbytes(dice.choice([0, 0, 700]))
         kept = min(size, len(old))
         numbers = sorted(dice.sample(range(kept), min(count, kept))) + list(range(len(old), size))
-        return size, [(n, old[n] if n < len(old) else ZEROS, (b"%d, %b" % (n, stamp)).ljust(PAGE)) for n in numbers]
+        return size, [
+            (n, old[n] if n < len(old) else ZEROS, (b"%d, %b" % (n, stamp)).ljust(PAGE_BYTES)) for n in numbers
+        ]
 
     async def _transact(self, handle: Group, history: History, owner: int, *, keep: bool) -> bool:
         """Reads, and commits changes in one value or in several. Returns whether they were committed."""
@@ -333,12 +335,12 @@ class SqlWriters:
         pages = dict(enumerate(state.pages[:size])) | {number: new for number, _, new in changes}
         misfits = restless and dice.random() < 0.05
         if misfits:
-            changes[-1] = changes[-1][0], b"!" * PAGE, changes[-1][2]
+            changes[-1] = changes[-1][0], b"!" * PAGE_BYTES, changes[-1][2]
         step = MOST_PAGES // 2 if len(changes) > 20 else dice.choice([1, 2, 20, 20])
         onto = base
         for start in range(0, len(changes), step):
             if restless and dice.random() < 0.1:
-                await asyncio.sleep(dice.choice(LEASES) * 1.2)
+                await asyncio.sleep(dice.choice(LEASE_SECONDS) * 1.2)
             packed, last = pack(changes[start : start + step]), start + step >= len(changes)
             command = Database.write(owner, onto, packed, size if last else None, keep)
             onto = following(onto, packed, size if last else None)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from paxos.group.system.folders import SET_ASIDE
-from paxos.group.system.marks import NEVER_COMPARED, REPAIRS
+from paxos.group.system.marks import MOST_REPAIRS, NEVER_COMPARED
 from paxos.testing.cluster import SimReplica, Violation
 from paxos.testing.faults import GROUPS
 from paxos.testing.simcluster import SimCluster
@@ -85,7 +85,7 @@ class StateFaults:
     def _damage(self, replica: SimReplica, state: Path) -> None:
         """Damages a state while its node runs."""
         self._damaged[key := (state, self._sim.cluster.world.run_number(replica.index))] += 1
-        if self._damaged[key] < REPAIRS:  # the process may have begun with a damaged state
+        if self._damaged[key] < MOST_REPAIRS:  # the process may have begun with a damaged state
             self._hit.add(state.parent)
             self._spoil(state, self._dice)
             self._hits["states damaged"] += 1

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from paxos.sql.protocol import PAGE
+from paxos.sql.protocol import PAGE_BYTES
 from paxos.sql.store_file import StoreFile
 from paxos.testing.cluster import SECOND
 from paxos.testing.simcluster import SimCluster
@@ -18,7 +18,7 @@ from paxos.testing.simfolders import Image, image_of
 
 __all__ = ["SimFile", "StoreDisk"]
 
-SECTOR: Final = 512
+SECTOR_BYTES: Final = 512
 
 
 class _Full(OSError):
@@ -80,7 +80,7 @@ class StoreDisk:
                 if dice.random() >= share:
                     self.hits["store writes undone"] += 1
                 elif data:
-                    _put(content, offset, data if dice.random() < 0.8 else data[: SECTOR * dice.randrange(1, 8)])
+                    _put(content, offset, data if dice.random() < 0.8 else data[: SECTOR_BYTES * dice.randrange(1, 8)])
                 else:
                     del content[offset:]
             image[name] = bytes(content)
@@ -111,7 +111,7 @@ class SimFile(StoreFile):
             if fate == "torn":
                 data = data[: disk.dice.randrange(1, len(data))]
             else:
-                offset = disk.dice.randrange(0, self.size(), PAGE)
+                offset = disk.dice.randrange(0, self.size(), PAGE_BYTES)
         self._note(offset, data)
         super().write(offset, data)
 

@@ -25,9 +25,9 @@ __all__ = ["DIARY", "Stumble", "StumblingTenant", "diary_of"]
 #: The kind of the tenant, and the name of its group.
 DIARY: Final = "diary"
 #: A node that has acknowledged a call may be overruled only after so many seconds. Clocks drift.
-SILENT: Final = 2.9
+SILENT_SECONDS: Final = 2.9
 #: The group must serve within this many simulated seconds after the last fault.
-SERVED_WITHIN: Final = 90
+SERVED_WITHIN_SECONDS: Final = 90
 
 
 class Stumble(Exception):
@@ -121,9 +121,9 @@ class StumblingTenant:
             try:
                 return await call(self._sim.node(self._dice.choice(self._nodes)))
             except (Refused, OutcomeUnknown) as error:
-                if self._sim.now > self._sim.seconds + SERVED_WITHIN:
+                if self._sim.now > self._sim.seconds + SERVED_WITHIN_SECONDS:
                     raise Violation(
-                        f"the diary still fails {SERVED_WITHIN} s after the last fault: {error!r}"
+                        f"the diary still fails {SERVED_WITHIN_SECONDS} s after the last fault: {error!r}"
                     ) from error
             await asyncio.sleep(0.3)
 
@@ -158,7 +158,7 @@ class StumblingTenant:
             if "?" in seen and not overruled:
                 overruled = True
                 self._hits["nodes overruled"] += 1
-                if place in self._acknowledged and seen["?"] < self._acknowledged[place] + SILENT:
+                if place in self._acknowledged and seen["?"] < self._acknowledged[place] + SILENT_SECONDS:
                     raise Violation(
                         f"entry {place} of the diary was acknowledged, and was soon shown as failed: {seen}"
                     )

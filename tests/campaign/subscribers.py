@@ -12,15 +12,15 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
 
-from campaign.callers import SERVED_WITHIN, Caller, Callers
-from campaign.scene import NOTICED_WITHIN, Scene
+from campaign.callers import SERVED_WITHIN_SECONDS, Caller, Callers
+from campaign.scene import NOTICED_WITHIN_SECONDS, Scene
 from paxos.api.events import Event, Subscription
 from paxos.api.group import Group
 from paxos.errors import EventRefused, EventsLost, NotAvailable
 from paxos.group.events.cursors import parse_cursor
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
-from paxos.remote.rpc.events import HOLD
+from paxos.remote.rpc.events import HOLD_SECONDS
 from paxos.testing.cluster import Violation
 
 __all__ = ["REFUSED", "Herald", "Item", "Reading", "Subscribers", "judge_reading"]
@@ -30,11 +30,11 @@ TOPICS: Final = "news/a/1", "news/a/2", "news/ab", "news/b"
 QUIET: Final = "news/quiet"
 PREFIXES: Final = "", "news/", "news/a", "news/a/", "news/a/1", "news/b", QUIET
 #: The padding of a large event, in bytes. Five of them fill the room of a subscriber.
-LARGE: Final = 250_000
+LARGE_EVENT_BYTES: Final = 250_000
 #: Stands for the place of an event that was refused.
 REFUSED: Final = -1
 #: Seconds from a command until its timer emits.
-TIMER: Final = 0.1
+TIMER_SECONDS: Final = 0.1
 
 
 class Item(NamedTuple):
@@ -70,7 +70,7 @@ class Herald(Replicated):
 
     @command
     def announce_later(self, item: Item) -> None:
-        self.timers.append((self.paxos.steady + TIMER, item))
+        self.timers.append((self.paxos.steady + TIMER_SECONDS, item))
 
     @query
     def since(self, place: int) -> tuple[int, list[Item]]:
@@ -165,7 +165,9 @@ class Subscribers(Scene):
             large = self._large and chance > 0.75
             items = self._items(dice.choices(TOPICS, k=dice.choice([4, 8] if large else [1, 1, 2, 5])), refused=0.01)
             try:
-                await handle.execute(Herald.announce(items, LARGE if large else dice.choice([0, 300])), timeout=1)
+                await handle.execute(
+                    Herald.announce(items, LARGE_EVENT_BYTES if large else dice.choice([0, 300])), timeout=1
+                )
             except EventRefused:
                 self.hits["events refused"] += 1
 
@@ -305,11 +307,11 @@ class Subscribers(Scene):
         def silent() -> str:
             return self._lagging({e: p for e, p in wanted.items() if e in movable or e.errors == errors[e]})
 
-        await self.until(silent, NOTICED_WITHIN)
+        await self.until(silent, NOTICED_WITHIN_SECONDS)
 
     async def _judge_cursors(self) -> None:
         """Checks that the cursors advance while only another topic gets events. Else a quiet topic would become too late."""
-        await self.probe(SERVED_WITHIN)
+        await self.probe(SERVED_WITHIN_SECONDS)
         await self.surely("a command", lambda handle: handle.execute(Herald.announce(self._items(["other"]), 0)))
         _, cursor = await self.surely("a read", lambda handle: handle.read(Herald.since(1 << 30), with_cursor=True))
 
@@ -318,7 +320,7 @@ class Subscribers(Scene):
             old = [each for each in cursors if each is None or parse_cursor(each) < parse_cursor(cursor)]
             return f"the cursors {old} have not reached {cursor}" if old else ""
 
-        await self.until(behind, HOLD + 1)
+        await self.until(behind, HOLD_SECONDS + 1)
 
     async def judge(self) -> None:
         if self.dice.random() < 0.15:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
-from campaign.ledgers import TIMER, AnyLedger, AnyNewLedger, Entry, releases
+from campaign.ledgers import TIMER_SECONDS, AnyLedger, AnyNewLedger, Entry, releases
 from campaign.stumbling_calls import Stumble
 from campaign.undone_calls import meet_host
 from paxos import Index, Table, command, conversion
@@ -26,7 +26,7 @@ __all__ = ["ADDED", "WITH_TABLES", "AnyNewTableLedger", "AnyTableLedger"]
 ADDED: Final = "Account.points", "points"
 ACCOUNTS: Final = 5
 #: So many entries are in the index. Each further one deletes a row.
-RECENT: Final = 3
+RECENT_ENTRIES: Final = 3
 
 
 @dataclass
@@ -54,7 +54,7 @@ class AnyTableLedger(AnyLedger):
         self.listed[entry.place] = entry
         self.account(entry.place % ACCOUNTS).places.append(entry.place)
         self.recent[request, entry.place] = None
-        if old := self.listed.get(entry.place - RECENT):
+        if old := self.listed.get(entry.place - RECENT_ENTRIES):
             del self.recent[old.request, old.place]
         self.count += 1
         return entry
@@ -64,7 +64,7 @@ class AnyTableLedger(AnyLedger):
         _expect("entries", [each.place for each in entries], places)
         accounts = {number: each.places for number, each in self.accounts.items()}
         _expect("accounts", accounts, {number: places[number::ACCOUNTS] for number in places[:ACCOUNTS]})
-        _expect("index", sorted(self.recent), sorted((each.request, each.place) for each in entries[-RECENT:]))
+        _expect("index", sorted(self.recent), sorted((each.request, each.place) for each in entries[-RECENT_ENTRIES:]))
         return entries
 
     def timers(self) -> MutableSequence[float]:
@@ -73,7 +73,7 @@ class AnyTableLedger(AnyLedger):
     @command
     def enter(self, request: str, payload: bytes, timer: bool) -> Entry:
         if timer:
-            self.due[self.paxos.steady + TIMER] = None
+            self.due[self.paxos.steady + TIMER_SECONDS] = None
         return self.announce(self.note(request, payload))
 
     @command(raises=Stumble)

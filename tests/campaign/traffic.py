@@ -15,11 +15,11 @@ from paxos.testing.cluster import SECOND, Cluster, SimReplica, Violation
 __all__ = ["Loop", "Meter", "judge_burst"]
 
 #: A node may get this many times the bytes of the values.
-OVERHEAD: Final = 1.2
+OVERHEAD_FACTOR: Final = 1.2
 #: It may also get so many bytes per second from each peer, for heartbeats, probes and some reads.
-CONTROL: Final = 4000
+CONTROL_BYTES_PER_SECOND: Final = 4000
 #: And it may get this share of the bytes that it sends, for votes and receipts.
-ANSWERS: Final = 0.1
+ANSWER_SHARE: Final = 0.1
 
 
 class Loop:
@@ -114,11 +114,11 @@ class Meter:
         carried = self._cluster.carried() - self._carried
         for replica in self._cluster.replicas:
             sizes = [
-                max(size - CONTROL * self.seconds - ANSWERS * carried[to, source], 0)
+                max(size - CONTROL_BYTES_PER_SECOND * self.seconds - ANSWER_SHARE * carried[to, source], 0)
                 for (source, to), size in carried.items()
                 if to == replica.id
             ]
-            if sum(sizes) > OVERHEAD * needed:
+            if sum(sizes) > OVERHEAD_FACTOR * needed:
                 raise Violation(
                     f"node {replica.id} was sent {sum(sizes):,.0f} bytes in {self.seconds:.1f} s, but needed only {needed:,}"
                 )
@@ -129,7 +129,9 @@ def judge_burst(cluster: Cluster, dice: random.Random, replicas: Sequence[SimRep
     total, callers = dice.choice([200_000, 400_000]), dice.choice([1, 4, 40])
     writer, ballots = dice.choice(replicas), cluster.world.ballots
     # The values may cross two links, one after the other. Their windows need some round trips to open.
-    within = 2 * OVERHEAD * total / min(link.rate for link in cluster.links.values()) + round_trips(cluster, 12) + 0.2
+    within = (
+        2 * OVERHEAD_FACTOR * total / min(link.rate for link in cluster.links.values()) + round_trips(cluster, 12) + 0.2
+    )
     meter, leader = Meter(cluster), writer.status().leader_id  # a hand-over may have begun already
     writes = Loop(writer, size=total // callers, callers=callers)
     reads = [Loop(replica, seconds=within / 2, pause=within / 8) for replica in replicas]

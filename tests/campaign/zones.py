@@ -26,7 +26,7 @@ __all__ = ["ZONES", "ZonedService", "with_lost_zones"]
 ZONES: Final = dict(enumerate("abc" * 3, 1))
 REPLICAS: Final = 3
 #: A call must succeed within this many simulated seconds after the loss of a zone.
-SERVED_WITHIN: Final = 20
+SERVED_WITHIN_SECONDS: Final = 20
 
 
 def _nodes_in(zone: str) -> list[int]:
@@ -131,7 +131,7 @@ class ZonedService(Service):
             request, payload = self._new_request()
             handle = client if group == FIRST else client.group(group)
             try:
-                entry = await handle.execute(AnyLedger.enter(request, payload, False), timeout=SERVED_WITHIN)
+                entry = await handle.execute(AnyLedger.enter(request, payload, False), timeout=SERVED_WITHIN_SECONDS)
             except PaxosError as error:
                 raise Violation(f"group {group!r} does not serve at the loss of zone {zone}: {error!r}") from error
             self._note(group, request, payload, entry)

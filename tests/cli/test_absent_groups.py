@@ -125,8 +125,8 @@ def test_each_command_works_or_names_the_nodes(
                 wrong.append(f"{line} has advice for programs: {said}")
 
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(backup_list, "ARRIVES_WITHIN", DEADLINE)
-    monkeypatch.setattr("paxos.remote.metrics.health.STARTUP_TIMEOUT", 3600)
+    monkeypatch.setattr(backup_list, "ARRIVAL_SECONDS", DEADLINE)
+    monkeypatch.setattr("paxos.remote.metrics.health.STARTUP_SECONDS", 3600)
     if history == "old copy":
         monkeypatch.setattr(Groups, "free_moved", lambda self: None)
     Path("node.toml").write_text(SETTINGS)
@@ -159,7 +159,7 @@ def test_each_command_works_or_names_the_nodes(
         assert run("inspect verify archive")[0] == 0
         shutil.copytree("archive", "stale", ignore=shutil.ignore_patterns("*.*"))  # without unfinished files
         two.group("far").execute(Notes.add(2), timeout=DEADLINE)
-        monkeypatch.setattr(backup_list, "ARRIVES_WITHIN", 3)
+        monkeypatch.setattr(backup_list, "ARRIVAL_SECONDS", 3)
         status, said = run("inspect verify stale")
         assert status == 1
         assert "'far'" in said.rpartition("the archive")[2]

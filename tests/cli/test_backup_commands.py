@@ -188,8 +188,8 @@ def test_an_interrupted_backup_leaves_no_file(tmp_path: Path, number: signal.Sig
 
 @story
 async def test_a_stalled_client_loses_its_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.remote.server.backups.IDLE", 0.0)
-    monkeypatch.setattr("paxos.remote.server.backups.TELL_EVERY", DEADLINE)
+    monkeypatch.setattr("paxos.remote.server.backups.IDLE_SECONDS", 0.0)
+    monkeypatch.setattr("paxos.remote.server.backups.PROGRESS_EVERY_SECONDS", DEADLINE)
     async with large_node(tmp_path) as (node, link):
         for _ in range(2):
             # The time that the node needs for a reply does not count.

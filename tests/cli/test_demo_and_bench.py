@@ -21,7 +21,7 @@ import paxos
 from kv_fakes import FakeStatus
 from paxos.cli import demo, main
 from paxos.cli.bench import BenchFailed, summarise
-from paxos.cli.bench_load import TIMED, LoadOptions, percentile, run_load
+from paxos.cli.bench_load import TIMED_CLIENTS, LoadOptions, percentile, run_load
 from paxos.cli.demo_processes import free_ports
 
 
@@ -129,12 +129,12 @@ def test_all_clients_count_but_few_read_the_clock(monkeypatch: pytest.MonkeyPatc
         calls.append(node.calls)
 
     async def main() -> None:
-        options = LoadOptions(clients=3 * TIMED, value_size=1, batch=1, seconds=0.01, warmup=0)
+        options = LoadOptions(clients=3 * TIMED_CLIENTS, value_size=1, batch=1, seconds=0.01, warmup=0)
         with monkeypatch.context() as patched:
             patched.setattr(time, "perf_counter", clock)
             result = await run_load(node, options, opened=AsyncMock(side_effect=note), closed=note)
         assert result.values == calls[1] - calls[0]
-        assert len(readers - {asyncio.current_task()}) == TIMED
+        assert len(readers - {asyncio.current_task()}) == TIMED_CLIENTS
 
     asyncio.run(main())
 
@@ -240,8 +240,8 @@ def test_the_demo_tells_what_has_happened(
     parts = {
         "NodeProcess": partial(Staged, stage),
         "time": SimpleNamespace(monotonic=stage.now),
-        "_READ": 7,
-        "_STEP": 1,
+        "_ORDERS_PER_QUERY": 7,
+        "_STEP_SECONDS": 1,
     }
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     monkeypatch.setattr(demo, "Shop", SimpleNamespace(order=str, counts=list, __wrapped__=demo.Shop))

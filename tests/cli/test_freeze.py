@@ -308,7 +308,7 @@ def test_pruning_keeps_what_the_cluster_and_a_backup_need(
     addresses = book(2)
     prune = "--prune", "--at", addresses[2]
     monkeypatch.setattr(
-        "paxos.node.cluster.deploy.deployment.CHECKPOINTS", 0
+        "paxos.node.cluster.deploy.deployment.CHECKPOINTS_PER_SECOND", 0
     )  # the test decides when the checkpoint comes
 
     def opened(shop: type[paxos.Replicated]) -> paxos.SyncNode:

@@ -29,7 +29,7 @@ from nodes import DEADLINE, book, cluster, until
 from paxos.cli import main
 from paxos.cli.files import exit_on_sigterm
 from paxos.group.checkpoints.chosen import ChosenLog
-from paxos.group.system.records import CALLS, SYSTEM, AbandonKey, Calls, JoinParts, KeyedCalls, ValuePart
+from paxos.group.system.records import CALLS_ID, SYSTEM_ID, AbandonKey, Calls, JoinParts, KeyedCalls, ValuePart
 from paxos.kv import KvServer, KvStateMachine
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.node.backups import excerpt
@@ -395,7 +395,7 @@ def test_the_reader_at_a_node_rests_and_can_be_stopped(monkeypatch: pytest.Monke
     pace = excerpt._Pace(stop)
     for now[0] in 0.0005, 0.5, 0.5005:
         pace()
-    assert rests == [0.5 * excerpt.REST]
+    assert rests == [0.5 * excerpt.REST_FACTOR]
     stop.set_result(None)
     now[0] = 1
     with pytest.raises(paxos.NotAvailable):
@@ -408,9 +408,9 @@ def test_each_record_gives_its_values_and_notes() -> None:
 
     values, batch = _Values(), Calls(0, 0, 2, bytes(16), 1, 0, 0, b"").encode()
     records = [call(0, 0), call(2, 2), call(1, 0), AbandonKey(0, 0, 0, bytes(16)), ValuePart(1, 5, 0, b"z")]
-    records += [KeyedCalls(0, 0, 0, 0, 0, 0, 0, bytes(32) + b"v"), JoinParts(1, 5, 1, SYSTEM, call(2, 2).encode())]
+    records += [KeyedCalls(0, 0, 0, 0, 0, 0, 0, bytes(32) + b"v"), JoinParts(1, 5, 1, SYSTEM_ID, call(2, 2).encode())]
     singles = [each.encode() for each in [*records, JoinParts(1, 6, 1, 4, b"x")]]
-    runs = [(0, [b"plain"]), (1, []), (CALLS, [batch, b"a", b"b"] * 2), (SYSTEM, singles)]
+    runs = [(0, [b"plain"]), (1, []), (CALLS_ID, [batch, b"a", b"b"] * 2), (SYSTEM_ID, singles)]
     assert [(place, machine, value, *notes) for place, _, machine, value, notes in values.of(7, runs)] == [
         *[(0, 0, b"plain"), (2, 0, b"a"), (3, 0, b"b")],
         *[(5, 0, b"a", "repeats the call of 7.2"), (6, 0, b"b", "repeats the call of 7.3")],

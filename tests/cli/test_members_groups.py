@@ -27,7 +27,7 @@ def test_an_operator_changes_voters_and_gives_up_a_group(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(member, "ASK_EVERY", 0.05)
+    monkeypatch.setattr(member, "POLL_SECONDS", 0.05)
     addresses = book()
     options: Any = {"cluster": addresses, "kinds": {"journal": Journal}, "mirror": False}
 

@@ -113,7 +113,7 @@ class Site:
 
 @pytest.fixture
 def site(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Site:
-    monkeypatch.setattr("paxos.cli.admin.REOPENS", 0)  # these nodes never open again by themselves
+    monkeypatch.setattr("paxos.cli.admin.REOPEN_SECONDS", 0)  # these nodes never open again by themselves
     return Site(tmp_path, capsys)
 
 
@@ -318,7 +318,7 @@ class Seats(paxos.Replicated):
 async def test_skip_covers_the_following_failures_of_its_kind(
     site: Site, silent: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.group.checks.skip_vote.PATIENCE", 0.5)
+    monkeypatch.setattr("paxos.group.checks.skip_vote.PATIENCE_SECONDS", 0.5)
     monkeypatch.setattr("paxos.group.checks.skip_vote.true_from", lambda _: 1 << 60)  # as after a change of the members
     async with site.running(3, seats=Seats):
         group = await site.group("a", "seats")
@@ -350,7 +350,7 @@ async def test_skip_covers_the_following_failures_of_its_kind(
 async def test_a_recovered_cluster_holds_an_undecided_call(
     site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.group.checks.skip_vote.PATIENCE", 0)
+    monkeypatch.setattr("paxos.group.checks.skip_vote.PATIENCE_SECONDS", 0)
     monkeypatch.setattr("paxos.group.checks.skip_vote.true_from", lambda _: 1 << 60)
     async with site.running(machine=Seats) as node:
         with pytest.raises(paxos.StateMachineFailed):

@@ -265,7 +265,7 @@ def test_the_redis_port_outlives_its_group_and_a_database_that_cannot_be_made(
                 assert await asyncio.to_thread(keys.mget, ["old", "new"]) == [None, b"2"]
                 await until_in_thread(lambda: keys.info("memory")["maxmemory"])
 
-    monkeypatch.setattr("paxos.cli.run_redis_port.WATCH_PERIOD", 0.01)
+    monkeypatch.setattr("paxos.cli.run_redis_port.WATCH_EVERY_SECONDS", 0.01)
     asyncio.run(body())
 
 

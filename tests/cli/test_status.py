@@ -38,7 +38,7 @@ class Blocking(paxos.StateMachine):
 @pytest.fixture(autouse=True)
 def short_paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)  # the path of a socket must be short
-    monkeypatch.setattr(overview, "SLOW_DISK", float("inf"))  # the machine may be busy
+    monkeypatch.setattr(overview, "SLOW_DISK_SECONDS", float("inf"))  # the machine may be busy
     Blocking.release.clear()
 
 
@@ -106,7 +106,7 @@ def test_the_whole_screen(monkeypatch: pytest.MonkeyPatch) -> None:
     members = rows(
         "node_id answers connected certificate_expires log_write archive_lag comparison_lag replaces",
         (1, True, True, 1 + 2 * day, 0.5, 7, 60), (2, True, True, 1, None, None, 59), (3, True, True, 7201, 0, 0, 120, 4),
-        (4, False, True, 1 + status.SOON), (5, False, False, None),
+        (4, False, True, 1 + status.SOON_SECONDS), (5, False, False, None),
         role="voter", address="", incarnation="", replaces=None, release="1", lag=6, leads=8, disk_free=3 << 29,
         limits=None, links=None, zone="",
     )  # fmt: skip
@@ -128,9 +128,9 @@ def test_the_whole_screen(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {
         "_ask": lambda *_: told,
         "time": Mock(time=lambda: 1),
-        "GROUPS": 3,
-        "SLOW": 3,
-        "ALARMS": 2,
+        "GROUPS_SHOWN": 3,
+        "SLOW_CALLS_SHOWN": 3,
+        "ALARMS_SHOWN": 2,
     }.items():
         monkeypatch.setattr(status, name, value)
     session("""

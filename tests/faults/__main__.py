@@ -27,7 +27,7 @@ from faults.machines import ZONES, Machines, make_releases
 from faults.rounds import FAULTS, NEED_ZONES, PARTITIONS, PROCEDURES, play
 
 #: A cluster is judged after so many seconds, or when it has no addresses left for new machines. Then a new one begins.
-LIFE = 180
+LIFE_SECONDS = 180
 MACHINES = 10
 
 
@@ -79,7 +79,7 @@ def living(base: Path, seed: int, counts: Mapping[str, Counter[str]], *, direct:
 def run(folder: Path, given: argparse.Namespace, counts: Mapping[str, Counter[str]]) -> None:
     prepare(folder)
     deck, began, number = Deck(given.faults, given.seed), time.monotonic(), 0
-    span = given.seconds / max(len(given.voters), math.ceil(given.seconds / LIFE))
+    span = given.seconds / max(len(given.voters), math.ceil(given.seconds / LIFE_SECONDS))
 
     def missing() -> bool:
         """A busy machine plays fewer rounds in the same time, but it must not leave out a fault."""

@@ -83,7 +83,7 @@ class Caller:
 
     numbers = itertools.count()
     #: The mean of the seconds between two calls, with three machines. More machines have more callers, and each call costs more.
-    PAUSE = 0.3
+    PAUSE_SECONDS = 0.3
 
     def __init__(self, place: Place, name: str, model: str) -> None:
         self.place, self.name, self.model = place, name, model
@@ -103,7 +103,7 @@ class Caller:
 
     def pause(self) -> float:
         """Half of the calls follow at once, and so meet others. A busy machine answers slowly, and then gets fewer calls."""
-        usual = 4 * self.PAUSE * (len(self.place.sockets) / 3) ** 2
+        usual = 4 * self.PAUSE_SECONDS * (len(self.place.sockets) / 3) ** 2
         return self.choose.choice([0, self.choose.uniform(0, usual + min(20 * self.took, 2))])
 
     def work(self) -> None:

@@ -17,7 +17,7 @@ import paxos.sql
 from faults import judge, sql_callers
 from faults.history import ACKNOWLEDGED, FINAL, HOLD, SLOW, History, present_part
 from faults.machines import CALLERS, DEADLINE, GROUPS, PLACED, ROLES, ZONES, Machine, Machines, group_of, kill
-from paxos.group.system.marks import REPAIRS
+from paxos.group.system.marks import MOST_REPAIRS
 from paxos.sql import session
 
 
@@ -29,7 +29,7 @@ class Life:
         #: The leader of each group, after the last healing.
         self.leaders: dict[str, int] = {}
         self.zoned = False
-        self._first_part = present_part() - sql_callers.LOOK_BACK
+        self._first_part = present_part() - sql_callers.LOOK_BACK_PARTS
 
     @property
     def machines(self) -> list[Machine]:
@@ -94,7 +94,7 @@ class Life:
     def restart_damaged(self, found: Mapping[Machine, dict[str, paxos.NodeStatus]]) -> None:
         for machine, statuses in found.items():
             if not machine.full.exists() and any(
-                f"built again {REPAIRS} times" in (one.state_machine_error or "") for one in statuses.values()
+                f"built again {MOST_REPAIRS} times" in (one.state_machine_error or "") for one in statuses.values()
             ):
                 self.counts["other"]["restarts after much damage"] += 1
                 kill([machine])

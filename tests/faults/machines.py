@@ -20,7 +20,7 @@ import paxos
 import shim
 from faults.history import Place
 from faults.redis_callers import PASSWORD
-from faults.sql_callers import MAX_VALUE
+from faults.sql_callers import MAX_VALUE_BYTES
 from ports import free_port
 from process_cluster import TOP, Cluster, Node, wait_until
 
@@ -61,9 +61,9 @@ auto_init = true
 state_machine = "app:Objects"
 kinds = {{ tables = "app:Tables", lock = "paxos.recipes:Lock" }}
 databases = ["sql"]
-max_value = {MAX_VALUE}
+max_value = {MAX_VALUE_BYTES}
 log_budget = {4 << 20}
-tuning = {{ segment_bytes = {1 << 18}, batch_bytes = {MAX_VALUE}, log_hold = 50, checkpoint_instances = 400 }}
+tuning = {{ segment_bytes = {1 << 18}, batch_bytes = {MAX_VALUE_BYTES}, log_hold = 50, checkpoint_instances = 400 }}
 redis.password_file = "password"
 redis.timeout = 1.5
 """

@@ -21,7 +21,7 @@ COMMANDS = {
 
 
 class Redis(Caller):
-    PAUSE = 0.12
+    PAUSE_SECONDS = 0.12
 
     def __init__(self, place: Place, name: str) -> None:
         super().__init__(place, name, "")

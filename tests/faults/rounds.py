@@ -20,7 +20,7 @@ import shim
 from faults.history import LONG_CALLS
 from faults.life import Life
 from faults.machines import DEADLINE, GROUPS, PLACED, ROLES, Machine, end, group_of, kill
-from paxos.sql.protocol import PAGE
+from paxos.sql.protocol import PAGE_BYTES
 
 Victims = Sequence[Machine]
 #: These callers need no machine but their own, and a majority.
@@ -152,13 +152,13 @@ def lost_writes(life: Life, victims: Victims, *, misplaced: bool = False, whole:
                 if choose.random() < 0.3:
                     kill([machine])
                 new = path.read_bytes()
-                old, slots = old.ljust(len(new), b"\0"), range(0, len(new), PAGE)
-                written = [at for at in slots if old[at : at + PAGE] != new[at : at + PAGE]]
+                old, slots = old.ljust(len(new), b"\0"), range(0, len(new), PAGE_BYTES)
+                written = [at for at in slots if old[at : at + PAGE_BYTES] != new[at : at + PAGE_BYTES]]
                 choose.shuffle(written)
                 for at in written if whole else written[: choose.choice([1, 3, 30])]:
-                    os.pwrite(file.fileno(), old[at : at + PAGE], at)
+                    os.pwrite(file.fileno(), old[at : at + PAGE_BYTES], at)
                     if misplaced:
-                        os.pwrite(file.fileno(), new[at : at + PAGE], choose.choice(slots))
+                        os.pwrite(file.fileno(), new[at : at + PAGE_BYTES], choose.choice(slots))
                     life.counts["other"]["writes that a store lost"] += 1
     yield
 

@@ -19,13 +19,13 @@ from faults.history import ACKNOWLEDGED, BROKEN, KEYS, REFUSED, UNKNOWN, Call, C
 from paxos.sql import session, write_lock
 
 GROUP = "sql"
-MAX_VALUE = 1 << 16
+MAX_VALUE_BYTES = 1 << 16
 #: Seconds after which a commit ends with "may be committed". With the usual time, it would outlast all faults.
-GIVES_UP = 1.0
+GIVE_UP_SECONDS = 1.0
 #: A row fills half a page, so a transaction changes several pages.
-FILLING = 1900
+FILLING_BYTES = 1900
 #: A stale read goes back by at most so many parts.
-LOOK_BACK = 3
+LOOK_BACK_PARTS = 3
 SCHEMA = """
 begin immediate;
 create table if not exists lists (name text primary key, items text not null, filling blob not null);
@@ -45,10 +45,10 @@ class RolledBack(Exception):
 
 
 def give_up_early() -> None:
-    assert session.PART_TIME > session._NODE_TIMEOUT > GIVES_UP
-    session.PART_TIME = write_lock.PART_TIME = GIVES_UP
+    assert session.PART_SECONDS > session._NODE_WAIT_SECONDS > GIVE_UP_SECONDS
+    session.PART_SECONDS = write_lock.PART_SECONDS = GIVE_UP_SECONDS
     session.SqlSession.node_timeout = property(
-        lambda _: GIVES_UP, lambda *_: None
+        lambda _: GIVE_UP_SECONDS, lambda *_: None
     )  # whatever the timeout of a connection is
 
 
@@ -90,7 +90,7 @@ class Sql(Caller):
         for key in self.choose.sample(list(seen), self.choose.randint(1, 2)):
             items, size = (
                 seen[key] + call.item,
-                self.choose.randint(MAX_VALUE, 3 * MAX_VALUE) if call.kind == "large" else FILLING,
+                self.choose.randint(MAX_VALUE_BYTES, 3 * MAX_VALUE_BYTES) if call.kind == "large" else FILLING_BYTES,
             )
             self.put(run, f"{call.part}/{key}", items, random.Random(items).randbytes(size))
             call.step("append", key, call.item)
@@ -132,7 +132,7 @@ class Sqlite(Sql):
     def once(self) -> None:
         (kind,) = self.choose.choices(list(KINDS[self.name]), list(KINDS[self.name].values()))
         if kind == "stale":  # on a busy machine, a write may end long after its part
-            self.part -= self.choose.choice([0, self.choose.randint(0, LOOK_BACK)])
+            self.part -= self.choose.choice([0, self.choose.randint(0, LOOK_BACK_PARTS)])
         if kind == "request":
             self.request()
         else:
@@ -208,7 +208,7 @@ class Sqlite(Sql):
 
 
 class Alchemy(Sql):
-    PAUSE = 0.18
+    PAUSE_SECONDS = 0.18
 
     def work(self) -> None:
         from sqlalchemy import create_engine

@@ -9,7 +9,7 @@ from fuzz._wire cimport (
 )
 from paxos.native.protocol._codec cimport out_clear, out_free
 from paxos.native.protocol._formation cimport (
-    Formation, MEMBERS_FRAME, REFUSE_NONE, formation_admits, formation_answered, formation_durable, formation_hello,
+    Formation, MEMBERS_FRAME_BYTES, REFUSE_NONE, formation_admits, formation_answered, formation_durable, formation_hello,
     formation_init, formation_members, formation_newer, formation_receive, formation_start, formation_tick,
     formation_try,
 )
@@ -26,7 +26,7 @@ cdef enum Event:
 cdef Wire wire
 cdef int64_t now
 cdef Membership configured, newer
-cdef uint8_t *scratch = <uint8_t *>xalloc(MEMBERS_FRAME)
+cdef uint8_t *scratch = <uint8_t *>xalloc(MEMBERS_FRAME_BYTES)
 cdef Formation *nodes[NODES]
 first_members(&configured)
 for _index in range(NODES):

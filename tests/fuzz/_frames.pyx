@@ -9,14 +9,14 @@ from paxos.native.network._pieces cimport (
     TRANSFER_MORE, TRANSFER_WHOLE, TRANSFER_WRONG, Transfer, transfer_done, transfer_free, transfer_take,
 )
 from paxos.native.protocol._codec cimport FRAME_OK, FRAME_SHORT, frame_check, frame_round, value_at
-from paxos.native.protocol._membership cimport MEMBERSHIP_MAX, membership_read, membership_size, membership_write
+from paxos.native.protocol._membership cimport MEMBERSHIP_MAX_BYTES, membership_read, membership_size, membership_write
 from paxos.native.protocol._types cimport (
-    FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_WELCOME, FRAME_WHOLE, Form, Frame, Membership,
+    FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_WELCOME, WHOLE_FRAME_BYTES, Form, Frame, Membership,
     Piece, ROUND_MAX, ValueHead, WIRE_VERSION, xalloc,
 )
 
 cdef Membership members
-cdef uint8_t encoded[MEMBERSHIP_MAX]
+cdef uint8_t encoded[MEMBERSHIP_MAX_BYTES]
 
 
 cdef void _decode(const Frame *frame) noexcept nogil:
@@ -66,17 +66,17 @@ cdef void _header(Frame *frame, uint8_t type) noexcept nogil:
 
 cdef int _send_large(Input *i, Transfer *t) noexcept nogil:
     """Sends a large frame. The input gives its size, the sizes of its pieces, and damage. Returns a TransferState."""
-    cdef size_t total = FRAME_WHOLE + 1 + take(i, 2)
+    cdef size_t total = WHOLE_FRAME_BYTES + 1 + take(i, 2)
     cdef size_t heads = sizeof(Frame) + sizeof(Piece), sent = 0, kept = t.capacity, size, at
     cdef uint32_t number = t.number + 1
     cdef int error, state = TRANSFER_MORE
     cdef bint damaged = False
     cdef Frame *frame
-    total += FRAME_WHOLE * max(<int>take(i, 1) - 239, 0)       # most frames are short, because long ones take time
+    total += WHOLE_FRAME_BYTES * max(<int>take(i, 1) - 239, 0)  # most frames are short, because long ones take time
     _header(<Frame *>large, FRAME_PEER_MESSAGE)
     seal(<Frame *>large, total)
     while state == TRANSFER_MORE and sent < total:
-        size = FRAME_WHOLE - heads - take(i, 3) % (FRAME_WHOLE - heads)
+        size = WHOLE_FRAME_BYTES - heads - take(i, 3) % (WHOLE_FRAME_BYTES - heads)
         at = take(i, 1)
         if at == 0:
             size = min(size, total - sent)
@@ -92,7 +92,7 @@ cdef int _send_large(Input *i, Transfer *t) noexcept nogil:
         free(frame)
         damaged = damaged or sent + size < sizeof(Frame)        # the first piece must hold the whole header
         sent += size
-        require(t.capacity <= min(max(kept, 2 * sent, 2 * FRAME_WHOLE), MAX_FRAME), b"only bytes that arrive take memory")
+        require(t.capacity <= min(max(kept, 2 * sent, 2 * WHOLE_FRAME_BYTES), MAX_FRAME), b"only bytes that arrive take memory")
     if not damaged and total <= MAX_FRAME:
         require(state == TRANSFER_WHOLE and memcmp(t.data, large, total) == 0, b"right pieces give the large frame")
     return state

@@ -8,9 +8,9 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t, uintptr_t
 from libc.stdlib cimport free
 
 from fuzz._harness cimport Input, require, take, take_into
-from paxos.native.log._log_format cimport RECORD_HEAD, SEGMENT_MIN, Segment, log_aligned, log_blocks, log_seed
+from paxos.native.log._log_format cimport RECORD_HEAD_BYTES, SEGMENT_MIN_BYTES, Segment, log_aligned, log_blocks, log_seed
 from paxos.native.protocol._codec cimport crc32c
-from paxos.native.protocol._types cimport BLOCK, RECORD_WRITE, Record, RecordWrite, xzalloc
+from paxos.native.protocol._types cimport BLOCK_BYTES, RECORD_WRITE, Record, RecordWrite, xzalloc
 
 from paxos.native.log._recovery import recover
 from paxos.remote.server._resp_parser import ProtocolError, RequestReader
@@ -24,16 +24,16 @@ cdef uint32_t _seal_segment(uint8_t *data, size_t size, uint32_t chain, uint64_t
     """
     cdef Segment *h = <Segment *>data
     cdef uint32_t seed = log_seed(h.inc_hi, h.inc_lo, h.number + shift)
-    cdef size_t at = BLOCK
+    cdef size_t at = BLOCK_BYTES
     cdef Record *r
     h.number += shift
     h.oldest += shift
     h.durable += shift * h.size
     h.previous = chain + h.previous % 2
-    h.crc = crc32c(0, data + 8, BLOCK - 8) + h.crc % 2
-    while at + RECORD_HEAD <= size:
+    h.crc = crc32c(0, data + 8, BLOCK_BYTES - 8) + h.crc % 2
+    while at + RECORD_HEAD_BYTES <= size:
         r = <Record *>(data + at)
-        if r.type == 0 or r.size > size - at - RECORD_HEAD:
+        if r.type == 0 or r.size > size - at - RECORD_HEAD_BYTES:
             at = log_blocks(at + 1)
             continue
         if r.type == RECORD_WRITE and r.size == sizeof(RecordWrite):
@@ -41,9 +41,9 @@ cdef uint32_t _seal_segment(uint8_t *data, size_t size, uint32_t chain, uint64_t
             (<RecordWrite *>(r + 1)).durable += shift * h.size
             (<RecordWrite *>(r + 1)).oldest += shift
         r.previous = chain + r.previous % 2
-        chain = crc32c(seed, data + at + 4, RECORD_HEAD - 4 + r.size)
+        chain = crc32c(seed, data + at + 4, RECORD_HEAD_BYTES - 4 + r.size)
         r.crc = chain + r.crc % 2
-        at += RECORD_HEAD + log_aligned(r.size)
+        at += RECORD_HEAD_BYTES + log_aligned(r.size)
     return chain
 
 
@@ -56,12 +56,12 @@ cdef _recover(Input *i):
     cdef dict files = {}
     while i.size and count < 3:
         number = take(i, 1) + shift
-        size = (SEGMENT_MIN + take(i, 3)) % (2 * SEGMENT_MIN)
+        size = (SEGMENT_MIN_BYTES + take(i, 3)) % (2 * SEGMENT_MIN_BYTES)
         made[count] = <uint8_t *>xzalloc(size)
         for k in range(take(i, 1)):
-            at = min(take(i, 1) * BLOCK, size)
+            at = min(take(i, 1) * BLOCK_BYTES, size)
             take_into(i, made[count] + at, min(take(i, 1), size - at))
-        if size >= BLOCK:
+        if size >= BLOCK_BYTES:
             chain = _seal_segment(made[count], size, chain, shift)
         files[number] = PyMemoryView_FromMemory(<char *>made[count], size, PyBUF_READ)
         count += 1
@@ -71,7 +71,7 @@ cdef _recover(Input *i):
     require(found.outcome in ("good", "torn") or not (found.records or found.erase or found.drop),
             b"a damaged log gives no records, and nothing in it is erased")
     for number, offset, length in found.erase + found.rewrite:
-        require(BLOCK <= offset < offset + length <= len(files[number]), b"a repair stays within its segment")
+        require(BLOCK_BYTES <= offset < offset + length <= len(files[number]), b"a repair stays within its segment")
     for number, offset, length in found.erase:
         require((number, offset) >= found.cut, b"only bytes after the end of the log are erased")
     for k in range(count):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 
 import frames as f
-from paxos.group.checkpoints.manifest import PIECE, UNCOMPRESSED, ZSTD, Manifest, ManifestEntry
+from paxos.group.checkpoints.manifest import PIECE_BYTES, UNCOMPRESSED, ZSTD, Manifest, ManifestEntry
 
 ROWS = [f.row(1, address=b"a:1"), f.row(2), f.row(3, f.LEARNER)]
 FIRST = b"".join(struct.pack("<IIQQ", node, f.VOTER, high, low) for node, high, low in f.members(3))
@@ -96,7 +96,7 @@ def segments() -> list[bytes]:
 def manifests() -> list[bytes]:
     entries = (
         ManifestEntry(0, "", 5, 5, UNCOMPRESSED, 1, (1,)),
-        ManifestEntry(1, "groups", PIECE + 1, 3 * PIECE, ZSTD, 2, (3, 4)),
+        ManifestEntry(1, "groups", PIECE_BYTES + 1, 3 * PIECE_BYTES, ZSTD, 2, (3, 4)),
         ManifestEntry(1, "a", 0, 0, UNCOMPRESSED, 0, ()),
     )
     made = [Manifest(9, 1, bytes(16), b"members", entries[:count]).encode() for count in range(4)]

@@ -66,11 +66,11 @@ TARGETS = {
     ),
     "formation": Target(
         "_formation", (*CODEC, "native/protocol/_formation", "native/protocol/_starts"), seeds.formation, 1536,
-        ("native/protocol/_formation.pyx:_welcomed", "self == NOWHERE or ", ""),
+        ("native/protocol/_formation.pyx:_welcomed", "self == NO_ROW or ", ""),
     ),
     "segments": Target(
         "_streams", ("native/protocol/_codec", "native/log/_log_format", "native/log/_recovery"), seeds.segments, 1024,
-        ("native/log/_log_format.pyx:log_crc_right", "r.size > size - RECORD_HEAD", "False"),
+        ("native/log/_log_format.pyx:log_crc_right", "r.size > size - RECORD_HEAD_BYTES", "False"),
     ),
     "records": Target(
         "_replicas", CORE, seeds.records, 1536,

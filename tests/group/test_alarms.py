@@ -27,7 +27,7 @@ from paxos.alarm import HELP, Alarms, Kind, kind_of
 from paxos.cli.run_process import opened
 from paxos.errors import WAS_REMOVED, DamagedCheckpoint
 from paxos.group.checkpoints.scrub import Scrub
-from paxos.group.checks.divergence import MARK_AGAIN
+from paxos.group.checks.divergence import MARK_AGAIN_SECONDS
 from paxos.native.engine.engine_events import (
     ChainsDiffer,
     LeaderChanged,
@@ -287,7 +287,7 @@ def test_paxos_run_after_a_removal(quiet: pytest.LogCaptureFixture, then: str, j
             if node:
                 opening.call_args.kwargs["on_alarm"](Mock(kind="removed"))
 
-    with patch.object(paxos.Node, "open", opening), patch("paxos.cli.run_process._ASK_AGAIN", 0):
+    with patch.object(paxos.Node, "open", opening), patch("paxos.cli.run_process._REJOIN_SECONDS", 0):
         asyncio.run(story())
     ends = then == "exit" and (refusals > 0 or not joins)
     assert (stop.is_set(), say.call_count, again.is_set()) == (ends, ends, joins and not ends)
@@ -304,7 +304,7 @@ def test_an_old_copy_asks_for_a_restart_only_after_its_log_is_marked(quiet: pyte
         net.nodes[2].divergence.old_copy("an old copy")
         net.advance(4)
     assert alarms.by_cause.keys() == {"heal-failed"}
-    net.advance(2 * MARK_AGAIN)
+    net.advance(2 * MARK_AGAIN_SECONDS)
     assert alarms.counts["restart-needed"] == 1
 
 
@@ -322,7 +322,7 @@ def test_a_node_in_the_minority_raises_alarms(quiet: pytest.LogCaptureFixture, m
     assert all("Do not restart the node before" in alarm.text for alarm in heard)
     assert lines(quiet) == [alarm.text for alarm in heard]
     net.time.run = lambda work, done: done(work(), None)  # type: ignore[method-assign]
-    net.advance(3 * MARK_AGAIN)
+    net.advance(3 * MARK_AGAIN_SECONDS)
     assert len(stub.marks) == 1, "the mark is written once, as soon as the disk takes it"
 
 

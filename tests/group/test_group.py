@@ -18,7 +18,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import paxos
-from engines import HOUR, Engines, MakeEngines
+from engines import HOUR_NS, Engines, MakeEngines
 from handles import submit
 from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms, kind_of
@@ -305,7 +305,7 @@ def test_the_status_is_never_older_than_the_events(make_engines: MakeEngines) ->
 
     def propose() -> None:
         # A record that is logged in the round of a delivery makes that round deliver early.
-        engine.group(0).submit(0, [b"v"], engine.now() + HOUR)
+        engine.group(0).submit(0, [b"v"], engine.now() + HOUR_NS)
 
     def watch() -> None:
         nonlocal seen

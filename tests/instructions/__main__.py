@@ -16,7 +16,7 @@ from instructions.counting import HERE, NotCompared, Row, count, output, tools
 
 TOP = HERE.parent.parent
 BASELINE = HERE / "baseline.json"
-LIMIT = 0.05
+TOLERATED_SHARE = 0.05
 RECORD = "make instructions ARGS=--record"
 
 
@@ -71,7 +71,9 @@ def count_against(old: dict[str, Row] | None) -> dict[str, Row]:
     the checkout can decide that. A real rise shows in both counts.
     """
     new = count(TOP)
-    if old is None or all(row["total"] <= (1 + LIMIT) * old.get(name, row)["total"] for name, row in new.items()):
+    if old is None or all(
+        row["total"] <= (1 + TOLERATED_SHARE) * old.get(name, row)["total"] for name, row in new.items()
+    ):
         return new
     again = count(TOP, moved=True)
     return {name: min(row, again[name], key=lambda each: each["total"]) for name, row in new.items()}
@@ -85,7 +87,7 @@ def compare(old: dict[str, Row], new: dict[str, Row]) -> None:
     click.echo(f"{'instructions per value':<42}{'baseline':>10}{'now':>10}")
     for name, change in changes.items():
         click.echo(f"{name:<42}{old[name]['total']:>10,.0f}{new[name]['total']:>10,.0f}{change:>+9.1%}")
-        if change > LIMIT:
+        if change > TOLERATED_SHARE:
             for unit in ("instructions", "bytecodes"):
                 rises = [
                     (now - old[name][unit].get(function, 0), function) for function, now in new[name][unit].items()
@@ -93,11 +95,11 @@ def compare(old: dict[str, Row], new: dict[str, Row]) -> None:
                 for rise, function in sorted(rises, reverse=True)[:3]:
                     if rise >= 1:
                         click.echo(f"{rise:>+10,.0f} {unit} in {function}")
-    if risen := [name for name, change in changes.items() if change > LIMIT]:
+    if risen := [name for name, change in changes.items() if change > TOLERATED_SHARE]:
         raise click.ClickException(
-            f"these counts rose by more than {LIMIT:.0%}: {'; '.join(risen)}. If you intend that, run `{RECORD}`."
+            f"these counts rose by more than {TOLERATED_SHARE:.0%}: {'; '.join(risen)}. If you intend that, run `{RECORD}`."
         )
-    if min(changes.values()) < -LIMIT:
+    if min(changes.values()) < -TOLERATED_SHARE:
         click.echo(f"A count has fallen. Run `{RECORD}`, so that it cannot rise again unseen.")
 
 

@@ -191,7 +191,7 @@ def test_acl_load_discards_waiting_commands_and_does_not_deny_a_write_under_way(
 
 def test_a_stranger_may_send_little_but_a_user_much(acl: Path) -> None:
     async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        for data in (b"*1\r\n$999999\r\n".ljust(strangers.BYTES), b"AUTH app guess\n" * 32 + b"AUTH app secret\n"):
+        for data in (b"*1\r\n$999999\r\n".ljust(strangers.MOST_BYTES), b"AUTH app guess\n" * 32 + b"AUTH app secret\n"):
             wire = await connect()
             wire.writer.write(data)
             assert "within its first 32 commands" in await last_reply(wire)
@@ -212,7 +212,7 @@ def test_a_stranger_has_little_time_also_after_reset(acl: Path, monkeypatch: pyt
         user.send("AUTH app secret")
         assert await user.reply() == b"OK"
         assert limits._timer.cancelled()
-        monkeypatch.setattr(strangers, "SECONDS", 0.01)
+        monkeypatch.setattr(strangers, "MOST_SECONDS", 0.01)
         user.send("RESET")
         for wire in (user, await connect()):
             assert "within 0.01 s" in await last_reply(wire)
@@ -222,7 +222,7 @@ def test_a_stranger_has_little_time_also_after_reset(acl: Path, monkeypatch: pyt
 
 @pytest.mark.parametrize(("most", "max_clients"), [(3, 100), (100, 4)])
 def test_strangers_make_room(acl: Path, monkeypatch: pytest.MonkeyPatch, most: int, max_clients: int) -> None:
-    monkeypatch.setattr(strangers, "MOST", most)
+    monkeypatch.setattr(strangers, "MOST_STRANGERS", most)
 
     async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
         for _ in range(8):

@@ -23,10 +23,10 @@ from paxos.kv.client_state import Session
 from paxos.kv.clock import Clock
 from paxos.kv.command_table import dispatch
 from paxos.kv.resp_replies import Local, NullArray, Unsure
-from paxos.kv.snapshot_format import DEADLINE, KEY
+from paxos.kv.snapshot_format import DEADLINE_BYTES, KEY_BYTES
 from paxos.kv.transactions import Transaction
 from paxos.testing import SimCluster
-from paxos.testing.cluster import EPOCH
+from paxos.testing.cluster import EPOCH_NS
 
 SESSION = Session(KvServer(FakeNode()), 1, "")
 START = 1_000_000.0
@@ -108,7 +108,7 @@ def test_a_key_lives_until_its_deadline(run: Shell, line: str) -> None:
 )  # fmt: skip
 def test_what_a_write_does_to_a_deadline(run: Shell, line: str, left: int) -> None:
     run("SET k 1 EX 10")
-    assert run.machine.digest()[1] == KEY + DEADLINE + 3
+    assert run.machine.digest()[1] == KEY_BYTES + DEADLINE_BYTES + 3
     run(line)
     assert run("TTL k") == left
     run.restart()  # counts the memory again
@@ -161,14 +161,14 @@ def test_a_wrong_clock_of_a_node_changes_no_answer(run: Shell) -> None:
 
 
 def test_an_instance_frees_few_keys_but_as_many_as_it_adds(run: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(machines, "SWEEP", 10)
+    monkeypatch.setattr(machines, "SWEEP_KEYS", 10)
     run.apply(*[encoded(f"SET old{number} v EX 1") for number in range(100)])
     assert run.machine.wake_at() == 1
     run.wait(1)
     run.machine.wake()
     assert (len(run.machine), run.machine.wake_at(), run("KEYS *")) == (90, 0, [])
     run.apply(*[encoded(f"SET new{number} v EX 9000") for number in range(90)])
-    assert (len(run.machine), run.machine.wake_at()) == (90, machines.LONGEST_WAIT)
+    assert (len(run.machine), run.machine.wake_at()) == (90, machines.LONGEST_WAIT_SECONDS)
 
 
 @pytest.mark.parametrize("key", ["k", "k" * 100])
@@ -299,7 +299,7 @@ class Service:
         self.world = make(lambda: KvStateMachine(Clock(lambda: self.now() + self.ahead, self.now)), **options)
 
     def now(self) -> float:
-        return (EPOCH + (self.world.cluster.now if self.world else 0)) / 1e9
+        return (EPOCH_NS + (self.world.cluster.now if self.world else 0)) / 1e9
 
     async def ask(self, node: paxos.Node, line: str, reads: Any = "linearizable") -> Any:
         done: asyncio.Future[Sequence[object]] = asyncio.get_running_loop().create_future()

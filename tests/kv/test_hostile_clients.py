@@ -31,8 +31,8 @@ def test_an_http_request_ends_the_connection(request_line: bytes, caplog: pytest
 
 
 def test_answers_above_the_limit_are_errors(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resp_replies, "MAX_ANSWER", 1000)
-    monkeypatch.setattr("paxos.kv.transactions.MAX_ANSWER", 1000)
+    monkeypatch.setattr(resp_replies, "MAX_ANSWER_BYTES", 1000)
+    monkeypatch.setattr("paxos.kv.transactions.MAX_ANSWER_BYTES", 1000)
 
     async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
         wire = await connect()

@@ -143,7 +143,7 @@ async def answers(wire: Wire, lines: list[str], start: int) -> list[object]:
 def test_random_commands_get_the_answers_of_redis(
     tmp_path: Path, seed: int, lists: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.kv.elements.BLOCK", 3)
+    monkeypatch.setattr("paxos.kv.elements.BLOCK_ELEMENTS", 3)
 
     async def main() -> None:
         async with service(tmp_path) as address, real_redis(tmp_path) as redis:

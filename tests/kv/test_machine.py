@@ -86,7 +86,7 @@ def test_numbers_are_counted_within_64_bits(run: Shell) -> None:
 
 
 def test_a_list_behaves_like_one_of_python(run: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.kv.elements.BLOCK", 3)
+    monkeypatch.setattr("paxos.kv.elements.BLOCK_ELEMENTS", 3)
     dice, model = random.Random(0), []
     for _ in range(3000):
         n, m, items = dice.randint(-9, 9), dice.randint(-9, 9), dice.choices([b"a", b"b", b""], k=dice.randint(1, 9))

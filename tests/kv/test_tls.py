@@ -57,7 +57,7 @@ def test_both_sides_end_a_connection_in_order(tmp_path: Path) -> None:
 def test_a_certificate_is_renewed_without_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(renewal, "PERIOD", 0.005)
+    monkeypatch.setattr(renewal, "READ_EVERY_SECONDS", 0.005)
     caplog.set_level("INFO", "paxos")
     old, new = certificate(tmp_path / "old"), certificate(tmp_path / "new")
     used = shutil.copytree(tmp_path / "old", tmp_path / "used")
@@ -83,7 +83,7 @@ def test_a_bad_or_slow_handshake_ends_the_connection(tmp_path: Path, monkeypatch
             (b"\x16\x03\x01\x00\x04\xff\x00\x00\x00", b"\x15", 60),  # the answer is an alert
             (b"", b"", 0.01),
         ):
-            monkeypatch.setattr(strangers, "SECONDS", seconds)
+            monkeypatch.setattr(strangers, "MOST_SECONDS", seconds)
             wire = await connect()
             wire.writer.write(sent)
             assert (await wire.reader.read()).startswith(start)

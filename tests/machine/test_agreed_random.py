@@ -20,7 +20,7 @@ from backups import SMALL
 from disk_machines import OnDisk
 from nodes import DEADLINE
 from paxos.group.system.agreed import Agreed
-from paxos.group.system.records import SYSTEM
+from paxos.group.system.records import SYSTEM_ID
 from paxos.machine.validation import validated
 from paxos.offline import Recovery, make_cluster
 from paxos.testing import SimCluster
@@ -86,7 +86,7 @@ def test_the_seed_never_changes() -> None:
     machines = {0: Ids(), 7: Ids()}
     agreed = Agreed(machines, {})
     agreed.raise_epoch(3)
-    agreed.begin(5, [(SYSTEM, [struct.pack("<IIqQqQq", 0x1001, 0, 1, 22, 33, 0, 0)])])
+    agreed.begin(5, [(SYSTEM_ID, [struct.pack("<IIqQqQq", 0x1001, 0, 1, 22, 33, 0, 0)])])
     for machine, seed in zip(machines.values(), (b"3 5 22 33 1", b"3 5 22 33 7 1"), strict=True):
         assert machine.new() == uuid.UUID(bytes=hashlib.shake_128(seed).digest(16), version=4)
 

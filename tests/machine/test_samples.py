@@ -27,7 +27,7 @@ from paxos.machine import samples
 from paxos.machine.deploy.schema import schema_of
 from paxos.machine.deploy.steps import Steps
 from paxos.machine.replicated import convert_state, serve_with, serving, state_in
-from paxos.machine.samples import LARGEST, choose, take
+from paxos.machine.samples import LARGEST_BYTES, choose, take
 from paxos.testing import check_determinism
 
 SIZE = 20_000  # too large for one sample
@@ -49,7 +49,7 @@ def agree(one: Any, other: Any, seeds: int = 3) -> bool:
     for seed in range(seeds):
         chosen = choose((one, other)[seed % 2], seed)
         assert chosen is not None
-        assert len(chosen) <= LARGEST
+        assert len(chosen) <= LARGEST_BYTES
         first, second = take(one, chosen), take(other, chosen)
         assert None not in (first, second)
         if first != second:
@@ -65,11 +65,11 @@ def test_a_restored_state_has_the_samples_of_the_live_one(shape: str) -> None:
     assert machine.digest() == copy.digest() == before
     # The chooser must know what its sample costs. Otherwise samples stall the nodes, or cover next to nothing.
     chooser, taker = samples._Chooser(machine, 2), samples._Taker(machine)
-    part, cost = chooser.part(machine, samples._SAMPLE, 0)
+    part, cost = chooser.part(machine, samples._SAMPLE_STEPS, 0)
     taker.checksum(machine, part, 0)
-    assert cost / 4 < samples._LIMIT - taker._walk.left < 1.3 * cost
-    assert (samples._SAMPLE / 5 if part else 0) < cost < 1.1 * samples._SAMPLE
-    assert len(msgspec.msgpack.encode(part)) == pytest.approx(samples._ROOM - chooser._room, rel=0.3, abs=20)
+    assert cost / 4 < samples._MOST_STEPS - taker._walk.left < 1.3 * cost
+    assert (samples._SAMPLE_STEPS / 5 if part else 0) < cost < 1.1 * samples._SAMPLE_STEPS
+    assert len(msgspec.msgpack.encode(part)) == pytest.approx(samples._ROOM_BYTES - chooser._room, rel=0.3, abs=20)
 
 
 @pytest.mark.proof

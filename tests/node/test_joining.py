@@ -257,7 +257,7 @@ def test_a_node_without_a_state_machine_asks_for_no_place(site: Site) -> None:
 
 
 def test_a_cancelled_open_frees_the_directory(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.node.joining.ANSWER_WITHIN", 2 * DEADLINE)
+    monkeypatch.setattr("paxos.node.joining.ANSWER_SECONDS", 2 * DEADLINE)
 
     async def join() -> None:
         await paxos.Node.open(

@@ -75,8 +75,8 @@ class Site:
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     made = Site()
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(overview, "SLOW_DISK", float("inf"))
-    monkeypatch.setattr(doctor, "_CONNECT", DEADLINE)
+    monkeypatch.setattr(overview, "SLOW_DISK_SECONDS", float("inf"))
+    monkeypatch.setattr(doctor, "_CONNECT_SECONDS", DEADLINE)
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=made.free))
     yield made
     made.stop(*made.nodes)

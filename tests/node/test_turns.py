@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from nodes import Journal
-from paxos.group.applying.applier import TURN
-from paxos.node.runtime import LONGEST_TURN, VALUES_OF_MANY
+from paxos.group.applying.applier import TURN_NS
+from paxos.node.runtime import LONGEST_TURN_NS, VALUES_OF_MANY
 from paxos.testing import SimCluster
 from scripted_engine import Script, chosen, group
 
@@ -42,7 +42,7 @@ class Slow(Script):
         return self.first.applied - before
 
 
-@pytest.mark.parametrize(("cost", "turns"), [(0, [5]), (TURN // 2, [2, 2, 1]), (100 * TURN, [1] * 5)])
+@pytest.mark.parametrize(("cost", "turns"), [(0, [5]), (TURN_NS // 2, [2, 2, 1]), (100 * TURN_NS, [1] * 5)])
 def test_a_turn_ends_by_time_between_instances(cost: int, turns: list[int]) -> None:
     node = Slow(cost)
     node.deliver(range(5))
@@ -51,7 +51,7 @@ def test_a_turn_ends_by_time_between_instances(cost: int, turns: list[int]) -> N
 
 
 def test_later_events_stay_with_the_engine_until_the_earlier_ones_are_handled() -> None:
-    node = Slow(TURN)
+    node = Slow(TURN_NS)
     node.deliver(range(3))
     node.deliver(range(3, 4))
     for _ in range(2):
@@ -61,13 +61,13 @@ def test_later_events_stay_with_the_engine_until_the_earlier_ones_are_handled() 
 
 
 def test_a_busy_host_does_not_starve_the_node() -> None:
-    node = Slow(TURN)
+    node = Slow(TURN_NS)
     node.deliver(range(50))
-    assert [node.turn(host * TURN) for host in (5, 3, 1000, 0)] == [1, 3, LONGEST_TURN // TURN, 1]
+    assert [node.turn(host * TURN_NS) for host in (5, 3, 1000, 0)] == [1, 3, LONGEST_TURN_NS // TURN_NS, 1]
 
 
 def test_the_files_of_unapplied_values_are_applied_in_turns() -> None:
-    node = Slow(TURN // 2)
+    node = Slow(TURN_NS // 2)
     files: Any = node.first.checkpoints.unapplied
     files.values = lambda first: [(instance, 7, [(0, [b"v"])]) for instance in range(first, 5)]
     node.first.applier.suspend()

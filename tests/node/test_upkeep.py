@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from paxos.node.upkeep import BUDGET, LONGEST_STEP, SLICE, Upkeep
+from paxos.node.upkeep import BUDGET_NS, LONGEST_STEP_NS, SLICE_NS, Upkeep
 
 MS, SECOND = 10**6, 10**9
 
@@ -63,9 +63,9 @@ def test_all_kinds_and_groups_share_one_budget_even_beside_urgent_work(urgent: i
         host.upkeep.add(hurry, range(urgent), urgent=True)
         host.second()
     assert host.steps.pop("urgent", Counter()).total() == 200 * urgent
-    assert 0.98 < sum(cost * host.steps[name].total() for name, cost in costs.items()) / 200 / BUDGET < 1.02
+    assert 0.98 < sum(cost * host.steps[name].total() for name, cost in costs.items()) / 200 / BUDGET_NS < 1.02
     assert all(len(each) == 100 and max(each.values()) - min(each.values()) <= 1 for each in host.steps.values())
-    assert host.longest <= SLICE + costs["samples"]
+    assert host.longest <= SLICE_NS + costs["samples"]
 
 
 def test_cheap_work_does_not_wait_for_expensive_work_and_leaves_it_the_rest() -> None:
@@ -80,7 +80,7 @@ def test_cheap_work_does_not_wait_for_expensive_work_and_leaves_it_the_rest() ->
 def test_a_pause_of_the_process_within_a_step_is_soon_forgiven() -> None:
     host = Host()
     host.upkeep.add(host.work("paused", 60 * SECOND), [0])
-    for _ in range(LONGEST_STEP // BUDGET + 1):
+    for _ in range(LONGEST_STEP_NS // BUDGET_NS + 1):
         host.second()
     assert host.steps["paused"] == {0: 2}
 

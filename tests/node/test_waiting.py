@@ -49,8 +49,8 @@ def test_wait_ready_names_the_nodes_that_a_new_cluster_lacks(tmp_path: Path) -> 
                     await until(partial(has_few_tasks, each), "the tasks of the calls have ended")
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("paxos.remote.client.link.GRACE", DEADLINE)  # on a busy machine, the node may answer late
-        patch.setattr("paxos.api.waiting.GRACE", DEADLINE)
+        patch.setattr("paxos.remote.client.link.GRACE_SECONDS", DEADLINE)  # on a busy machine, the node may answer late
+        patch.setattr("paxos.api.waiting.GRACE_SECONDS", DEADLINE)
         with paxos.SyncNode.open(tmp_path / "2", node_id=2, cluster=cluster, state_machine=Sum) as other:
             asyncio.run(main())
 
@@ -73,7 +73,7 @@ def test_an_alarm_names_the_group_that_blocks_the_applying_thread(
             named.set()
 
     setattr(Hanging, method, hang)
-    monkeypatch.setattr("paxos.node.hangs.USUAL_PAUSE", 0)
+    monkeypatch.setattr("paxos.node.hangs.USUAL_PAUSE_SECONDS", 0)
     kinds = {"sum": Sum, "hanging": Hanging}
     with paxos.SyncNode.open(
         tmp_path, node_id=1, cluster=book(1), kinds=kinds, stuck_limit=0.2, on_alarm=on_alarm

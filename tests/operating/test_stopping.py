@@ -68,7 +68,7 @@ def test_ctrl_c_ends_the_delay_and_the_node_still_closes(tmp_path: Path, monkeyp
 @pytest.mark.parametrize("kind", ["propose", "execute", "read"])
 def test_calls_under_way_are_answered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
     """The call waits for a majority, which comes only after the delay has ended."""
-    monkeypatch.setattr("paxos.node.stopping.GRACE", HOUR)
+    monkeypatch.setattr("paxos.node.stopping.GRACE_SECONDS", HOUR)
     given = arguments(cluster=book(2), state_machine=Counter)
 
     async def main() -> None:

@@ -14,7 +14,7 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, book
-from paxos.api.waiting import GRACE, ThreadWaiter
+from paxos.api.waiting import GRACE_SECONDS, ThreadWaiter
 from paxos.recipes import Counter
 from paxos.testing import SimCluster
 from ports import free_port
@@ -143,7 +143,7 @@ def test_a_thread_whose_time_is_over_still_waits_for_the_node() -> None:
     answer = ThreadWaiter(lambda: None).expect(-60.0)
     answer._outcomes = Mock(**{"get.return_value": (None, None)})
     answer.wait()
-    answer._outcomes.get.assert_called_once_with(True, GRACE)
+    answer._outcomes.get.assert_called_once_with(True, GRACE_SECONDS)
 
 
 def test_help_shows_the_results_that_threads_get() -> None:

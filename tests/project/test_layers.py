@@ -246,7 +246,10 @@ def test_folders_on_top_use_only_public_names_and_their_interface(folder: str) -
     ("file", "text"),
     [
         ("kv/server.py", "from paxos.remote.server.tls_transport import Tunnel"),
-        ("kv/server.py", "from paxos.remote.server.budgets import (\n    BYTE,  # (allowed)\n    Account,\n)"),
+        (
+            "kv/server.py",
+            "from paxos.remote.server.budgets import (\n    SECONDS_PER_BYTE,  # (allowed)\n    Account,\n)",
+        ),
         ("kv/server.py", "from paxos.sql import Database"),
         ("kv/machine.py", "    def _paxos_scrub(self, piece): ..."),
         ("sql/file.py", "def f():\n    from paxos.remote.server.port import PortClients"),

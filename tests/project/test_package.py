@@ -180,7 +180,7 @@ MIRROR = """
 import asyncio, os, paxos
 from counter import Counter
 from paxos.group.checkpoints import maker
-maker.SMALL_IN_MEMORY = 0
+maker.SMALL_IN_MEMORY_BYTES = 0
 
 async def main():
     cluster = {1: "127.0.0.1:%d"}

@@ -14,6 +14,6 @@ def spoken() -> dict[str, list[int]]:
     wire = dict(re.findall(r"WIRE_(OLDEST|VERSION) = (\d+)", (TOP / "paxos/native/protocol/_types.pxd").read_text()))
     return {
         "frames": [int(wire["OLDEST"]), int(wire["VERSION"])],
-        "cluster": [formats.OLDEST, formats.NEWEST],
+        "cluster": [formats.OLDEST_FORMAT, formats.NEWEST_FORMAT],
         "clients": [replies.VERSION, replies.VERSION],
     }

@@ -8,7 +8,7 @@ from libc.string cimport memcpy, memset
 
 from paxos.native.protocol._codec cimport FRAME_OK, common_version, frame_check, out_clear, out_free
 from paxos.native.protocol._formation cimport (
-    Formation, HELLO_FRAME, formation_admits, formation_durable, formation_hello, formation_init, formation_receive,
+    Formation, HELLO_FRAME_BYTES, formation_admits, formation_durable, formation_hello, formation_init, formation_receive,
     formation_restore, formation_start, formation_tick, formation_try,
 )
 from paxos._core cimport (
@@ -20,14 +20,14 @@ from paxos._core cimport (
 from paxos.native.protocol._leadership cimport leadership_lease
 from paxos.native.protocol._links cimport LinkState
 from paxos.native.protocol._membership cimport (
-    MEMBERSHIP_MAX, membership_derive, membership_first, membership_read, membership_size, membership_write, votes,
+    MEMBERSHIP_MAX_BYTES, membership_derive, membership_first, membership_read, membership_size, membership_write, votes,
 )
 from paxos.native.protocol._replica cimport Chunk, Options, Replica, Slot, slot_of
 from paxos.native.protocol._starts cimport Starts, starts_greeted, starts_heard, starts_learn, starts_met, starts_own
 from paxos.native.protocol._types cimport (
     ALPHA, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_FORMED, EFFECT_INSTALLED,
     EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP, EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_SEND,
-    EFFECT_SETTLED, Effect, FRAME_HELLO, Frame, Hello, MAX_MEMBERS, Membership, Outbox, RING, Start,
+    EFFECT_SETTLED, Effect, FRAME_HELLO, Frame, Hello, MAX_MEMBERS, Membership, Outbox, RING_INSTANCES, Start,
     VALUE_BATCH, Value, WIRE_VERSION, incarnation_tag_of, value_new,
 )
 
@@ -301,7 +301,7 @@ cdef class Core:
 
     def membership(self):
         """Returns the present membership in its encoded form."""
-        cdef uint8_t out[MEMBERSHIP_MAX]
+        cdef uint8_t out[MEMBERSHIP_MAX_BYTES]
         membership_write(&self.replica.members, out)
         return (<const char *>out)[:membership_size(&self.replica.members)]
 
@@ -356,7 +356,7 @@ cdef class Core:
             queued += c.bytes.count
             c = c.next
         accepted = []
-        for i in range(r.chosen, r.chosen + RING):
+        for i in range(r.chosen, r.chosen + RING_INSTANCES):
             s = slot_of(r, i)
             if s != NULL and s.ballot.round != 0:
                 accepted.append((i, _ballot(&s.ballot), (<const char *>s.value.data)[:s.value.size]))
@@ -432,11 +432,11 @@ cdef class FormationCore:
 
     def hello(self, uint32_t index):
         """Returns the HELLO frame for member ``index``."""
-        cdef uint8_t out[HELLO_FRAME]
+        cdef uint8_t out[HELLO_FRAME_BYTES]
         if index >= self.f.members.count:
             raise ValueError(f"there is no member {index}")
         formation_hello(&self.f, self.f.members.members[index].node, out)
-        return (<const char *>out)[:HELLO_FRAME]
+        return (<const char *>out)[:HELLO_FRAME_BYTES]
 
     def receive(self, int64_t now, bytes frame not None, *, bint answers=True):
         """Handles a frame and returns ``(reason, effects)``. Reason 0 means that the connection is accepted. Any other

@@ -7,7 +7,7 @@ from proof._tables cimport Strings
 cdef enum:
     NODES = 3
     MOST = 64                       # limit of votes, facts and chunks, because each is one bit of a mask
-    LONGEST = 1024                  # maximum number of bytes of a frame, record, value or membership
+    LONGEST_BYTES = 1024            # maximum number of bytes of a frame, record, value or membership
     DEEPEST = 16                    # limit of instances, and of the chunks of one node
     MESSAGES = 512                  # limit of messages from one node to another
 

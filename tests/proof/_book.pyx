@@ -43,11 +43,11 @@ cdef void book_free(Book *b) noexcept nogil:
 
 
 cdef uint32_t value_number(Book *b, const Value *value) noexcept nogil:
-    cdef uint8_t text[LONGEST]
+    cdef uint8_t text[LONGEST_BYTES]
     cdef ValueHead head
     cdef uint32_t number
     head.size, head.count, head.kind, head.zero = value.size, value.count, value.kind, 0
-    if sizeof(ValueHead) + value.size > LONGEST:
+    if sizeof(ValueHead) + value.size > LONGEST_BYTES:
         b.full = True
         return 0
     memcpy(text, &head, sizeof(ValueHead))
@@ -71,8 +71,8 @@ cdef Ballot ballot_of(Book *b, uint32_t number) noexcept nogil:
 
 
 cdef uint32_t table_number(Book *b, const Membership *m) noexcept nogil:
-    cdef uint8_t text[LONGEST]
-    if membership_size(m) > LONGEST:
+    cdef uint8_t text[LONGEST_BYTES]
+    if membership_size(m) > LONGEST_BYTES:
         b.full = True
         return 0
     membership_write(m, text)
@@ -151,10 +151,10 @@ cdef uint32_t chunk_number(Book *b, uint32_t origin, uint32_t restart_count, uin
 
 cdef uint32_t record_number(Book *b, uint8_t type, uint64_t instance, const uint8_t *head, uint32_t size,
                             const Value *value) noexcept nogil:
-    cdef uint8_t text[LONGEST]
+    cdef uint8_t text[LONGEST_BYTES]
     cdef RecordStart start
     start.type, start.size, start.instance = type, size + (value.size if value != NULL else 0), instance
-    if sizeof(RecordStart) + start.size > LONGEST:
+    if sizeof(RecordStart) + start.size > LONGEST_BYTES:
         b.full = True
         return 0
     memcpy(text, &start, sizeof(RecordStart))
@@ -166,12 +166,12 @@ cdef uint32_t record_number(Book *b, uint8_t type, uint64_t instance, const uint
 
 cdef uint32_t message_number(Book *b, uint32_t to, const uint8_t *head, uint32_t size,
                              const Value *value) noexcept nogil:
-    cdef uint8_t text[LONGEST]
+    cdef uint8_t text[LONGEST_BYTES]
     cdef Frame *frame = <Frame *>(text + 8)
     cdef Accept *accept = <Accept *>(text + 8 + sizeof(Frame))
     cdef uint64_t first = to
     cdef uint32_t total = 8 + size + (value.size if value != NULL else 0), number
-    if total > LONGEST:
+    if total > LONGEST_BYTES:
         b.full = True
         return 0
     memcpy(text, &first, 8)

@@ -19,7 +19,7 @@ from paxos.native.protocol._codec cimport (
 )
 from paxos.native.protocol._links cimport LinkState
 from paxos.native.protocol._types cimport (
-    FRAME_PIECE, FRAME_WHOLE, Frame, VALUE_BATCH, Value, WIRE_VERSION, value_new, value_unref,
+    FRAME_PIECE, WHOLE_FRAME_BYTES, Frame, VALUE_BATCH, Value, WIRE_VERSION, value_new, value_unref,
 )
 
 cdef dict _ERRORS = {
@@ -47,7 +47,7 @@ cdef class SendQueue:
 
     def heard(self, bytes frame not None):
         cdef size_t need = 0
-        if frame_check(<const uint8_t *><const char *>frame, len(frame), WIRE_VERSION, FRAME_WHOLE, &need) != FRAME_OK:
+        if frame_check(<const uint8_t *><const char *>frame, len(frame), WIRE_VERSION, WHOLE_FRAME_BYTES, &need) != FRAME_OK:
             raise ValueError("not a frame")
         return bool(out_heard(&self.queue, self.now, <const Frame *><const char *>frame))
 

@@ -29,7 +29,7 @@ from proof._book cimport (
     Book, DEEPEST, NODES, RecordStart, ballot_number, ballot_of, chunk_number, fact_number, message_number,
     record_number, value_number, vote_number,
 )
-from proof._saved cimport FAR, NOW, Tape, forget_roles, get, get64, get_core, put, put64, put_core
+from proof._saved cimport FAR_NS, NOW_NS, Tape, forget_roles, get, get64, get_core, put, put64, put_core
 from proof._tables cimport Strings, strings_data, strings_number, strings_size
 
 
@@ -445,7 +445,7 @@ cdef void _durable(Host *h, uint32_t count) noexcept nogil:
             h.held[kept] = one
             kept += 1
     h.held_count = kept
-    replica_durable(h.core, NOW, count)
+    replica_durable(h.core, NOW_NS, count)
 
 
 cdef void _crash(Host *h, uint32_t count) noexcept nogil:
@@ -465,7 +465,7 @@ cdef void _crash(Host *h, uint32_t count) noexcept nogil:
     _name(h)
     h.core.logged = 0
     h.known_count = <uint32_t>h.core.chosen
-    replica_start(h.core, NOW)
+    replica_start(h.core, NOW_NS)
 
 
 cdef void _lose(Host *h) noexcept nogil:
@@ -479,7 +479,7 @@ cdef void _lose(Host *h) noexcept nogil:
     h.fresh.at = 0
     get_core(&h.fresh, h.book, h.disk)
     h.written_count, h.held_count, h.known_count, h.core.logged, h.token = 0, 0, 0, 0, 0
-    replica_start(h.core, NOW)
+    replica_start(h.core, NOW_NS)
 
 
 cdef void _stand(Host *h) noexcept nogil:
@@ -491,11 +491,11 @@ cdef void _stand(Host *h) noexcept nogil:
     cdef uint32_t i
     h.elections += 1
     if r.role == ROLE_LEADER:           # a leader must resign before it can stand for election
-        replica_allow_leading(r, NOW, False)
+        replica_allow_leading(r, NOW_NS, False)
         _take(h)
-        replica_allow_leading(r, NOW, True)
-    r.election_deadline = NOW
-    replica_tick(r, NOW)
+        replica_allow_leading(r, NOW_NS, True)
+    r.election_deadline = NOW_NS
+    replica_tick(r, NOW_NS)
     _take(h)
     memset(text, 0, sizeof(Frame) + sizeof(PrevoteReply))
     frame.type = FRAME_PREVOTE_REPLY
@@ -505,7 +505,7 @@ cdef void _stand(Host *h) noexcept nogil:
         frame.sender = r.members.members[(h.index + i) % NODES].node
         frame.inc_hi = r.members.members[(h.index + i) % NODES].inc_hi
         frame.inc_lo = r.members.members[(h.index + i) % NODES].inc_lo
-        replica_receive(r, NOW, frame)
+        replica_receive(r, NOW_NS, frame)
     if ballot_compare(&r.ballot, &h.disk.promised) <= 0:
         h.wrong = WRONG_REUSE           # an earlier process or another node may have used this ballot
 
@@ -521,7 +521,7 @@ cdef void _submit(Host *h) noexcept nogil:
     head.incarnation_tag = incarnation_tag_of(r.inc_lo)
     memcpy(chunk.data, &head, sizeof(ChunkHead))
     memset(chunk.data + sizeof(ChunkHead), 0, 4)            # one empty value; the head makes the chunk unique
-    replica_submit(r, NOW, r.pending_end, chunk, FAR)
+    replica_submit(r, NOW_NS, r.pending_end, chunk, FAR_NS)
 
 
 cdef void _expire(Host *h) noexcept nogil:
@@ -529,9 +529,9 @@ cdef void _expire(Host *h) noexcept nogil:
     cdef uint64_t i
     h.expiries += 1
     for i in range(r.pending_first, r.pending_end):
-        r.pending[i].deadline = NOW
-    r.expire_due = NOW
-    replica_tick(r, NOW)
+        r.pending[i].deadline = NOW_NS
+    r.expire_due = NOW_NS
+    replica_tick(r, NOW_NS)
 
 
 cdef void _change(Host *h) noexcept nogil:
@@ -549,7 +549,7 @@ cdef void _change(Host *h) noexcept nogil:
         elif m.role == MEMBER_VOTER and m.node != 0:
             membership_remove(&next, i)
     membership_derive(&next)
-    h.changes += replica_change(r, NOW, &next)
+    h.changes += replica_change(r, NOW_NS, &next)
 
 
 cdef uint32_t _confirmed(const Replica *r) noexcept nogil:
@@ -572,9 +572,9 @@ cdef void host_event(Host *h, uint32_t event) noexcept nogil:
             members = r.members
             if membership_read(&members, text + sizeof(Frame), size - sizeof(Frame)) != 0:
                 h.wrong = WRONG_RESTORE
-            replica_members(r, NOW, &members)
-        elif (<const Frame *>text).type != FRAME_READ_INDEX or r.round < NOW + rounds:      # see "Reads" in explore.py
-            replica_receive(r, NOW, <const Frame *>text)
+            replica_members(r, NOW_NS, &members)
+        elif (<const Frame *>text).type != FRAME_READ_INDEX or r.round < NOW_NS + rounds:   # see "Reads" in explore.py
+            replica_receive(r, NOW_NS, <const Frame *>text)
     elif event < EVENT_CRASH:
         _durable(h, event - EVENT_DURABLE)
     elif event < EVENT_STAND:
@@ -595,17 +595,17 @@ cdef void host_event(Host *h, uint32_t event) noexcept nogil:
         h.needed[h.token] = event - EVENT_READ
         h.reads += 1
         h.token += 1
-        replica_read(r, NOW, h.token)
+        replica_read(r, NOW_NS, h.token)
     _take(h)
-    replica_pump(r, NOW)
+    replica_pump(r, NOW_NS)
     _take(h)
     if r.notice_due != 0:               # report chosen instances at once, and do not wait for the next Accept
-        r.notice_due = NOW
-        replica_pump(r, NOW)
+        r.notice_due = NOW_NS
+        replica_pump(r, NOW_NS)
         _take(h)
     if ballot_compare(&r.promised, &before) < 0:
         h.wrong = WRONG_LOWERED
-    if r.read_token != 0 and r.read_due >= FAR:
+    if r.read_token != 0 and r.read_due >= FAR_NS:
         h.wrong = WRONG_NO_TIMER
     h.confirmed = _confirmed(r) & ~confirmed
 
@@ -632,7 +632,7 @@ cdef void host_init(Host *h, Book *book, const Scope *scope, uint32_t index) noe
     h.disk = replica_new(&options, &members, 1, high_of(index, 0), low_of(index, 0), 1, 1)
     h.core.alpha = h.disk.alpha = scope.alpha
     put_core(&h.fresh, book, h.core)
-    replica_start(h.core, NOW)
+    replica_start(h.core, NOW_NS)
     out_clear(&h.core.out)
 
 

@@ -6,8 +6,8 @@ from proof._book cimport Book
 
 cdef enum:
     TAPE = 1024                     # maximum length of a row
-    NOW = 1000000000                # the present time in ns, which never changes
-    FAR = 2000000000                # a time in ns that never comes
+    NOW_NS = 1000000000             # the present time in ns, which never changes
+    FAR_NS = 2000000000             # a time in ns that never comes
 
 cdef struct Tape:
     uint16_t cells[1024]

@@ -14,7 +14,7 @@ from libc.string cimport memset
 from paxos.native.protocol._membership cimport membership_rows, membership_self, membership_value
 from paxos.native.protocol._replica cimport Asked, Chunk, Pending, Replica, Slot, slot_free
 from paxos.native.protocol._types cimport (
-    Ballot, CHUNK_WINDOW, Change, Membership, Prepare, Value, value_ref, value_unref, xalloc, xrealloc, xzalloc,
+    Ballot, WINDOW_CHUNKS, Change, Membership, Prepare, Value, value_ref, value_unref, xalloc, xrealloc, xzalloc,
 )
 from proof._book cimport Book, DEEPEST, NODES, ballot_number, ballot_of, table_number, table_read, value_number
 from proof.saved_fields import check_fields
@@ -91,12 +91,12 @@ cdef void _get_members(Tape *t, Book *b, Replica *r) noexcept nogil:
 
 
 cdef void _put_round(Tape *t, uint64_t round) noexcept nogil:
-    put(t, round - NOW + 1 if round else 0)
+    put(t, round - NOW_NS + 1 if round else 0)
 
 
 cdef uint64_t _get_round(Tape *t) noexcept nogil:
     cdef uint64_t number = get(t)
-    return number + NOW - 1 if number else 0
+    return number + NOW_NS - 1 if number else 0
 
 
 cdef void _put_reads(Tape *t, const Replica *r) noexcept nogil:
@@ -229,7 +229,7 @@ cdef void _clear_core(Replica *r) noexcept nogil:
     r.gap_end, r.gap_at, r.answer_at, r.leader_chosen, r.reports_at, r.promised_at = 0, 0, 0, 0, 0, 0
     r.forward_at, r.forward_first, r.forward_end, r.forward_since, r.forward_copies = 0, 0, 0, 0, 0
     memset(r.expected, 0, sizeof(r.expected))
-    r.granted, r.forced, r.forced_at, r.report_until, r.elected_at = 0, 0, 0, 0, NOW
+    r.granted, r.forced, r.forced_at, r.report_until, r.elected_at = 0, 0, 0, 0, NOW_NS
     r.joiner, r.joiner_hi, r.joiner_lo, r.joiner_until = 0, 0, 0, 0
     r.round, r.read_token, r.read_due = 0, 0, 0
     memset(r.answered, 0, sizeof(r.answered))
@@ -251,12 +251,12 @@ cdef void get_core(Tape *t, Book *b, Replica *r) noexcept nogil:
     cdef Chunk *c
     cdef Value *value
     _clear_core(r)
-    r.now, r.random = NOW, 1
+    r.now, r.random = NOW_NS, 1
     r.durable = 0
     r.heard_chosen, r.heard_from, r.learning, r.learn_deadline, r.learn_peer, r.diverged = 0, 0, False, 0, 0, False
     r.learn_end = 0
-    r.election_deadline, r.heard_leader, r.prepare_due, r.heartbeat_due = FAR, NOW, FAR, FAR
-    r.accept_at, r.notice_wait, r.awaiting, r.notice_due, r.expire_due, r.forward_due, r.settle_due, r.down = 0, 0, 0, 0, FAR, FAR, FAR, 0
+    r.election_deadline, r.heard_leader, r.prepare_due, r.heartbeat_due = FAR_NS, NOW_NS, FAR_NS, FAR_NS
+    r.accept_at, r.notice_wait, r.awaiting, r.notice_due, r.expire_due, r.forward_due, r.settle_due, r.down = 0, 0, 0, 0, FAR_NS, FAR_NS, FAR_NS, 0
     r.late, r.late_at = 0, 0
     _get_members(t, b, r)
     if b.reads:
@@ -284,7 +284,7 @@ cdef void get_core(Tape *t, Book *b, Replica *r) noexcept nogil:
         r.origins[i].high = get(t)
         flags = get(t)
         if r.origins[i].bits == NULL and flags:
-            r.origins[i].bits = <uint64_t *>xzalloc(CHUNK_WINDOW // 8)
+            r.origins[i].bits = <uint64_t *>xzalloc(WINDOW_CHUNKS // 8)
         if r.origins[i].bits != NULL:
             r.origins[i].bits[0] = flags
     r.ballot = ballot_of(b, get(t))
@@ -300,7 +300,7 @@ cdef void get_core(Tape *t, Book *b, Replica *r) noexcept nogil:
         p = &r.pending[i]
         p.state = <int>get(t)
         if p.state != 0:
-            p.seq, p.deadline = i, FAR
+            p.seq, p.deadline = i, FAR_NS
             p.ballot = ballot_of(b, get(t))
             p.bytes = _get_value(t, b)
     value = _get_value(t, b)
@@ -317,7 +317,7 @@ cdef void get_core(Tape *t, Book *b, Replica *r) noexcept nogil:
     i = get(t)
     while i:
         s = &r.slots[i - 1]
-        s.used, s.instance, s.rounds, s.sent = True, i - 1, 1, NOW
+        s.used, s.instance, s.rounds, s.sent = True, i - 1, 1, NOW_NS
         flags = get(t)
         s.chosen, s.own = flags & 1, flags >> 1
         s.acks = get(t)

@@ -3,7 +3,7 @@
 from libc.stdint cimport uint8_t, uint32_t
 from libc.string cimport memcpy
 
-from paxos.native.engine._init_request cimport INIT_ANSWER, init_asked
+from paxos.native.engine._init_request cimport INIT_ANSWER_BYTES, init_asked
 from paxos.native.protocol._codec cimport crc32c
 from paxos.native.protocol._formation cimport STATE_FORMED
 from paxos.native.protocol._membership cimport membership_index
@@ -66,7 +66,7 @@ def forge(World world not None, index, source, uint8_t type, bytes body, bint ow
 
 
 def ask_init(SimEngine engine not None, str question not None):
-    cdef char out[INIT_ANSWER]
+    cdef char out[INIT_ANSWER_BYTES]
     engine.ensure_process()
     cdef size_t size = init_asked(engine.host, question.encode(), out)
     world_wake(engine.sim)

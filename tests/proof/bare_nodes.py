@@ -12,7 +12,7 @@ from paxos.native.engine.engine_events import Chosen
 from paxos.testing._sim import SimEngine, World
 
 SECOND = 10**9
-SEGMENT = 1 << 18
+SEGMENT_BYTES = 1 << 18
 
 
 class Nodes:
@@ -32,7 +32,9 @@ class Nodes:
         self.until(lambda: self.leader(0) != 0)
 
     def start(self, node: int) -> None:
-        self.handles[node] = SimEngine(self.world, node - 1, segment_size=SEGMENT, log_budget=4 * SEGMENT, log_hold=0)
+        self.handles[node] = SimEngine(
+            self.world, node - 1, segment_size=SEGMENT_BYTES, log_budget=4 * SEGMENT_BYTES, log_hold=0
+        )
         self.handles[node].start(self.applied[node, 0] - 1)
 
     def stop(self, node: int) -> None:

@@ -52,12 +52,12 @@ REFUSED: Final = "refused"
 TOGETHER: Final = (UNTOUCHED, CUT, ASIDE, ANEW, OLDER, FETCHED)
 ALONE: Final = (UNTOUCHED, CUT, OLDER, REFUSED)
 
-SEGMENT: Final = 17 * 4096  # the smallest size of a segment for values of this length
-BLOCK: Final = 4096
-SECONDS: Final = 60  # simulated seconds until the node must have recovered
-WALL: Final = 60  # real seconds until a forked process counts as hanging
+SEGMENT_BYTES: Final = 17 * 4096  # the smallest size of a segment for values of this length
+BLOCK_BYTES: Final = 4096
+RECOVERY_SECONDS: Final = 60  # simulated seconds until the node must have recovered
+HANG_SECONDS: Final = 60  # real seconds until a forked process counts as hanging
 #: In tests of whole clusters, the regions in QUIET get fewer flips by this factor, because they have no information.
-SPARSE: Final = 64
+SPARSE_FACTOR: Final = 64
 QUIET: Final = ("zeros of a header", "zeros of a write", "after the end", "spare")
 
 
@@ -119,7 +119,7 @@ class Scene:
 
     def __init__(self, nodes: int, seed: int = 3) -> None:
         self.cluster = Cluster(
-            lambda node, before: Registers(), nodes=nodes, seed=seed, segment_size=SEGMENT, batch_bytes=1024,
+            lambda node, before: Registers(), nodes=nodes, seed=seed, segment_size=SEGMENT_BYTES, batch_bytes=1024,
             max_value=1024, policy=CheckpointPolicy(budget=1 << 40),
         )  # fmt: skip
         self.victim = self.cluster.replicas[-1]
@@ -140,7 +140,7 @@ class Scene:
         """The directory of the victim, which is not running."""
         return self.cluster.world.folder(self.victim.index)
 
-    def wait(self, condition: Callable[[], bool], what: str, seconds: float = SECONDS) -> None:
+    def wait(self, condition: Callable[[], bool], what: str, seconds: float = RECOVERY_SECONDS) -> None:
         """Lets time pass until the condition holds. Raises AssertionError if this takes more than ``seconds``."""
         if not condition() and not self.cluster.run_until(condition, seconds):
             states = [r.status() if r.up else r.error for r in self.cluster.replicas]
@@ -150,9 +150,9 @@ class Scene:
         """Proposes this many values one after the other, and waits until each of them is chosen."""
         for _ in range(count):
             self.count += 1
-            until = self.cluster.now + SECONDS * SECOND
+            until = self.cluster.now + RECOVERY_SECONDS * SECOND
             while True:
-                assert self.cluster.now < until, f"not within {SECONDS} simulated s: a value is chosen"
+                assert self.cluster.now < until, f"not within {RECOVERY_SECONDS} simulated s: a value is chosen"
                 call = _Done()
                 replica.submit(call, b"append:%d:%d:" % (self.count % 7, self.count))
                 self.wait(lambda call=call: call.ended, "a proposal is settled")  # type: ignore[misc]
@@ -320,9 +320,9 @@ def _regions(node: StoppedNode, folder: SimDataDir) -> Iterator[tuple[str, list[
         segment, offset = divmod(record.position, node.read().segment_size)
         records.setdefault(segment, []).append((offset, offset + 32 + len(record.body), record.type))
     for number in node.numbers():
-        parts = [(0, 72, "header"), (72, BLOCK, "zeros of a header")]
+        parts = [(0, 72, "header"), (72, BLOCK_BYTES, "zeros of a header")]
         mine = records.get(number, [])
-        end = BLOCK
+        end = BLOCK_BYTES
         for write in node.writes(number):
             parts.append((write.offset, write.offset + 56, "write"))
             at, end = write.offset + 56, write.offset + write.length
@@ -358,7 +358,7 @@ def _changed(data: bytes, damage: Damage, files: dict[str, bytes]) -> bytes | No
     if damage.how == "empty":
         return b""
     if damage.how == "the first block only":
-        return data[:BLOCK]
+        return data[:BLOCK_BYTES]
     if damage.how == "half of it":
         return data[: len(data) // 2]
     if damage.how == "a byte too short":
@@ -384,12 +384,12 @@ def damages(scene: Scene, every: int) -> Iterator[Damage]:
     for name, parts in sorted(scene.regions.items()):
         met: set[str] = set()
         for begin, end, region in parts:
-            step = every * (SPARSE if region in QUIET else 1)
+            step = every * (SPARSE_FACTOR if region in QUIET else 1)
             # Vary the first offset. Otherwise large steps would always hit the same field of a record.
             first = begin + (0 if every == 1 else (begin // 8 * 7) % step)
             offsets = list(range(first, end, step))
             if region not in met and not offsets and begin < end:
-                offsets = [begin + (begin // BLOCK * 13) % (end - begin)]
+                offsets = [begin + (begin // BLOCK_BYTES * 13) % (end - begin)]
             met.update([region] if offsets else [])
             for at in offsets:
                 yield Damage(name, "flip", region, at)
@@ -442,7 +442,7 @@ def scan(scene: Scene, every: int) -> Counter[str]:
 
 
 def _child(scene: Scene, damage: Damage, out: int) -> None:
-    signal.alarm(WALL)
+    signal.alarm(HANG_SECONDS)
     try:
         verdict, message = scene.play(damage)
     except BaseException as error:

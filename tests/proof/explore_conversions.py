@@ -61,7 +61,8 @@ class Conversions(Votes):
 
     async def play(self, steps: list[str]) -> None:
         self.patches.enter_context(patch.object(CodeInForce, "needs_trial", return_value=False))
-        self.patches.enter_context(patch("paxos.node.cluster.deploy.deployment.CHECKPOINTS", 0))  # so restarts replay
+        # So restarts replay.
+        self.patches.enter_context(patch("paxos.node.cluster.deploy.deployment.CHECKPOINTS_PER_SECOND", 0))
         await super().play(["deploy", *steps])
 
     async def see(self, call: Callable[[], Awaitable[str]], *, answer: bool = False) -> str | None:

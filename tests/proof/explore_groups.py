@@ -32,8 +32,8 @@ from proof.bare_nodes import SECOND, Nodes
 
 NODES = (1, 2, 3)
 FRAME, WRITTEN = 0, 3  # kinds of entries in the timeline
-WINDOW = SECOND // 200  # faults happen for this long. Without a fault, each scenario ends earlier
-PATIENCE = 20 * SECOND
+FAULT_WINDOW_NS = SECOND // 200  # faults happen for this long. Without a fault, each scenario ends earlier
+PATIENCE_NS = 20 * SECOND
 
 
 class Kind(Enum):
@@ -120,7 +120,7 @@ class Cluster(Nodes):
 
     def expect(self, complaint: str, what: Callable[[], bool], again: Callable[[], None] = lambda: None) -> None:
         """Runs until ``what`` is true. Calls ``again`` before every half second of this."""
-        deadline = self.world.now + PATIENCE
+        deadline = self.world.now + PATIENCE_NS
         while True:
             for node in NODES:
                 why, troubles = self.world.end(node - 1)
@@ -193,7 +193,7 @@ def _make(cluster: Cluster) -> None:
     cluster.propose(1, 0)
     cluster.propose(2, 1)
     # The election timeout of the new group would pass only after the last fault.
-    cluster.world.call_at(cluster.world.now + WINDOW // 5, lambda: cluster.world.stand(1, 1))
+    cluster.world.call_at(cluster.world.now + FAULT_WINDOW_NS // 5, lambda: cluster.world.stand(1, 1))
 
 
 def _drop(cluster: Cluster) -> None:
@@ -305,7 +305,7 @@ def play(scope: Scope, faults: tuple[Fault, ...]) -> tuple[list[int], bool] | No
     cluster = Cluster(direct=scope.direct)
     with closing(cluster.world) as world:
         scope.scenario(cluster)
-        begin, end = world.now, world.now + WINDOW
+        begin, end = world.now, world.now + FAULT_WINDOW_NS
         for fault in faults:
             world.run(begin + fault.at)
             if not cluster.strike(fault, end):

@@ -26,7 +26,7 @@ from proof.explore_votes import KINDS, NODES, Scope, Votes, all_outcomes, requir
 #: attempt, so each wrong repetition changes the state. "T" is the same with the time limit.
 UNDONE = {*"MOT"}
 #: Seconds until a paused node counts as failed. The real time would only make the runs longer.
-PATIENCE = 3.0
+PATIENCE_SECONDS = 3.0
 
 
 class Word(paxos.Replicated):
@@ -84,7 +84,7 @@ class Undone(Votes):
         self.retried = self.excused = False  # `excused`: the vote may need an operator
         super().__init__(kind, vote, faults)
         self.cluster.may_raise += (TimeoutError,)
-        self.patches.enter_context(patch.object(skip_vote, "PATIENCE", PATIENCE))
+        self.patches.enter_context(patch.object(skip_vote, "PATIENCE_SECONDS", PATIENCE_SECONDS))
         self.patches.enter_context(patch.object(skip_vote.Skipping, "_decide", lambda *all_: self.decide(*all_)))
 
     def reach(self, moment: str) -> bool:
@@ -192,14 +192,14 @@ class Undone(Votes):
                 return
             await self.do(f"skip {min(self.agreed)}" if self.agreed else f"again {stopped[0]}", "wait 1")
             await self.restart_as_told()
-            await self.sleep(PATIENCE + 1)
+            await self.sleep(PATIENCE_SECONDS + 1)
         require(not self.stopped(), f"the operator cannot bring back the nodes {self.stopped()}")
 
     async def judge(self) -> None:
         await self.sleep(1)
         await asyncio.gather(*self.delays.values())
         self.ended = True
-        await self.do("hear", "start 1234", f"wait {PATIENCE + 3}")
+        await self.do("hear", "start 1234", f"wait {PATIENCE_SECONDS + 3}")
         self.judge_calls()
         if not (self.excused or self.agreed) and all(map(self.is_automatic, self.hosts)):
             with suppress(TimeoutError):

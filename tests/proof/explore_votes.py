@@ -32,7 +32,7 @@ NODES = (1, 2, 3, 4)
 #: The outcomes "a", "b" and "c" are results. "K" and "L" leave different states behind. "M" is an error of the host.
 RAISES = {"K": KeyError, "L": KeyError, "M": MemoryError}
 #: A node that has acknowledged the call may be overruled if it misses a question after so many seconds: the last before 3 s.
-SILENT = 2.7
+SILENT_SECONDS = 2.7
 MESSAGES = {"verdict": (AskFailures, Failures), "skip": (AskSkip, SkipReply), "check": (ResultChecksums,)}
 
 
@@ -120,7 +120,7 @@ class Votes(Failing):
     def receive(self, peers: Any, sender: int, data: bytes, *only: Any, deliver: Any = Peers.receive) -> None:
         node, message = peers._engine.node.node_id, decode(data)
         if node in self.deaf and isinstance(message, MESSAGES[self.deaf[node]]):
-            self.silent |= node == self.taker and self.now > self.called + SILENT
+            self.silent |= node == self.taker and self.now > self.called + SILENT_SECONDS
             return
         if self.taker and not self.ended and isinstance(message, MESSAGES[self.vote]):
             step = " to agree" * getattr(getattr(message, "question", message), "agree", False)
@@ -302,7 +302,8 @@ class Votes(Failing):
         await self.wipe(int(node))
 
     async def do_close(self) -> None:
-        with patch("paxos.node.checkpoints.last_checkpoints.SMALL", 0):  # a checkpoint would leave nothing to replay
+        # A checkpoint would leave nothing to replay.
+        with patch("paxos.node.checkpoints.last_checkpoints.SMALL_STATE_BYTES", 0):
             await asyncio.gather(*[node.close() for node in self.nodes])
 
     async def do_forget(self) -> None:

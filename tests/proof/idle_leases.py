@@ -11,7 +11,7 @@ import time
 from functools import partial
 
 from campaign.callback import Callback
-from campaign.leases import DRIFT
+from campaign.leases import DRIFT_PPM
 from campaign.workload import Registers
 from paxos.errors import PaxosError
 from paxos.group.leader_calls import hand_over, set_lease
@@ -25,7 +25,7 @@ def _start(replica: SimReplica) -> None:
         replica.start()
 
 
-def idle(seconds: float, *, seed: int = 0, drift: int = DRIFT) -> dict[str, int]:
+def idle(seconds: float, *, seed: int = 0, drift: int = DRIFT_PPM) -> dict[str, int]:
     """Simulates an idle cluster for this many seconds and returns counts of what happened.
 
     From time to time, the simulation pauses, cuts off or kills the present leader, asks it to hand over the leadership,

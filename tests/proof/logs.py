@@ -24,14 +24,14 @@ from typing import Any, Final
 from paxos.errors import DamagedLog, StorageError, WrongDirectory
 from paxos.native.log._segments import LogStore
 from proof._memory_disk import MemoryDisk
-from proof.wrongwriter import BODY, FILES, HEADERS, WRITES, Newest, seal_header
+from proof.wrongwriter import BODY_BYTES, FILES, HEADERS, WRITES, Newest, seal_header
 
 __all__ = ["ENDS", "End", "LogOutcome", "play", "run"]
 
 IDENTITY: Final = 2
 STARTS: Final = 10
 #: The bytes before the first record of a write, and before the body of a record.
-WRITE, RECORD = 56, 32
+WRITE_HEAD_BYTES, RECORD_HEAD_BYTES = 56, 32
 TYPES: Final = (5, 6, 7, 8)
 #: type, group, instance, body
 Entry = tuple[int, int, int, bytes]
@@ -292,7 +292,7 @@ class _Life:
         self.pending = []
         segment, offset = log.position
         self.counter += 1
-        entry = (5, 0, self.counter, self.dice.randbytes(BODY))
+        entry = (5, 0, self.counter, self.dice.randbytes(BODY_BYTES))
         place = log.append(*entry)
         self.pending.append((place // self.size, entry))
         log.flush()
@@ -483,7 +483,7 @@ class _AtEnd(_Life):
         assert self.log is not None
         _, offset = self.log.position
         free = self.least - (4096 if self.case.first else offset) - 4096
-        return free + self.case.off * 4096 - WRITE - RECORD
+        return free + self.case.off * 4096 - WRITE_HEAD_BYTES - RECORD_HEAD_BYTES
 
     def course(self, crash: int) -> None:
         case = self.case

@@ -97,8 +97,8 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "durable-told-early",
         "2: the host reports records as durable before it has written them",
         "native/engine/_round.pyx:flush",
-        "        error = store_flush(h.store)\n    if error == STORE_NO_ROOM:\n",
-        "        error = 0\n    if error == STORE_NO_ROOM:\n",
+        "        error = store_flush(h.store)\n    if error == STORE_NO_ROOM_CODE:\n",
+        "        error = 0\n    if error == STORE_NO_ROOM_CODE:\n",
     ),
     # -- rules 3, 4 and 8: the values that a candidate learns and proposes again
     Mutant(
@@ -245,7 +245,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "forward-taken-twice",
         "6: a forwarded proposal is proposed as often as it arrives",
         "native/protocol/_proposer.pyx:_take",
-        "    if o.bits[(seq % CHUNK_WINDOW) // 64] & i:\n        return False\n",
+        "    if o.bits[(seq % WINDOW_CHUNKS) // 64] & i:\n        return False\n",
         "",
     ),
     Mutant(

@@ -109,7 +109,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         "archive-deletes-at-once",
         "76: a running restore loses its files",
         "node/archive/pruning.py:prune",
-        "min(GRACE, archive.window)",
+        "min(GRACE_SECONDS, archive.window)",
         "0",
         hunt="test node/archive/test_pruning.py::test_a_restore_under_way_keeps_its_files",
     ),

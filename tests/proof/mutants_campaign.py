@@ -83,8 +83,8 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
         "link-trusts-a-silent-node",
         "liveness: a subscriber waits for ever on a connection that loses all bytes",
         "remote/client/link.py:is_late",
-        "call.hold + GRACE",
-        "1e9 * call.hold + GRACE",
+        "call.hold + GRACE_SECONDS",
+        "1e9 * call.hold + GRACE_SECONDS",
     ),
     _events(
         "link-stays-after-a-refusal",

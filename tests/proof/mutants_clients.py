@@ -141,7 +141,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "any-expiry-of-a-client",
         "39: a client can make the group keep a caller for ever",
         "remote/server/repeated_writes.py:_allowed",
-        " <= latest.lifetime_start + FURTHEST",
+        " <= latest.lifetime_start + FURTHEST_EXPIRY_NS",
         "",
         hunt="test remote/client/test_batches.py::test_a_node_refuses_an_expiry_that_is_far_away",
     ),

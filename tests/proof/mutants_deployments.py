@@ -44,8 +44,8 @@ DEPLOYMENTS = (
         "timers-run-without-code",
         "38: a leader without the code in force lets its timers become due",
         "node/cluster/timestamps.py:update",
-        "PAUSED if self._pauses(group)",
-        "PAUSED if False",
+        "PAUSED_VERSION if self._pauses(group)",
+        "PAUSED_VERSION if False",
         hunt=_TEST + "edit_stop_and_start_need_nothing_more",
     ),
     Mutant(

@@ -91,7 +91,7 @@ DICT: Final[tuple[Mutant, ...]] = (
         "dict-expires-all-at-once",
         "liveness: one wake removes all keys that are due",
         "wake",
-        "EXPIRED_AT_ONCE",
+        "EXPIRED_KEYS_AT_ONCE",
         "-1",
         _MANY,
     ),

@@ -157,7 +157,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "late-subscribers-stall-a-node",
         "liveness: all late subscribers search the kept events at once",
         "group/events/publisher.py:_admit",
-        "self._behind(feed) > _FEW",
+        "self._behind(feed) > _FEW_EVENTS",
         "False",
         hunt="test group/events/test_subscriptions.py::test_many_late_subscribers_take_turns_with_the_writes",
     ),

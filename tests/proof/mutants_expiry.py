@@ -93,7 +93,7 @@ EXPIRY: Final[tuple[Mutant, ...]] = (
         "all-keys-expire-at-once",
         "liveness: one instance frees all expired keys, and stalls the node",
         "kv/machine.py:wake",
-        "self._sweep(SWEEP)",
+        "self._sweep(SWEEP_KEYS)",
         "self._sweep(len(self))",
         hunt="test kv/test_expiry.py::test_an_instance_frees_few_keys_but_as_many_as_it_adds",
     ),

@@ -62,7 +62,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
         "data-delays-elections-for-ever",
         "liveness: a leader with a dying link keeps its place",
         "native/protocol/_replica.pyx:heard_within",
-        "overdue < DELAY_MAX",
+        "overdue < DELAY_MAX_NS",
         "True",
         hunt="test native/protocol/test_slow_frames.py::test_distance_and_arriving_data_delay_an_election_for_a_limited_time",
     ),

@@ -326,7 +326,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "replaced-copy-votes-in-its-groups",
         "10: a group counts the votes of an incarnation that the first group has replaced",
         "native/engine/_round.pyx:_superseded",
-        "    if member_index == NOWHERE or (",
+        "    if member_index == NO_ROW or (",
         "    if True or (",
         hunt="test testing/test_two_groups.py::test_a_copy_of_a_replaced_incarnation_has_no_vote_in_a_group_that_still_names_it",
     ),

@@ -117,8 +117,8 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "repairs-never-end",
         "58: a state that is always damaged is built again for ever",
         "group/applying/repair.py:begin",
-        "len(marked.repairs) > REPAIRS",
-        "len(marked.repairs) > 10 * REPAIRS",
+        "len(marked.repairs) > MOST_REPAIRS",
+        "len(marked.repairs) > 10 * MOST_REPAIRS",
         hunt="test group/system/test_marks.py::test_repairs_have_an_end",
     ),
     Mutant(

@@ -138,7 +138,7 @@ QUEUE: Final[tuple[Mutant, ...]] = (
         "outbox-waits-for-lost-groups",
         "groups without a majority hold up the others",
         "recipes/outbox.py:_begin_visit",
-        "+ _SLOW",
+        "+ _SLOW_VISIT_SECONDS",
         "+ 60",
         "test_hanging_effects_and_groups_hold_up_no_others",
     ),

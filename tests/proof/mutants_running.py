@@ -132,7 +132,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "ring-of-proposals-not-emptied",
         "liveness: a leader takes only the first 65,536 proposals of another node",
         "native/protocol/_proposer.pyx:_take",
-        "                o.bits[(i % CHUNK_WINDOW) // 64] &= ~(<uint64_t>1 << (i % 64))\n",
+        "                o.bits[(i % WINDOW_CHUNKS) // 64] &= ~(<uint64_t>1 << (i % 64))\n",
         "                pass\n",
         hunt="test native/protocol/test_first_numbers.py::test_a_leader_takes_more_than_65536_chunks_of_a_node",
     ),

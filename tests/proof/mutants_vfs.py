@@ -226,7 +226,7 @@ VFS: Final[tuple[Mutant, ...]] = (
         "sql-connection-follows-a-restore",
         "59: a connection takes its parsed schema into another history",
         "sql/_vfs.pyx:look",
-        "self.position and memcmp(head.base, self.state, EPOCH) != 0",
+        "self.position and memcmp(head.base, self.state, EPOCH_BYTES) != 0",
         "False",
         hunt=f"{_CONNECTION}test_a_connection_does_not_follow_a_restore",
     ),

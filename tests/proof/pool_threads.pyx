@@ -14,10 +14,10 @@ from libc.stdio cimport fprintf, printf, stderr
 from libc.stdlib cimport atoi, exit
 from libc.string cimport strncmp
 from paxos.native.log._disk cimport DISK_CREATE, DISK_WRITE, Disk, disk_real
-from paxos.native.log._log_format cimport SEGMENT_MIN
-from paxos.native.log._reserve cimport RESERVE, reserve_close, reserve_open
+from paxos.native.log._log_format cimport SEGMENT_MIN_BYTES
+from paxos.native.log._reserve cimport RESERVED_DESCRIPTORS, reserve_close, reserve_open
 from paxos.native.log._segment_pool cimport (
-    NAME, SegmentPool, Spare, pool_free, pool_full, pool_give, pool_grow, pool_init, pool_prepare, pool_stop, pool_supply,
+    NAME_BYTES, SegmentPool, Spare, pool_free, pool_full, pool_give, pool_grow, pool_init, pool_prepare, pool_stop, pool_supply,
     pool_take, pool_wanted, pool_written, segment_name, spare_name,
 )
 
@@ -65,18 +65,18 @@ cdef void *preparer(void *context) noexcept nogil:
 
 
 cdef void *engine(void *context) noexcept nogil:
-    cdef char old[NAME]
-    cdef char new[NAME]
+    cdef char old[NAME_BYTES]
+    cdef char new[NAME_BYTES]
     cdef uint64_t lengths[KEPT]
     cdef uint64_t segment, i, made_here = 0
     cdef Spare spare
     for segment in range(1, SEGMENTS + 1):
-        pool_grow(&pool, segment * SEGMENT_MIN)
+        pool_grow(&pool, segment * SEGMENT_MIN_BYTES)
         for i in range(50):         # long and short writes take turns, so that bare spares come and go
             pool_written(&pool, 4096 if segment % 10 else 1 << 20)
-        while pool_full(&pool) or not pool_supply(&pool, SEGMENT_MIN, &made_here):
+        while pool_full(&pool) or not pool_supply(&pool, SEGMENT_MIN_BYTES, &made_here):
             pass                    # until the preparer finds out that the disk has room again
-        right(pool_take(&pool, SEGMENT_MIN, &spare, &made_here), "taking a spare")
+        right(pool_take(&pool, SEGMENT_MIN_BYTES, &spare, &made_here), "taking a spare")
         spare_name(old, spare.number)
         segment_name(new, segment)
         right(disk.rename(&disk, old, new), "naming a segment")
@@ -97,7 +97,7 @@ cdef void *files(void *name) noexcept nogil:
 
 
 cdef void *grower(void *context) noexcept nogil:
-    pool_grow(&pool, SEGMENT_MIN)
+    pool_grow(&pool, SEGMENT_MIN_BYTES)
     return NULL
 
 
@@ -108,12 +108,12 @@ cdef public int main() noexcept nogil:
     cdef int i
     disk_real(&disk, open(".", O_RDONLY))
     # Only one thread at a time can open a file without the reserve.
-    limit.rlim_cur = limit.rlim_max = <unsigned long>(disk.directory + 1 + RESERVE + 1)
+    limit.rlim_cur = limit.rlim_max = <unsigned long>(disk.directory + 1 + RESERVED_DESCRIPTORS + 1)
     right(setrlimit(RLIMIT_NOFILE, &limit), "limiting the descriptors")
     open_file = disk.open
     disk.open = open_or_full
     reserve_open()
-    pool_init(&pool, &disk, 8 * SEGMENT_MIN, SEGMENT_MIN)
+    pool_init(&pool, &disk, 8 * SEGMENT_MIN_BYTES, SEGMENT_MIN_BYTES)
     pthread_create(&threads[0], NULL, preparer, NULL)
     pthread_create(&threads[1], NULL, engine, NULL)
     pthread_create(&threads[2], NULL, files, <void *><const char *>"one")

@@ -27,7 +27,7 @@ from paxos.native.engine._queues cimport (
     queues_ping, queues_poke, queues_pop, queues_publish, queues_put, queues_remove, queues_room, queues_sleep,
     queues_status, queues_stop, queues_take, queues_tell,
 )
-from paxos.native.protocol._membership cimport MEMBERSHIP_MAX
+from paxos.native.protocol._membership cimport MEMBERSHIP_MAX_BYTES
 from paxos.native.protocol._types cimport VALUE_BATCH, ChunkHead, Value, value_new, value_unref, xzalloc
 
 cdef extern from "<pthread.h>" nogil:
@@ -53,7 +53,7 @@ cdef enum:
     CHUNKS = 10000                  # number of chunks from each submitter
     CHUNK_BYTES = 100000            # so large that the queue to Python is sometimes full
     PENDING = 2000                  # limit of the chunks under way
-    WAIT = 20000                    # ms; a thread that sleeps longer has missed its wake-up
+    WAIT_MS = 20000                 # a thread that sleeps longer has missed its wake-up
 
 cdef Queues queues
 cdef pthread_mutex_t gil            # takes the place of Python's GIL
@@ -76,7 +76,7 @@ cdef void await_readable(int fd, const char *who) noexcept nogil:
     cdef pollfd descriptor
     descriptor.fd = fd
     descriptor.events = <short>POLLIN
-    if poll(&descriptor, 1, WAIT) != 1:
+    if poll(&descriptor, 1, WAIT_MS) != 1:
         fprintf(stderr, "the %s sleeps, and nothing wakes it\n", who)
         exit(1)
 
@@ -188,7 +188,7 @@ cdef void *drainer(void *context) noexcept nogil:
 
 cdef void *reader(void *context) noexcept nogil:
     cdef Status status
-    cdef uint8_t members[MEMBERSHIP_MAX]
+    cdef uint8_t members[MEMBERSHIP_MAX_BYTES]
     cdef uint64_t calls = 0, chosen = 0
     cdef uint32_t group
     cdef bint others = False

@@ -30,10 +30,10 @@ from proof.sampling_plugin import PLAN, RESULTS
 
 TOP: Final = Path(__file__).resolve().parents[2]
 _PLUGINS: Final = "proof.sampling_plugin", "xdist", "timeout", "hypothesispytest", "paxos.testing.plugin"
-_HANGS: Final = 30  # seconds beyond its usual time after which a test hangs, and is not just slow
+_HANG_SECONDS: Final = 30  # seconds beyond its usual time after which a test hangs, and is not just slow
 _UNCHECKED: Final = (1).to_bytes(12, "little")  # Python does not compare such bytecode with its source (PEP 552)
-_FIRST: Final = 12  # so many tests run before the files of the others are even loaded
-_SPARE: Final = 60  # seconds for pytest to start and to end
+_FIRST_TESTS: Final = 12  # so many tests run before the files of the others are even loaded
+_SPARE_SECONDS: Final = 60  # seconds for pytest to start and to end
 
 
 class Passed(TypedDict):
@@ -67,7 +67,7 @@ def run(project: Path, files: Iterable[str], limits: dict[str, float]) -> dict[s
     with subprocess.Popen(words, cwd=project, env=environment, stdout=quiet, stderr=quiet, process_group=0) as child:
         try:
             with contextlib.suppress(subprocess.TimeoutExpired):
-                child.wait(_SPARE + 2 * max(limits.values()) + sum(limits.values()) / 10 if limits else None)
+                child.wait(_SPARE_SECONDS + 2 * max(limits.values()) + sum(limits.values()) / 10 if limits else None)
         finally:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(child.pid, signal.SIGKILL)
@@ -145,9 +145,9 @@ def judge(project: Path, mutation: Mutation, offset: int, tests: dict[str, Passe
     summary = f"{len(names)} of the {len(reaching)} tests that reach it have run"
     changed = {mutation.file: mutation.apply((project / mutation.file).read_text())}
     with copied(project, changed) as mutant, copied(project, {}) as original:
-        for left in (names[:_FIRST], names[_FIRST:]):
+        for left in (names[:_FIRST_TESTS], names[_FIRST_TESTS:]):
             while left and (name := first_failure(mutant, left, tests)):
-                if not first_failure(original, [name], tests) and first_failure(mutant, [name], tests, _HANGS):
+                if not first_failure(original, [name], tests) and first_failure(mutant, [name], tests, _HANG_SECONDS):
                     return True, name
                 del left[: left.index(name) + 1]
     return False, summary

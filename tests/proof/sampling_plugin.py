@@ -21,7 +21,7 @@ from proof.mutations import PROBE_BYTES, PROBES
 PLAN: Final = "plan.json"  # the tests in their order, each with its time limit; empty for all tests
 RESULTS: Final = "results.jsonl"  # a line at the start of each test, and one at its end if it has passed
 _PROBES: Final = Path(f"../probes-{os.getpid()}").absolute()  # each worker shares one with the processes that it starts
-_MEMORY: Final = 4 << 30  # bytes; a mutant may fill a list in an endless loop
+_MEMORY_BYTES: Final = 4 << 30  # a mutant may fill a list in an endless loop
 _FAILED: Final = pytest.StashKey[bool]()
 
 
@@ -29,7 +29,7 @@ def pytest_addoption() -> None:
     """This hook runs before the next plugin imports the package."""
     _PROBES.write_bytes(bytes(PROBE_BYTES))
     os.environ[PROBES] = str(_PROBES)
-    resource.setrlimit(resource.RLIMIT_DATA, (_MEMORY, _MEMORY))
+    resource.setrlimit(resource.RLIMIT_DATA, (_MEMORY_BYTES, _MEMORY_BYTES))
 
 
 @pytest.hookimpl(trylast=True)

@@ -84,6 +84,6 @@ def test_recovery_that_swallows_damage_is_found() -> None:
         scene.records.append(scene.records[-1])
         # With this step, the scan damages only the first and the last byte of each segment.
         with pytest.raises(AssertionError, match="other records than were written"):
-            corruption.scan(scene, corruption.SEGMENT - 1)
+            corruption.scan(scene, corruption.SEGMENT_BYTES - 1)
     finally:
         scene.cluster.close()

@@ -10,7 +10,7 @@ import pytest
 from marks import nightly, proofs
 from proof import explore_conversions, explore_undone, explore_votes
 from proof.explore import OF_NODES, main
-from proof.explore_groups import CI, SCOPES, WINDOW, WRITTEN, Cluster, Scope, explore
+from proof.explore_groups import CI, FAULT_WINDOW_NS, SCOPES, WRITTEN, Cluster, Scope, explore
 
 
 @pytest.mark.proof
@@ -60,7 +60,7 @@ def test_the_work_of_a_scenario_is_done_while_faults_happen(
         before = [len(cluster.values[3, group]) for group in (0, 1)]
         assert {handle.log_span()[0] for handle in cluster.handles.values()} == {1}
         world.record()
-        world.run(world.now + WINDOW)
+        world.run(world.now + FAULT_WINDOW_NS)
         assert [len(cluster.values[3, group]) - before[group] for group in (0, 1)] == values
         assert [cluster.leader(0), cluster.leader(1)] == leaders
         assert {handle.log_span()[0] for handle in cluster.handles.values()} == {oldest}

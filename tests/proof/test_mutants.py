@@ -191,7 +191,7 @@ def test_a_mutant_with_an_outdated_name_is_not_caught(code: str, status: int, mo
 @pytest.mark.mutants
 def test_without_the_bug_the_hunters_find_nothing(tmp_path: Path) -> None:
     """Hunts in an unchanged copy of the package. This shows that a hunt finds the bug, and not an effect of copying."""
-    same = Mutant("same", "none", "group/tasks/completion.py", "FOREVER = 10**17", "FOREVER = 10**17 ", 6)
+    same = Mutant("same", "none", "group/tasks/completion.py", "FOREVER_NS = 10**17", "FOREVER_NS = 10**17 ", 6)
     build(same, tmp_path)
     for kind in ("cluster", "log"):
         assert hunt(replace(same, hunt=kind), tmp_path) == (0, "6 seeds: nothing found")

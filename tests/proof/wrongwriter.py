@@ -11,23 +11,23 @@ import struct
 from collections.abc import Callable
 from typing import Final
 
-from campaign.contradictory_logs import BLOCK, RECORD, seal, seed_of, writes_of
+from campaign.contradictory_logs import BLOCK_BYTES, RECORD_OFFSET, seal, seed_of, writes_of
 from paxos.native.protocol._codec import checksum
 
-__all__ = ["BODY", "FILES", "HEADERS", "WRITES", "Newest", "seal_header", "substitute"]
+__all__ = ["BODY_BYTES", "FILES", "HEADERS", "WRITES", "Newest", "seal_header", "substitute"]
 
 #: The size of the body of the only record in the newest write. The size is not a multiple of 8, so the body is padded.
-BODY: Final = 45
+BODY_BYTES: Final = 45
 IDENTITY: Final = 2
 
 
 def seal_header(segment: bytearray) -> None:
     """Corrects the checksum of a segment's header."""
-    struct.pack_into("<I", segment, 4, checksum(bytes(segment[8:BLOCK])))
+    struct.pack_into("<I", segment, 4, checksum(bytes(segment[8:BLOCK_BYTES])))
 
 
 class Newest:
-    """The newest write of a segment: RECORD_WRITE and one record of BODY bytes."""
+    """The newest write of a segment: RECORD_WRITE and one record of BODY_BYTES."""
 
     def __init__(self, segment: bytearray, offset: int) -> None:
         self.segment = segment
@@ -44,9 +44,9 @@ class Newest:
         first = self._crc(0, 24)
         self.put("I", 0, first)
         if previous:
-            self.put("I", RECORD + 4, first)
-        size = struct.unpack_from("<I", self.segment, self.offset + RECORD + 8)[0]
-        self.put("I", RECORD, self._crc(RECORD, size))
+            self.put("I", RECORD_OFFSET + 4, first)
+        size = struct.unpack_from("<I", self.segment, self.offset + RECORD_OFFSET + 8)[0]
+        self.put("I", RECORD_OFFSET, self._crc(RECORD_OFFSET, size))
 
     def _crc(self, at: int, size: int) -> int:
         begin = self.offset + at
@@ -54,28 +54,28 @@ class Newest:
 
 
 def _longer(write: Newest) -> None:
-    write.put("I", 44, 2 * BLOCK)
-    write.segment[write.offset + BLOCK : write.offset + 2 * BLOCK] = bytes(BLOCK)
+    write.put("I", 44, 2 * BLOCK_BYTES)
+    write.segment[write.offset + BLOCK_BYTES : write.offset + 2 * BLOCK_BYTES] = bytes(BLOCK_BYTES)
 
 
 def _identity(write: Newest) -> None:
-    write.put("B", RECORD + 13, IDENTITY)
-    write.put("I", RECORD + 8, 24)
-    begin = write.offset + RECORD + 32
+    write.put("B", RECORD_OFFSET + 13, IDENTITY)
+    write.put("I", RECORD_OFFSET + 8, 24)
+    begin = write.offset + RECORD_OFFSET + 32
     write.segment[begin + 24 : begin + 48] = bytes(24)
 
 
 def _to_the_end(write: Newest) -> None:
     """Makes a write that claims to have two records, but has no room for the header of the second record."""
     write.put("I", 48, 2)
-    write.put("I", RECORD + 8, BLOCK - 16 - RECORD - 32)
+    write.put("I", RECORD_OFFSET + 8, BLOCK_BYTES - 16 - RECORD_OFFSET - 32)
 
 
 #: Changes of the newest write: (name, report of the next start, function that makes the change). "cut" means that the
 #: start treats the write as torn and removes it.
 WRITES: Final[list[tuple[str, str, Callable[[Newest], None]]]] = [
     ("a write of a group", "damaged", lambda write: write.put("I", 16, 1)),
-    ("a write of an odd length", "damaged", lambda write: write.put("I", 44, BLOCK + 1)),
+    ("a write of an odd length", "damaged", lambda write: write.put("I", 44, BLOCK_BYTES + 1)),
     ("a write of too many records", "damaged", lambda write: write.put("I", 48, 1000)),
     ("a write of an earlier start", "damaged", lambda write: write.put("I", 40, 0)),
     ("a write longer than its records", "damaged", _longer),
@@ -84,13 +84,13 @@ WRITES: Final[list[tuple[str, str, Callable[[Newest], None]]]] = [
     ("a write of another history", "cut", lambda write: write.put("I", 4, 1)),
     ("a record that leaves no room for the next", "cut", _to_the_end),
     ("the last restart count", "restart count", lambda write: write.put("I", 40, 0xFFFFFFFF)),
-    ("a record of a later version", "version", lambda write: write.put("B", RECORD + 12, 2)),
-    ("a record of a later type", "version", lambda write: write.put("B", RECORD + 13, 99)),
-    ("a record with flags", "damaged", lambda write: write.put("H", RECORD + 14, 1)),
-    ("a record of another history", "cut", lambda write: write.put("I", RECORD + 4, 1)),
-    ("a record not filled up with zeros", "cut", lambda write: write.put("B", RECORD + 32 + BODY, 1)),
+    ("a record of a later version", "version", lambda write: write.put("B", RECORD_OFFSET + 12, 2)),
+    ("a record of a later type", "version", lambda write: write.put("B", RECORD_OFFSET + 13, 99)),
+    ("a record with flags", "damaged", lambda write: write.put("H", RECORD_OFFSET + 14, 1)),
+    ("a record of another history", "cut", lambda write: write.put("I", RECORD_OFFSET + 4, 1)),
+    ("a record not filled up with zeros", "cut", lambda write: write.put("B", RECORD_OFFSET + 32 + BODY_BYTES, 1)),
     ("a write not filled up with zeros", "cut", lambda write: write.put("B", 200, 1)),
-    ("an identity of a wrong size", "damaged", lambda write: write.put("B", RECORD + 13, IDENTITY)),
+    ("an identity of a wrong size", "damaged", lambda write: write.put("B", RECORD_OFFSET + 13, IDENTITY)),
     ("another identity", "damaged", _identity),
 ]
 
@@ -110,7 +110,7 @@ HEADERS: Final[list[tuple[str, str, int, Callable[[bytearray], None]]]] = [
 #: The next start must report damage.
 FILES: Final[list[tuple[str, int, Callable[[bytes], bytes | None]]]] = [
     ("a segment is missing", 2, lambda data: None),
-    ("a segment is cut short", 1, lambda data: data[:-BLOCK]),
+    ("a segment is cut short", 1, lambda data: data[:-BLOCK_BYTES]),
     ("a segment is nearly empty", 1, lambda data: data[:100]),
 ]
 
@@ -120,7 +120,7 @@ FILES: Final[list[tuple[str, int, Callable[[bytes], bytes | None]]]] = [
 _ACCEPT, _LEARN, _WATERMARK = 6, 7, 8
 
 
-_STAMP_CHUNK = 84
+_STAMP_CHUNK_BYTES = 84
 
 
 def substitute(segment: bytearray, instance: int, new: bytes) -> int:
@@ -144,7 +144,7 @@ def substitute(segment: bytearray, instance: int, new: bytes) -> int:
         which, head = struct.unpack_from("<Q", segment, at + 24)[0], at + place + 16
         begin, end = head + 16, at + 32 + size
         if which == instance:
-            last = end - _STAMP_CHUNK * (segment[end - 48 : end - 44] == b"\1\x10\0\0")
+            last = end - _STAMP_CHUNK_BYTES * (segment[end - 48 : end - 44] == b"\1\x10\0\0")
             segment[last - len(new) : last] = new
             changed += 1
         values[which] = (struct.unpack_from("<I", segment, head + 8)[0], bytes(segment[begin:end]))

@@ -64,7 +64,7 @@ def listed(machine: Dict, prefix: str = "") -> list[tuple[str, Any]]:
 @pytest.fixture
 def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dictionary, "PAGE_KEYS", 2)
-    monkeypatch.setattr(dictionary, "EXPIRED_AT_ONCE", 1)
+    monkeypatch.setattr(dictionary, "EXPIRED_KEYS_AT_ONCE", 1)
 
 
 # -- the state machine
@@ -126,7 +126,7 @@ def test_many_keys_expire_in_pieces_but_are_gone_at_once() -> None:
     machine.paxos.steady = 1
     machine.paxos.emitted.clear()
     machine.wake()
-    assert len(machine.paxos.emitted) == dictionary.EXPIRED_AT_ONCE
+    assert len(machine.paxos.emitted) == dictionary.EXPIRED_KEYS_AT_ONCE
     assert machine.get("199") is None
     assert machine.page("").last is not None, "keys that are due count for the size of a page"
     assert listed(machine) == []

@@ -25,7 +25,7 @@ from marks import proofs
 from nodes import DEADLINE, book
 from paxos.group.events.cursors import cursor_text, parse_cursor
 from paxos.recipes import Counter, Lock, LockBusy, LockLost
-from paxos.recipes.lock import ANSWER
+from paxos.recipes.lock import ANSWER_SECONDS
 from paxos.testing import SimCluster, simulate
 
 
@@ -134,7 +134,7 @@ async def test_many_dead_waiters_cost_the_time_of_one(world: SimCluster) -> None
         await node.execute_many([Lock.acquire("a", b"%d" % each, 3600, True) for each in range(120)])
         waiter = asyncio.create_task(hold(Lock.on(node, "a"), 0, tokens))
         await world.sleep(6)
-    await asyncio.wait_for(waiter, 2 * ANSWER + 0.5)
+    await asyncio.wait_for(waiter, 2 * ANSWER_SECONDS + 0.5)
     assert await state(node) == (None, 0)
 
 

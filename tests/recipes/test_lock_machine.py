@@ -10,7 +10,7 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 from paxos.recipes import Lock
-from paxos.recipes.lock import ANSWER, BRIEF, PIECE, RECENT, WITHDRAWAL, Grant
+from paxos.recipes.lock import ANSWER_SECONDS, BRIEF_SECONDS, CLAIMS_AT_ONCE, RECENT_SECONDS, WITHDRAWAL_SECONDS, Grant
 from paxos.testing import check_determinism
 
 
@@ -30,7 +30,7 @@ class Claim:
     token: int | None = None
 
     def is_recent(self, now: float) -> bool:
-        return now - self.heard < min(RECENT, self.lease / 4)
+        return now - self.heard < min(RECENT_SECONDS, self.lease / 4)
 
 
 class Model:
@@ -70,7 +70,7 @@ class Model:
             return None
         self.line.remove(claim)
         if claim.token and self.line:
-            for second in self.line[1:2] if self.now - self.since < BRIEF else ():
+            for second in self.line[1:2] if self.now - self.since < BRIEF_SECONDS else ():
                 if not (second.asked or second.is_recent(self.now)):
                     self.events.append((f"locks/{second.id.hex()}/", Grant(None)))
             first, self.since = self.line[0], self.now
@@ -84,7 +84,7 @@ class Model:
 
     def ask(self, claim: Claim, why: str) -> None:
         if not claim.asked:
-            claim.until = self.now + min(ANSWER, claim.lease)
+            claim.until = self.now + min(ANSWER_SECONDS, claim.lease)
             self.events.append((f"locks/{claim.id.hex()}/", Grant(None)))
         claim.asked = why
 
@@ -147,7 +147,7 @@ def test_the_state_machine_follows_the_model(steps: list[tuple[Any, ...]]) -> No
 
 def test_wake_does_a_bounded_piece_and_asks_each_waiter_once() -> None:
     locks = Lock()
-    for each in range(10 * PIECE):
+    for each in range(10 * CLAIMS_AT_ONCE):
         locks.acquire("a", b"%d" % each, 1, True)
         locks.acquire(f"other {each}", b"", 2)
     for seconds in 1, 1:
@@ -155,20 +155,20 @@ def test_wake_does_a_bounded_piece_and_asks_each_waiter_once() -> None:
         while (due := locks.wake_at()) is not None and due <= locks.paxos.steady:
             before = len(locks.paxos.emitted) - len(locks._lock_claims)
             locks.wake()
-            assert len(locks.paxos.emitted) - len(locks._lock_claims) <= before + PIECE + 1
-    assert len(locks.paxos.emitted) == len(dict(locks.paxos.emitted)) == 10 * PIECE - 1
+            assert len(locks.paxos.emitted) - len(locks._lock_claims) <= before + CLAIMS_AT_ONCE + 1
+    assert len(locks.paxos.emitted) == len(dict(locks.paxos.emitted)) == 10 * CLAIMS_AT_ONCE - 1
     assert not locks._lines
 
 
 def test_the_locks_take_turns_in_roll_calls() -> None:
     locks = Lock()
-    for name, count in ("", 2 * PIECE), ("short", 4):
+    for name, count in ("", 2 * CLAIMS_AT_ONCE), ("short", 4):
         for each in range(count):
             locks.acquire(name, b"%d" % each, 1, True)
     locks.paxos.steady = 1
     locks.wake()
     assert locks.grant("short", b"3") is not None
-    assert locks.grant("", b"%d" % PIECE) is None
+    assert locks.grant("", b"%d" % CLAIMS_AT_ONCE) is None
 
 
 def test_after_a_brief_holder_the_next_waiter_confirms_early() -> None:
@@ -189,10 +189,10 @@ def test_withdrawn_claims_are_forgotten() -> None:
     locks = Lock()
     for each in range(100):
         locks.release("a", b"%d" % each, True)
-        locks.paxos.steady += WITHDRAWAL / 10
+        locks.paxos.steady += WITHDRAWAL_SECONDS / 10
     assert len(locks._withdrawn) == 11
     for _ in range(10):  # the same claim again, when all have ended
-        locks.paxos.steady += 2 * WITHDRAWAL
+        locks.paxos.steady += 2 * WITHDRAWAL_SECONDS
         locks.release("a", b"again", True)
     assert list(locks._withdrawn) == [b"again"]
 

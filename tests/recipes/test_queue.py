@@ -24,7 +24,7 @@ from marks import proofs
 from nodes import book
 from paxos.machine.tables.stored import tables_in
 from paxos.recipes import Counts, DeadLetter, Dict, Lock, Queue
-from paxos.recipes.jobs import AT_ONCE, TICKET_LIFETIME
+from paxos.recipes.jobs import MOST_WAKES, TICKET_SECONDS
 from paxos.testing import SimCluster, simulate
 from process_cluster import wait_until
 
@@ -121,7 +121,7 @@ def test_the_state_machine_follows_a_model(steps: list[tuple[str, str, int, int,
         elif kind == "void":
             machine.void_ticket(queue, name, unsure := seconds == 3)
             waiting.pop(name, None)
-            model.void |= {name: model.now + TICKET_LIFETIME} if unsure else {}
+            model.void |= {name: model.now + TICKET_SECONDS} if unsure else {}
             if held is not None:
                 model.offer(held, 0).attempts -= 1
                 model.jobs = {held: model.jobs[held]} | model.jobs
@@ -156,7 +156,7 @@ def test_the_state_machine_follows_a_model(steps: list[tuple[str, str, int, int,
                 assert (machine.wake_at() or math.inf) <= model.now + 0.21, "the next worker is called soon"
     for id_, job in model.jobs.items():
         assert machine.delete_job(job.queue, id_)
-    pass_time(machine, model.now + TICKET_LIFETIME)
+    pass_time(machine, model.now + TICKET_SECONDS)
     assert not any(tables_in(machine).values())
 
 
@@ -174,7 +174,7 @@ def test_a_bool_as_an_id_fails_no_command() -> None:
 
 def test_many_timers_are_handled_in_pieces() -> None:
     machine = Queue()
-    for number in range(10 * AT_ONCE):
+    for number in range(10 * MOST_WAKES):
         machine.put("q", number, 1)
     assert pass_time(machine, 1) == 10
 

@@ -21,7 +21,7 @@ from marks import nightly
 from paxos.sql.file import READS
 from process_cluster import DEADLINE, wait_until
 from sql_nodes import SqlNodes
-from sql_site import LONG, Site, in_child
+from sql_site import LONG_TURN_SECONDS, Site, in_child
 
 START = """begin immediate; create table if not exists t (k primary key, n int); pragma user_version = 0;
     delete from t; insert into t values ('x', 1), ('y', 2); commit"""
@@ -82,7 +82,8 @@ def by_django(db: Any, sql: str, values: tuple[str, ...]) -> Any:
 
 def caller(way: str, address: str, stack: ExitStack) -> Caller:
     library, _, variant = way.partition(" ")
-    options = {"timeout": 0, "lock_timeout": LONG}  # one thread plays all transactions, so a wait would be in vain
+    # One thread plays all transactions, so a wait would be in vain.
+    options = {"timeout": 0, "lock_timeout": LONG_TURN_SECONDS}
     if library == "connect":
         return of_sqlite3(stack.enter_context(closing(paxos.sql.connect(address, "shop", reads=variant, **options))))
     if library == "uri":
@@ -147,7 +148,10 @@ def play(name: str, callers: list[Caller], admins: list[sqlite3.Connection]) -> 
 def play_all(way: str, addresses: list[str], folder: Path) -> None:
     with ExitStack() as stack, paxos.sql.request():
         callers = [caller(way, address, stack) for address in addresses]
-        admins = [paxos.sql.connect(address, "shop", timeout=DEADLINE, lock_timeout=LONG) for address in addresses]
+        admins = [
+            paxos.sql.connect(address, "shop", timeout=DEADLINE, lock_timeout=LONG_TURN_SECONDS)
+            for address in addresses
+        ]
         files = [sqlite3.connect(folder / "file.db", timeout=0) for _ in addresses]
         for db in admins + files:
             stack.enter_context(closing(db)).executescript("pragma synchronous=off; pragma journal_mode=wal")

@@ -212,7 +212,7 @@ def test_an_export_has_one_state_and_overwrites_nothing(site: Site, sql: Sql, tm
         if sys._getframe(1).f_code.co_name == "step":
             db.execute(next(writes, ""))
 
-    site.patch.setattr(sql_files, "_STEP", 1)
+    site.patch.setattr(sql_files, "_STEP_PAGES", 1)
     site.patch.setattr(sql_files, "sync_data", write_meanwhile)
     assert sql("export", "shop", tmp_path / "copy")[0] == 0
     assert content(site.closing(sqlite3.connect(tmp_path / "copy"))) == before != content(db)

@@ -47,7 +47,7 @@ def run(site: Site, guests: list[str], send: Callable[[Any], bytes] = lambda com
 
     dbs, futures, real = [site.connect(check_same_thread=False) for _ in range(2 + len(guests))], [], SqlSession.commit
     dbs[0].executescript("create table t (v unique); insert into t values (0); create table u (v)")
-    for name in ("_GATHER", "LONG"):
+    for name in ("_GATHER_SECONDS", "LONG_SECONDS"):
         site.patch.setattr(write_lock, name, DEADLINE)
     site.patch.setattr(SqlSession, "has_guests", start_guests)
     site.patch.setattr(SqlSession, "commit", commit)
@@ -137,7 +137,7 @@ def test_an_interrupt_at_the_end_of_a_wait_stops_the_write(site: Site) -> None:
         holder.rollback()
         raise Interrupt
 
-    site.patch.setattr(file, "_TRUSTED", DEADLINE)
+    site.patch.setattr(file, "_TRUST_SECONDS", DEADLINE)
     holder, db = site.connect(), site.connect()
     db.executescript("create table t (v); insert into t values (0)")
     holder.execute("begin immediate")
@@ -164,7 +164,7 @@ def test_an_invitation_ends_with_its_statement(site: Site) -> None:
         futures.append(threads.submit(write_twice))
         return bool(wait_until(sender._shared.write_locks.next_guest, "the guest waits"))
 
-    site.patch.setattr(file, "_TRUSTED", 0)
+    site.patch.setattr(file, "_TRUST_SECONDS", 0)
     host, guest, futures, real = (
         site.connect(),
         site.connect(check_same_thread=False),
@@ -173,7 +173,7 @@ def test_an_invitation_ends_with_its_statement(site: Site) -> None:
     )
     guest.execute("create table t (v)")
     host.execute("create table u (v)")
-    for name in ("_GATHER", "LONG"):
+    for name in ("_GATHER_SECONDS", "LONG_SECONDS"):
         site.patch.setattr(write_lock, name, DEADLINE)
     site.patch.setattr(file.DatabaseFile, "start_reading", interrupt)
     site.patch.setattr(SqlSession, "has_guests", start_guest)

@@ -35,7 +35,7 @@ from paxos.sql.open_stores import Seat
 from paxos.sql.page_store import PageReader, PageStore
 from paxos.sql.session import SqlSession
 from process_cluster import wait_until
-from sql_site import LONG, Site, in_child
+from sql_site import LONG_TURN_SECONDS, Site, in_child
 from stored_pages import damage_page, read_slot, slots_of, write_slot
 
 
@@ -234,7 +234,7 @@ def test_an_error_of_the_library_gets_advice_for_sql(error: Exception, advice: s
 
 @pytest.mark.proof
 def test_a_cluster_that_has_not_formed_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(session, "_NODE_TIMEOUT", 0)
+    monkeypatch.setattr(session, "_NODE_WAIT_SECONDS", 0)
     address = f"unix:{tmp_path}/s"
     with paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(3), kinds={"sql": Database}, serve=address):
         try:
@@ -269,7 +269,7 @@ def test_wrong_arguments_are_named(site: Site) -> None:
 
 
 def test_only_a_linearizable_read_sends_a_message(site: Site) -> None:
-    site.patch.setattr(file, "_TRUSTED", 1e6)
+    site.patch.setattr(file, "_TRUST_SECONDS", 1e6)
     writer, stale = table(site, 1), site.connect(reads="stale")
     assert values(stale) == [1]
     writer.execute(INSERT)
@@ -323,7 +323,7 @@ def test_a_stale_writer_at_a_slow_node_cannot_commit_equal_bytes(site: Site, tmp
     site.patch.setattr(SqlSession, "locate", lambda *_: session.Location(old, 1))
     site.patch.setattr(SqlSession, "take_write_lock", lambda *_: True)  # it has not heard that the write lock is over
     for trusted in 0, 1e6:
-        site.patch.setattr(file, "_TRUSTED", trusted)
+        site.patch.setattr(file, "_TRUST_SECONDS", trusted)
         with pytest.raises(NotCommitted, match="has changed"):
             site.connect(reads="stale").execute("update t set v = 1")
     db = site.connect(reads="stale")
@@ -332,7 +332,7 @@ def test_a_stale_writer_at_a_slow_node_cannot_commit_equal_bytes(site: Site, tmp
 
 
 def test_a_stale_reader_notices_a_closed_node(site: Site) -> None:
-    site.patch.setattr(file, "_TRUSTED", 1e6)
+    site.patch.setattr(file, "_TRUST_SECONDS", 1e6)
     db = table(site, 1, reads="stale")
     site.node.close()
     with pytest.MonkeyPatch.context() as patch:
@@ -346,7 +346,7 @@ def test_a_stale_reader_notices_a_closed_node(site: Site) -> None:
 
 @pytest.mark.proof
 def test_a_stale_reader_lets_go_of_a_dropped_database(site: Site) -> None:
-    site.patch.setattr(file, "_TRUSTED", 1e6)
+    site.patch.setattr(file, "_TRUST_SECONDS", 1e6)
     db, path = table(site, 1, reads="stale"), store(site)
     site.node.drop_group("shop")
     wait_until(lambda: not os.path.exists(path), "the end of the store")
@@ -356,7 +356,7 @@ def test_a_stale_reader_lets_go_of_a_dropped_database(site: Site) -> None:
 
 
 def test_a_stale_reader_asks_its_node_from_time_to_time(site: Site) -> None:
-    site.patch.setattr(file, "_TRUSTED", 0.01)
+    site.patch.setattr(file, "_TRUST_SECONDS", 0.01)
     db = table(site, 1, reads="stale")
     site.patch.setattr(SqlSession, "pause", lambda *_: False)
     site.patch.setattr(SqlSession, "locate", no_answer)
@@ -490,7 +490,7 @@ def test_a_writer_waits_for_its_timeout(site: Site) -> None:
 
 def test_a_waiting_writer_makes_no_reads(site: Site) -> None:
     holder, waiter, locate, reads = table(site), site.connect(1, timeout=0.02), SqlSession.locate, []
-    for module, name in ((file, "_TRUSTED"), (write_lock, "_GONE"), (write_lock, "_COMING")):
+    for module, name in ((file, "_TRUST_SECONDS"), (write_lock, "_GONE_SECONDS"), (write_lock, "_COMING_SECONDS")):
         site.patch.setattr(module, name, DEADLINE)
     holder.execute("begin immediate")
     site.patch.setattr(SqlSession, "locate", lambda *arguments: reads.append(0) or locate(*arguments))  # type: ignore[func-returns-value]
@@ -501,8 +501,8 @@ def test_a_waiting_writer_makes_no_reads(site: Site) -> None:
 
 
 def test_a_silent_holder_does_not_lengthen_the_timeout(site: Site) -> None:
-    site.node.group("shop").execute(Database.take(7, LONG))
-    site.patch.setattr(write_lock, "_SILENT", 0.01)
+    site.node.group("shop").execute(Database.take(7, LONG_TURN_SECONDS))
+    site.patch.setattr(write_lock, "_SILENT_SECONDS", 0.01)
     for timeout in (0, 0.05):
         with pytest.raises(sqlite3.OperationalError, match="database is locked"):
             site.connect(timeout=timeout).execute("begin immediate")

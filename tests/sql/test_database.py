@@ -24,10 +24,10 @@ import paxos
 from bare_database import Bare, page
 from paxos.sql import Database, page_store
 from paxos.sql.protocol import (
-    LEASES,
+    LEASE_SECONDS,
     MOST_PAGES,
     MOST_WAITERS,
-    PAGE,
+    PAGE_BYTES,
     ZEROS,
     WriteOutcome,
     following,
@@ -200,7 +200,7 @@ def framed(numbers: list[int], frame: bytes) -> bytes:
 
 
 def zeros(count: int, **options: Any) -> bytes:
-    return zstandard.ZstdCompressor(**options).compress(bytes(count * PAGE))
+    return zstandard.ZstdCompressor(**options).compress(bytes(count * PAGE_BYTES))
 
 
 def test_a_write_that_does_not_fit_is_refused_and_changes_nothing(bare: Bare) -> None:
@@ -245,7 +245,7 @@ def test_an_instance_does_a_bounded_amount_of_work(bare: Bare) -> None:
 
 
 def test_the_queue_is_bounded_and_takes_only_sound_numbers(bare: Bare) -> None:
-    times = LEASES, (LEASES[0] * 0.99, LEASES[1] * 1.01, 0.0, math.nan, math.inf, 10**400)
+    times = LEASE_SECONDS, (LEASE_SECONDS[0] * 0.99, LEASE_SECONDS[1] * 1.01, 0.0, math.nan, math.inf, 10**400)
     texts = [(["ü" * most], ["ü" * most + "a", "\n", "\ud800"]) for most in (45, 25)]
     sides: list[Any] = [((1, 2**63 - 1), (0, -1, 2**63, 2**80)), times, times, *texts]
     for at, (good, bad) in enumerate(sides):
@@ -356,7 +356,7 @@ def test_a_damaged_page_never_becomes_a_result_or_a_checkpoint(bare: Bare, damag
         bare.write({1: page(seed)}, 2)
     slot = slots_of(bare.path, 1)[-1]
     if damage == "cut off":
-        os.truncate(bare.path, slot * PAGE + 512)
+        os.truncate(bare.path, slot * PAGE_BYTES + 512)
     else:
         write_slot(bare.path, slot, {"stale": page(7), "misplaced": page(0), "torn": bytes(512)}[damage])
     uses: list[Callable[[], object]] = [
@@ -428,7 +428,7 @@ def test_writers_without_a_turn_lose_no_update_under_faults(seed: int) -> None:
     acknowledged: list[int] = []
 
     def counter(count: int) -> bytes:
-        return count.to_bytes(PAGE, "little")
+        return count.to_bytes(PAGE_BYTES, "little")
 
     async def increase(client: paxos.Client) -> None:
         group = client.group("shop")

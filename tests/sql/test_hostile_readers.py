@@ -17,7 +17,7 @@ from bare_database import Bare, page
 from paxos.kernel import share_byte
 from paxos.sql import Unavailable, _tree
 from paxos.sql.page_store import PageReader
-from paxos.sql.protocol import PAGE, pack
+from paxos.sql.protocol import PAGE_BYTES, pack
 from sql_site import Site
 
 RESERVE = 8192  # slots
@@ -53,7 +53,7 @@ def test_pins_hold_a_bounded_room_and_the_oldest_lose_it(bare: Bare) -> None:
             reader = stack.enter_context(contextlib.closing(PageReader(bare.path)))
             readers.append((reader, reader.look()[3], page(seed) * SIZE))
             pin_newest(hostile)
-        assert bare.path.stat().st_size < (RESERVE + 10 * SIZE) * PAGE
+        assert bare.path.stat().st_size < (RESERVE + 10 * SIZE) * PAGE_BYTES
         assert all(reader.read(root, 0, SIZE) == pages for reader, root, pages in readers[-36:])
         with pytest.raises(paxos.DamagedState):
             readers[1][0].read(readers[1][1], 0, SIZE)

@@ -34,7 +34,7 @@ def idle(bare: Bare) -> None:
 
 @pytest.fixture
 def three(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Bare]]:
-    monkeypatch.setattr(open_stores, "_MOST", 2)
+    monkeypatch.setattr(open_stores, "_MOST_STORES", 2)
     monkeypatch.setattr(open_stores, "_open", {})
     yield (made := [Bare(tmp_path / name) for name in "abc"])
     for each in made:

@@ -22,7 +22,7 @@ from marks import proofs
 from ports import free_port
 from process_cluster import TOP, wait_until
 from sql_nodes import SqlNodes, environment
-from sql_site import LONG, Site, in_child
+from sql_site import LONG_TURN_SECONDS, Site, in_child
 
 
 def python(*arguments: str, cwd: Path, **variables: str) -> subprocess.CompletedProcess[str]:
@@ -52,7 +52,9 @@ def test_settings_need_no_node_and_load_no_orm(tmp_path: Path) -> None:
 def engine_of(site: Site, **options: Any) -> Any:
     import sqlalchemy  # here, so that only the process that runs these tests pays for it
 
-    engine = sqlalchemy.create_engine(paxos.sql.sqlalchemy_url(site.address, "shop", lock_timeout=LONG, **options))
+    engine = sqlalchemy.create_engine(
+        paxos.sql.sqlalchemy_url(site.address, "shop", lock_timeout=LONG_TURN_SECONDS, **options)
+    )
     site.stack.callback(engine.dispose)
     return engine
 

@@ -23,7 +23,7 @@ from paxos.group.system.folders import is_full_disk
 from paxos.sql import page_store, protocol
 from paxos.sql._tree import hash64
 from paxos.sql.page_store import PageReader, PageStore
-from paxos.sql.protocol import PAGE, ZEROS, WriteOutcome, following, pack, unpack
+from paxos.sql.protocol import PAGE_BYTES, ZEROS, WriteOutcome, following, pack, unpack
 from paxos.sql.session import _located
 from paxos.sql.store_file import StoreFile
 from stored_pages import damage_page, read_slot, seen_in, slots_of, write_slot
@@ -75,9 +75,9 @@ def test_the_limits_are_those_of_the_reference(bare: Bare) -> None:
         bare.run("take", owner, seconds)
     assert (bare.write_lock.holder, bare.write_lock.queue, protocol.MOST_WAITERS) == ((1 << 63) - 1, (3,), 256)
     changes = [(number, ZEROS, ZEROS) for number in range(241)]
-    assert (len(unpack(pack(changes[:240]))[1]) // PAGE, unpack(pack(changes))) == (240, None)
-    longest = pack(changes[:1]).ljust(12 + 4 * PAGE)
-    assert (len(unpack(longest)[1]) // PAGE, unpack(longest + b" ")) == (1, None)
+    assert (len(unpack(pack(changes[:240]))[1]) // PAGE_BYTES, unpack(pack(changes))) == (240, None)
+    longest = pack(changes[:1]).ljust(12 + 4 * PAGE_BYTES)
+    assert (len(unpack(longest)[1]) // PAGE_BYTES, unpack(longest + b" ")) == (1, None)
     for length, text in ((65_536, "ends early"), (65_537, "has a head of")):
         with pytest.raises(ValueError, match=text):
             bare.restore(struct.pack("<I", length))
@@ -162,7 +162,7 @@ def test_a_loss_of_power_at_any_step_leaves_a_whole_state(bare: Bare, store: Pag
         dice.choice([store.sync_soon, lambda: store.tend(Mock()), store.step, store.step])()
         (copy := after / store.path.name).write_bytes(file.synced[: dice.choice([None, file.size()])])
         for offset, data in dice.sample(file.writes, len(file.writes) // 2):
-            write_slot(copy, offset // PAGE, data[: dice.choice([512, PAGE, PAGE])])
+            write_slot(copy, offset // PAGE_BYTES, data[: dice.choice([512, PAGE_BYTES, PAGE_BYTES])])
         with contextlib.closing(PageStore(copy, Watched)) as again:
             reached.add(instance := again.marks()[-1][0])
             assert seen_in(copy).pages == states[instance]
@@ -174,14 +174,14 @@ def test_a_small_commit_writes_three_slots_and_soon_uses_them_again(bare: Bare, 
     for seed in range(200):
         bare.write({0: page(seed)}, 2)
     assert (len(store._file.writes), store.step()) == (600, False)
-    assert store.size() < 50 * PAGE
-    for _ in range(page_store._DUE - 400):
+    assert store.size() < 50 * PAGE_BYTES
+    for _ in range(page_store._SYNC_PAGES - 400):
         bare.commit()
     assert store.step()
 
 
 def test_marks_of_any_size_outlast_syncs_and_restarts(bare: Bare) -> None:
-    marks = [(at, os.urandom(size)) for at, size in enumerate([PAGE - 16, 1, 300 * PAGE, 0, 5000, 7], 2)]
+    marks = [(at, os.urandom(size)) for at, size in enumerate([PAGE_BYTES - 16, 1, 300 * PAGE_BYTES, 0, 5000, 7], 2)]
     for instance, mark in marks:
         bare.machine.commit_instance(instance, mark, oldest := 2 if instance < 6 else 5)
         bare.machine._store.sync() if instance < 5 else bare.reopen()
@@ -247,7 +247,7 @@ def test_a_failed_sync_is_logged_at_once(bare: Bare, store: PageStore, caplog: p
 
 def test_a_store_syncs_although_no_thread_can_start(bare: Bare, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("threading.Thread.start", Mock(side_effect=RuntimeError("can't start new thread")))
-    monkeypatch.setattr(page_store, "_DUE", 1)
+    monkeypatch.setattr(page_store, "_SYNC_PAGES", 1)
     (before,) = bare.machine._store.durable
     bare.write({0: page(5)}, 2)
     assert min(bare.machine._store.durable) > before
@@ -271,7 +271,7 @@ def test_each_long_reader_costs_one_copy_and_outlasts_a_restart(bare: Bare) -> N
                 reader = stack.enter_context(contextlib.closing(PageReader(bare.path)))
                 readers.append((reader, reader.look()[3], page(seed) * 20))
             if seed == 70:
-                assert bare.path.stat().st_size < (4 * 21 + 60) * PAGE
+                assert bare.path.stat().st_size < (4 * 21 + 60) * PAGE_BYTES
                 bare.reopen()
         assert all(reader.read(root, 0, 20) == pages for reader, root, pages in readers)
 
@@ -313,7 +313,7 @@ def test_the_file_shrinks_with_the_database(bare: Bare, store: PageStore, busy: 
                 bare.commit()
         if busy:
             bare.commit()
-    assert bare.machine.local_status()[0]["store_bytes"] == bare.path.stat().st_size <= 1.3 * 299 * PAGE
+    assert bare.machine.local_status()[0]["store_bytes"] == bare.path.stat().st_size <= 1.3 * 299 * PAGE_BYTES
     bare.reopen()
     assert bare.pages() == pages
 
@@ -322,23 +322,23 @@ def test_only_a_few_idle_stores_shrink_at_a_time(bare: Bare, store: PageStore, m
     for seed in range(20):
         bare.write({0: page(seed)}, 2)
     for most in (0, 16):
-        monkeypatch.setattr(page_store, "_AT_A_TIME", most)
+        monkeypatch.setattr(page_store, "_STORES_AT_ONCE", most)
         for _ in range(2):
             bare.machine.local_status()
         assert store.step() == bool(most)
     store.sync()
-    assert store.size() <= 16 * PAGE
+    assert store.size() <= 16 * PAGE_BYTES
 
 
 def test_only_a_large_store_is_synced_early(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(page_store, "_DUE_IF_LARGE", 5)
+    monkeypatch.setattr(page_store, "_SYNC_PAGES_IF_LARGE", 5)
     bare = Bare(tmp_path)
     upload(bare, range(10), 10)
     store = bare.machine._store
     monkeypatch.setattr(store, "sync_soon", sync := Mock())
     bare.machine.local_status()
     sync.assert_not_called()
-    monkeypatch.setattr(page_store, "_LARGE", 10)
+    monkeypatch.setattr(page_store, "_LARGE_STORE_PAGES", 10)
     bare.machine.local_status()
     sync.assert_called_once()
     bare.machine.close_files()

@@ -23,7 +23,7 @@ from commands import DEADLINE, one_line
 from paxos.cli import main
 from paxos.sql.startup.sitecustomize import FOLDER, VARIABLE
 from sql_nodes import environment
-from sql_site import LONG, Site
+from sql_site import LONG_TURN_SECONDS, Site
 
 Redirect = Callable[..., Path]
 
@@ -33,7 +33,7 @@ def redirect(site: Site, tmp_path: Path) -> Iterator[Redirect]:
     """Redirects a file in this process, until the end of the test."""
 
     def run(name: str = "app.db", group: str = "shop", **options: Any) -> Path:
-        paxos.sql.redirect(name, site.address, group, lock_timeout=LONG, **options)
+        paxos.sql.redirect(name, site.address, group, lock_timeout=LONG_TURN_SECONDS, **options)
         return tmp_path / name
 
     with pytest.MonkeyPatch.context() as patch:

@@ -33,7 +33,7 @@ def down(attempts: int, why: str = "Connection refused") -> list[BaseException |
 @pytest.mark.parametrize(("timeout", "limit"), [(0, 20), (25, 25)])
 @pytest.mark.parametrize("calls", [("stale machine", "machine"), ("locate",), ("take",)], ids=str)
 def test_each_step_waits_for_one_limit(stage: Stage, calls: tuple[str, ...], timeout: int, limit: int) -> None:
-    stage.stack.enter_context(pytest.MonkeyPatch.context()).setattr("paxos.sql.session._PAUSE", 1)
+    stage.stack.enter_context(pytest.MonkeyPatch.context()).setattr("paxos.sql.session._PAUSE_SECONDS", 1)
     stage.faults = {call: down(30) for call in calls}
     with pytest.raises(sqlite3.OperationalError, match="the node is down"):
         stage.connect(timeout=timeout).execute(CREATE)
@@ -66,7 +66,7 @@ def test_a_missing_right_gets_one_attempt(stage: Stage) -> None:
 
 def test_the_error_of_a_real_client_says_that_the_node_is_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(paxos, "connect_sync", partial(paxos.connect_sync, timeout=0.05))
-    monkeypatch.setattr("paxos.sql.session._NODE_TIMEOUT", 0.1)
+    monkeypatch.setattr("paxos.sql.session._NODE_WAIT_SECONDS", 0.1)
     with pytest.raises(Unavailable, match=r"the node is down .*/no/body"):
         paxos.sql.connect(f"unix:{tmp_path}/no/body", "shop")
 
@@ -84,7 +84,7 @@ def test_an_interruption_ends_only_the_present_wait(stage: Stage, error: type[Ba
 
 @pytest.mark.parametrize("idle", [True, False])
 def test_only_a_long_transaction_keeps_the_write_lock_of_a_stopped_node(site: Site, idle: bool) -> None:
-    site.patch.setattr(last_checkpoints, "FINISH", 0)
+    site.patch.setattr(last_checkpoints, "FINISH_SECONDS", 0)
     (db := site.connect()).executescript(f"begin; {CREATE}; {'commit' * idle}")
     site.node.close()
     site.start()
@@ -101,9 +101,9 @@ def test_a_stopping_node_lets_a_transaction_end_and_no_other_begin(site: Site) -
             return "is stopping" in str(error)
 
     for limit in (
-        "node.checkpoints.last_checkpoints.FINISH",
-        "node.checkpoints.last_checkpoints.SETTLE",
-        "api.sync.SETTLE",
+        "node.checkpoints.last_checkpoints.FINISH_SECONDS",
+        "node.checkpoints.last_checkpoints.SETTLE_SECONDS",
+        "api.sync.SETTLE_SECONDS",
     ):
         site.patch.setattr(f"paxos.{limit}", DEADLINE)
     db, reader = site.connect(), site.session()
@@ -138,7 +138,7 @@ def test_the_commits_after_a_restored_checkpoint_are_applied_in_pieces(site: Sit
     store = Path(site.session().locate(False).path)
     site.node.close()
     shutil.rmtree(store.parent)
-    site.patch.setattr(own_thread, "AFTER_RESTORE", 4)
+    site.patch.setattr(own_thread, "EVENTS_AFTER_RESTORE", 4)
     site.patch.setattr(
         own_thread, "DEFERRED_BYTES", 25 * own_thread.EVENT_BYTES
     )  # so the engine pauses, and must go on

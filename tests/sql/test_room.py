@@ -13,8 +13,8 @@ from bare_database import Bare, Stage, page
 from nodes import DEADLINE
 from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.tasks.messages import RoomLeft
-from paxos.node.status.room_to_grow import RESERVE, Room
-from paxos.sql.protocol import PAGE, ZEROS, WriteOutcome, following, pack
+from paxos.node.status.room_to_grow import RESERVE_BYTES, Room
+from paxos.sql.protocol import PAGE_BYTES, ZEROS, WriteOutcome, following, pack
 from process_cluster import wait_until
 from sql_site import Site
 
@@ -42,7 +42,7 @@ def test_a_full_database_refuses_to_grow_but_can_shrink(site: Site, limit: str) 
         assert each.execute("select count(*) from t").fetchall() == [(0,)]
     assert group.status().log_bytes < before + MIB // 8
     refused(foreign, 50_000, times=30)
-    assert 0.9 * MIB < site.write_lock().size * PAGE <= 1.25 * MIB
+    assert 0.9 * MIB < site.write_lock().size * PAGE_BYTES <= 1.25 * MIB
     group.admin.set_quota(1, timeout=DEADLINE)
     db.executescript("delete from t where rowid > 10; insert into t values (zeroblob(50000)); vacuum; drop table t")
     assert foreign.execute("pragma integrity_check").fetchall() == [("ok",)]
@@ -85,7 +85,7 @@ def test_a_small_commit_does_not_ask_for_room(stage: Stage) -> None:
 
 
 def test_the_nodes_enforce_the_quota(bare: Bare) -> None:
-    bare.machine.paxos.quota = 3 * PAGE
+    bare.machine.paxos.quota = 3 * PAGE_BYTES
     assert bare.write({2: page(2), 3: page(3)}, 4) is WriteOutcome.OVER_QUOTA
     assert bare.write({2: page(2)}, 3) is WriteOutcome.DONE
     onto = bare.run("take", 1, 2.0).base
@@ -93,19 +93,19 @@ def test_the_nodes_enforce_the_quota(bare: Bare) -> None:
         packed = pack([(number, ZEROS, page(number))])
         assert bare.run("write", 1, onto, packed, None, True)[0] == outcome
         onto = following(onto, packed, None)
-    assert bare.machine.stored_bytes() == 3 * PAGE
+    assert bare.machine.stored_bytes() == 3 * PAGE_BYTES
 
 
 def test_a_checkpoint_has_the_quota(site: Site) -> None:
     admin = site.node.group("shop").admin
     with pytest.raises(paxos.ConfigError, match="not -1"):
         admin.set_quota(-1)
-    admin.set_quota(4 * PAGE, timeout=DEADLINE)
+    admin.set_quota(4 * PAGE_BYTES, timeout=DEADLINE)
     admin.checkpoint()
     site.node.close()
     site.start()
     (db := site.connect()).execute("create table t (x)")
-    refused(db, 4 * PAGE)
+    refused(db, 4 * PAGE_BYTES)
 
 
 def test_the_room_of_a_majority_counts() -> None:
@@ -117,7 +117,7 @@ def test_the_room_of_a_majority_counts() -> None:
         checkpoints=Fake(stored_bytes=lambda: size, retention=Fake(server=Fake(stored=20 * MIB))),
         members=Fake(now=Fake(voters=(1, 2, 3))),
     )
-    room = Room({0: group}, CheckpointPolicy(1 << 30), lambda: RESERVE + 570 * MIB)
+    room = Room({0: group}, CheckpointPolicy(1 << 30), lambda: RESERVE_BYTES + 570 * MIB)
     assert room.of(group) == (90 * MIB, 317 * MIB)
     assert (room.has_states, *room.limit()) == (True, 10 * MIB, 100 * MIB)
     room._note(2, RoomLeft(0, 0))

@@ -32,7 +32,7 @@ class Calls:
 
         real, self.made = SqlSession.locate, []
         patch.setattr(SqlSession, "locate", locate)
-        patch.setattr(file, "_TRUSTED", 1e6)
+        patch.setattr(file, "_TRUST_SECONDS", 1e6)
 
     def of(self, db: sqlite3.Connection, sql: str = "select * from t", *parameters: object) -> list[str]:
         self.made = []

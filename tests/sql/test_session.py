@@ -18,17 +18,17 @@ from nodes import DEADLINE, PATIENT, book
 from paxos.metrics import Collector
 from paxos.node.cluster.groups import Groups
 from paxos.sql import Database, MayBeCommitted, NotCommitted, session, write_lock
-from paxos.sql.protocol import MOST_PAGES, PAGE, ZEROS
+from paxos.sql.protocol import MOST_PAGES, PAGE_BYTES, ZEROS
 from paxos.sql.session import SqlSession
 from process_cluster import wait_until
 from scraping import figure
-from sql_site import LONG, Site, in_child
+from sql_site import LONG_TURN_SECONDS, Site, in_child
 from stored_pages import damage_page, seen_in
 
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(write_lock, "_ATTEMPT", DEADLINE)
+    monkeypatch.setattr(write_lock, "_RELEASE_SECONDS", DEADLINE)
 
 
 def view(each: SqlSession) -> tuple[bytes, list[bytes]]:
@@ -52,7 +52,7 @@ def increase(each: SqlSession) -> int:
     old = pages[0] if pages else ZEROS
     count = int.from_bytes(old, "little") + 1
     try:
-        each.commit(base, 1, [(0, old, count.to_bytes(PAGE, "little"))])
+        each.commit(base, 1, [(0, old, count.to_bytes(PAGE_BYTES, "little"))])
     finally:
         each.release_write_lock()
     return count
@@ -102,7 +102,7 @@ def test_the_connections_of_a_process_get_their_turns_in_order(site: Site) -> No
         return increase(each)
 
     with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor(3) as pool:
-        patch.setattr(write_lock, "_COMING", DEADLINE)
+        patch.setattr(write_lock, "_COMING_SECONDS", DEADLINE)
         results = []
         for each in others:
             results.append(pool.submit(wait_and_write, each))
@@ -134,7 +134,7 @@ def test_the_lock_stays_with_a_busy_interpreter_and_ends_with_it_although_its_ch
         try:
             assert holder.stdout is not None
             assert holder.stdout.readline()
-            site.node.group("shop").execute(Database.take(7, LONG))
+            site.node.group("shop").execute(Database.take(7, LONG_TURN_SECONDS))
             wait_until(lambda: site.write_lock().busy, "a renewal")
             assert f"process {holder.pid} on" in site.session().holder()
         finally:
@@ -145,7 +145,7 @@ def test_the_lock_stays_with_a_busy_interpreter_and_ends_with_it_although_its_ch
 @pytest.mark.proof
 def test_a_transaction_may_be_larger_than_a_value_and_have_holes(site: Site) -> None:
     each = site.session()
-    pages = [os.urandom(PAGE) if number % 7 else ZEROS for number in range(2 * MOST_PAGES)] + [ZEROS]
+    pages = [os.urandom(PAGE_BYTES) if number % 7 else ZEROS for number in range(2 * MOST_PAGES)] + [ZEROS]
     base, _ = begin(each)
     base = each.commit(base, len(pages), [(n, ZEROS, page) for n, page in enumerate(pages) if page != ZEROS])
     assert view(each) == (base, pages)
@@ -169,7 +169,7 @@ def test_a_failed_commit_says_what_is_known(site: Site, monkeypatch: pytest.Monk
     with pytest.raises(NotCommitted, match="has changed since"):
         each.commit(old, 1, [(0, ZEROS, page)])
     with pytest.raises(NotCommitted, match="do not fit"):
-        each.commit(base, 1, [(0, b"x" * PAGE, ZEROS)])
+        each.commit(base, 1, [(0, b"x" * PAGE_BYTES, ZEROS)])
     with pytest.raises(NotCommitted, match="another process has the write lock"):
         site.session(1).commit(base, 1, [(0, page, ZEROS)])
 
@@ -197,7 +197,7 @@ def test_a_small_commit_gives_up_before_gunicorn_kills_its_worker(site: Site, mo
     monkeypatch.setattr(each._shared.group, "execute", execute := Mock(side_effect=paxos.DiskFull))
     for count in (1, MOST_PAGES):
         with pytest.raises(NotCommitted):
-            each.commit(base, count, [(n, ZEROS, b"x" * PAGE) for n in range(count)], count)
+            each.commit(base, count, [(n, ZEROS, b"x" * PAGE_BYTES) for n in range(count)], count)
     small, large = (call.kwargs["timeout"] for call in execute.call_args_list)
     assert small < 30 <= large
 
@@ -219,7 +219,7 @@ def test_a_commit_outlasts_a_restart_of_the_node(site: Site) -> None:
     base, _ = begin(each)
     site.node.close()
     with ThreadPoolExecutor(1) as pool:
-        committed = pool.submit(each.commit, base, 1, [(0, ZEROS, (1).to_bytes(PAGE, "little"))])
+        committed = pool.submit(each.commit, base, 1, [(0, ZEROS, (1).to_bytes(PAGE_BYTES, "little"))])
         site.start()
         committed.result(DEADLINE)
     each.release_write_lock()
@@ -233,7 +233,7 @@ def test_a_forked_child_neither_uses_nor_ends_the_turn_of_its_parent(site: Site)
 
     def child() -> None:
         with pytest.raises(NotCommitted, match="before a fork"):
-            each.commit(base, 1, [(0, ZEROS, b"c" * PAGE)])
+            each.commit(base, 1, [(0, ZEROS, b"c" * PAGE_BYTES)])
         each.release_write_lock()
         assert not each.take_write_lock(base)
         session.disconnect()
@@ -241,7 +241,7 @@ def test_a_forked_child_neither_uses_nor_ends_the_turn_of_its_parent(site: Site)
     in_child(child)
     wait_until(lambda: not site.write_lock().queue, "the child leaves the queue")
     assert site.write_lock().holder == holder
-    each.commit(base, 1, [(0, ZEROS, b"p" * PAGE)])
+    each.commit(base, 1, [(0, ZEROS, b"p" * PAGE_BYTES)])
 
 
 def test_a_session_goes_on_after_disconnect(site: Site) -> None:
@@ -259,7 +259,7 @@ import paxos.sql
 from paxos.sql import write_lock
 
 def write():
-    write_lock._ATTEMPT = 60
+    write_lock._RELEASE_SECONDS = 60
     paxos.sql.connect(sys.argv[1], "shop", lock_timeout=500, timeout=60).execute("create table t (a)")
 
 {run}
@@ -302,7 +302,10 @@ def test_a_session_needs_a_node_that_holds_its_group(tmp_path: Path) -> None:
         with pytest.raises(paxos.NotAvailable, match=r"shop.*\[1\]"):
             SqlSession(f"unix:{tmp_path}/2.s", "shop")
         one.create_group("both", kind="sql", timeout=DEADLINE).wait_ready(DEADLINE)
-        assert [increase(SqlSession(f"unix:{tmp_path}/{id_}.s", "both", lock_timeout=LONG)) for id_ in (2, 1, 2)] == [
+        assert [
+            increase(SqlSession(f"unix:{tmp_path}/{id_}.s", "both", lock_timeout=LONG_TURN_SECONDS))
+            for id_ in (2, 1, 2)
+        ] == [
             1,
             2,
             3,
@@ -344,7 +347,7 @@ def test_a_process_keeps_its_turns_if_its_node_has_not_heard_of_the_group(site: 
     site.patch.setattr(Groups, "get", unknown)
     assert each.locate(True).position == 1
     assert Groups.get is get
-    site.node.group("shop").execute(Database.take(7, LONG))
+    site.node.group("shop").execute(Database.take(7, LONG_TURN_SECONDS))
     wait_until(lambda: site.write_lock().holder == 7, "the hand-over")
 
 

@@ -12,7 +12,7 @@ import pytest
 import paxos
 from bare_database import Stage
 from paxos.sql import database, file, session, write_lock
-from paxos.sql.protocol import PAGE, PART_TIME, ZEROS, pack
+from paxos.sql.protocol import PAGE_BYTES, PART_SECONDS, ZEROS, pack
 from paxos.sql.session import SqlSession
 
 OTHER = 7  # the owner of another process
@@ -56,7 +56,7 @@ def waiter(stage: Stage, **options: float) -> SqlSession:
 
 def commit(stage: Stage, each: SqlSession) -> None:
     size = stage.bare.write_lock.size
-    each.commit(stage.bare.write_lock.base, size + 1, [(size, ZEROS, b"x" * PAGE)])
+    each.commit(stage.bare.write_lock.base, size + 1, [(size, ZEROS, b"x" * PAGE_BYTES)])
 
 
 # -- the holder
@@ -119,7 +119,7 @@ def test_a_long_limit_lets_a_silent_holder_delay_others_only_for_the_time_of_one
     stage.run("take", OTHER, 5.0, 60.0, "a process")
     (each,) = sessions(stage, lock_timeout=86400)
     assert not take(stage, each)
-    assert stage.bare.machine._state.line[1].seconds == PART_TIME
+    assert stage.bare.machine._state.line[1].seconds == PART_SECONDS
     stage.bare.machine.paxos.steady += 3.5
     assert "its node is silent" in str(stage.bare.machine.local_status()[1])
 

@@ -14,7 +14,7 @@ from paxos.offline.backups.archive_reader import group_in_archive
 from paxos.offline.moments import Moment
 from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.testing import SimCluster
-from paxos.testing.cluster import EPOCH
+from paxos.testing.cluster import EPOCH_NS
 
 
 class Notes(paxos.Replicated):
@@ -56,7 +56,7 @@ class Archiving(SimCluster):
         return {alarm.cause for alarm in self.alarms}
 
     def time(self) -> datetime:
-        return datetime.fromtimestamp((EPOCH + self.cluster.now) / 1e9, UTC)
+        return datetime.fromtimestamp((EPOCH_NS + self.cluster.now) / 1e9, UTC)
 
     def names(self, folder: str) -> list[str]:
         return sorted(name for name in self.objects if f"/{folder}/" in name)

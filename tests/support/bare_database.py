@@ -16,14 +16,14 @@ import pytest
 
 import paxos
 from paxos.sql import Database, database, file, presence, session, write_lock
-from paxos.sql.protocol import PAGE, ZEROS, WriteLock, WriteOutcome, pack
+from paxos.sql.protocol import PAGE_BYTES, ZEROS, WriteLock, WriteOutcome, pack
 from stored_pages import seen_in
 
 START = float(1 << 30)  # later than the real clock, by which the compiled code ends the trust of a stale reader
 
 
 def page(seed: int) -> bytes:
-    return random.Random(seed).randbytes(16) * (PAGE // 16)
+    return random.Random(seed).randbytes(16) * (PAGE_BYTES // 16)
 
 
 class Bare:

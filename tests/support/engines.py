@@ -16,8 +16,8 @@ from ports import free_ports
 T = TypeVar("T")
 
 # Seconds until a test stops waiting. No result depends on it.
-PATIENCE = 30.0
-HOUR = 3600 * 10**9
+PATIENCE_SECONDS = 30.0
+HOUR_NS = 3600 * 10**9
 SMALL: dict[str, Any] = {"segment_size": 1 << 18, "max_value": 1 << 17, "batch_bytes": 1 << 17}
 
 
@@ -63,10 +63,12 @@ class Engines:
 
     def until(self, what: Callable[[], T], silent: Iterable[int] = ()) -> T:
         """Takes events until ``what`` returns a true value, and returns that value."""
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + PATIENCE_SECONDS
         while not (result := what()):
             if time.monotonic() > end:
-                raise AssertionError(f"not within {PATIENCE} s; {[e.group(0).status() for e in self.running.values()]}")
+                raise AssertionError(
+                    f"not within {PATIENCE_SECONDS} s; {[e.group(0).status() for e in self.running.values()]}"
+                )
             self.pump(silent=silent)
         return result
 
@@ -138,7 +140,7 @@ class Engines:
     def propose(self, node: int, *values: bytes, machine: int = 0, silent: Iterable[int] = (), group: int = 0) -> None:
         """Submits the values, and waits until this node has delivered them."""
         engine = self.running[node].group(group)
-        seq = engine.submit(machine, values, engine.now() + HOUR)
+        seq = engine.submit(machine, values, engine.now() + HOUR_NS)
         self.until(lambda: seq in self.settled(node, group), silent)
         assert self.settled(node, group)[seq] == list(values)
 

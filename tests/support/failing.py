@@ -13,7 +13,7 @@ from paxos.config import NodeOptions
 from paxos.testing import SimCluster
 
 POISON = 13
-BUDGET = 1 << 20
+BUDGET_BYTES = 1 << 20
 LARGE = b"0 " + b"x" * 30_000
 
 
@@ -75,7 +75,7 @@ class Failing(SimCluster):
         self._first = first
         self.alarms: list[paxos.Alarm] = []
         small = {
-            "log_budget": BUDGET,
+            "log_budget": BUDGET_BYTES,
             "tuning": paxos.Tuning(segment_bytes=1 << 17, batch_bytes=1 << 15),
             "max_value": 1 << 15,
         }
@@ -171,7 +171,7 @@ def copied(sim: Failing, node: int) -> int:
 
 async def fill(sim: Failing, name: str, budgets: float, node: int = 1) -> None:
     """Writes to a group. No log may reach twice its budget meanwhile."""
-    for _ in range(int(budgets * BUDGET / len(LARGE))):
+    for _ in range(int(budgets * BUDGET_BYTES / len(LARGE))):
         await sim.at(node, name).propose(LARGE, timeout=20)
         await asyncio.sleep(0.1)
-        assert longest(sim) < 2 * BUDGET
+        assert longest(sim) < 2 * BUDGET_BYTES

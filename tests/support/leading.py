@@ -22,9 +22,9 @@ from frames import (
 from proof._bare_core import Core
 from steps import MS, Effects, T, kinds, leader, node
 
-LEASE = 2000 * MS
-SHARE = LEASE // 64  # the share by which the lease is shorter for its holder
-HEART, ELECTION = 50 * MS, 600 * MS
+LEASE_NS = 2000 * MS
+LEASE_MARGIN_NS = LEASE_NS // 64  # the share by which the lease is shorter for its holder
+HEARTBEAT_NS, ELECTION_NS = 50 * MS, 600 * MS
 
 
 def sent_at(effects: Effects) -> int:
@@ -59,7 +59,7 @@ def choose(core: Core, now: int, values: int = 1) -> Effects:
     return found
 
 
-def leased(count: int = 3, lease: int = LEASE, **options: Any) -> Core:
+def leased(count: int = 3, lease: int = LEASE_NS, **options: Any) -> Core:
     """A leader that has had the length of leases chosen at time T in instance 1, but has no grant yet."""
     core = leader(count, **options)
     assert core.lease(T, lease) == (True, [])
@@ -70,7 +70,7 @@ def leased(count: int = 3, lease: int = LEASE, **options: Any) -> Core:
     return core
 
 
-VALUES: list[tuple[int, bytes]] = [(LEADER, takeover(2)), (LEADER, lasting(2, LEASE))]
+VALUES: list[tuple[int, bytes]] = [(LEADER, takeover(2)), (LEADER, lasting(2, LEASE_NS))]
 
 
 def told(values: list[tuple[int, bytes]] = VALUES, **options: Any) -> Core:
@@ -101,7 +101,7 @@ def bound(**options: Any) -> Core:
     core = told(**options)
     heart(core, T)
     core.durable(T, 3)
-    assert granted(heart(core, T, 77)) == LEASE
+    assert granted(heart(core, T, 77)) == LEASE_NS
     core.tick(T + MS)
     return core
 
@@ -114,7 +114,7 @@ def granted(effects: Effects) -> int:
     return length
 
 
-END = T + MS + LEASE  # the end of the grant in bound()
+GRANT_END_NS = T + MS + LEASE_NS  # the end of the grant in bound()
 PROMISED = ["log", "promise"]
 
 

@@ -18,13 +18,13 @@ from paxos.group.checkpoints.checkpoint import CheckpointStore, CheckpointWriter
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.snapshot import TABLE_FILE
 from paxos.group.system.group_table import GroupTable
-from paxos.group.system.records import SYSTEM
+from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.system_machine import SystemMachine
 from paxos.native.log._segments import LogStore
 from paxos.native.protocol._codec import checksum
 from paxos.offline import Recovery, RecoveryReport
 
-SEGMENT = 1 << 16
+SEGMENT_BYTES = 1 << 16
 SIGNATURE = (0x1122334455667788, 0x99AABBCCDDEEFF00)
 ALPHA = 64
 FORMATION, FORMED, PROMISE, ACCEPT, LEARN, WATERMARK, BASE = 3, 4, 5, 6, 7, 8, 9
@@ -66,17 +66,17 @@ def flip(file: Path, offset: int) -> None:
 
 def add_system_state(writer: CheckpointWriter) -> None:
     """Adds the system state of a first group that has had no records of the library."""
-    with writer.stream(SYSTEM) as stream:
+    with writer.stream(SYSTEM_ID) as stream:
         SystemMachine({}, {}).snapshot(stream)
     GroupTable().snapshot(table := io.BytesIO())
-    with writer.stream(SYSTEM, TABLE_FILE) as stream:
+    with writer.stream(SYSTEM_ID, TABLE_FILE) as stream:
         stream.write(table.getvalue())
 
 
 class OldLog:
     """The log of one node. ``chosen`` holds the chosen values, and all logs of a cluster share it."""
 
-    def __init__(self, path: Path, node: int, chosen: dict[int, Data], segment: int = SEGMENT) -> None:
+    def __init__(self, path: Path, node: int, chosen: dict[int, Data], segment: int = SEGMENT_BYTES) -> None:
         self.path = path
         self.node = node
         self.values = chosen

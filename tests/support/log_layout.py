@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import google_crc32c
 
-BLOCK = 4096
+BLOCK_BYTES = 4096
 HEADER = struct.Struct("<IIIIQQQQQQII")
 RECORD = struct.Struct("<IIIBBHIIQ")
 WRITE = struct.Struct("<QIIII")
@@ -23,7 +23,7 @@ class Layout:
     restart_count: int = 1
     oldest: int = 1
     previous: int = 0
-    position: tuple[int, int] = (1, BLOCK)
+    position: tuple[int, int] = (1, BLOCK_BYTES)
     """(segment, offset) of the next write."""
     durable: int = 0
     length: int = 0
@@ -44,7 +44,7 @@ class Layout:
         fields = HEADER.pack(
             0x31535850, 0, 7, self.node, number, self.size, *self.incarnation, self.durable, self.oldest, self.previous, 0
         )  # fmt: skip
-        rest = fields[8:].ljust(BLOCK - 8, b"\0")
+        rest = fields[8:].ljust(BLOCK_BYTES - 8, b"\0")
         return fields[:4] + struct.pack("<I", google_crc32c.value(rest)) + rest
 
     def _used(self) -> int:
@@ -52,7 +52,7 @@ class Layout:
 
     def fits(self, size: int) -> bool:
         """Whether the segment has room for a record with a body of this size. Its last block is reserved."""
-        return self.position[1] + _blocks(self._used() + RECORD.size + size) + BLOCK <= self.size
+        return self.position[1] + _blocks(self._used() + RECORD.size + size) + BLOCK_BYTES <= self.size
 
     def append(self, kind: int, group: int, instance: int, body: bytes) -> int:
         """Adds a record to the next write. Returns its position."""
@@ -87,8 +87,8 @@ class Layout:
 
     def next_segment(self) -> None:
         """Continues in the next segment."""
-        self.resume(self.position[0] + 1, BLOCK, self.previous, self.restart_count, self.oldest)
+        self.resume(self.position[0] + 1, BLOCK_BYTES, self.previous, self.restart_count, self.oldest)
 
 
 def _blocks(size: int) -> int:
-    return (size + BLOCK - 1) // BLOCK * BLOCK
+    return (size + BLOCK_BYTES - 1) // BLOCK_BYTES * BLOCK_BYTES

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 MS, SECOND = 10**6, 10**9
 UNKNOWN = 3  # the outcome of a proposal that may have been executed
 LEARNER = 1
-SEGMENT = 1 << 18
+SEGMENT_BYTES = 1 << 18
 
 
 class Broken(AssertionError):
@@ -85,7 +85,9 @@ class ManyGroups:
         if node.handle is not None or self.world.now < node.rests_until:
             return
         try:
-            handle = SimEngine(self.world, node.index, segment_size=SEGMENT, log_budget=4 * SEGMENT, log_hold=self.hold)
+            handle = SimEngine(
+                self.world, node.index, segment_size=SEGMENT_BYTES, log_budget=4 * SEGMENT_BYTES, log_hold=self.hold
+            )
         except (OSError, StorageError):  # the process has ended while it read its log
             self._on_ended(node.index)
             return

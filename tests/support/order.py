@@ -20,9 +20,9 @@ from dataclasses import dataclass
 
 from shim import Event
 
-BLOCK = 4096
+BLOCK_BYTES = 4096
 FRAME_MAGIC = b"PXF1"
-FRAME_HEADER = 64
+FRAME_HEADER_BYTES = 64
 HELLO, FORM, FORM_OK, FORMED = 1, 3, 4, 5
 PREPARE, PROMISE_VALUE, PROMISE, ACCEPT, ACCEPTED = 18, 19, 20, 22, 23
 RECORD = struct.Struct("<IIIBBHIIQ")
@@ -94,7 +94,7 @@ def sent_frames(events: Sequence[Event]) -> list[Sent]:
             starts.append((total, begin, end))
             total += len(data)
         at, call = 0, 0
-        while at + FRAME_HEADER <= len(stream):
+        while at + FRAME_HEADER_BYTES <= len(stream):
             magic, length = struct.unpack_from("<4sI", stream, at)
             assert magic == FRAME_MAGIC, f"no frame at byte {at} of a stream of frames"
             if at + length > len(stream):
@@ -102,7 +102,7 @@ def sent_frames(events: Sequence[Event]) -> list[Sent]:
             while call + 1 < len(starts) and starts[call + 1][0] <= at:
                 call += 1
             _, begin, end = starts[call]
-            body = stream[at + FRAME_HEADER : at + length]
+            body = stream[at + FRAME_HEADER_BYTES : at + length]
             (group,) = struct.unpack_from("<I", stream, at + 16)
             frames.append(Sent(stream[at + 13], group, body, begin.sequence, end.sequence, begin.time))
             at += length
@@ -132,7 +132,7 @@ def logged_records(events: Sequence[Event]) -> list[Logged]:
 
 
 def _records(data: bytes) -> Iterator[tuple[int, int, int, bytes]]:
-    for block in range(0, len(data), BLOCK):
+    for block in range(0, len(data), BLOCK_BYTES):
         if len(data) < block + RECORD.size:
             return
         _, _, size, version, kind, _, _, _, _ = RECORD.unpack_from(data, block)

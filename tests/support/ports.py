@@ -11,7 +11,7 @@ from collections import deque
 # These are below the range from which the kernel takes ports for outgoing connections, and below the fixed ports
 # of the examples in the documentation.
 PORTS = range(12_000, 27_000)
-KEPT = 128
+KEPT_PORTS = 128
 
 _taken: set[int] = set()
 _held: deque[socket.socket] = deque()
@@ -26,7 +26,7 @@ def _release() -> None:
 def free_port() -> int:
     """A free loopback port that this process has not used before.
 
-    The last ``KEPT`` ports stay bound here, so a test run beside this one finds them in use. A server can still listen
+    The last ``KEPT_PORTS`` ports stay bound here, so a test run beside this one finds them in use. A server can still listen
     on them, because it sets SO_REUSEADDR. Only Linux allows that. Other systems hold the UDP port of the same number.
     """
     for _ in range(1000):
@@ -46,7 +46,7 @@ def free_port() -> int:
         # Only now, because bind() must fail if another process holds the port.
         held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         _held.append(held)
-        if len(_held) > KEPT:
+        if len(_held) > KEPT_PORTS:
             _held.popleft().close()
         return port
     raise AssertionError("no free port found")

@@ -6,11 +6,11 @@ import contextlib
 import socket
 import struct
 
-from engines import PATIENCE, Engines
+from engines import PATIENCE_SECONDS, Engines
 from paxos.native.protocol._codec import checksum
 
 HELLO, REFUSE, FORM, PIECE, ACCEPT, HEARTBEAT = 1, 2, 3, 6, 22, 24
-ANSWER = 456  # bytes of the HELLO with which a node answers a good HELLO
+ANSWER_BYTES = 456  # bytes of the HELLO with which a node answers a good HELLO
 
 
 def frame(
@@ -90,8 +90,8 @@ def refused(c: Engines, reason: str) -> int:
 
 
 def connect(c: Engines) -> socket.socket:
-    s = socket.create_connection(c.addresses[1], PATIENCE)
-    s.settimeout(PATIENCE)
+    s = socket.create_connection(c.addresses[1], PATIENCE_SECONDS)
+    s.settimeout(PATIENCE_SECONDS)
     return s
 
 
@@ -101,7 +101,7 @@ def until_closed(s: socket.socket) -> bytes:
     with contextlib.suppress(ConnectionResetError):
         while data := s.recv(65536):
             said += data
-    return said[ANSWER:] if said[13:14] == bytes([HELLO]) else said
+    return said[ANSWER_BYTES:] if said[13:14] == bytes([HELLO]) else said
 
 
 def still_works(c: Engines) -> None:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from process_cluster import wait_until
 
-PAUSE = 0.25  # seconds between two writes of a customer
+PAUSE_SECONDS = 0.25  # seconds between two writes of a customer
 
 #: The keys that a state has, with their seats.
 Sold = Sequence[tuple[str, int]]
@@ -58,7 +58,7 @@ class Customer:
         self._buying = self._thread.submit(self._run)
 
     def _run(self) -> None:
-        while not self._leaving.wait(PAUSE):
+        while not self._leaving.wait(PAUSE_SECONDS):
             key = f"{self.name}-{self._number}"
             if (seat := self._buy(key)) is not None:
                 self.receipts.append(Receipt(key, seat, time.monotonic()))

@@ -7,13 +7,13 @@ from unittest.mock import Mock
 from paxos.errors import DamagedLog
 from stub_engine import StubEngine
 
-SIZE = 1 << 17
+SEGMENT_BYTES = 1 << 17
 
 
 class Recycled(StubEngine):
     """A segment that is recycled while it is read, and the engine that reports it."""
 
-    ended, offset, segment_bytes = False, 4096, SIZE
+    ended, offset, segment_bytes = False, 4096, SEGMENT_BYTES
 
     def __init__(self, oldest: int) -> None:
         self.oldest, self.after = 1, oldest

@@ -21,7 +21,7 @@ from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity
 from paxos.remote.rpc.login import Login
 from paxos.remote.rpc.replies import encode
 
-START = 100.0
+START_SECONDS = 100.0
 DOWN = OSError(errno.ECONNREFUSED, "refused")
 FIRST, RESTORED = Identity("first", 1), Identity("restored", 2, ("first",))
 
@@ -93,7 +93,7 @@ class Net(asyncio.BaseEventLoop):
 
     def __init__(self) -> None:
         super().__init__()
-        self._now, self._selector = START, SimpleNamespace(select=self._wait)
+        self._now, self._selector = START_SECONDS, SimpleNamespace(select=self._wait)
         #: By node: its answer to HELLO, or the error of a connection to it. None: the test answers.
         self.nodes: dict[str, object] = {}
         #: The node and the millisecond of each attempt to connect.
@@ -115,7 +115,7 @@ class Net(asyncio.BaseEventLoop):
         """There are no descriptors."""
 
     async def create_connection(self, factory: Callable[[], Any], node: str, *_: object, **__: object) -> None:
-        self.dialled.append((node, round(1000 * (self._now - START))))
+        self.dialled.append((node, round(1000 * (self._now - START_SECONDS))))
         if isinstance(error := self.nodes[node], OSError):
             raise error
         await asyncio.sleep(self.handshake)

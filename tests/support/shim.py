@@ -21,7 +21,7 @@ from pathlib import Path
 
 SOURCES = Path(__file__).resolve().parent / "shim"
 LIBRARY = "libpaxosshim.so"
-SECTOR = 512
+SECTOR_BYTES = 512
 MAGIC = 0x4F444E55
 HEADER = struct.Struct("<II9Q4I")
 DATA, CREATE, REMOVE, RENAME, MKDIR, RMDIR, DONE, CANCELLED, SYNCED = range(1, 10)
@@ -250,9 +250,9 @@ def _undo_data(disk: _Disk, record: _Undo, kept: list[tuple[int, int]], choose: 
         keep: list[tuple[int, int]] = []
         if choose is not None and record.length and record.offset + record.length <= size:
             share = choose.choice((0.0, 0.5, 1.0))
-            first, last = record.offset // SECTOR, (record.offset + record.length - 1) // SECTOR
+            first, last = record.offset // SECTOR_BYTES, (record.offset + record.length - 1) // SECTOR_BYTES
             keep = [
-                (max(s * SECTOR, record.offset), min((s + 1) * SECTOR, record.offset + record.length))
+                (max(s * SECTOR_BYTES, record.offset), min((s + 1) * SECTOR_BYTES, record.offset + record.length))
                 for s in range(first, last + 1)
                 if choose.random() < share
             ]

@@ -22,7 +22,7 @@ from paxos.sql.protocol import WriteLock, following, summary_of
 from paxos.sql.session import SqlSession
 
 C = TypeVar("C", bound=sqlite3.Connection)
-LONG = 500.0  # no turn runs out during a test
+LONG_TURN_SECONDS = 500.0  # no turn runs out during a test
 
 
 class Other(paxos.Replicated):
@@ -40,8 +40,8 @@ class Site:
         self.alarms: list[paxos.Alarm] = []
         self.stack = contextlib.ExitStack()
         self.patch = self.stack.enter_context(pytest.MonkeyPatch.context())
-        self.patch.setattr(session, "_NODE_TIMEOUT", DEADLINE)
-        self.patch.setattr(write_lock, "_SILENT", DEADLINE)
+        self.patch.setattr(session, "_NODE_WAIT_SECONDS", DEADLINE)
+        self.patch.setattr(write_lock, "_SILENT_SECONDS", DEADLINE)
         self.start()
         self.node.create_group("shop", kind="sql", timeout=DEADLINE)
 
@@ -52,13 +52,13 @@ class Site:
         )  # fmt: skip
 
     def session(self, process: int = 0, group: str = "shop") -> SqlSession:
-        return SqlSession(self.address, group, lock_timeout=LONG + process)
+        return SqlSession(self.address, group, lock_timeout=LONG_TURN_SECONDS + process)
 
     def uri(self, group: str = "shop", **options: Any) -> str:
-        return paxos.sql.uri(self.address, group, lock_timeout=LONG, **options)
+        return paxos.sql.uri(self.address, group, lock_timeout=LONG_TURN_SECONDS, **options)
 
     def connect(self, process: int = 0, group: str = "shop", **options: Any) -> paxos.sql.Connection:
-        options = {"isolation_level": None, "timeout": DEADLINE, "lock_timeout": LONG + process, **options}
+        options = {"isolation_level": None, "timeout": DEADLINE, "lock_timeout": LONG_TURN_SECONDS + process, **options}
         return self.closing(paxos.sql.connect(self.address, group, **options))
 
     def closing(self, db: C) -> C:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from paxos.sql.page_store import PageReader
-from paxos.sql.protocol import PAGE
+from paxos.sql.protocol import PAGE_BYTES
 
 
 class Seen(NamedTuple):
@@ -32,12 +32,12 @@ def slots_of(path: str | Path, number: int) -> list[int]:
 
 
 def read_slot(path: str | Path, slot: int) -> bytes:
-    return Path(path).read_bytes()[slot * PAGE :][:PAGE]
+    return Path(path).read_bytes()[slot * PAGE_BYTES :][:PAGE_BYTES]
 
 
 def write_slot(path: str | Path, slot: int, data: bytes = b"damage") -> None:
     with open(path, "r+b") as file:
-        file.seek(slot * PAGE)
+        file.seek(slot * PAGE_BYTES)
         file.write(data)
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from calls import Call, leader_of
 from campaign.callback import Callback
-from campaign.leases import DRIFT, Leases, lease_of
+from campaign.leases import DRIFT_PPM, Leases, lease_of
 from campaign.runner import Plan, run, schedule_of
 from campaign.workload import Registers
 from paxos.group.leader_calls import set_lease
@@ -30,7 +30,7 @@ def test_a_third_of_all_runs_use_leases_with_allowed_clock_drift() -> None:
     lives = {seed: lease for seed in range(400) if (lease := lease_of(seed)) is not None}
     assert 100 < len(lives) < 180
     drifts = [ppm for lease in lives.values() for ppm in lease.drifts(5)]
-    assert max(drifts) == DRIFT == -min(drifts)
+    assert max(drifts) == DRIFT_PPM == -min(drifts)
     kinds = Counter(fault.kind for seed in lives for fault in schedule_of(Plan(nodes=5), seed))
     assert "jump" not in kinds
     assert set(kinds) == set(KINDS) - {"jump"}

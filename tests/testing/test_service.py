@@ -9,9 +9,9 @@ from campaign.ledgers import Entry
 from campaign.runner import Outcome, Plan, run, workload_of
 from campaign.service import Answers, judge
 from marks import nightly, proofs
-from paxos.testing.cluster import EPOCH, SECOND, Violation
+from paxos.testing.cluster import EPOCH_NS, SECOND, Violation
 
-NOW = EPOCH / SECOND
+NOW = EPOCH_NS / SECOND
 #: A campaign in which one of these never happens has not tested it.
 FEATURES = (
     "answered by release 1", "answered by release 2", "too early", "keys repeated", "keys reused", "keys abandoned",

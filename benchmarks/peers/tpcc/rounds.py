@@ -17,7 +17,7 @@ from typing import Any
 import asyncpg
 
 import paxos
-from paxos.cli.bench import STEP, BenchFailed
+from paxos.cli.bench import STEP_SECONDS, BenchFailed
 from paxos.cli.demo_processes import cancel_on_sigterm
 
 from .. import programs
@@ -51,7 +51,7 @@ async def rest(servers: Servers) -> float:
 
 async def window(servers: Servers, system: str, count: int, seconds: float, **workload: Any) -> dict[str, float]:
     """A window lasts until all three servers have applied its calls. So no system gains by a replica that falls behind."""
-    async with asyncio.timeout(seconds + 6 * STEP):
+    async with asyncio.timeout(seconds + 6 * STEP_SECONDS):
         callers, counted = await servers.callers(count), await servers.counters()
         used, own, began = servers.usage()[0], time.process_time(), time.perf_counter()
         if system == "node":

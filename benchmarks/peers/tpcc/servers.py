@@ -13,7 +13,7 @@ import asyncpg
 
 import paxos
 from harness import probes
-from paxos.cli.bench import STEP, BenchFailed
+from paxos.cli.bench import STEP_SECONDS, BenchFailed
 
 from ..clusters import NODES, Harness
 from ..loads import TPCC_CALLERS
@@ -50,11 +50,11 @@ class OnTables(Harness):
         """The callers share one client of the present leader."""
         self._at = await self._leader()
         if self._at not in self._clients:
-            self._clients[self._at] = await paxos.connect(self._address(self._at), timeout=STEP)
+            self._clients[self._at] = await paxos.connect(self._address(self._at), timeout=STEP_SECONDS)
         return [partial(call_tables, self._clients[self._at])] * count
 
     async def load(self, table: str, rows: Rows) -> None:
-        await self._clients[self._at].execute(Audited.load(table, rows), timeout=3 * STEP)
+        await self._clients[self._at].execute(Audited.load(table, rows), timeout=3 * STEP_SECONDS)
 
     async def end_load(self) -> None:
         """Makes the checkpoints now, which the import would otherwise cause during the windows."""
@@ -63,10 +63,12 @@ class OnTables(Harness):
 
     async def run_at_leader(self, count: int, seconds: float, **workload: Any) -> dict[str, float]:
         leader = self._nodes[self._at]
-        return await self._call(leader, seconds + STEP, run_at_node, count=count, seconds=seconds, **workload)
+        return await self._call(leader, seconds + STEP_SECONDS, run_at_node, count=count, seconds=seconds, **workload)
 
     async def _at_all(self, probe: Any, **arguments: object) -> list[Any]:
-        return await asyncio.gather(*(self._call(node, 6 * STEP, probe, **arguments) for node in self._nodes.values()))
+        return await asyncio.gather(
+            *(self._call(node, 6 * STEP_SECONDS, probe, **arguments) for node in self._nodes.values())
+        )
 
     async def _applied(self) -> list[int]:
         return [status["applied"] for status in await self._at_all(probes.status, names=["applied"])]

@@ -12,9 +12,9 @@ from typing import ClassVar, Final, TypeVar
 
 from paxos.alarm import Alarms
 from paxos.errors import DamagedState
-from paxos.group.calls.proposals import SKIPPED, Proposals
-from paxos.group.calls.reads import GRACE
-from paxos.group.calls.withheld import ANY_NODE, Withheld
+from paxos.group.calls.proposals import SKIPPED_CODE, Proposals
+from paxos.group.calls.reads import LEADER_WAIT_SECONDS
+from paxos.group.calls.withheld import ANY_NODE_ID, Withheld
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.life_cycle.failures import FailureHandler, Pause
 from paxos.group.life_cycle.state import GroupState, StateChange
@@ -28,14 +28,14 @@ from paxos.machine.replicated import expect_replay
 from paxos.machine.statemachine import StateMachine, unwrapped
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._receiver import Receiver
-from paxos.native.engine.engine_events import UNKNOWN, EngineEvent, Settled
+from paxos.native.engine.engine_events import UNKNOWN_CODE, EngineEvent, Settled
 
 T = TypeVar("T")
 
 #: After this many ns of applying, the event loop gets its turn, between two instances. A simulated clock stands still meanwhile.
-TURN: Final = 10_000_000
+TURN_NS: Final = 10_000_000
 #: Sample the state for a mirror only if that costs less than this many ns: the purpose of a mirror is to avoid pauses.
-QUICK_SAMPLE: Final = 25_000_000
+QUICK_SAMPLE_NS: Final = 25_000_000
 
 LEFT_BEHIND: Final = (
     "the node closes, but %s has not returned within %g s. It still runs in its thread: do not use this state "
@@ -277,7 +277,7 @@ class Applier(Receiver):
             self.applying = False
         self._applied(instance, chain, results, settled)
 
-    def _end_without_results(self, settled: Settled, code: int = UNKNOWN) -> None:
+    def _end_without_results(self, settled: Settled, code: int = UNKNOWN_CODE) -> None:
         """Ends the proposals in an instance whose results this node never learns, such as one in a restored checkpoint."""
         for seq, *_ in settled:
             self._proposals.settle(seq, code)
@@ -300,7 +300,7 @@ class Applier(Receiver):
         if instance in self.machines.skips.instances:
             for seq, run, start, count in settled:
                 if any(each is AnswerCode.FENCED for each in results[run][start : start + count]):
-                    self._proposals.settle(seq, SKIPPED)  # a plain proposal has no answer that could say so
+                    self._proposals.settle(seq, SKIPPED_CODE)  # a plain proposal has no answer that could say so
         if self.failed_calls.doubt is not None and self._has_calls(instance):
             self.withheld.add(instance, results, settled)
         else:
@@ -315,7 +315,7 @@ class Applier(Receiver):
 
     def _has_calls(self, instance: int) -> bool:
         """Returns whether user calls await answers. Library records alone are not withheld, because a repair may need them."""
-        return bool(self.withheld.takers_since(instance) & {ANY_NODE, self.state.node_id})
+        return bool(self.withheld.takers_since(instance) & {ANY_NODE_ID, self.state.node_id})
 
     def withhold(
         self, instance: int, takers: Sequence[int], results: Sequence[Sequence[object]], settled: Settled
@@ -425,7 +425,7 @@ class Applier(Receiver):
         """Returns whether checksums or a verdict may still prove the state wrong (rules 19, 64). Any thread may call it.
 
         After a crash, the log may not say that its last record was chosen. A leader can confirm that. But stale reads and
-        checkpoints must work without other nodes, so they wait at most ``GRACE`` for a leader.
+        checkpoints must work without other nodes, so they wait at most ``LEADER_WAIT_SECONDS`` for a leader.
         """
         if (
             self.failures.paused
@@ -448,7 +448,7 @@ class Applier(Receiver):
         results, end = self.machines.results, self.applied + 1
         if results.revision is None:
             return None
-        return self.machines.own_check(end, results.choose(self.checksum) if results.cost < QUICK_SAMPLE else [])
+        return self.machines.own_check(end, results.choose(self.checksum) if results.cost < QUICK_SAMPLE_NS else [])
 
     @property
     def stopped(self) -> bool:
@@ -481,7 +481,7 @@ class Applier(Receiver):
         results = self.machines.results
         if chosen and results.revision is not None:
             orderly = results.tail_end == chosen
-            self._proof = chosen, chosen if orderly else math.inf, self._engine.now() + int(GRACE * 1e9)
+            self._proof = chosen, chosen if orderly else math.inf, self._engine.now() + int(LEADER_WAIT_SECONDS * 1e9)
 
     def leader_found(self) -> None:
         """Call this when a leader has taken over."""

@@ -32,13 +32,13 @@ from paxos.group.tasks.runner import Future, Signal, Task, Tasks
 from paxos.native.engine._node_engine import GroupEngine
 
 #: Seconds until the node tries again to fetch a checkpoint, if no other node had a useful one.
-FETCH_AGAIN: Final = 2.0
+FETCH_AGAIN_SECONDS: Final = 2.0
 #: A node that needs a checkpoint asks all other nodes repeatedly. The leader ignores the first requests, so that
 #: another node can make a new checkpoint. This is the number of ignored requests.
-LEADER_WAITS: Final = 2
-#: Seconds before a failed group first searches for a checkpoint. The delay then doubles, up to ``LONGEST_PAUSE``.
-FIRST_PAUSE: Final = 0.5
-LONGEST_PAUSE: Final = 4.0
+REQUESTS_LEADER_IGNORES: Final = 2
+#: Seconds before a failed group first searches for a checkpoint. The delay then doubles, up to ``LONGEST_PAUSE_SECONDS``.
+FIRST_PAUSE_SECONDS: Final = 0.5
+LONGEST_PAUSE_SECONDS: Final = 4.0
 
 
 class Fetcher:
@@ -98,7 +98,7 @@ class Fetcher:
 
         # Retry only while the next instance to apply is missing. If only newer ones are missing, the engine reports them again.
         while not await self._fetch(needed):
-            await self._tasks.sleep(FETCH_AGAIN)
+            await self._tasks.sleep(FETCH_AGAIN_SECONDS)
             if self._applier.stopped or not self._log_lacks_next_instance():
                 return
 
@@ -122,10 +122,10 @@ class Fetcher:
             needed = rescue
         if self._checkpoints.running and (self._applier.hangs or self._checkpoints.pinned):
             needed = max(needed, self._applier.applied + 2)  # go past the instance whose files a hung snapshot occupies
-        for _ in range(LEADER_WAITS + 2):
+        for _ in range(REQUESTS_LEADER_IGNORES + 2):
             if self._checkpoints.newest >= needed or await self._fetch(lambda: needed):
                 break
-            await self._tasks.sleep(FETCH_AGAIN)
+            await self._tasks.sleep(FETCH_AGAIN_SECONDS)
 
     def rescue(self) -> None:
         """Starts searching for a checkpoint that lets the group resume. Call this after the group has failed."""
@@ -142,12 +142,12 @@ class Fetcher:
         return self._engine.chosen() < self._first_of_others
 
     async def _search(self) -> None:
-        state, pause = self._applier.state, FIRST_PAUSE
+        state, pause = self._applier.state, FIRST_PAUSE_SECONDS
         # A diverged node fetches nothing: its log and checkpoints are needed to find out which node is right (rule 19).
         while state.stopped and not state.differs:
             await self._changed.until(lambda: state.cause.resumes_from is not None or self._is_behind())
             await self._group_tasks.sleep(pause)
-            pause = min(2 * pause, LONGEST_PAUSE)
+            pause = min(2 * pause, LONGEST_PAUSE_SECONDS)
             if (needed := self._needed_for_rescue()) is not None and self._may_fetch():
                 await self._fetch_once(needed)
 
@@ -313,7 +313,7 @@ class Fetcher:
         others = leader and any(up for peer, up in self._engine.node.peers().items() if peer != node)
         if (
             self._retention.server.newest < question.needed <= self._applier.applied + 1
-            and question.number > (LEADER_WAITS if others else 0)
+            and question.number > (REQUESTS_LEADER_IGNORES if others else 0)
             and self._checkpoints.able
             and self._checkpoints.may_make()
         ):

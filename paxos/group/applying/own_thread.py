@@ -42,19 +42,19 @@ from paxos.native.engine.engine_events import Chosen, ChunkFailed, EngineEvent, 
 T = TypeVar("T")
 
 #: The largest number of state machines that run at the same time. The methods of further ones wait for a thread.
-MOST: Final = 32
-#: A method that has run for this many seconds no longer counts towards ``MOST``, because it may never return.
-LONG: Final = 0.1
+MOST_THREADS: Final = 32
+#: A method that has run for this many seconds no longer counts towards ``MOST_THREADS``, because it may never return.
+LONG_SECONDS: Final = 0.1
 #: The engine stops delivering values to a group once more than this many bytes wait to be applied.
 DEFERRED_BYTES: Final = 16 << 20
 #: Each event counts as this many bytes, in addition to its values.
 EVENT_BYTES: Final = 4096
 #: After a restore, the applying thread handles this number of waiting events before it does other work.
-AFTER_RESTORE = 256
+EVENTS_AFTER_RESTORE = 256
 #: Tables are restored on the applying thread from a checkpoint of up to this many bytes, which takes less than a turn.
-SMALL_TABLES = 1 << 20
+SMALL_TABLES_BYTES = 1 << 20
 #: Within ``stuck_limit``, the progress of a restore is measured at most this many times.
-LOOKS: Final = 10
+PROGRESS_CHECKS: Final = 10
 
 
 class WorkerThreads:
@@ -81,7 +81,7 @@ class WorkerThreads:
         """
         with self._lock:
             self._busy += 1
-            if (error := self._add_threads(MOST)) is not None and not self._threads:
+            if (error := self._add_threads(MOST_THREADS)) is not None and not self._threads:
                 self._busy -= 1
                 self._background.soon(partial(done, None, error))
                 return
@@ -101,14 +101,14 @@ class WorkerThreads:
         finally:
             if 0 < len(self._threads) < self._busy and not self._timer:
                 self._timer = True
-                self._background.later(LONG, self._replace_slow_threads)
+                self._background.later(LONG_SECONDS, self._replace_slow_threads)
         return None
 
     def _replace_slow_threads(self) -> None:
         with self._lock:
             self._timer, now = False, time.monotonic()
             if self._threads:  # otherwise the node has closed
-                self._add_threads(MOST + sum([now - begun >= LONG for begun in self._begun.values()]))
+                self._add_threads(MOST_THREADS + sum([now - begun >= LONG_SECONDS for begun in self._begun.values()]))
 
     def _run(self) -> None:
         thread = threading.current_thread()
@@ -125,7 +125,7 @@ class WorkerThreads:
             with self._lock:
                 self._busy -= 1
                 del self._begun[thread]
-                if surplus := len(self._threads) > self._busy + MOST:
+                if surplus := len(self._threads) > self._busy + MOST_THREADS:
                     self._threads.discard(thread)
             self._background.soon(partial(done, result, error))
             del task, work, done, result, error  # an idle thread must not keep a group in memory
@@ -155,7 +155,7 @@ class WorkerThreads:
                 call()
 
         with suppress(RuntimeError):  # starting a thread may fail, for example during interpreter shutdown
-            for _ in calls[:MOST]:
+            for _ in calls[:MOST_THREADS]:
                 thread = threading.Thread(target=copy_context().run, args=(work,), name="paxos-close", daemon=True)
                 thread.start()
                 threads.append(thread)
@@ -298,7 +298,7 @@ class ThreadApplier(Applier):
 
     def _begins_to_hang(self) -> bool:
         now = self._engine.now()
-        if self._progress is not None and now - max(self._begun, self._looked) >= self._stuck_ns // LOOKS:
+        if self._progress is not None and now - max(self._begun, self._looked) >= self._stuck_ns // PROGRESS_CHECKS:
             seen, self._seen, self._looked = self._seen, self._progress(), now
             if self._seen not in (0, seen):
                 self._begun = now
@@ -351,14 +351,14 @@ class StoringApplier(ThreadApplier):
     _behind = False  # whether `admit` is working off a backlog of events in batches
 
     def restores_here(self, manifest: Manifest) -> bool:
-        return manifest.raw_size <= SMALL_TABLES and not self.machines.stored()
+        return manifest.raw_size <= SMALL_TABLES_BYTES and not self.machines.stored()
 
     def admit(self, events: Sequence[EngineEvent]) -> Sequence[EngineEvent]:
         """Returns the buffered events in batches. Applying the whole backlog of a long restore would block the node."""
         if self._behind and not (self._deferred or self.applying):
             self._behind = False
             self._end_pause()
-        most, admitted = len(events) + AFTER_RESTORE, super().admit(events)
+        most, admitted = len(events) + EVENTS_AFTER_RESTORE, super().admit(events)
         if len(admitted) > most and not (self.applying or self.suspended):
             admitted, self._deferred, self._behind = admitted[:most], [*admitted[most:]], True
         if self._behind and not self.applying:

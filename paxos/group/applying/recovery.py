@@ -22,7 +22,7 @@ from paxos.alarm import Alarms, ends_process
 from paxos.errors import DamagedCheckpoint, WrongDirectory
 from paxos.group.applying.applier import Applier
 from paxos.group.applying.repair import Repair
-from paxos.group.calls.withheld import ANY_NODE
+from paxos.group.calls.withheld import ANY_NODE_ID
 from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.progress import FolderWatch
@@ -31,13 +31,13 @@ from paxos.group.life_cycle.state import StateChange
 from paxos.group.system.answers import Runs
 from paxos.group.system.deploy.schemas import SchemaPending
 from paxos.group.system.folders import STATE, is_full_disk
-from paxos.group.system.records import SYSTEM
+from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.wrong_state import refuse_if_wrong, why_wrong
 from paxos.group.tasks.background import Background
 from paxos.native.engine._node_engine import GroupEngine
 
 #: A group logs a warning after it has waited for a schema for this many ns.
-LONG_WAIT: Final = 5 * 10**9
+LONG_WAIT_NS: Final = 5 * 10**9
 
 #: A callback that sees each instance from the files of unapplied values before it is applied, even if the group has stopped.
 ReadRecords = Callable[[int, Runs], object]
@@ -133,7 +133,9 @@ class GroupRecovery:
             not needed
             and log.formed
             and chosen.instance <= log.chosen
-            and (not older or (any(last[id_] >= 0 for id_ in older if id_ != SYSTEM) and self._machines.reach_back()))
+            and (
+                not older or (any(last[id_] >= 0 for id_ in older if id_ != SYSTEM_ID) and self._machines.reach_back())
+            )
         ):
             return None
         if restore or self._applier.restores_here(chosen):
@@ -256,7 +258,7 @@ class GroupRecovery:
 
     def _await_schema(self, version: int) -> None:
         """Suspends the group until this node has received the schema of a version, and has checked its code (rule 38)."""
-        self.awaited, self._warns_at = version, self._engine.now() + LONG_WAIT
+        self.awaited, self._warns_at = version, self._engine.now() + LONG_WAIT_NS
         self._state.note_waiting(
             f"this node applies no values of the group until it has the schema of version {version} from the first group. If "
             "`paxos recover` has made this cluster, the first group may have lost the upgrade: call admin.upgrade() again"
@@ -327,7 +329,7 @@ class GroupRecovery:
             if instance > applier.applied + 1 and not applier.halted:
                 break  # a pause has just ended, and the earlier instances come first
             if not applier.stopped:
-                applier.withheld.note_takers(instance, [ANY_NODE])
+                applier.withheld.note_takers(instance, [ANY_NODE_ID])
                 applier.failed_calls.look_ahead(self._copied(instance))
                 applier.apply(instance, chain, runs, ())
             else:

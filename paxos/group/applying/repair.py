@@ -14,14 +14,14 @@ from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.scrub import StateScrub
 from paxos.group.life_cycle.state import State, StateChange
 from paxos.group.system.folders import is_full_disk
-from paxos.group.system.marks import REPAIRS, computed
+from paxos.group.system.marks import MOST_REPAIRS, computed
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.machine.statemachine import StateMachine, scrub_hook
 from paxos.native.engine._node_engine import GroupEngine
 
 #: Seconds between checks for free disk space, and between retries. A retry may fail because the freed space is still too small.
-LOOK_AGAIN: Final = 1.0
-TRY_AGAIN: Final = 5.0
+ROOM_CHECK_SECONDS: Final = 1.0
+RETRY_SECONDS: Final = 5.0
 
 
 class Repair:
@@ -46,9 +46,9 @@ class Repair:
         applier, marked, error = self._applier, self._marked, self._marked.damage
         has_checkpoint = self._checkpoints.newest > 0
         assert error is not None
-        if isinstance(error, DamagedState) and len(marked.repairs) > REPAIRS:
+        if isinstance(error, DamagedState) and len(marked.repairs) > MOST_REPAIRS:
             self._give_up(
-                error, f"It was built again {REPAIRS} times within an hour. Check the disk and the state machine"
+                error, f"It was built again {MOST_REPAIRS} times within an hour. Check the disk and the state machine"
             )
             return
 
@@ -100,12 +100,12 @@ class Repair:
         return self._state.value is State.FAILED and is_full_disk(self._state.error)
 
     async def _wait_for_room(self) -> None:
-        pause = LOOK_AGAIN
+        pause = ROOM_CHECK_SECONDS
         while True:
             await self._tasks.sleep(pause)
             if not self._lacks_room():
                 return
-            pause = LOOK_AGAIN
+            pause = ROOM_CHECK_SECONDS
             if self._marked.has_memory and not self._checkpoints.newest:
                 continue  # only a checkpoint can rewind a state in memory
             if await self._tasks.submit(self._marked.has_room) and self._lacks_room():
@@ -114,7 +114,7 @@ class Repair:
                 self._marked.note_broken_off(self._state.error)
                 self._applier.suspend()  # the recovery opens the files again, and continues after their last commit
                 self._state.change(StateChange.RETRY)
-                pause = TRY_AGAIN
+                pause = RETRY_SECONDS
 
 
 def state_scrubs(tasks: Tasks, appliers: Iterable[Applier]) -> Iterator[StateScrub]:

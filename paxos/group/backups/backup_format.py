@@ -14,8 +14,8 @@ import msgspec
 
 from paxos.errors import DamagedBackup, DamagedCheckpoint, group_title
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.checkpoints.manifest import MAX_MANIFEST, Manifest
-from paxos.group.members.member_table import MAX_NAME
+from paxos.group.checkpoints.manifest import MAX_MANIFEST_BYTES, Manifest
+from paxos.group.members.member_table import MAX_NAME_BYTES
 from paxos.group.system.group_table import MAX_GROUPS
 from paxos.native.log.disk_formats import unknown_version
 from paxos.native.protocol._codec import checksum
@@ -30,7 +30,7 @@ END: Final = b"end"
 #: The header of each record: the body size, and a running checksum of all bodies so far, which also detects reordering.
 FRAME: Final = struct.Struct("<II")
 #: The maximum size of a JSON record body, in bytes.
-_MAX_TEXT: Final = 1 << 16
+_MAX_TEXT_BYTES: Final = 1 << 16
 
 
 class _Version(msgspec.Struct):
@@ -51,7 +51,7 @@ class GroupHead(msgspec.Struct, frozen=True):
     """The first record of a group. A checkpoint follows only if the group is ``saved``."""
 
     id: Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)]
-    name: Annotated[str, msgspec.Meta(max_length=MAX_NAME)]
+    name: Annotated[str, msgspec.Meta(max_length=MAX_NAME_BYTES)]
     state: Literal["saved", "unfinished", "dropped", "missing"]
     why: str = ""
 
@@ -127,7 +127,7 @@ class BackupReader:
             raise DamagedBackup(
                 f"{name}, offset 0: this is not a backup. Name a file that `paxos backup create` has written"
             )
-        body = self._record("the head", _MAX_TEXT)
+        body = self._record("the head", _MAX_TEXT_BYTES)
         if (version := self._decode(body, _Version).version) != VERSION:
             raise unknown_version(name, version, VERSION)
         self.head = self._decode(body, BackupHead)
@@ -136,7 +136,7 @@ class BackupReader:
         """Yields the groups, ordered by id. The backup is known to be whole only after the iteration has ended."""
         last = -1
         for done in range(self.head.groups + 1):
-            head = self._decode(self._record("the head of a group", _MAX_TEXT), GroupHead)
+            head = self._decode(self._record("the head of a group", _MAX_TEXT_BYTES), GroupHead)
             first = GroupHead(self._first, head.name if self._first else "", "saved")
             if head.id <= last or (not done and head != first) or not head.why.isprintable():
                 raise self.damaged(f"group {head.id} is not valid here")
@@ -174,7 +174,7 @@ class BackupReader:
         )
 
     def _manifest(self, name: str) -> Manifest:
-        body = self._record(f"the manifest of {group_title(name)}", MAX_MANIFEST)
+        body = self._record(f"the manifest of {group_title(name)}", MAX_MANIFEST_BYTES)
         try:
             manifest = Manifest.decode(body, "the manifest")
         except DamagedCheckpoint as error:

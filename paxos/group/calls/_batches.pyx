@@ -28,21 +28,21 @@ cdef object Future = asyncio.Future
 cdef object DONE = answers.AnswerCode.DONE
 cdef object UNCHECKED = object()        # a sentinel that never matches the owner of a command
 cdef object MOST_SECONDS = nanoseconds(float("inf")) / 1e9
-cdef object PAUSE = 0.0001              # a thread waits this many seconds for the next call of another thread
+cdef object PAUSE_SECONDS = 0.0001      # a thread waits this many seconds for the next call of another thread
 
 cdef enum:
-    LONGEST_KEY = 1024              # see group/system/keys.py
-    # A batch is limited to SHORT bytes unless batches finish within SLOW ns. Nodes forward only whole batches, so with large ones
-    # a slow link from the leader would be idle while the link to the leader is busy.
-    SLOW = 50000000
-    SHORT = 32768
+    LONGEST_KEY_BYTES = 1024        # see group/system/keys.py
+    # A batch is limited to SHORT_BATCH_BYTES unless batches finish within SLOW_BATCH_NS. Nodes forward only whole batches, so
+    # with large ones a slow link from the leader would be idle while the link to the leader is busy.
+    SLOW_BATCH_NS = 50000000
+    SHORT_BATCH_BYTES = 32768
     # If all callers were in one batch, Python would be idle during its round trip. So a batch holds only as many calls as Python
     # makes in about one round trip. A call from a thread costs ten times as much as a call from an asyncio task.
     MOST_CALLS = 384
     MOST_THREADS = 32
-    CROWD = 8                       # a thread waits for other calls only if at least this many are expected
-    GATHER = 3000000                # a thread stops waiting for other calls after this many ns
-    WARY_CALLS = 256                # once a wait reaches GATHER ns, this many calls wait only if a full batch is expected
+    CROWD_THREADS = 8               # a thread waits for other calls only if at least this many are expected
+    GATHER_NS = 3000000             # a thread stops waiting for other calls after this many ns
+    WARY_CALLS = 256                # once a wait reaches GATHER_NS, this many calls wait only if a full batch is expected
 
 
 cdef class FastSender:
@@ -64,7 +64,7 @@ cdef class FastSender:
         self.bounds, self.owners, self.leadership = bounds, owners, group.leadership
         self.most_bytes, self.most_values, self.largest, self.each = sizes
         self.most_values = min(self.most_values, <Py_ssize_t>MOST_CALLS)
-        self.best_bytes = min(self.most_bytes, <Py_ssize_t>SHORT)
+        self.best_bytes = min(self.most_bytes, <Py_ssize_t>SHORT_BATCH_BYTES)
         self.margin, self.longest = margin, longest
 
     cdef bint attempt(self, Together batch) except -1:
@@ -163,9 +163,9 @@ cdef class _Attempt:
             self.resumed().set_result(answer)
             return
         sender.bounds[sender.group_id] = sender.times.steady - self.proposed_at     # see `Timestamps.note_answer`
-        if self.batch.size > SHORT // 2:
-            slow = <int64_t>sender.now() - self.proposed_at > SLOW
-            sender.best_bytes = min(sender.most_bytes, <Py_ssize_t>SHORT) if slow else sender.most_bytes
+        if self.batch.size > SHORT_BATCH_BYTES // 2:
+            slow = <int64_t>sender.now() - self.proposed_at > SLOW_BATCH_NS
+            sender.best_bytes = min(sender.most_bytes, <Py_ssize_t>SHORT_BATCH_BYTES) if slow else sender.most_bytes
         if self.ticket is not None:
             sender.numbers.close(self.ticket)
         self.batch.set_result(results)
@@ -252,7 +252,7 @@ cdef class CallCollector:
         return self.add_usual(completion, value, None, timeout, machine)
 
     def add_keyed(self, completion, value, key, timeout, machine):
-        if (type(key) is not str and type(key) is not bytes) or not 0 < len(key) <= LONGEST_KEY:
+        if (type(key) is not str and type(key) is not bytes) or not 0 < len(key) <= LONGEST_KEY_BYTES:
             return False
         return self.add_usual(completion, value, key, timeout, machine)
 
@@ -326,7 +326,7 @@ cdef class CallCollector:
         return 0
 
     cdef int begin_on_thread(self, Together batch) except -1:
-        cdef Py_ssize_t crowd = MOST_THREADS if self.wary else CROWD
+        cdef Py_ssize_t crowd = MOST_THREADS if self.wary else CROWD_THREADS
         batch.of_threads, self.alone, self.wary = True, False, max(self.wary - 1, 0)
         # The main thread never collects a batch: Ctrl-C could interrupt it and strand the other calls. Check `self.batch` last,
         # because another thread may open a batch during `current_thread()`.
@@ -344,8 +344,8 @@ cdef class CallCollector:
             batch.opened = sender.proposals.meter.call_begins(sender.now())
             while self.batch is batch and calls < len(batch.values) < self.expected:
                 calls = len(batch.values)
-                sleep(PAUSE)
-                if sender.now() - batch.opened >= GATHER:
+                sleep(PAUSE_SECONDS)
+                if sender.now() - batch.opened >= GATHER_NS:
                     self.wary = WARY_CALLS      # if another thread is CPU-bound, each pause loses the GIL for 5 ms
                     break
         finally:

@@ -10,7 +10,7 @@ from paxos.alarm import ends_process
 from paxos.group.system import callers
 from paxos.group.tasks.completion import complete_raised
 
-cdef uint64_t WINDOW = callers.WINDOW
+cdef uint64_t WINDOW_BATCHES = callers.WINDOW_BATCHES
 
 
 @cython.final
@@ -36,7 +36,7 @@ cdef class Numbers:
             series = Series.__new__(Series)
             series.id, series.closed = new_id, set()
             self.series = series
-        elif series is None or series.next - series.watermark >= WINDOW:
+        elif series is None or series.next - series.watermark >= WINDOW_BATCHES:
             return None
         ticket.series, ticket.number = series, series.next
         series.next += 1

@@ -20,10 +20,10 @@ from paxos.native.engine._running import RunningCall
 __test__: dict[str, str]
 
 #: The largest number of waiting calls. Further calls are refused.
-MAX_WAITING: int
+MAX_WAITING_READS: int
 #: The largest number of queries to answer before the event loop can run other tasks.
 #: The woken tasks then send the next question, while this node answers the other reads.
-ANSWERED_AT_ONCE: int
+READS_AT_ONCE: int
 
 @final
 class Read:

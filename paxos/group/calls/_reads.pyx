@@ -17,15 +17,15 @@ from paxos.machine import statemachine
 from paxos.group.tasks.completion import complete_raised, complete_with, nanoseconds
 
 cdef tuple CONSISTENCIES = statemachine.CONSISTENCIES
-MAX_WAITING = 65536
-ANSWERED_AT_ONCE = 512
+MAX_WAITING_READS = 65536
+READS_AT_ONCE = 512
 
 cdef object NO_READS = deque()      # a shared, always empty stand-in for the queues, because most groups have no reads
 cdef object FAILED = object()
 
 cdef enum:
-    COUNTED_AT_ONCE = 16            # queries of a client that are answered before the size of the answers is checked
-    TIMER_SLACK = 50_000_000        # a read may exceed its deadline by this many ns, so that several reads can share a timer
+    QUERIES_PER_CHECK = 16          # queries of a client that are answered before the size of the answers is checked
+    TIMER_SLACK_NS = 50_000_000     # a read may exceed its deadline by this many ns, so that several reads can share a timer
 
 
 # Objects from the free list do not trigger the garbage collector, which would otherwise run during each burst of reads.
@@ -100,7 +100,7 @@ cdef class WaitingReads:
             at_once = at_once and not self._now and not held and (stale or 0 <= leased <= self.known())
             if not at_once:
                 self.add(read, stale, leased, now)
-                if (held or not stale) and (self._timer_at is None or read.deadline + TIMER_SLACK < <int64_t>self._timer_at):
+                if (held or not stale) and (self._timer_at is None or read.deadline + TIMER_SLACK_NS < <int64_t>self._timer_at):
                     self._expire_at(read.deadline)
         finally:
             self.release()
@@ -112,7 +112,7 @@ cdef class WaitingReads:
 
     cdef int add(self, Read read, bint stale, int64_t leased, int64_t now) except -1:
         """Puts a read into its queue. The caller must hold the lock."""
-        if self._waiting >= <Py_ssize_t>MAX_WAITING:
+        if self._waiting >= <Py_ssize_t>MAX_WAITING_READS:
             raise Overloaded(f"{self._waiting} reads are waiting already: try again later")
         self._waiting += 1
         if stale:
@@ -142,7 +142,7 @@ cdef class WaitingReads:
         return bool(self._now or self._ready)
 
     def answer(self):
-        cdef int64_t last = self.answered + ANSWERED_AT_ONCE
+        cdef int64_t last = self.answered + READS_AT_ONCE
         cdef Wakeups wakeups = None
         while self._now and self.answered < last and not self.unproven():
             wakeups = self.take(self._now, wakeups)
@@ -190,8 +190,8 @@ cdef class WaitingReads:
                 answers = machine.read_batch(read.queries)
             else:
                 answers = []
-                for at in range(0, len(read.queries), COUNTED_AT_ONCE):
-                    part = machine.read_batch(read.queries[at : at + COUNTED_AT_ONCE])
+                for at in range(0, len(read.queries), QUERIES_PER_CHECK):
+                    part = machine.read_batch(read.queries[at : at + QUERIES_PER_CHECK])
                     read.count(part)
                     answers.extend(part)
             if len(answers) != len(read.queries):

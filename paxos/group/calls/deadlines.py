@@ -13,7 +13,7 @@ from paxos.errors import OutcomeUnknown, PaxosError
 from paxos.group.tasks.completion import complete_with
 
 #: Seconds between two looks at the batches. A timer for each batch would cost more than a small batch saves.
-PERIOD: Final = 0.02
+POLL_SECONDS: Final = 0.02
 
 
 def under_way() -> PaxosError:
@@ -34,11 +34,11 @@ class Deadlines:
             self._batches.append((batch, first, last, error))
             if not self._looking:
                 self._looking = True
-                self._later(PERIOD, self._look)
+                self._later(POLL_SECONDS, self._look)
 
     def _look(self) -> None:
         self._looking = False  # first, so that no batch of another thread is left without a timer
-        now = self._now() - PERIOD  # even a call with timeout=0 has a moment for its answer, as it has alone
+        now = self._now() - POLL_SECONDS  # even a call with timeout=0 has a moment for its answer, as it has alone
         for _ in range(len(self._batches)):
             batch, first, last, error = self._batches.popleft()
             if first <= now:

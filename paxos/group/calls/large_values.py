@@ -17,29 +17,30 @@ from typing import Final, Protocol
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError, Refused
 from paxos.group.system.answers import Answer, AnswerCode
-from paxos.group.system.records import SYSTEM, JoinParts, ValuePart
+from paxos.group.system.records import SYSTEM_ID, JoinParts, ValuePart
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import NOBODY, ChunkCompletion, Completion, Many, complete, fail
 from paxos.group.tasks.runner import Future, run_call
 
 #: Values of more than this many bytes are split into parts.
-LARGE: Final = 1 << 20
+LARGE_VALUE_BYTES: Final = 1 << 20
 #: The size of a part in bytes.
-PART_SIZE: Final = 1 << 17
+PART_BYTES: Final = 1 << 17
 #: The number of parts that a node proposes at the same time. More parts make the log writes longer. So the number rises
-#: only in two cases: to HIGHER while parts take more than SLOW ns, and to HIGHEST while the value may miss its time limit.
-#: A node with several groups uses BESIDE_OTHERS instead of AT_ONCE, because all its groups wait for these writes.
-AT_ONCE: Final = 2
-BESIDE_OTHERS: Final = 1
-HIGHER: Final = 16
-HIGHEST: Final = 64
-SLOW: Final = 50_000_000
+#: only in two cases: to MORE_PARTS while parts take more than SLOW_PART_NS, and to MOST_PARTS while the value may miss its time
+#: limit. A node with several groups uses PARTS_BESIDE_OTHERS instead of PARTS_AT_ONCE, because all its groups wait for these
+#: writes.
+PARTS_AT_ONCE: Final = 2
+PARTS_BESIDE_OTHERS: Final = 1
+MORE_PARTS: Final = 16
+MOST_PARTS: Final = 64
+SLOW_PART_NS: Final = 50_000_000
 #: The link is saturated if a part takes this many ns longer than the fastest part. More parts would only delay other values.
-QUEUED: Final = 10**9
+QUEUED_NS: Final = 10**9
 #: Seconds before the retry of a part that was refused because too many proposals were waiting.
-AGAIN: Final = 0.05
+RETRY_SECONDS: Final = 0.05
 #: The time limit in ns of the record that removes the parts of an abandoned value.
-CLEANED: Final = 5 * 10**9
+CLEAN_UP_NS: Final = 5 * 10**9
 
 
 class LargeValueBudget:
@@ -50,7 +51,7 @@ class LargeValueBudget:
     """
 
     def __init__(self, most: int, groups: Sized, parts: tuple[int, int] | None = None) -> None:
-        self.above, self.part_size = parts or (LARGE, PART_SIZE)
+        self.above, self.part_size = parts or (LARGE_VALUE_BYTES, PART_BYTES)
         self._most = most
         self._groups = groups
         self._bytes = 0
@@ -59,7 +60,7 @@ class LargeValueBudget:
     @property
     def at_once(self) -> int:
         """The number of parts that a group proposes at the same time, unless parts are slow or the deadline is near."""
-        return BESIDE_OTHERS if len(self._groups) > 1 else AT_ONCE
+        return PARTS_BESIDE_OTHERS if len(self._groups) > 1 else PARTS_AT_ONCE
 
     def take(self, size: int) -> None:
         """Reserves ``size`` bytes, or raises Overloaded. A value is always accepted if no other large value is waiting."""
@@ -271,20 +272,20 @@ class LargeValues:
         following = self._follow(large, index, answer)
         run_call(following, NOBODY)  # before submitting, so that the applying thread handles even an instant answer
         try:
-            self._proposals.hand_over(answer, (record,), large.deadline, SYSTEM)
+            self._proposals.hand_over(answer, (record,), large.deadline, SYSTEM_ID)
         except PaxosError:
             following.close()
             raise
 
     def _again(self, large: _Large, index: int | None) -> bool:
         """Schedules a retry of a record that was refused with Overloaded. Returns False if the deadline is too close."""
-        if self._engine.now() + AGAIN * 1e9 >= large.deadline:
+        if self._engine.now() + RETRY_SECONDS * 1e9 >= large.deadline:
             return False
         with self._lock:
             if index is not None:
                 large.left.appendleft(index)
             large.at_once = 1
-        self._background.later(AGAIN, lambda: self._propose_next(large))
+        self._background.later(RETRY_SECONDS, lambda: self._propose_next(large))
         return True
 
     async def _follow(self, large: _Large, index: int | None, outcome: Future[object]) -> None:
@@ -310,13 +311,13 @@ class LargeValues:
             with self._lock:
                 large.under_way -= 1
                 large.quickest = min(large.quickest, took)
-                if took > large.quickest + QUEUED:
+                if took > large.quickest + QUEUED_NS:
                     large.at_once = max(large.at_once - 1, 1)
                 elif large.may_miss(now, took):
-                    large.at_once = min(large.at_once + 1, HIGHEST)
-                elif took <= SLOW:
+                    large.at_once = min(large.at_once + 1, MOST_PARTS)
+                elif took <= SLOW_PART_NS:
                     large.at_once = max(large.at_once - 1, min(large.at_once + 1, self.budget.at_once))
-                elif large.at_once < HIGHER:
+                elif large.at_once < MORE_PARTS:
                     large.at_once += 1
             self._propose_next(large)
 
@@ -355,7 +356,7 @@ class LargeValues:
         """Proposes a JOIN record that makes all nodes discard the parts of an abandoned value, even if some are missing."""
         record = JoinParts(self._node_id, large.number, 0, large.machine, large.value[:1]).encode()
         with contextlib.suppress(PaxosError):
-            self._proposals.hand_over(NOBODY, (record,), self._engine.now() + CLEANED, SYSTEM)
+            self._proposals.hand_over(NOBODY, (record,), self._engine.now() + CLEAN_UP_NS, SYSTEM_ID)
 
     def close(self, gone: Callable[[], PaxosError]) -> None:
         """Fails the remaining values when the group closes. They are waiting for timers that will never fire."""

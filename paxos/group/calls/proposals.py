@@ -20,36 +20,36 @@ from paxos.group.calls.large_values import InOrder, LargeValueBudget, LargeValue
 from paxos.group.calls.slow import CONVERSION, Course, SlowCalls, SlowCommand
 from paxos.group.life_cycle.state import GroupState, node_closed
 from paxos.group.system.agreed import Agreed
-from paxos.group.system.records import CALLS, SKIPS, SYSTEM
+from paxos.group.system.records import CALLS_ID, SKIPS_ID, SYSTEM_ID
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import NOBODY, ChunkCompletion, Completion, Many, cuts, fail, nanoseconds
 from paxos.group.tasks.runner import Future
 from paxos.machine.choice import Choice
 from paxos.machine.methods import label_of
-from paxos.machine.statemachine import RESERVED, StateMachine, command_check, stores_state, validates
+from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachine, command_check, stores_state, validates
 from paxos.machine.validation import validated
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._receiver import Callers, raw_size
-from paxos.native.engine.engine_events import UNKNOWN
+from paxos.native.engine.engine_events import UNKNOWN_CODE
 
 #: The code for a proposal with a skipped value. The engine itself never reports this code.
-SKIPPED: Final = -1
+SKIPPED_CODE: Final = -1
 #: The errors of proposals that have ended without results, by the code in their event.
 SETTLED: Final[dict[int, tuple[type[PaxosError], str]]] = {
     1: (NotAvailable, "no leader was reached in time, or the leader was too busy; the value was not executed"),
     2: (Overloaded, "the leader's queue is full; the value was not executed"),
     4: (DiskFull, "the disks of too many nodes are full; the value was not executed"),
-    UNKNOWN: (
+    UNKNOWN_CODE: (
         OutcomeUnknown,
         "the time limit passed or the leader changed during the call; it may have been applied, or may be applied later",
     ),
-    SKIPPED: (
+    SKIPPED_CODE: (
         OutcomeUnknown,
         "an operator has skipped this value, or one that was proposed together with it. Read the state before you try again",
     ),
 }
 #: If the engine has not ended a proposal this many ns after its deadline, the group ends it.
-LATE: Final = 10**9
+LATE_NS: Final = 10**9
 _CLOSING: Final = "this node is closing"
 #: On free-threaded Python, a thread gives up the GIL while it waits for the lock of a dict. So `submit_one` is not atomic there.
 FREE_THREADED: Final = "t" in sys.abiflags
@@ -259,7 +259,7 @@ class Proposals(Callers):
     def hand_over(self, entry: Completion | ChunkCompletion, values: Sequence[bytes], deadline: int, into: int) -> None:
         """Hands values to the engine. ``deadline`` is on the engine's clock, in ns. ``entry`` receives the results."""
         with self.lock:
-            if (refusal := self._state.refusal(into if into < RESERVED else None)) is not None:
+            if (refusal := self._state.refusal(into if into < FIRST_RESERVED_ID else None)) is not None:
                 raise self.counted(refusal)
             begun = self.meter.call_begins(self._engine.now())
             try:
@@ -282,7 +282,7 @@ class Proposals(Callers):
         try:
             seq = self._engine.submit(into, values, deadline)
             with contextlib.suppress(PaxosError):  # the record then waits for another proposal
-                self.waiting[self._engine.submit(SYSTEM, (record,), deadline)] = completion, deadline, None
+                self.waiting[self._engine.submit(SYSTEM_ID, (record,), deadline)] = completion, deadline, None
                 self._rider = None
                 self.background.soon(self.follow_state)
         finally:
@@ -359,7 +359,7 @@ class Proposals(Callers):
     async def commit_unheld(self, record: bytes, deadline: int) -> None:
         """Proposes a record, bypassing :meth:`hold`, and waits for its answer."""
         answer: Future[Any] = Future()
-        self.submit_unchecked(answer, record, deadline, SYSTEM)
+        self.submit_unchecked(answer, record, deadline, SYSTEM_ID)
         await answer
 
     def validate(self, values: Sequence[bytes], machine: int, head: int = 0) -> Sequence[bytes]:
@@ -387,15 +387,15 @@ class Proposals(Callers):
             raise self.counted(refusal)
         deadline = self._engine.now() + nanoseconds(timeout)
         if machine is not None and len(record) > self.large.above:
-            self.large.add(completion, record, deadline, SYSTEM)
+            self.large.add(completion, record, deadline, SYSTEM_ID)
         else:
-            self.hand_over(completion, (record,), deadline, SYSTEM)
+            self.hand_over(completion, (record,), deadline, SYSTEM_ID)
 
     def submit_batch(self, completion: Completion, batch: list[bytes], timeout: float, machine: int | None) -> None:
         """Like ``submit_record``, for a ``Calls`` record and its values. The completion needs ``set_results``."""
         if (refusal := self._refusal(machine)) is not None:
             raise self.counted(refusal)
-        self.hand_over(completion, batch, self._engine.now() + nanoseconds(timeout), CALLS)
+        self.hand_over(completion, batch, self._engine.now() + nanoseconds(timeout), CALLS_ID)
 
     @property
     def chunk_limits(self) -> tuple[int, int]:
@@ -409,7 +409,7 @@ class Proposals(Callers):
     def submit_cluster_record(self, completion: Completion, record: bytes, timeout: float) -> None:
         """Like ``submit_record``, for a record about the cluster. The first group applies these even after it has failed."""
         if self._state.follows_cluster or (self._state.serves and self._held is not None and not self._held.records):
-            self.submit_unchecked(completion, record, self._engine.now() + nanoseconds(timeout), SYSTEM)
+            self.submit_unchecked(completion, record, self._engine.now() + nanoseconds(timeout), SYSTEM_ID)
         else:
             self.submit_record(completion, record, timeout)
 
@@ -429,7 +429,7 @@ class Proposals(Callers):
 
     def propose_unapplied(self, completion: Completion, record: bytes, deadline: int) -> None:
         """Proposes a skip or a tombstone. These records bypass the state machines, so even a failed node may propose them."""
-        self.submit_unchecked(completion, record, deadline, SKIPS)
+        self.submit_unchecked(completion, record, deadline, SKIPS_ID)
 
     def submit_unchecked(self, completion: Completion, record: bytes, deadline: int, into: int) -> None:
         """Proposes a record in any state of the group, even while the node closes."""
@@ -440,16 +440,16 @@ class Proposals(Callers):
     def begins_search(self, now: int) -> bool:
         """Returns whether it is time for :meth:`end_late`. If so, schedules the next scan."""
         if due := now >= self._late_at:
-            self._late_at = now + LATE
+            self._late_at = now + LATE_NS
         return due
 
     def end_late(self, now: int) -> None:
         """Fails proposals that are long past their deadline. Normally the engine times them out, but not if its disk hangs."""
         # The copy is needed because `submit_one` adds callers without the lock. On free-threaded Python 3.14, the method
         # `copy` of a dict with many deleted keys waits for its own lock, and all callers would queue behind it.
-        late = [seq for seq, entry in dict(self.waiting).items() if entry[1] + LATE <= now]
+        late = [seq for seq, entry in dict(self.waiting).items() if entry[1] + LATE_NS <= now]
         for seq in late:
-            self.settle(seq, UNKNOWN)
+            self.settle(seq, UNKNOWN_CODE)
 
     def settle(self, seq: int, code: int) -> None:
         """Fails the proposal ``seq``. ``code`` comes from the engine's event, and selects the error."""

@@ -5,8 +5,8 @@ This node asks the leader for the number of these instances, the read index. Bef
 a quorum that it is still the leader. See ``native/protocol/_read_index.pyx``.
 
 One such request, a *question*, covers all reads that arrived before it. Later reads wait for the next question. If the leader
-answers quickly, the node asks again after each answer. Otherwise it spreads ``PIPELINED`` questions over one round trip. So
-with more load, each question covers more reads, and the number of questions does not grow.
+answers quickly, the node asks again after each answer. Otherwise it spreads ``PIPELINED_REQUESTS`` questions over one round trip.
+So with more load, each question covers more reads, and the number of questions does not grow.
 
 ``max_staleness`` limits the age of the state for a stale read. After this node has applied all instances below a read
 index, its state contains everything that was chosen before the node asked for this index. So the age is measured from
@@ -32,11 +32,11 @@ if TYPE_CHECKING:
     from paxos.group.life_cycle.state import GroupState
     from paxos.native.engine._node_engine import GroupEngine
 
-GRACE = 2.0  # seconds after a crash for which stale reads wait for a leader; see `Applier.unproven`
+LEADER_WAIT_SECONDS = 2.0  # seconds after a crash for which stale reads wait for a leader; see `Applier.unproven`
 #: Cancelled reads are dropped within this many ns. Otherwise reads without a timeout would stay queued until there is a leader.
-LOOK = 10 * 10**9
-PIPELINED = 8  # read-index requests per round trip; at most twice as many are in flight
-MIN_GAP = 10**6  # ns; with a shorter gap between questions, the timers and heartbeats would cost more than they save
+SWEEP_NS = 10 * 10**9
+PIPELINED_REQUESTS = 8  # read-index requests per round trip; at most twice as many are in flight
+MIN_GAP_NS = 10**6  # with a shorter gap between questions, the timers and heartbeats would cost more than they save
 
 
 class Reads(WaitingReads):
@@ -83,7 +83,7 @@ class Reads(WaitingReads):
         """Makes sure that stale reads do not wait for a leader for ever. The caller must hold the lock."""
         if not self._poked:
             self._poked = True
-            self._background.later(GRACE, self._engine.poke)
+            self._background.later(LEADER_WAIT_SECONDS, self._engine.poke)
 
     def _ask(self) -> None:
         """Asks the leader for a read index. The caller must hold the lock."""
@@ -98,7 +98,7 @@ class Reads(WaitingReads):
         """Requests a read index for new reads, now or by timer, unless an earlier answer must arrive first. Hold the lock."""
         if not self._asked:
             self._ask()
-        elif self._gap >= MIN_GAP and len(self._asked) < 2 * PIPELINED:
+        elif self._gap >= MIN_GAP_NS and len(self._asked) < 2 * PIPELINED_REQUESTS:
             wait = self._asked[-1][0] + self._gap - self._engine.now()
             if wait > 0:
                 self._background.later(wait / 1e9, partial(self._ask_after, self._token))
@@ -130,7 +130,7 @@ class Reads(WaitingReads):
         with self._lock:
             while self._asked and self._asked[0][1] <= token:
                 asked_at, _, reads = self._asked[0]
-                self._gap = (self._engine.now() - asked_at) // PIPELINED
+                self._gap = (self._engine.now() - asked_at) // PIPELINED_REQUESTS
                 self._note_index(reads)
                 self._ready = self._ready or deque()
                 self._ready.append((asked_at, index, deque(reads)))
@@ -147,7 +147,7 @@ class Reads(WaitingReads):
     def _expire_at(self, deadline: int) -> None:
         """Sets the timer. The caller must hold the lock."""
         now = self._engine.now()
-        self._timer_at = at = min(deadline, now + LOOK)
+        self._timer_at = at = min(deadline, now + SWEEP_NS)
         self._background.later(max(at - now, 0) / 1e9, lambda: self._expire(at))
 
     def _behind(self) -> list[Read]:

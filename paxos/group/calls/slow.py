@@ -21,9 +21,9 @@ from paxos.native.engine._meter import Meter
 from paxos.native.engine._node_engine import NodeEngine
 
 #: For this long after a warning, a call is logged only if it is twice as slow as the last logged call.
-QUIET: Final = 5 * 10**9
+QUIET_NS: Final = 5 * 10**9
 #: A slow call or command stays in the record for this long.
-RECENT: Final = 300 * 10**9
+RECENT_NS: Final = 300 * 10**9
 #: The components of a call's latency, each with the advice to give if that component is large.
 PARTS: Final = {
     "queue": "The call has waited for earlier commands and queries. Make these faster, or send fewer calls",
@@ -36,7 +36,7 @@ CONVERSION: Final = "the conversion of the state"
 #: The advice for each cause of a delay.
 CAUSES: Final = PARTS | {CONVERSION: "Nothing: an upgrade converts the state only once"}
 #: A full collection takes less than this many ns for each block of memory, so it cannot explain a longer delay.
-_EACH_BLOCK: Final = 400
+_NS_PER_BLOCK: Final = 400
 _COLLECTED: Final = "; the garbage collector has just walked all objects (if they are many, use tables or gc.freeze())"
 _LARGE_ROW: Final = ", and used a row of {:,} bytes in {} (split such a row: give the table a key of two parts)"
 
@@ -142,7 +142,7 @@ class SlowCalls:
 
     def recent(self) -> Slowness:
         """Returns the recent slow calls and commands, without waiting for the applying thread."""
-        since = self._engine.now() - RECENT
+        since = self._engine.now() - RECENT_NS
         commands = sorted((each for at, each in self._commands.copy() if at > since), key=lambda each: -each.seconds)
         slowest: dict[tuple[str, str], SlowCommand] = {}
         for each in commands:
@@ -156,7 +156,7 @@ class SlowCalls:
         ``usual`` is the normal latency in seconds for the network distance between the nodes. A faster call is not reported.
         """
         self._collections.append(self._full_collections())
-        if self._logged_at is None or self._engine.now() - self._logged_at >= QUIET:
+        if self._logged_at is None or self._engine.now() - self._logged_at >= QUIET_NS:
             self._logged_at = None
             self.meter.limit = max(self._limit, int(usual * 1e9))
 
@@ -212,7 +212,7 @@ class SlowCalls:
         causes = [each for at, apart, each in self._notable.copy() if at > since and (each.group == group or not apart)]
         seconds = {name: None if part is None else part / 1e9 for name, part in parts.items()}
         command = max(causes, key=lambda each: each.seconds, default=None)
-        collected = self._full_collections() > self._collections[0] and took < _EACH_BLOCK * sys.getallocatedblocks()
+        collected = self._full_collections() > self._collections[0] and took < _NS_PER_BLOCK * sys.getallocatedblocks()
         call = SlowCall(group, kind, took / 1e9, seconds, command, failed, collected)
         self._calls.append((now, call))
         self._alarms.log(logging.WARNING, "%s", call)

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from paxos.group.calls.proposals import Proposals
-from paxos.native.engine.engine_events import UNKNOWN, Settled
+from paxos.native.engine.engine_events import UNKNOWN_CODE, Settled
 
 #: Used instead of a node id if it is unknown at which nodes the calls were made.
-ANY_NODE: Final = 0
+ANY_NODE_ID: Final = 0
 
 
 class Withheld:
@@ -45,4 +45,4 @@ class Withheld:
         """Ends all calls without results. Call this after a checkpoint has replaced the state that gave the answers."""
         while self._answers:
             for seq, *_ in self._answers.pop()[2]:
-                self._proposals.settle(seq, UNKNOWN)
+                self._proposals.settle(seq, UNKNOWN_CODE)

@@ -36,7 +36,15 @@ from paxos.group.checkpoints.files import (
     read_manifest,
     write_manifest,
 )
-from paxos.group.checkpoints.manifest import INFLATES, PIECE, SMALL, UNCOMPRESSED, ZSTD, Manifest, ManifestEntry
+from paxos.group.checkpoints.manifest import (
+    INFLATION_FACTOR,
+    INFLATION_SLACK_BYTES,
+    PIECE_BYTES,
+    UNCOMPRESSED,
+    ZSTD,
+    Manifest,
+    ManifestEntry,
+)
 from paxos.group.checkpoints.progress import CopyMonitor
 from paxos.native.log._python_files import Files, OpenFile
 from paxos.native.protocol._codec import checksum
@@ -45,9 +53,9 @@ __all__ = ["SUSPECT", "CheckpointReceiver", "CheckpointStore", "CheckpointWriter
 
 SUSPECT: Final = "suspect-"  # prefix for the files of a checkpoint that waits for its replacement
 CLOSES_KEPT: Final = 2  # shutdown checkpoints to keep; from the older one, the last run's code can replay that run
-LEVEL: Final = 3  # compression level of zstd
-WORTH: Final = 0.9  # a stream is compressed only if its first piece shrinks to 90 % or less
-FILLER: Final = struct.pack("<II", 0x184D2A50, PIECE) + bytes(PIECE)  # a frame that a zstd decompressor skips
+ZSTD_LEVEL: Final = 3  # compression level of zstd
+WORTH_COMPRESSING_SHARE: Final = 0.9  # a stream is compressed only if its first piece shrinks to 90 % or less
+FILLER: Final = struct.pack("<II", 0x184D2A50, PIECE_BYTES) + bytes(PIECE_BYTES)  # a frame that zstd skips
 
 
 class CheckpointStore:
@@ -141,7 +149,7 @@ class CheckpointStore:
         for index, entry in enumerate(manifest.entries):
             if (entry.machine, entry.path) == (machine, path):
                 stream = StreamReader(self._piece_file(manifest, index), self.reading.step)
-                return io.BufferedReader(stream, min(entry.raw_size + 1, PIECE))
+                return io.BufferedReader(stream, min(entry.raw_size + 1, PIECE_BYTES))
         raise StorageError(f"checkpoint {manifest.instance} has no {path or 'stream'} of state machine {machine}")
 
     def piece(self, manifest: Manifest, entry: int, index: int) -> bytes:
@@ -412,7 +420,7 @@ class CheckpointWriter:
 
 
 def _compressor() -> zstandard.ZstdCompressor:
-    return zstandard.ZstdCompressor(level=LEVEL, write_checksum=True)
+    return zstandard.ZstdCompressor(level=ZSTD_LEVEL, write_checksum=True)
 
 
 class StreamWriter:
@@ -448,8 +456,8 @@ class StreamWriter:
         try:
             if not view:  # an empty write signals that the state machine is still preparing its data
                 self._copy.step()
-            for start in range(0, len(view), PIECE):
-                self._take(view[start : start + PIECE])
+            for start in range(0, len(view), PIECE_BYTES):
+                self._take(view[start : start + PIECE_BYTES])
         except BaseException:
             self.give_up()
             raise
@@ -510,7 +518,7 @@ class StreamWriter:
             self._feed(data)
             return
         self._first += data
-        if len(self._first) >= PIECE:
+        if len(self._first) >= PIECE_BYTES:
             self._decide()
 
     def _decide(self) -> None:
@@ -518,8 +526,8 @@ class StreamWriter:
         first, self._first = self._first, None
         if first is None:
             return
-        trial = first[:PIECE]
-        if trial and len(_compressor().compress(trial)) <= WORTH * len(trial):
+        trial = first[:PIECE_BYTES]
+        if trial and len(_compressor().compress(trial)) <= WORTH_COMPRESSING_SHARE * len(trial):
             self._codec = ZSTD
             self._frame = _compressor().compressobj()
         self._feed(first)
@@ -529,16 +537,16 @@ class StreamWriter:
             self._store_bytes(data)
             return
         self._store_bytes(self._frame.compress(data))
-        if self._raw_size > SMALL // 2 + INFLATES * (self._stored + len(self._pending)):
+        if self._raw_size > INFLATION_SLACK_BYTES // 2 + INFLATION_FACTOR * (self._stored + len(self._pending)):
             # Other nodes would refuse a file that is compressed so much: see Manifest.inflated().
             self._store_bytes(self._frame.flush() + FILLER)
             self._frame = _compressor().compressobj()
 
     def _store_bytes(self, data: Buffer) -> None:
         self._pending += data
-        while len(self._pending) >= PIECE:
-            self._piece(self._pending[:PIECE])
-            del self._pending[:PIECE]
+        while len(self._pending) >= PIECE_BYTES:
+            self._piece(self._pending[:PIECE_BYTES])
+            del self._pending[:PIECE_BYTES]
 
     def _piece(self, data: bytearray) -> None:
         self._pieces.append(checksum(data))

@@ -21,7 +21,7 @@ from paxos.native.log._log_tail import LogReader
 from paxos.native.log._python_files import Files
 
 #: A reader gives up if it finds no new data in the log for this number of seconds.
-LOG_LIMIT = 30.0
+LOG_WAIT_SECONDS = 30.0
 
 
 class ChosenLog(Struct, frozen=True):
@@ -96,10 +96,10 @@ def _parts(log: LogReader, end: int) -> Iterator[Sequence[tuple[int, Runs]]]:
         if part := log.read():
             yield part
             heard = time.monotonic()
-        elif time.monotonic() - heard > LOG_LIMIT:
+        elif time.monotonic() - heard > LOG_WAIT_SECONDS:
             segment, offset = log.location
             raise StorageError(
-                f"{log.directory}: after {LOG_LIMIT:g} s there is no complete write at segment {segment}, offset "
+                f"{log.directory}: after {LOG_WAIT_SECONDS:g} s there is no complete write at segment {segment}, offset "
                 f"{offset}. The log must hold the instances below {end}, but only those below {log.chosen} are there: "
                 "its disk hangs, or it is damaged there"
             )

@@ -19,7 +19,7 @@ from paxos.group.checkpoints.files import (
     unreadable,
     write_manifest,
 )
-from paxos.group.checkpoints.manifest import PIECE, Manifest
+from paxos.group.checkpoints.manifest import PIECE_BYTES, Manifest
 from paxos.native.log._python_files import Files, OpenFile
 from paxos.native.protocol._codec import checksum
 
@@ -64,7 +64,7 @@ class CheckpointReceiver:
         wanted = self.manifest.entries[entry]
         if len(data) != wanted.piece_size(piece) or checksum(data) != wanted.pieces[piece]:
             raise DamagedCheckpoint(
-                f"{name}, offset {piece * PIECE}: the {len(data)} bytes that were sent for this piece do not fit the "
+                f"{name}, offset {piece * PIECE_BYTES}: the {len(data)} bytes that were sent for this piece do not fit the "
                 "manifest"
             )
         if not self._have[entry][piece]:
@@ -169,7 +169,7 @@ class CheckpointReceiver:
 
     def _write(self, index: int, piece: int, data: bytes) -> None:
         file = self._open(index)
-        file.write(piece * PIECE, data)
+        file.write(piece * PIECE_BYTES, data)
         self._unsynced += len(data)
         if self._unsynced >= SYNC_BYTES:
             self._sync(file)
@@ -190,9 +190,9 @@ class CheckpointReceiver:
         for piece in range(len(entry.pieces)):
             self._step()
             try:
-                data = file.read(piece * PIECE, entry.piece_size(piece))
+                data = file.read(piece * PIECE_BYTES, entry.piece_size(piece))
             except OSError as error:
-                if isinstance(unreadable(file.name, piece * PIECE, error), OSError):
+                if isinstance(unreadable(file.name, piece * PIECE_BYTES, error), OSError):
                     raise
                 continue  # the file is too short, or the disk cannot read it, so the piece is missing
             if checksum(data) == entry.pieces[piece]:

@@ -13,7 +13,7 @@ import zstandard
 from typing_extensions import Buffer
 
 from paxos.errors import DamagedCheckpoint
-from paxos.group.checkpoints.manifest import MAX_MANIFEST, PIECE, UNCOMPRESSED, Manifest, ManifestEntry
+from paxos.group.checkpoints.manifest import MAX_MANIFEST_BYTES, PIECE_BYTES, UNCOMPRESSED, Manifest, ManifestEntry
 from paxos.native.log._python_files import Files, OpenFile
 from paxos.native.protocol._codec import checksum
 
@@ -29,7 +29,7 @@ _NAME: Final = re.compile(r"([0-9a-f]{16})(?:-(0|[1-9][0-9]{0,9})\.(data|part)|\
 SYNC_BYTES: Final = 4 << 20
 """Number of bytes between two syncs of a data file. A single large sync at the end would delay the syncs of the log."""
 
-_WINDOW: Final = 8 << 20  # memory limit for decompressing a zstd frame, in bytes; compression level 3 needs 2 MiB
+_ZSTD_WINDOW_BYTES: Final = 8 << 20  # memory limit for decompressing a frame; compression level 3 needs 2 MiB
 
 
 class Name(NamedTuple):
@@ -92,8 +92,8 @@ def read_manifest(files: Files, name: str) -> Manifest:
     """Reads and verifies a manifest. Does not check the data files."""
     with files.open(name) as file:
         size = file.size
-        if size > MAX_MANIFEST:
-            raise DamagedCheckpoint(f"{name}: {size} bytes; a manifest has at most {MAX_MANIFEST}")
+        if size > MAX_MANIFEST_BYTES:
+            raise DamagedCheckpoint(f"{name}: {size} bytes; a manifest has at most {MAX_MANIFEST_BYTES}")
         try:
             data = file.read(0, size)
         except OSError as error:
@@ -149,7 +149,7 @@ class PieceFile:
 
     def piece(self, index: int) -> bytes:
         """Returns one piece. Raises DamagedCheckpoint if the piece is damaged."""
-        offset = index * PIECE
+        offset = index * PIECE_BYTES
         try:
             data = self._file.read(offset, self.entry.piece_size(index))
         except OSError as error:
@@ -210,9 +210,9 @@ class StreamReader(io.RawIOBase):
         self._left = file.entry.raw_size
         self._uncompressed: io.RawIOBase = self._stored
         if file.entry.codec != UNCOMPRESSED:
-            codec = zstandard.ZstdDecompressor(max_window_size=_WINDOW)
+            codec = zstandard.ZstdDecompressor(max_window_size=_ZSTD_WINDOW_BYTES)
             self._uncompressed = codec.stream_reader(  # type: ignore[assignment]
-                self._stored, read_size=PIECE, read_across_frames=True
+                self._stored, read_size=PIECE_BYTES, read_across_frames=True
             )
 
     def readable(self) -> bool:
@@ -241,7 +241,7 @@ class StreamReader(io.RawIOBase):
 
     def readall(self) -> bytes:
         """Returns all remaining bytes."""
-        return b"".join(iter(partial(self.read, PIECE), b""))
+        return b"".join(iter(partial(self.read, PIECE_BYTES), b""))
 
     def close(self) -> None:
         """Closes the file."""

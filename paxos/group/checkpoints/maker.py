@@ -25,7 +25,7 @@ from paxos.group.checkpoints.snapshot import Cut, HeldSnapshots, TooLong, Writin
 from paxos.group.checkpoints.unapplied import reach, unapplied_in
 from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import SYSTEM, Check
+from paxos.group.system.records import SYSTEM_ID, Check
 from paxos.group.tasks.background import Background, Workers
 from paxos.logger import logger
 from paxos.machine.deploy.comparison import Counts
@@ -39,16 +39,16 @@ from paxos.native.engine._node_engine import GroupEngine
 Made = Callable[[Manifest | None, BaseException | None], object]
 
 #: The node checkpoints a small state in its own process, which is faster than starting a mirror. A state is small if its last
-#: checkpoint had at most this many bytes, and it also fits into ``SMALL_IN_MEMORY``.
-SMALL: Final = 1 << 20
+#: checkpoint had at most this many bytes, and it also fits into ``SMALL_IN_MEMORY_BYTES``.
+SMALL_STATE_BYTES: Final = 1 << 20
 #: The memory limit of a small state, in bytes. It is checked separately, because a single value can make a state large.
-SMALL_IN_MEMORY = 2 << 20
+SMALL_IN_MEMORY_BYTES = 2 << 20
 #: A mirror replays the whole log. If the log has at least this many bytes, the replay slows down a busy node for seconds.
 #: So the node first tries to take the snapshot into memory.
-LONG_LOG = 32 << 20
+LONG_LOG_BYTES = 32 << 20
 #: The node abandons an in-memory snapshot after this many seconds of processor time, or this many bytes.
-PAUSE = 0.05
-MOST_HELD = 32 << 20
+LONGEST_SNAPSHOT_SECONDS = 0.05
+MOST_HELD_BYTES = 32 << 20
 #: Objects of these types are not part of the state. Following their references would reach the whole program.
 _NO_STATE: Final = (type, ModuleType, FunctionType, BuiltinFunctionType, MethodType, logging.Logger)
 CLOSED: Final = "the node was closed"
@@ -140,7 +140,7 @@ class Maker:
         self._rate = rate
         self._code = code
         self._large = False  # whether the state was found to be large since the last checkpoint began
-        self._holdable = MOST_HELD  # an in-memory snapshot is tried only for states up to this many bytes
+        self._holdable = MOST_HELD_BYTES  # an in-memory snapshot is tried only for states up to this many bytes
         self._mirror: Mirror | None = None
         self._copy = CopyMonitor()  # tracks the work that this process does on the newest checkpoint
         self._writing: Writing | None = None  # the checkpoint that is being made without a mirror
@@ -169,9 +169,9 @@ class Maker:
             there, _ = unapplied_in(self._store.files, self._engine.node.incarnation)
             if first < reach(there, first_instance):
                 return False
-        if newest is not None and newest.raw_size > SMALL:
+        if newest is not None and newest.raw_size > SMALL_STATE_BYTES:
             return True
-        self._large = self._large or _exceeds(map(serving, self._applied.by_id.values()), SMALL_IN_MEMORY)
+        self._large = self._large or _exceeds(map(serving, self._applied.by_id.values()), SMALL_IN_MEMORY_BYTES)
         return self._large
 
     def make(self, cut: Cut, done: Made, newest: Manifest | None, *, here: bool) -> None:
@@ -208,24 +208,24 @@ class Maker:
 
     def only_pins(self) -> bool:
         """Returns whether every user state machine has tables. Their checkpoints are cheap, because rows are only pinned."""
-        return all([tables_in(serving(each)) for id_, each in self._applied.by_id.items() if id_ != SYSTEM])
+        return all([tables_in(serving(each)) for id_, each in self._applied.by_id.items() if id_ != SYSTEM_ID])
 
     def _tries_memory(self, newest: Manifest | None) -> bool:
         may_fit = newest is None or newest.raw_size <= self._holdable
         return (
             self._rate is None  # a rate limit would keep the copy in memory for a long time
             and not self._engine.alone  # a lone node needs the mirror to cross-check its results and its state
-            and (self.only_pins() or (may_fit and self._engine.node.log_used() >= LONG_LOG))
+            and (self.only_pins() or (may_fit and self._engine.node.log_used() >= LONG_LOG_BYTES))
             and can_be_held(self._applied.by_id)
         )
 
     def _hold(self) -> HeldSnapshots | None:
         """Takes the snapshots into memory. Returns None if that takes too long."""
-        held = HeldSnapshots(MOST_HELD, PAUSE)
+        held = HeldSnapshots(MOST_HELD_BYTES, LONGEST_SNAPSHOT_SECONDS)
         try:
             held.take(self._applied.by_id)
         except TooLong:
-            self._holdable = min(2 * held.size, MOST_HELD)  # the next attempt may be faster than this one
+            self._holdable = min(2 * held.size, MOST_HELD_BYTES)  # the next attempt may be faster than this one
             return None
         return held
 

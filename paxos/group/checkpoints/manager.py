@@ -22,7 +22,7 @@ from paxos.group.checkpoints.maker import CLOSED, AppliedState, Made, Maker
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.mirror import MirrorDiffers, OtherCode, Tried, tried
 from paxos.group.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
-from paxos.group.checkpoints.progress import HANGS, STALLS, FailureAlarms, Progress
+from paxos.group.checkpoints.progress import HANG_SECONDS, STALL_SECONDS, FailureAlarms, Progress
 from paxos.group.checkpoints.retention import Retention, is_oversized
 from paxos.group.checkpoints.snapshot import Cut, has_checkpoints, restore_machines
 from paxos.group.checkpoints.transfer import CheckpointSender
@@ -34,28 +34,28 @@ from paxos.group.tasks.garbage import unfreeze
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Tasks
 from paxos.machine.deploy.comparison import Counts
-from paxos.machine.statemachine import RESERVED, has_snapshot, stores_state, unwrapped
+from paxos.machine.statemachine import FIRST_RESERVED_ID, has_snapshot, stores_state, unwrapped
 from paxos.native.engine._node_engine import GroupEngine
 
 #: Seconds between two checks whether a checkpoint is due.
-CHECK_EVERY: Final = 0.05
+CHECK_EVERY_SECONDS: Final = 0.05
 #: Seconds until a checkpoint that seems damaged is read again.
-READ_AGAIN: Final = 2.0
+READ_AGAIN_SECONDS: Final = 2.0
 #: Seconds until the next attempt, if a checkpoint could not be made.
-MAKE_AGAIN: Final = 60.0
+MAKE_AGAIN_SECONDS: Final = 60.0
 #: A checkpoint that failed on a full disk is retried early once its size plus this many bytes have been freed.
-MORE_ROOM: Final = 8 << 20
+MORE_ROOM_BYTES: Final = 8 << 20
 
 UNABLE: Final = "no checkpoint is possible: a state machine of this group has no snapshot() and restore()"
 
-BLOCKED: Final = f"snapshot() has not returned for {HANGS:g} s. This node applies no values until it returns"
+BLOCKED: Final = f"snapshot() has not returned for {HANG_SECONDS:g} s. This node applies no values until it returns"
 
 HUNG: Final = "a method of its state machine has not returned"
 SUSPENDED: Final = "its state machine still applies values that are not in the log any more"
 #: The cost of a checkpoint, in ns: a fixed part, and a part for each byte of objects or of tables. The numbers are about four
 #: times the work of writing and restoring. The cost is estimated rather than measured, because a measurement would include the
 #: replay in a mirror and the waits for the disk.
-PRICE, OBJECT_BYTE, TABLE_BYTE = 20_000_000, 200, 20
+FIXED_COST_NS, OBJECT_BYTE_NS, TABLE_BYTE_NS = 20_000_000, 200, 20
 
 
 class CheckpointManager:
@@ -140,7 +140,7 @@ class CheckpointManager:
     @property
     def stalls(self) -> bool:
         """Whether the checkpoint that is being made has made no progress for some time. It may still succeed."""
-        return self._progress.running and self._progress.still >= STALLS
+        return self._progress.running and self._progress.still >= STALL_SECONDS
 
     @property
     def newest(self) -> int:
@@ -253,7 +253,7 @@ class CheckpointManager:
         now = self._engine.now()
         if now < self._check_at or self.closed:
             return False
-        self._check_at = now + int(CHECK_EVERY * 1e9)
+        self._check_at = now + int(CHECK_EVERY_SECONDS * 1e9)
         if self._progress.running and self._progress.due(now / 1e9):
             self._progress.measure(now / 1e9, self._maker.progress())
             self._give_up_if_hanging()
@@ -277,12 +277,12 @@ class CheckpointManager:
         The result is scaled down on a node whose turn for checkpoints comes later, so that the nodes do not all begin at once.
         """
         state, newest = self._state, self.retention.newest
-        saving = state.busy - self._saved - PRICE
+        saving = state.busy - self._saved - FIXED_COST_NS
         if saving > 0 and newest is not None:
-            saving -= newest.raw_size * (TABLE_BYTE if self._maker.only_pins() else OBJECT_BYTE)
+            saving -= newest.raw_size * (TABLE_BYTE_NS if self._maker.only_pins() else OBJECT_BYTE_NS)
         if saving <= 0 or not self.able or state.applied < self.newest:
             return 0
-        on_disk = all([stores_state(each) for id_, each in state.by_id.items() if id_ < RESERVED])
+        on_disk = all([stores_state(each) for id_, each in state.by_id.items() if id_ < FIRST_RESERVED_ID])
         return 0 if on_disk else saving / self._schedule.lateness()
 
     def stored_bytes(self) -> int:
@@ -388,7 +388,7 @@ class CheckpointManager:
         self._progress.begin(self._engine.now() / 1e9)
         made = partial(self._is_made, self._state.machines.openings(), self._state.busy)
         # snapshot() may run on this thread and hang, so another thread must report that.
-        returned = self._tasks.background.watch(HANGS, lambda: self.failures.add(BLOCKED))
+        returned = self._tasks.background.watch(HANG_SECONDS, lambda: self.failures.add(BLOCKED))
         try:
             self._begun = applied + 1, self.stored_bytes()
             self._tell_engine(brief=not mirror)
@@ -454,7 +454,7 @@ class CheckpointManager:
         ):
             self._alarms.log(logging.WARNING, "no checkpoint was made, because the stored state is damaged: %s", error)
         elif manifest is None:
-            self._schedule.pause(MAKE_AGAIN)
+            self._schedule.pause(MAKE_AGAIN_SECONDS)
             if not self._progress.given_up:  # otherwise the reason was reported already
                 assert error is not None
                 self.failures.add(error_text(error) or error_repr(error), error)
@@ -472,8 +472,8 @@ class CheckpointManager:
 
     async def _repeat_with_room(self, attempt: tuple[int, int]) -> None:
         """Retries a checkpoint that failed on a full disk. Otherwise the alarm could last for weeks, until the next is due."""
-        await self._tasks.sleep(READ_AGAIN)  # the space of the unfinished files must not count as newly freed
-        enough = self._free() + self.size + MORE_ROOM
+        await self._tasks.sleep(READ_AGAIN_SECONDS)  # the space of the unfinished files must not count as newly freed
+        enough = self._free() + self.size + MORE_ROOM_BYTES
         while self._begun is attempt and self.failures.last is not None and not self.closed:
             if self._free() >= enough:
                 self._schedule.pause(0)
@@ -482,13 +482,13 @@ class CheckpointManager:
                 self._tell_engine()
             elif self.may_make():
                 self.make(lambda manifest, error: None)
-            await self._tasks.sleep(READ_AGAIN)
+            await self._tasks.sleep(READ_AGAIN_SECONDS)
 
     def _give_up_if_hanging(self) -> None:
         """Gives up the checkpoint that is being made if it hangs."""
-        if self._progress.still >= HANGS:
+        if self._progress.still >= HANG_SECONDS:
             # Do not wait for the end of the child process. While it waits for a broken disk, it cannot even be killed.
-            why = f"the checkpoint has made no progress for {HANGS:g} s, so it was given up"
+            why = f"the checkpoint has made no progress for {HANG_SECONDS:g} s, so it was given up"
             if not self._progress.given_up:
                 self._progress.give_up()
                 self.failures.add(why)
@@ -536,7 +536,7 @@ class CheckpointManager:
     async def run_trial(self, trial: Callable[[CodeInForce], Counts]) -> Tried:
         """Runs the trial of an upgrade, in a mirror if possible. Await it in a task of the group. ``trial`` is pickled."""
         while self.running and self._maker.in_child and not self.stalls:  # one mirror at a time: each copies the state
-            await self._tasks.sleep(CHECK_EVERY)
+            await self._tasks.sleep(CHECK_EVERY_SECONDS)
         if (mirror := self._maker.mirror_for(trial, self.retention.newest)) is not None:
             try:
                 return cast("Tried", await self._tasks.run(mirror.answer))
@@ -557,7 +557,7 @@ class CheckpointManager:
         """
         if self.closed or not self.retention.doubt(instance, why):
             return False
-        self._tasks.start(self._replace_if_damaged(instance, after=READ_AGAIN))
+        self._tasks.start(self._replace_if_damaged(instance, after=READ_AGAIN_SECONDS))
         return True
 
     async def _replace_if_damaged(self, instance: int, after: float) -> None:
@@ -575,7 +575,7 @@ class CheckpointManager:
         while self.able and self.newest < instance and not self._state.stopped:
             if self._state.applied + 1 >= instance and self.may_make():
                 self.make(lambda manifest, error: None)
-            await self._tasks.sleep(READ_AGAIN)
+            await self._tasks.sleep(READ_AGAIN_SECONDS)
 
     # -- if the group cannot make a checkpoint
 

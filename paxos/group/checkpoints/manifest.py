@@ -12,15 +12,15 @@ from typing import Any, Final
 from msgspec import Struct
 
 from paxos.errors import DamagedCheckpoint, StorageError
-from paxos.native.log.disk_formats import MANIFEST_MAGIC, MANIFEST_VERSION, MAX_MANIFEST, unknown_version
+from paxos.native.log.disk_formats import MANIFEST_MAGIC, MANIFEST_VERSION, MAX_MANIFEST_BYTES, unknown_version
 from paxos.native.protocol._codec import checksum
 
 __all__ = [
-    "INFLATES",
-    "MAX_MANIFEST",
-    "MAX_MEMBERSHIP",
-    "PIECE",
-    "SMALL",
+    "INFLATION_FACTOR",
+    "INFLATION_SLACK_BYTES",
+    "MAX_MANIFEST_BYTES",
+    "MAX_MEMBERSHIP_BYTES",
+    "PIECE_BYTES",
     "UNCOMPRESSED",
     "ZSTD",
     "Manifest",
@@ -29,14 +29,14 @@ __all__ = [
     "pieces_of",
 ]
 
-PIECE: Final = 1 << 20
+PIECE_BYTES: Final = 1 << 20
 UNCOMPRESSED: Final = 0
 ZSTD: Final = 1
-MAX_MEMBERSHIP: Final = 16384
-#: The writer ensures that a data file decompresses to at most ``INFLATES`` times its size, plus ``SMALL`` bytes. So a few bytes
-#: from a faulty node cannot fill the memory or the disk of another one.
-INFLATES: Final = 1000
-SMALL: Final = 64 << 20
+MAX_MEMBERSHIP_BYTES: Final = 16384
+#: The writer ensures that a data file decompresses to at most ``INFLATION_FACTOR`` times its size, plus
+#: ``INFLATION_SLACK_BYTES``. So a few bytes from a faulty node cannot fill the memory or the disk of another one.
+INFLATION_FACTOR: Final = 1000
+INFLATION_SLACK_BYTES: Final = 64 << 20
 
 # The head is the same in every version: magic, checksum of all bytes after the checksum, length of the whole manifest,
 # version, zeros.
@@ -46,12 +46,12 @@ _BODY: Final = struct.Struct("<QIIII16s")
 # The fixed part of an entry: id of the state machine, size of the path, codec, zero, size of the data file, number of
 # bytes that the state machine wrote, checksum of the data file, number of pieces.
 _ENTRY: Final = struct.Struct("<IHBBQQII")
-_COVERED: Final = 8  # the crc covers the bytes from this offset on
+_COVERED_OFFSET: Final = 8  # the crc covers the bytes from this offset on
 
 
 def pieces_of(stored: int) -> int:
     """Returns the number of pieces in a data file of ``stored`` bytes."""
-    return (stored + PIECE - 1) // PIECE
+    return (stored + PIECE_BYTES - 1) // PIECE_BYTES
 
 
 class ManifestEntry(Struct, frozen=True):
@@ -63,11 +63,11 @@ class ManifestEntry(Struct, frozen=True):
     raw_size: int  # number of bytes that the state machine wrote
     codec: int  # UNCOMPRESSED or ZSTD
     crc: int  # crc32c of the stored bytes
-    pieces: tuple[int, ...]  # crc32c of each piece; a piece has PIECE bytes, but the last piece may be shorter
+    pieces: tuple[int, ...]  # crc32c of each piece; a piece has PIECE_BYTES, but the last piece may be shorter
 
     def piece_size(self, index: int) -> int:
         """Returns the size of a piece in bytes."""
-        return min(PIECE, self.stored - index * PIECE)
+        return min(PIECE_BYTES, self.stored - index * PIECE_BYTES)
 
 
 def crc_of(encoded: bytes) -> int:
@@ -103,7 +103,7 @@ class Manifest(Struct, frozen=True):
     def inflated(self) -> str | None:
         """Returns an error text if a file is compressed too much to be accepted from another node, and otherwise None."""
         for entry in self.entries:
-            if entry.raw_size > SMALL + INFLATES * entry.stored:
+            if entry.raw_size > INFLATION_SLACK_BYTES + INFLATION_FACTOR * entry.stored:
                 return (
                     f"{entry.path!r} of state machine {entry.machine} would grow from {entry.stored} to "
                     f"{entry.raw_size} bytes. No node of this release compresses so much"
@@ -123,13 +123,13 @@ class Manifest(Struct, frozen=True):
             parts.append(struct.pack(f"<{len(e.pieces)}I", *e.pieces))
         body = b"".join(parts)
         size = _HEAD.size + len(body)
-        if size > MAX_MANIFEST:
+        if size > MAX_MANIFEST_BYTES:
             raise StorageError(
                 f"the manifest of checkpoint {self.instance} would have {size} bytes for {count} files of "
-                f"{self.stored} bytes; the limit is {MAX_MANIFEST}"
+                f"{self.stored} bytes; the limit is {MAX_MANIFEST_BYTES}"
             )
         head = _HEAD.pack(MANIFEST_MAGIC, 0, size, MANIFEST_VERSION, bytes(3))
-        data = head[_COVERED:] + body
+        data = head[_COVERED_OFFSET:] + body
         return MANIFEST_MAGIC + struct.pack("<I", checksum(data)) + data
 
     @classmethod
@@ -156,8 +156,8 @@ class Manifest(Struct, frozen=True):
         """Returns what is wrong with the manifest, or None if it is valid."""
         if not (0 <= self.instance < 1 << 64 and 0 <= self.chain < 1 << 32 and len(self.signature) == 16):
             return "the instance, chain checksum or signature does not fit"
-        if len(self.membership) > MAX_MEMBERSHIP:
-            return f"the membership has {len(self.membership)} bytes; the limit is {MAX_MEMBERSHIP}"
+        if len(self.membership) > MAX_MEMBERSHIP_BYTES:
+            return f"the membership has {len(self.membership)} bytes; the limit is {MAX_MEMBERSHIP_BYTES}"
         seen: set[tuple[int, str]] = set()
         for entry in self.entries:
             if (wrong := _entry_wrong(entry)) is not None:
@@ -177,7 +177,7 @@ def _verify(data: bytes, name: str) -> None:
         raise DamagedCheckpoint(f"{name}, offset 0: this is not the manifest of a checkpoint")
     if size != len(data):
         raise DamagedCheckpoint(f"{name}, offset 8: the manifest has {len(data)} bytes, but its head says {size}")
-    if checksum(memoryview(data)[_COVERED:]) != crc:
+    if checksum(memoryview(data)[_COVERED_OFFSET:]) != crc:
         raise DamagedCheckpoint(f"{name}, offset 4: the checksum of the manifest is wrong")
     if version != MANIFEST_VERSION:
         raise unknown_version(name, version, MANIFEST_VERSION)

@@ -66,9 +66,9 @@ from paxos.native.log._data_dir import DataDir
 from paxos.native.log._python_files import Files
 from paxos.native.log._reserve import with_reserve
 
-NICE: Final = 10
+NICE_LEVEL: Final = 10
 #: Time limit for the child to import the state machines, in seconds.
-BEGIN_LIMIT = 120.0
+IMPORT_SECONDS = 120.0
 
 GUARD: Final = (
     "if the script that runs the node causes this, put the code that starts the node below "
@@ -279,11 +279,11 @@ class Mirror:
         job = self._job
         main = _main_module() if b"__main__" in bytes(ForkingPickler.dumps(job.factory)) else None
         ours.send(search_path())
-        ours.send((os.getpid(), sys.argv, main, NICE))
+        ours.send((os.getpid(), sys.argv, main, NICE_LEVEL))
         ours.send(job)
-        if not ours.poll(BEGIN_LIMIT):
+        if not ours.poll(IMPORT_SECONDS):
             raise self._failure(
-                f"the child process has not imported the state machine within {BEGIN_LIMIT:g} s; {GUARD}"
+                f"the child process has not imported the state machine within {IMPORT_SECONDS:g} s; {GUARD}"
             )
         kind, what, trace = ours.recv()
         if kind == "begun":

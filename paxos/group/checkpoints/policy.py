@@ -13,7 +13,7 @@ from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 
 #: While the log is over budget, the group that needs its oldest part retries a trim after this many ns, even without growth.
-OVERDUE: Final = 2_000_000_000
+TRIM_AGAIN_NS: Final = 2_000_000_000
 
 
 class CheckpointPolicy(Struct, frozen=True):
@@ -196,7 +196,7 @@ class Schedule:
         # The log must have grown. Otherwise a large log that is kept for other nodes would cause one checkpoint after the
         # other. A log above its budget keeps nothing for other nodes.
         return grown * 8 >= budget or (
-            heard and used > self.policy.budget and self._engine.now() - self._freed_at >= OVERDUE
+            heard and used > self.policy.budget and self._engine.now() - self._freed_at >= TRIM_AGAIN_NS
         )
 
     def timed_is_due(self, new: int) -> bool:

@@ -13,16 +13,16 @@ from paxos.errors import CheckpointFailed
 from paxos.group.tasks.background import Background
 
 #: If a checkpoint makes no progress for this number of seconds, the node gives it up.
-HANGS: Final = 30.0
+HANG_SECONDS: Final = 30.0
 #: If a checkpoint makes no progress for this number of seconds, the node no longer relies on it.
-STALLS: Final = 3.0
+STALL_SECONDS: Final = 3.0
 #: A process that computes, but neither reads nor writes, gets this many times the timeout. For example, ``snapshot`` may
 #: sort a large state before it writes the first byte.
-COMPUTING: Final = 20
+COMPUTING_FACTOR: Final = 20
 #: Seconds between two measurements of the progress. A longer pause means that this whole process was stopped.
-EVERY: Final = 1.0
+MEASURE_EVERY_SECONDS: Final = 1.0
 #: A copy that sleeps for its rate limit notices within this many seconds that it was aborted.
-NAP: Final = 0.1
+NAP_SECONDS: Final = 0.1
 
 
 class CopyMonitor:
@@ -63,8 +63,8 @@ class CopyMonitor:
         """Sleeps to enforce the rate limit after a write of ``size`` bytes. This wait counts as progress."""
         left = size / self._rate if self._rate else 0.0
         while left > 0:
-            time.sleep(min(left, NAP))
-            left -= NAP
+            time.sleep(min(left, NAP_SECONDS))
+            left -= NAP_SECONDS
             self.step()
 
 
@@ -117,15 +117,15 @@ class Progress:
         self.running = False
 
     def due(self, now: float) -> bool:
-        return now - self._at >= EVERY
+        return now - self._at >= MEASURE_EVERY_SECONDS
 
     def measure(self, now: float, seen: tuple[int, int]) -> None:
         """Call this about every second. ``seen`` contains the work that the checkpoint has done, and its CPU time."""
-        passed = min(now - self._at, 2 * EVERY)
+        passed = min(now - self._at, 2 * MEASURE_EVERY_SECONDS)
         if seen[0] != self._seen[0]:
             self.still = 0.0
         else:
-            self.still += passed if seen[1] == self._seen[1] else passed / COMPUTING
+            self.still += passed if seen[1] == self._seen[1] else passed / COMPUTING_FACTOR
         self._at, self._seen = now, seen
 
 

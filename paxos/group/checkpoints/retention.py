@@ -19,16 +19,16 @@ from paxos.native.engine._node_engine import GroupEngine
 
 DAMAGED: Final = "the checkpoint of instance %d does not verify, so the node uses or fetches another one: %s"
 #: A starting node always reads the whole of a checkpoint that has at most this many bytes.
-READ_AT_ONCE = 16 << 20
+READ_AT_ONCE_BYTES = 16 << 20
 #: Seconds until the next attempt, if the disk could not be read.
-AGAIN: Final = 10.0
+RETRY_SECONDS: Final = 10.0
 #: A checkpoint below this size is never deleted early, even if its state has shrunk.
-WORTH_FREEING = 4 << 20
+WORTH_FREEING_BYTES = 4 << 20
 
 
 def is_oversized(manifest: Manifest, then: int, now: int) -> bool:
     """Returns whether to delete a checkpoint early, because its state has shrunk from ``then`` to ``now`` bytes."""
-    return manifest.stored >= WORTH_FREEING and 2 * now < then
+    return manifest.stored >= WORTH_FREEING_BYTES and 2 * now < then
 
 
 class Retention:
@@ -101,7 +101,7 @@ class Retention:
                     f"{manifest.signature.hex()}) than the log (signature {signature}): give this node its own data "
                     "directory"
                 )
-            later = unneeded(manifest) if unneeded is not None and manifest.stored > READ_AT_ONCE else ()
+            later = unneeded(manifest) if unneeded is not None and manifest.stored > READ_AT_ONCE_BYTES else ()
             try:
                 self.store.verify_data(manifest, without=later)
             except DamagedCheckpoint as error:
@@ -127,7 +127,7 @@ class Retention:
             error = await self._tasks.submit(partial(self._verify_unless_removed, manifest)).error()
             if error is not None and not isinstance(error, DamagedCheckpoint):
                 logger.error("the checkpoint of instance %d cannot be read now: %s", manifest.instance, error)
-                await self._tasks.sleep(AGAIN)
+                await self._tasks.sleep(RETRY_SECONDS)
             elif manifest in self.unverified:
                 self.unverified.remove(manifest)
                 if error is not None:

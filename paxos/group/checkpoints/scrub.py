@@ -31,15 +31,15 @@ from paxos.native.log._scrub import SegmentScrub
 StateScrub = Callable[[int], Awaitable[int]]
 
 #: Number of bytes that are read at once.
-PIECE: Final = 1 << 20
+PIECE_BYTES: Final = 1 << 20
 #: Opening a state counts as reading this many bytes. Otherwise thousands of small states would keep an idle node busy.
-OPENING: Final = PIECE // 8
+OPENING_BYTES: Final = PIECE_BYTES // 8
 #: Seconds between two passes. In one pass, the scrub reads the whole log and all checkpoints.
-PAUSE: Final = 60.0
+PASS_PAUSE_SECONDS: Final = 60.0
 #: Seconds between two attempts to delete a damaged segment.
-HEAL_AGAIN: Final = 1.0
+HEAL_AGAIN_SECONDS: Final = 1.0
 #: Seconds until the first pass, and until the next pass after the disk could not be read.
-BEGIN_AFTER: Final = 1.0
+BEGIN_AFTER_SECONDS: Final = 1.0
 
 
 class Scrub:
@@ -57,7 +57,7 @@ class Scrub:
         rate: float,
         alarms: Alarms,
         *,
-        pause: float = PAUSE,
+        pause: float = PASS_PAUSE_SECONDS,
         oldest_log_user: Callable[[], CheckpointManager] | None = None,
         states: Callable[[], Iterable[StateScrub]] = tuple,
     ) -> None:
@@ -80,7 +80,7 @@ class Scrub:
     # -- reading
 
     async def _read_for_ever(self, pause: float) -> None:
-        await self._tasks.sleep(min(pause, BEGIN_AFTER))
+        await self._tasks.sleep(min(pause, BEGIN_AFTER_SECONDS))
         while True:
             try:
                 await self._read_log()
@@ -89,7 +89,7 @@ class Scrub:
                     await self._read_state(state)
             except (OSError, StorageError, MemoryError) as error:
                 logger.error("the scrub cannot read from the disk at the moment: %s", error)
-                await self._tasks.sleep(min(pause, BEGIN_AFTER))
+                await self._tasks.sleep(min(pause, BEGIN_AFTER_SECONDS))
             else:
                 await self._tasks.sleep(pause)
 
@@ -109,7 +109,7 @@ class Scrub:
             with closing(self._engine.node.scrub(number)) as segment:
                 try:
                     while end := self._readable_end(number, segment):
-                        await self._count(await self._tasks.run(partial(segment.step, end, PIECE)))
+                        await self._count(await self._tasks.run(partial(segment.step, end, PIECE_BYTES)))
                 except DamagedLog as error:
                     self._on_damaged_segment(number, error)
 
@@ -143,7 +143,7 @@ class Scrub:
             while size := await state(piece):
                 piece += 1
                 await self._count(size)
-                await self._tasks.sleep(OPENING / self._rate)
+                await self._tasks.sleep(OPENING_BYTES / self._rate)
         except DamagedState:
             self.damage += 1
         except OSError as error:  # the other states must still be read
@@ -191,4 +191,4 @@ class Scrub:
                 self._alarms.sound(
                     "heal-failed", "the damaged segment %d cannot be deleted yet: %s", self._dropping, error
                 )
-            await self._tasks.sleep(HEAL_AGAIN)
+            await self._tasks.sleep(HEAL_AGAIN_SECONDS)

@@ -20,7 +20,7 @@ from paxos.errors import ConfigError
 from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest, StreamWriter
 from paxos.group.checkpoints.progress import CopyMonitor
 from paxos.group.system.group_table import GroupTable
-from paxos.group.system.records import SYSTEM
+from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.system_machine import SystemMachine, position_in
 from paxos.logger import logger
 from paxos.machine.replicated import Replicated, begin_snapshot, storing
@@ -161,7 +161,7 @@ class Writing:
 
     def _add_table(self, table: bytes | None) -> None:
         if table is not None:
-            with self._writer.stream(SYSTEM, TABLE_FILE) as stream:
+            with self._writer.stream(SYSTEM_ID, TABLE_FILE) as stream:
                 stream.write(table)
 
     def commit(self, *, at_close: bool = False) -> Manifest:
@@ -208,10 +208,10 @@ def restore_machines(
     if unknown := sorted(inside - set(machines)):
         raise ConfigError(
             f"checkpoint {manifest.instance} has the state of state machine {unknown[0]}, which this node does not "
-            f"have; it has {sorted(set(machines) - {SYSTEM})}"
+            f"have; it has {sorted(set(machines) - {SYSTEM_ID})}"
         )
     wanted = [id_ for id_ in machines if only is None or id_ in only]
-    for id_ in sorted(wanted, key=lambda id_: id_ != SYSTEM):  # SYSTEM first: it has the snapshots' version
+    for id_ in sorted(wanted, key=lambda id_: id_ != SYSTEM_ID):  # SYSTEM_ID first: it has the snapshots' version
         machine = machines[id_]
         name = type(machine).__name__
         if id_ not in streams:
@@ -225,17 +225,17 @@ def restore_machines(
         if isinstance(machine, SystemMachine):
             machine.agreed.check_restored(wanted)
             if machine.table is not None:
-                with store.open_stream(manifest, SYSTEM, TABLE_FILE) as stream:
+                with store.open_stream(manifest, SYSTEM_ID, TABLE_FILE) as stream:
                     machine.table.restore(stream)
-    if isinstance(system := machines.get(SYSTEM), SystemMachine):
+    if isinstance(system := machines.get(SYSTEM_ID), SystemMachine):
         system.agreed.end()
 
 
 def table_in(store: CheckpointStore, manifest: Manifest) -> GroupTable:
     """Returns the table of groups in a checkpoint. The table is empty if the checkpoint has none."""
     table = GroupTable()
-    if any((entry.machine, entry.path) == (SYSTEM, TABLE_FILE) for entry in manifest.entries):
-        with store.open_stream(manifest, SYSTEM, TABLE_FILE) as stream:
+    if any((entry.machine, entry.path) == (SYSTEM_ID, TABLE_FILE) for entry in manifest.entries):
+        with store.open_stream(manifest, SYSTEM_ID, TABLE_FILE) as stream:
             table.restore(stream)
     return table
 
@@ -245,7 +245,7 @@ def position_of(store: CheckpointStore, manifest: Manifest) -> tuple[int, int]:
 
     The version is 0 if no typed code is in force yet. The time is 0 if the group has had no timestamp.
     """
-    with store.open_stream(manifest, SYSTEM) as stream:
+    with store.open_stream(manifest, SYSTEM_ID) as stream:
         return position_in(stream)
 
 

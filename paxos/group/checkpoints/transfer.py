@@ -19,7 +19,7 @@ from typing import Final, TypeVar
 
 from paxos.errors import DamagedCheckpoint, StorageError
 from paxos.group.checkpoints.checkpoint import CheckpointReceiver, CheckpointStore
-from paxos.group.checkpoints.manifest import MAX_MANIFEST, PIECE, Manifest, crc_of
+from paxos.group.checkpoints.manifest import MAX_MANIFEST_BYTES, PIECE_BYTES, Manifest, crc_of
 from paxos.group.tasks.background import Background, Serial
 from paxos.group.tasks.completion import nanoseconds
 from paxos.group.tasks.messages import (
@@ -32,7 +32,7 @@ from paxos.group.tasks.messages import (
     Offer,
     Piece,
 )
-from paxos.group.tasks.peers import TRICKLE, Peers
+from paxos.group.tasks.peers import TRICKLE_BYTES, Peers
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.logger import logger
 
@@ -40,18 +40,19 @@ T = TypeVar("T")
 A = TypeVar("A", bound=AnswerMessage)
 
 #: Size of the parts of a manifest in bytes. The last part may be shorter. A part and its header must fit into one
-#: message between two nodes (at most PEER_MESSAGE_MAX bytes).
-PART: Final = 1 << 20
+#: message between two nodes (at most PEER_MESSAGE_MAX_BYTES).
+PART_BYTES: Final = 1 << 20
 #: The maximum number of pieces that the receiver has in flight. The send queue of the source would drop any further pieces.
-WINDOW: Final = 4
+MAX_PIECES: Final = 4
 #: Largest number of pieces that the sender reads at the same time.
 MOST_READS: Final = 16
 #: Seconds for which a node waits for the offers of the other nodes, and then for late ones if none was useful.
-ANSWERS_WITHIN: Final = 0.5
-LATE_WITHIN: Final = 2.0
-#: Seconds for which a source keeps a checkpoint after the last request. QUEUED applies while data is queued on the link.
-UNDER_WAY: Final = 20.0
-QUEUED: Final = 300.0
+OFFER_SECONDS: Final = 0.5
+LATE_OFFER_SECONDS: Final = 2.0
+#: Seconds for which a source keeps a checkpoint after the last request. KEEP_QUEUED_SECONDS applies while data is queued on the
+#: link.
+KEEP_SECONDS: Final = 20.0
+KEEP_QUEUED_SECONDS: Final = 300.0
 SECOND: Final = 1_000_000_000
 
 
@@ -96,8 +97,8 @@ class CheckpointSender:
     def under_way(self, now: int) -> list[int]:
         """Returns the instances of the checkpoints that other nodes are fetching now."""
         for (instance, node), at in list(self._asked_for.items()):
-            waits = (link := self._peers.link(node)) is not None and link.queued > TRICKLE
-            if now - at >= (QUEUED if waits else UNDER_WAY) * SECOND or instance not in self._manifests:
+            waits = (link := self._peers.link(node)) is not None and link.queued > TRICKLE_BYTES
+            if now - at >= (KEEP_QUEUED_SECONDS if waits else KEEP_SECONDS) * SECOND or instance not in self._manifests:
                 del self._asked_for[instance, node]
         return sorted({instance for instance, _ in self._asked_for})
 
@@ -140,7 +141,7 @@ class CheckpointSender:
         self._asked_for[instance, node] = self._now()
         encoded = self._encoded.get(instance)
         if encoded is not None:
-            data = encoded[part * PART : (part + 1) * PART]
+            data = encoded[part * PART_BYTES : (part + 1) * PART_BYTES]
             self._peers.send(node, ManifestPart(question, len(encoded), crc_of(encoded), data))
             return
         if instance in self._encoding:
@@ -255,13 +256,13 @@ class Fetch:
                     told[source] = text
                     logger.warning("%s; looking for another source", text)
                 failed.add(source)
-            await self._tasks.sleep(ANSWERS_WITHIN)
+            await self._tasks.sleep(OFFER_SECONDS)
 
     async def _collect_offers(self, others: list[int], question: AskOffer) -> dict[int, Offer]:
-        offers = await self._peers.ask(others, question, Offer, self._peers.deadline(ANSWERS_WITHIN))
+        offers = await self._peers.ask(others, question, Offer, self._peers.deadline(OFFER_SECONDS))
         if all(offer.instance < question.needed for offer in offers.values()):
             late = [node for node in others if node not in offers and self._peers.link(node)]
-            offers |= await self._peers.ask(late, question, Offer, self._peers.deadline(LATE_WITHIN))
+            offers |= await self._peers.ask(late, question, Offer, self._peers.deadline(LATE_OFFER_SECONDS))
         return offers
 
     async def _fetch_from(self, source: int, instance: int) -> Manifest:
@@ -276,7 +277,7 @@ class Fetch:
                 "fetching the checkpoint of instance %d (%d bytes) from node %d", instance, manifest.stored, source
             )
             missing = incoming.missing()
-            await self._tasks.gather(self._fetch_pieces(source, instance, incoming, missing) for _ in range(WINDOW))
+            await self._tasks.gather(self._fetch_pieces(source, instance, incoming, missing) for _ in range(MAX_PIECES))
             return await self._use_files(partial(self._finish_files, incoming))
         finally:
             # Earlier jobs may still open or use the files. `_files` runs jobs in order, so the close comes after them.
@@ -285,20 +286,20 @@ class Fetch:
     async def _fetch_manifest(self, source: int, instance: int) -> bytes:
         """Fetches the parts of a manifest one after the other. Few manifests have more than one part."""
         parts: list[ManifestPart] = []
-        while not parts or len(parts) * PART < parts[0].total:
+        while not parts or len(parts) * PART_BYTES < parts[0].total:
             part = await self._ask(source, AskManifestPart(instance, len(parts)), ManifestPart, 0)
             total, size = part.total, len(part.data)
             if not total:
                 raise _SourceFailed("it no longer has this checkpoint")
-            if total > MAX_MANIFEST:
+            if total > MAX_MANIFEST_BYTES:
                 raise _SourceFailed(
-                    f"it announces a manifest of {total} bytes; the limit is {MAX_MANIFEST} (MAX_MANIFEST)"
+                    f"it announces a manifest of {total} bytes; the limit is {MAX_MANIFEST_BYTES} (MAX_MANIFEST_BYTES)"
                 )
             if parts and (total, part.crc) != (parts[0].total, parts[0].crc):
                 raise _SourceFailed("it has another manifest than before")
             # Every part except the last must have the full size. So a source cannot make this node take more memory than the
             # announced size.
-            if size != min(PART, total - len(parts) * PART):
+            if size != min(PART_BYTES, total - len(parts) * PART_BYTES):
                 raise _SourceFailed(f"it sends {size} bytes for part {len(parts)} of a manifest of {total} bytes")
             self._reserve(size)
             parts.append(part)
@@ -309,7 +310,7 @@ class Fetch:
     ) -> None:
         """Fetches and writes one piece after the other. Several calls of this method share ``missing``."""
         for entry, piece in missing:
-            answer = await self._ask(source, AskPiece(instance, entry, piece), Piece, PIECE)
+            answer = await self._ask(source, AskPiece(instance, entry, piece), Piece, PIECE_BYTES)
             if not answer.data:
                 raise _SourceFailed("it no longer has this checkpoint")
             await self._use_files(partial(incoming.put, entry, piece, answer.data))

@@ -39,7 +39,7 @@ _SIZE: Final = struct.Struct("<I")
 _VALUES_AT: Final = _BLOCK.size + _HEAD.size
 FILE: Final = "unapplied-"
 #: Bytes that are collected before they are written.
-PIECE: Final = 1 << 20
+PIECE_BYTES: Final = 1 << 20
 
 
 def _block(data: bytes) -> bytes:
@@ -205,18 +205,18 @@ class Unapplied:
         )
 
     def values(self, first: int) -> list[tuple[int, int, Runs]]:
-        """Returns about ``PIECE`` bytes of the instances from ``first`` on, each as (instance, chain checksum, values).
+        """Returns about ``PIECE_BYTES`` of the instances from ``first`` on, each as (instance, chain checksum, values).
 
         The list is empty if no file contains ``first``. No file stays open, because the caller may hang in the next instance.
         """
         found: list[tuple[int, int, Runs]] = []
         size = 0
-        while size < PIECE and (file := self.file_with(first)) is not None:
+        while size < PIECE_BYTES and (file := self.file_with(first)) is not None:
             start, end, _ = file
             at = self._read_to[2] if self._read_to[:2] == (start, first) else _VALUES_AT
             try:
                 with closing(_blocks(self._files, _name(start), at)) as blocks:
-                    while size < PIECE and first < end:
+                    while size < PIECE_BYTES and first < end:
                         data = next(blocks, b"")
                         at += _BLOCK.size + len(data)
                         if _INSTANCE.unpack_from(data)[0] == first:
@@ -293,7 +293,7 @@ class Unapplied:
         self._next += 1
         self._parts.append(_pack(instance, chain, runs))
         self._unwritten += len(self._parts[-1])
-        if self._next < self._end and self._unwritten < PIECE:
+        if self._next < self._end and self._unwritten < PIECE_BYTES:
             return
         data, self._parts, self._unwritten = b"".join(self._parts), [], 0
         try:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 
 from paxos.errors import StorageError
-from paxos.group.checkpoints.transfer import PART
+from paxos.group.checkpoints.transfer import PART_BYTES
 from paxos.group.checkpoints.unapplied import Unapplied
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.messages import AskCopy, CopyPart
@@ -33,8 +33,8 @@ def send_copy(peers: Peers, background: Background, unapplied: Unapplied, node: 
             logger.error("a file with copied values cannot be sent: %s", error)
         peers.send(node, CopyPart(question, first, end, size, data or b""))
 
-    offset = min(question.part * PART, size)
-    background.run(partial(unapplied.read, first, offset, min(PART, size - offset)), done)
+    offset = min(question.part * PART_BYTES, size)
+    background.run(partial(unapplied.read, first, offset, min(PART_BYTES, size - offset)), done)
 
 
 async def fetch_copy(
@@ -50,7 +50,7 @@ async def fetch_copy(
         part = await peers.fetch(source, AskCopy(instance, number), CopyPart)
         if part is None or not part.first <= instance < part.end:
             raise StorageError("it does not answer, or no longer has these values")
-        if len(part.data) != min(PART, part.size - number * PART):
+        if len(part.data) != min(PART_BYTES, part.size - number * PART_BYTES):
             raise StorageError(f"it sends {len(part.data)} bytes for part {number} of a file of {part.size} bytes")
         return part
 
@@ -60,9 +60,9 @@ async def fetch_copy(
     with unapplied.receiving(head.first, head.end) as file:
         for number in itertools.count(1):
             await tasks.submit(partial(file.append, part.data))
-            if number * PART >= head.size:
+            if number * PART_BYTES >= head.size:
                 break
-            await tasks.sleep(PART / rate if rate else 0)
+            await tasks.sleep(PART_BYTES / rate if rate else 0)
             part = await ask(number)
             if (part.first, part.end, part.size) != (head.first, head.end, head.size):
                 raise StorageError("it has another file than before")

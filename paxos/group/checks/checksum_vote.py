@@ -19,30 +19,31 @@ from typing import Any, Final
 from paxos.errors import Diverged, PaxosError
 from paxos.group.applying.applier import Applier
 from paxos.group.calls.proposals import Proposals
-from paxos.group.checks.divergence import UNDECIDED, Agreement, decide
+from paxos.group.checks.divergence import OPEN_ROUNDS, Agreement, decide
 from paxos.group.checks.voters import electorate
 from paxos.group.system.records import Check, Checksums, Samples
 from paxos.group.system.results import NO_SAMPLE, OtherResults, describe, ways_on
 from paxos.group.tasks.messages import AskResults, Objection, ResultChecksums
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Future
-from paxos.machine.samples import LARGEST
+from paxos.machine.samples import LARGEST_BYTES
 from paxos.native.engine._node_engine import GroupEngine
 
 #: A group is idle after this many ns without an instance.
-IDLE: Final = 1_900_000_000
-#: A busy group needs a record after this many ns. ``step`` runs once a second, so IDLE and BUSY are just below whole seconds.
-BUSY: Final = 900_000_000
+IDLE_NS: Final = 1_900_000_000
+#: A busy group needs a record after this many ns. ``step`` runs once a second, so IDLE_NS and BUSY_NS are just below whole
+#: seconds.
+BUSY_NS: Final = 900_000_000
 #: A check record waits to piggyback on another proposal. After this many instances, or this many ns, it is proposed alone.
-ALONE_AFTER: Final = 64
+ALONE_INSTANCES: Final = 64
 ALONE_NS: Final = 10 * 10**9
 #: The minimum interval between two samples, as a multiple of the time that a sample takes: for a busy group, and for an idle one.
-SPACING: Final = 100
-IDLE_SPACING: Final = 10
+SPACING_FACTOR: Final = 100
+IDLE_SPACING_FACTOR: Final = 10
 #: The time limit for a record, in seconds.
-TIMEOUT: Final = 10.0
+RECORD_SECONDS: Final = 10.0
 #: An upper bound on the size of a record without its samples, in bytes.
-OVERHEAD: Final = 512
+OVERHEAD_BYTES: Final = 512
 _FIELDS: Final = ("results", "state")
 #: For each objecting node: its objection if not evaluated yet, otherwise the difference that was found, or None if there is none.
 _Objections = dict[int, Objection | OtherResults | None]
@@ -119,7 +120,7 @@ class Checks:
     @property
     def enabled(self) -> bool:
         """Whether the options allow checks."""
-        return self._results.revision is not None and self._proposals.max_value >= OVERHEAD
+        return self._results.revision is not None and self._proposals.max_value >= OVERHEAD_BYTES
 
     def confirms(self, end: int) -> bool:
         """Returns whether the checks have confirmed the state after ``end`` instances, or are not enabled (rule 75)."""
@@ -127,7 +128,7 @@ class Checks:
 
     def _room(self) -> int:
         """Returns how many bytes of samples fit into one record, allowing for their base64 encoding."""
-        return min(LARGEST, (self._proposals.max_value - OVERHEAD) * 3 // 4)
+        return min(LARGEST_BYTES, (self._proposals.max_value - OVERHEAD_BYTES) * 3 // 4)
 
     # -- the leader
 
@@ -149,9 +150,11 @@ class Checks:
         round_.hurried = hurried
         if round_.applied != applier.applied:
             round_.applied, round_.moved = applier.applied, now
-        idle = now - round_.moved >= IDLE and (not hurried or self._may_sample(IDLE_SPACING))
+        idle = now - round_.moved >= IDLE_NS and (not hurried or self._may_sample(IDLE_SPACING_FACTOR))
         if round_.proposed is not None and not round_.proposed.done():
-            if not (idle or hurried or applier.applied - round_.first >= ALONE_AFTER or now - round_.begun >= ALONE_NS):
+            if not (
+                idle or hurried or applier.applied - round_.first >= ALONE_INSTANCES or now - round_.begun >= ALONE_NS
+            ):
                 return True
             if (rider := self._proposals.call_back_rider()) is None:
                 return True  # the record is already in flight
@@ -160,9 +163,9 @@ class Checks:
                 return True
         round_.proposed = None
         if idle:  # this may be the last record for a long time, so wait until a new sample is allowed
-            due = round_.asked is not None or self._may_sample(IDLE_SPACING)
+            due = round_.asked is not None or self._may_sample(IDLE_SPACING_FACTOR)
         else:
-            due = hurried or (round_.moved == now and now - round_.begun >= BUSY)
+            due = hurried or (round_.moved == now and now - round_.begun >= BUSY_NS)
         if (
             due
             and not (applier.suspended or applier.paused)
@@ -172,7 +175,7 @@ class Checks:
         return True
 
     def _may_sample(self, spacing: int) -> bool:
-        spacing = IDLE_SPACING if self._results.sample_wanted else spacing
+        spacing = IDLE_SPACING_FACTOR if self._results.sample_wanted else spacing
         return self._engine.now() - self._sampled >= spacing * self._results.cost
 
     def take_cost(self) -> int:
@@ -191,7 +194,7 @@ class Checks:
         if round_.asked is None or round_.asked.end != end:
             assert self._results.revision is not None
             round_.asked = AskResults(self._results.revision, [], end, self._choose() if idle else [])
-        if not (idle or round_.hurried or round_.samples) and self._may_sample(SPACING):
+        if not (idle or round_.hurried or round_.samples) and self._may_sample(SPACING_FACTOR):
             round_.samples = self._choose()  # choose now, so that the time is charged to the upkeep budget
             self._cost = self._results.cost
         self._compute(round_.asked, partial(self._send_question, round_, round_.asked))
@@ -235,7 +238,7 @@ class Checks:
             if ride:
                 self._proposals.add_rider(outcome, record)
             else:
-                self._proposals.submit_record(outcome, record, TIMEOUT)
+                self._proposals.submit_record(outcome, record, RECORD_SECONDS)
         except PaxosError as error:
             outcome.set_exception(error)  # the next step tries again
 
@@ -308,7 +311,7 @@ class Checks:
                         own.first, self._applier.failures.explain(OtherResults(describe(own, field), own.first))
                     )
                     return
-                if agreement is Agreement.NOBODY or (agreement is Agreement.OPEN and round_.undecided >= UNDECIDED):
+                if agreement is Agreement.NOBODY or (agreement is Agreement.OPEN and round_.undecided >= OPEN_ROUNDS):
                     self._applier.failures.diverge(
                         own.first, self._nobody_is_right(describe(own, field), self._results.revision)
                     )

@@ -36,13 +36,13 @@ from paxos.group.tasks.runner import Future, Tasks
 from paxos.native.engine._node_engine import GroupEngine
 
 #: Seconds between two comparisons. Each comparison waits this long for answers.
-EVERY: Final = 1.0
+COMPARE_SECONDS: Final = 1.0
 #: Without new instances, a node compares only once in this many intervals.
-IDLE_LOOKS: Final = 10
+IDLE_FACTOR: Final = 10
 #: Seconds between two attempts to write the marker file for a diverged log.
-MARK_AGAIN: Final = 10
+MARK_AGAIN_SECONDS: Final = 10
 #: If this many comparisons in a row find a difference but no majority, a node stops waiting for missing answers.
-UNDECIDED: Final = 10
+OPEN_ROUNDS: Final = 10
 
 
 class Agreement(enum.Enum):
@@ -125,8 +125,8 @@ class Divergence:
         return self._tasks.closed or self.diverged is not None
 
     async def _compare_regularly(self) -> None:
-        for look in itertools.cycle(range(IDLE_LOOKS)):
-            await self._tasks.sleep(max(EVERY, self._peers.stretch(0)))
+        for look in itertools.cycle(range(IDLE_FACTOR)):
+            await self._tasks.sleep(max(COMPARE_SECONDS, self._peers.stretch(0)))
             if self._ended:
                 return
             if self._instance >= 0:
@@ -182,7 +182,7 @@ class Divergence:
                 self.compared = instance + 1
         elif agreement is Agreement.WRONG:
             self._in_the_minority(instance)
-        elif agreement is Agreement.NOBODY or self._undecided >= UNDECIDED:
+        elif agreement is Agreement.NOBODY or self._undecided >= OPEN_ROUNDS:
             self._nobody_is_right(instance, answers)
 
     # -- diverged
@@ -224,9 +224,9 @@ class Divergence:
                 "this node cannot mark its log as wrong: %s. It tries again every %d seconds. Do not restart the node "
                 "before the marker file is written, because the next start would use the log again",
                 error,
-                MARK_AGAIN,
+                MARK_AGAIN_SECONDS,
             )
-            await self._tasks.sleep(MARK_AGAIN)
+            await self._tasks.sleep(MARK_AGAIN_SECONDS)
             writing = self._tasks.submit(mark)
         then()
 

@@ -25,38 +25,38 @@ from paxos.errors import PaxosError, ValueTooLarge
 from paxos.group.applying.applier import Applier
 from paxos.group.calls.proposals import Proposals
 from paxos.group.calls.reads import Reads
-from paxos.group.calls.withheld import ANY_NODE
-from paxos.group.checks.checksum_vote import OVERHEAD, TIMEOUT
+from paxos.group.calls.withheld import ANY_NODE_ID
+from paxos.group.checks.checksum_vote import OVERHEAD_BYTES, RECORD_SECONDS
 from paxos.group.checks.voters import electorate
 from paxos.group.members.known_leader import Leadership
 from paxos.group.members.member_table import ALPHA, NOBODY, MembershipTable
 from paxos.group.system.deploy.initial import other_initial
 from paxos.group.system.failed_calls import OtherInitial, OtherOutcome, as_verdict, comparisons_in, first_difference
-from paxos.group.system.records import SYSTEM, Check, Checksums, Samples, Verdict
+from paxos.group.system.records import SYSTEM_ID, Check, Checksums, Samples, Verdict
 from paxos.group.system.results import difference
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.messages import MOST_FAILURES, AskFailures, Failures
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Future
 from paxos.machine._checksums import checksum_of
-from paxos.machine.samples import LARGEST
+from paxos.machine.samples import LARGEST_BYTES
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine.engine_events import Chosen, EngineEvent
 
 #: Seconds until a node that waits for a verdict asks the other nodes again.
-AGAIN: Final = 0.25
+ASK_AGAIN_SECONDS: Final = 0.25
 #: The node applies its backlog of instances once per this many retries. Otherwise the backlog could fill its memory.
-CATCH_UP: Final = 8
+CATCH_UP_RETRIES: Final = 8
 #: The node raises an alarm after this many retries without a verdict.
-OVERDUE: Final = 40
+OVERDUE_RETRIES: Final = 40
 #: Once a majority agrees, the verdict waits up to this many ns for answers from the nodes at which the calls were made.
-SILENT: Final = 3 * 10**9
+SILENT_NS: Final = 3 * 10**9
 #: The minimum interval between two samples, as a multiple of the time that a sample takes. Choosing a sample is spaced likewise.
-SPACING: Final = 40
+SPACING_FACTOR: Final = 40
 #: The same exception of the same method raises at most one alarm in this many ns.
-QUIET: Final = 60 * 10**9
+QUIET_NS: Final = 60 * 10**9
 #: An upper bound on the size of one failure in a record, in bytes.
-EACH: Final = 156
+FAILURE_BYTES: Final = 156
 
 
 class _Round:
@@ -170,7 +170,7 @@ class Verdicts:
         if self._round is None:
             leads = self._leadership.leader_id == self._applier.state.node_id
             self._round = _Round(first, max(self._engine.chosen(), self._results.tail_end), leads)
-            self._background.later(self._peers.stretch(AGAIN), partial(self._tick, first))
+            self._background.later(self._peers.stretch(ASK_AGAIN_SECONDS), partial(self._tick, first))
         return self._round
 
     def _step(self, round_: _Round) -> bool:
@@ -259,7 +259,7 @@ class Verdicts:
         self._round, now = None, self._engine.now()
         for what in list(self._calls.unreported):
             instance, error = self._calls.unreported.pop(what)
-            if now - self._alarmed.get(what, now - QUIET) >= QUIET:
+            if now - self._alarmed.get(what, now - QUIET_NS) >= QUIET_NS:
                 self._alarmed[what] = now
                 self._alarms.sound(
                     "command-failed",
@@ -319,8 +319,8 @@ class Verdicts:
             return
         round_.ticks += 1
         round_.asks = True
-        round_.catches_up |= round_.ticks % CATCH_UP == 0
-        if round_.ticks == OVERDUE:
+        round_.catches_up |= round_.ticks % CATCH_UP_RETRIES == 0
+        if round_.ticks == OVERDUE_RETRIES:
             ran = "__init__" if self._calls.open[first].initial else "a conversion"
             what, error = next(iter(self._calls.raised[first].errors.items()), (f"{ran} has run", None))
             self._alarms.sound(
@@ -329,22 +329,22 @@ class Verdicts:
                 "only heard the nodes %s: start or repair the others",
                 what, first, sorted(round_.heard), instance=first, error=error,
             )  # fmt: skip
-        self._background.later(self._peers.stretch(AGAIN), partial(self._tick, first))
+        self._background.later(self._peers.stretch(ASK_AGAIN_SECONDS), partial(self._tick, first))
         self._engine.poke()
 
     def _room(self) -> int:
         """Returns how many bytes of a record the failures may use. The samples may use the same amount."""
-        return max(self._proposals.max_value - OVERHEAD, 0) // 2
+        return max(self._proposals.max_value - OVERHEAD_BYTES, 0) // 2
 
     def _due_sample(self) -> Samples:
         """Returns the sample for a question, if one is due. Choosing a sample costs several times more than computing it."""
         now, (samples, until) = self._engine.now(), self._sample
-        if self._results.revision is None or now - self._sampled < SPACING * self._results.cost:
+        if self._results.revision is None or now - self._sampled < SPACING_FACTOR * self._results.cost:
             return []
         self._sampled = now
         if now >= until:
-            samples = self._results.choose(self._applier.checksum, min(LARGEST, self._room() * 3 // 4))  # base64
-            self._sample = samples, now + SPACING * (self._engine.now() - now)
+            samples = self._results.choose(self._applier.checksum, min(LARGEST_BYTES, self._room() * 3 // 4))  # base64
+            self._sample = samples, now + SPACING_FACTOR * (self._engine.now() - now)
         return samples
 
     def _ask(self, round_: _Round, end: int) -> None:
@@ -365,7 +365,7 @@ class Verdicts:
         if round_.question is None or own not in round_.heard:
             return
         takers = self._applier.withheld.takers_since(round_.first)
-        if ANY_NODE in takers:
+        if ANY_NODE_ID in takers:
             takers = {own, *self._engine.node.peers()}
         if any([_has_succeeded(round_.heard[node]) for node in takers & round_.heard.keys()]):
             self._propose(round_, Verdict(round_.first, round_.first + 1))
@@ -374,7 +374,7 @@ class Verdicts:
             self._count(round_, round_.question)
         if round_.agreed is not None:
             verdict, since = round_.agreed
-            if takers <= round_.heard.keys() or self._engine.now() - since >= SILENT:
+            if takers <= round_.heard.keys() or self._engine.now() - since >= SILENT_NS:
                 self._propose(round_, verdict)
         elif answer.sure == round_.first and answer.end > round_.question.end and not answer.stopped:
             round_.goal, round_.asks = max(round_.goal, answer.end), True  # that node cannot rewind, so catch up
@@ -392,7 +392,7 @@ class Verdicts:
             why = max(other_initial(own.initial, answer.initial) for answer in round_.heard.values())
             self._applier.failures.overruled(self._applier.applied, OtherInitial(why, round_.first) if why else None)
         elif len(ends) >= majority:
-            most = min(self._room() // EACH + 1, MOST_FAILURES)
+            most = min(self._room() // FAILURE_BYTES + 1, MOST_FAILURES)
             unconverted = {at for node, each in round_.heard.items() if node in voters.nodes for at in each.unconverted}
             failures = [
                 each._replace(unconverted=each.instance in unconverted)
@@ -407,9 +407,9 @@ class Verdicts:
 
     def _propose(self, round_: _Round, verdict: Verdict) -> None:
         if round_.proposed is None or round_.proposed.done():
-            round_.proposed, deadline = Future(), self._engine.now() + int(TIMEOUT * 1e9)
+            round_.proposed, deadline = Future(), self._engine.now() + int(RECORD_SECONDS * 1e9)
             try:
-                self._proposals.submit_unchecked(round_.proposed, verdict.encode(), deadline, SYSTEM)
+                self._proposals.submit_unchecked(round_.proposed, verdict.encode(), deadline, SYSTEM_ID)
             except ValueTooLarge:  # max_value has no room for any verdict
                 self._applier.failures.overruled(self._applier.applied)
             except PaxosError as error:

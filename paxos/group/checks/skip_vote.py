@@ -50,7 +50,7 @@ from paxos.group.life_cycle.failures import Pause
 from paxos.group.members.member_table import MembershipTable, true_from
 from paxos.group.system.answers import Runs
 from paxos.group.system.failed_calls import as_verdict, comparisons_in
-from paxos.group.system.records import SKIPS, SYSTEM, AboutValue, Failed, Failing, Skip, TryAgain
+from paxos.group.system.records import SKIPS_ID, SYSTEM_ID, AboutValue, Failed, Failing, Skip, TryAgain
 from paxos.group.system.rulings import Ruling
 from paxos.group.system.skip_list import UNDECIDED, ValueId, record_in, value_of
 from paxos.group.tasks.completion import Completion, complete, nanoseconds
@@ -65,18 +65,18 @@ from paxos.native.engine._receiver import json_records
 from paxos.status import FailedValue
 
 #: Seconds until the nodes that have not answered are asked again.
-AGAIN: Final = 0.2
+ASK_AGAIN_SECONDS: Final = 0.2
 #: Seconds between two polls by a node that has agreed to a skip, but has not learned the decision yet.
-ASK_FOR_DECISION: Final = 2.0
-#: Seconds until a paused node first repeats its question. The time doubles up to ``AGAIN``.
-SOON: Final = 0.002
+DECISION_POLL_SECONDS: Final = 2.0
+#: Seconds until a paused node first repeats its question. The time doubles up to ``ASK_AGAIN_SECONDS``.
+FIRST_PAUSE_SECONDS: Final = 0.002
 #: After its first attempt, a paused node waits this many seconds for a decision before it counts as failed. Another member may
 #: begin the call late, or run another group's call up to the time limit first.
-PATIENCE: Final = 15.0
+PATIENCE_SECONDS: Final = 15.0
 #: The same after a restart in the middle of the vote. The others have usually decided by then.
-SHORT_PATIENCE: Final = 3.0
+SHORT_PATIENCE_SECONDS: Final = 3.0
 #: A node may have restarted because of a decision within this many instances of the end of its log.
-RECENT: Final = 64
+RECENT_INSTANCES: Final = 64
 RESTART: Final = "Restart this node: it then builds its state without the value"
 
 
@@ -174,7 +174,7 @@ class Skipping:
         for value in self._skips.values():
             _, decided = self._skips.decision(value) or (None, 0)
             if value.instance >= first and (
-                self._skips.held(value.instance) or (decided and decided + RECENT > self._replayed)
+                self._skips.held(value.instance) or (decided and decided + RECENT_INSTANCES > self._replayed)
             ):
                 self._replayed = min(self._replayed, value.instance)
                 for machine in self._applier.machines.agreed.typed.machines.values():
@@ -187,9 +187,9 @@ class Skipping:
         Without knowing the instance of that record, this node would refuse all their checkpoints (rule 34).
         """
         while not self._is_skipped(value):
-            await self._ask_members(value, ASK_FOR_DECISION)
+            await self._ask_members(value, DECISION_POLL_SECONDS)
             if not self._is_skipped(value):
-                await self._tasks.sleep(ASK_FOR_DECISION)
+                await self._tasks.sleep(DECISION_POLL_SECONDS)
 
     def _members(self) -> list[int]:
         return sorted(row.node for row in MembershipTable.decode(self._engine.membership()).rows if row.node)
@@ -222,10 +222,10 @@ class Skipping:
                     return None
             elif not (applier.pause and self._is_skipped(value) and applier.failures.can_go_on(applier.pause)):
                 what = str(applier.pause.error) if applier.pause else _cause_of(applier.state.error)
-                answers = await self._ask_members(value, AGAIN)
+                answers = await self._ask_members(value, ASK_AGAIN_SECONDS)
                 behind = any(each.reply == Reply.ELSEWHERE for each in answers.values())
                 if value != applier.machines.failed or (
-                    before and behind and self._peers.deadline(PATIENCE) < deadline
+                    before and behind and self._peers.deadline(PATIENCE_SECONDS) < deadline
                 ):
                     continue
                 succeeded = self._has_checksum(value) or any(
@@ -289,7 +289,7 @@ class Skipping:
                 )
             if now < ask_at:  # all nodes have answered at once, but too few have failed
                 await self._tasks.sleep((ask_at - now) / 1e9)
-            ask_at = min(self._peers.deadline(AGAIN), deadline)
+            ask_at = min(self._peers.deadline(ASK_AGAIN_SECONDS), deadline)
             answers = await self._peers.ask(
                 [node for node in others if node != self._node], question, SkipReply, ask_at
             )
@@ -330,8 +330,8 @@ class Skipping:
         return self._is_skipped(value) or (again and self._skips.decided(value) is None)
 
     async def _wait_for_decision(self, pause: Pause, before: Ruling) -> None:
-        applier, value, seconds = self._applier, pause.value, SOON
-        until = self._peers.deadline(SHORT_PATIENCE if before.held else PATIENCE, 6)
+        applier, value, seconds = self._applier, pause.value, FIRST_PAUSE_SECONDS
+        until = self._peers.deadline(SHORT_PATIENCE_SECONDS if before.held else PATIENCE_SECONDS, 6)
 
         def is_over() -> bool:
             return applier.pause is not pause or self._is_decided(value, before)
@@ -340,7 +340,7 @@ class Skipping:
             ruling = self._skips.rulings[value]
             if ruling.outcome and not ruling.counts and value.instance >= self._fresh_from:
                 self._store(value, ruling)  # the read index has arrived after the call
-            answers = await self._ask_members(value, AGAIN)
+            answers = await self._ask_members(value, ASK_AGAIN_SECONDS)
             if is_over():
                 break
             succeeded = self._skips.is_checked(value.instance) or any(each.succeeded for each in answers.values())
@@ -352,7 +352,7 @@ class Skipping:
             # A failed node fetches the checkpoint of a member that is too far ahead to vouch for the call.
             is_late = self._engine.now() >= until or any(each.reply == Reply.APPLIED for each in answers.values())
             failed = [each.counts for each in answers.values() if each.reply == Reply.FAILED]
-            is_late |= seconds >= AGAIN and len(failed) == len(self._members()) and not all(failed)
+            is_late |= seconds >= ASK_AGAIN_SECONDS and len(failed) == len(self._members()) and not all(failed)
             if is_late and not (is_over() or applier.stopped or self._proposed):
                 missing = [node for node in self._members() if not (node in answers and answers[node].counts)]
                 applier.failures.give_up(
@@ -360,9 +360,9 @@ class Skipping:
                 )
                 applier.suspend()  # the table of groups needs the instances that the pause has dropped
             await self._changed.until(is_over, self._engine.now() + nanoseconds(seconds))
-            seconds = min(2 * seconds, ASK_FOR_DECISION if applier.stopped else AGAIN)
+            seconds = min(2 * seconds, DECISION_POLL_SECONDS if applier.stopped else ASK_AGAIN_SECONDS)
         if self._skips.decision(value) and not self._skips.rulings[value].failed_at:
-            await self._tasks.sleep(AGAIN)  # the operator must get the answer first: the next call may end this process
+            await self._tasks.sleep(ASK_AGAIN_SECONDS)  # answer the operator first: the next call may end this process
         if applier.pause is pause:
             self._go_on(pause)
 
@@ -374,10 +374,10 @@ class Skipping:
             return everybody and self._skips.rulings[value].counts
 
         if all_have_failed() and not self._skips.rulings[value].announced_at:
-            await self._decide(Failing(*value), self._peers.deadline(ASK_FOR_DECISION, 2))
+            await self._decide(Failing(*value), self._peers.deadline(DECISION_POLL_SECONDS, 2))
         if 0 < self._skips.rulings[value].announced_at < self._engine.chosen() and all_have_failed():
             await self._decide(
-                Failed(*value, self._skips.rulings[value].outcome), self._peers.deadline(ASK_FOR_DECISION, 2)
+                Failed(*value, self._skips.rulings[value].outcome), self._peers.deadline(DECISION_POLL_SECONDS, 2)
             )
 
     def _go_on(self, pause: Pause) -> None:
@@ -476,7 +476,7 @@ class Skipping:
         if has_all := instance == self._read or instance == applied + 1 > self._read:
             self._read = instance + 1
         for id_, data in json_records(runs):
-            if id_ == SKIPS:
+            if id_ == SKIPS_ID:
                 self._read_record(instance, data, has_all)
             elif has_all:
                 self._read_checksums(data)
@@ -485,7 +485,7 @@ class Skipping:
 
     def _read_checksums(self, data: bytes) -> None:
         with suppress(UnknownVersion):  # the group stops when it applies the record
-            for check in comparisons_in([(SYSTEM, [data])]):
+            for check in comparisons_in([(SYSTEM_ID, [data])]):
                 if (verdict := as_verdict(check, 0)) is not None:
                     self._skips.note_checked(verdict.end)
                     self._applier.running.prove(verdict.end)

@@ -8,16 +8,16 @@ from typing import Final
 
 import msgspec
 
-from paxos.group.events.feeds import EACH_EVENT, Entry, size_of
+from paxos.group.events.feeds import EVENT_OVERHEAD_BYTES, Entry, size_of
 from paxos.machine._checksums import Tally
 from paxos.machine.context import Context
 
 #: The bytes of events that a group keeps.
-DEFAULT_LIMIT: Final = 4 << 20
+DEFAULT_LIMIT_BYTES: Final = 4 << 20
 _HEAD: Final = struct.Struct("<QQqQ")  # `limit`, `end`, `dropped_at`, the count of kept events
 _SIZE: Final = struct.Struct("<I")  # the size prefix of a piece
-_PIECE: Final = 1 << 20  # bytes; a piece ends with the event that passes this size
-_LARGEST_PIECE: Final = 2 * _PIECE
+_PIECE_BYTES: Final = 1 << 20  # a piece ends with the event that passes this size
+_LARGEST_PIECE_BYTES: Final = 2 * _PIECE_BYTES
 _read_piece: Final = msgspec.msgpack.Decoder(list[Entry]).decode
 
 
@@ -35,7 +35,7 @@ class EventLog:
         self._context = context
         self._tally = tally
         #: The limit for ``size``, in bytes.
-        self.limit = DEFAULT_LIMIT
+        self.limit = DEFAULT_LIMIT_BYTES
         #: The number of the newest event. 0: there was none.
         self.end = 0
         #: The instance of the newest event that is not kept any more.
@@ -67,7 +67,7 @@ class EventLog:
         entry = number, self._context.instance, machine, topic, data
         self._tally.add(max(entry[1], 0), machine, [topic, data], True, number)
         self._entries.append(entry)
-        self._size += len(topic) + len(data) + EACH_EVENT
+        self._size += len(topic) + len(data) + EVENT_OVERHEAD_BYTES
         if self._size > self.limit:
             self._drop_oldest()
         listener, news = self._listener, self._news  # with own_thread, the last subscriber may leave at any moment
@@ -80,7 +80,7 @@ class EventLog:
         entries = self._entries
         while self._size > self.limit:
             _, self.dropped_at, _, topic, data = entries[self._first]
-            self._size -= len(topic) + len(data) + EACH_EVENT
+            self._size -= len(topic) + len(data) + EVENT_OVERHEAD_BYTES
             entries[self._first] = _DROPPED
             self._first += 1
         if 2 * self._first > len(entries):
@@ -119,8 +119,8 @@ class EventLog:
         size = 0
         for entry in self.after(self.begin):
             piece.append(entry)
-            size += len(entry[3]) + len(entry[4]) + EACH_EVENT
-            if size >= _PIECE or entry[0] == self.end:
+            size += len(entry[3]) + len(entry[4]) + EVENT_OVERHEAD_BYTES
+            if size >= _PIECE_BYTES or entry[0] == self.end:
                 data = msgspec.msgpack.encode(piece)
                 write(_SIZE.pack(len(data)) + data)
                 piece, size = [], 0
@@ -131,9 +131,9 @@ class EventLog:
         entries: list[Entry] = []
         while len(entries) < count:
             (size,) = _SIZE.unpack(take(_SIZE.size))
-            if size > _LARGEST_PIECE:
+            if size > _LARGEST_PIECE_BYTES:
                 raise ValueError(
-                    f"the events in the checkpoint have a piece of {size} bytes; the limit is {_LARGEST_PIECE}"
+                    f"the events in the checkpoint have a piece of {size} bytes; the limit is {_LARGEST_PIECE_BYTES}"
                 )
             entries += _read_piece(take(size))
         if [entry[0] for entry in entries] != [*range(end - count + 1, end + 1)]:

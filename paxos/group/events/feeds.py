@@ -21,16 +21,16 @@ from paxos.group.tasks.runner import Future, run_call
 #: An event: (number, instance, id of its state machine, topic, value). An empty value means that the value was refused.
 Entry: TypeAlias = tuple[int, int, int, bytes, bytes]
 #: The overhead of an event in bytes: the memory for its objects, besides its topic and its value.
-EACH_EVENT: Final = 200
+EVENT_OVERHEAD_BYTES: Final = 200
 #: A feed is full while it buffers this many bytes.
-ROOM: Final = 1 << 20
+FEED_BYTES: Final = 1 << 20
 
 
 def size_of(entries: Sequence[Entry]) -> int:
     """Returns the size of events in bytes, including their overhead."""
     size = 0
     for entry in entries:  # most lists have one event, and for these `sum` takes three times as long
-        size += len(entry[3]) + len(entry[4]) + EACH_EVENT
+        size += len(entry[3]) + len(entry[4]) + EVENT_OVERHEAD_BYTES
     return size
 
 
@@ -77,7 +77,7 @@ class Feed:
     @property
     def full(self) -> bool:
         """Whether the source must detach the feed before it adds events."""
-        return self._put - self._taken >= ROOM
+        return self._put - self._taken >= FEED_BYTES
 
     def checks(self) -> int | None:
         """Returns the liveness counter of the source, or None if the feed is not receiving live events from a source."""
@@ -162,7 +162,7 @@ class Feed:
             entry = self.entries.popleft()
         except IndexError:
             return None
-        self._taken += len(entry[3]) + len(entry[4]) + EACH_EVENT
+        self._taken += len(entry[3]) + len(entry[4]) + EVENT_OVERHEAD_BYTES
         return entry
 
     def take_all(self) -> list[Entry]:

@@ -17,7 +17,7 @@ from paxos.errors import ConfigError, EventsLost, NotAvailable, PaxosError, grou
 from paxos.group.applying.applier import Applier
 from paxos.group.calls.reads import Reads
 from paxos.group.events.cursors import cursor_text, origin_of, same_group
-from paxos.group.events.feeds import EACH_EVENT, ROOM, Entry, Feed, size_of
+from paxos.group.events.feeds import EVENT_OVERHEAD_BYTES, FEED_BYTES, Entry, Feed, size_of
 from paxos.group.life_cycle.state import GroupState
 from paxos.group.members.known_leader import Leadership
 from paxos.group.tasks.background import Background
@@ -28,10 +28,10 @@ from paxos.native.engine._node_engine import GroupEngine
 
 _START_AGAIN: Final = "Read the state again with with_cursor=True, and subscribe after the cursor of that read"
 #: A feed that must scan more events than this is queued for a time slice. After a restart, a thousand feeds may arrive at once.
-_FEW: Final = 100
-#: One time slice scans about this many events. The node then does its other work for `_PAUSE` seconds.
-_SLICE: Final = 20_000
-_PAUSE: Final = 0.001
+_FEW_EVENTS: Final = 100
+#: One time slice scans about this many events. The node then does its other work for `_PAUSE_SECONDS`.
+_SLICE_EVENTS: Final = 20_000
+_PAUSE_SECONDS: Final = 0.001
 #: Up to this many different prefix lengths, a publisher tries them all without first examining the topics.
 _FEW_LENGTHS: Final = 8
 
@@ -158,7 +158,7 @@ class Publisher:
             if self._state.serves:  # replace the read's error, whose advice does not suit a subscriber
                 raise self._cut_off() from None
             raise
-        if self._behind(feed) > _FEW:
+        if self._behind(feed) > _FEW_EVENTS:
             if self._late is None:
                 self._late = deque()
                 self._background.soon(self._run_slice)
@@ -195,13 +195,13 @@ class Publisher:
             return
         searched = 0
         try:
-            while self._late and searched < _SLICE:
+            while self._late and searched < _SLICE_EVENTS:
                 feed, admitted = self._late.popleft()
                 if not admitted.done():
-                    searched += _FEW + self._behind(feed)
+                    searched += _FEW_EVENTS + self._behind(feed)
                     admitted.set_result(None)
         finally:  # the pause begins after the work; otherwise the next time slice would be due at once
-            self._background.later(_PAUSE, self._run_slice)
+            self._background.later(_PAUSE_SECONDS, self._run_slice)
 
     def _start(self, feed: Feed, machine: int | None, arrival: Arrival) -> None:
         if not self.classes():
@@ -218,8 +218,8 @@ class Publisher:
         for entry in self._log.after(number):
             if entry[3].startswith(prefix) and machine in (None, entry[2]):
                 entries.append(entry)
-                size += len(entry[3]) + len(entry[4]) + EACH_EVENT
-                if size >= ROOM:
+                size += len(entry[3]) + len(entry[4]) + EVENT_OVERHEAD_BYTES
+                if size >= FEED_BYTES:
                     feed.put(entries, size, entry[0])
                     feed.detach()
                     return

@@ -49,14 +49,14 @@ from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 
 #: Seconds between two checks of the leader's requests. The leader must poll, because the other groups report no progress.
-EVERY: Final = 0.05
+POLL_SECONDS: Final = 0.05
 #: Seconds until a node resends an unanswered request, or resubmits a change that is not chosen yet to the engine.
-AGAIN: Final = 0.25
+RESEND_SECONDS: Final = 0.25
 SECOND: Final = 1_000_000_000
 #: Maximum number of unfinished requests made at this node. Further requests are refused. A leader also stores at most
 #: this many requests. It ignores further requests from other nodes, and these nodes send them again.
-MOST: Final = 1024
-LONGEST: Final = 4_294_967  # maximum timeout of a request in seconds: a message has 32 bits for the milliseconds
+MAX_CHANGES: Final = 1024
+MOST_SECONDS: Final = 4_294_967  # maximum timeout of a request: a message has 32 bits for the milliseconds
 
 
 @dataclass(slots=True)
@@ -175,7 +175,7 @@ class MembershipChanges:
                 f"node {change.node_id} cannot replace itself. If its machine has lost its disk, start the node with "
                 "its old id and an empty directory: that needs no change of the members"
             )
-        request = _OwnRequest(completion, change, timeout, self._engine.now() + nanoseconds(min(timeout, LONGEST)))
+        request = _OwnRequest(completion, change, timeout, self._engine.now() + nanoseconds(min(timeout, MOST_SECONDS)))
         if self._tasks.closed:
             raise NodeClosed("the node has been closed")
         if self._own_membership.outside is not None:
@@ -183,8 +183,8 @@ class MembershipChanges:
         with self._lock:
             # Purge finished requests: a task that is cancelled before its first step never removes its own request.
             self._own = {number: each for number, each in self._own.items() if not each.completion.done()}
-            if len(self._own) >= MOST:
-                raise Overloaded(f"{MOST} changes of the members are under way at this node, which is the limit")
+            if len(self._own) >= MAX_CHANGES:
+                raise Overloaded(f"{MAX_CHANGES} changes of the members are under way at this node, which is the limit")
             number = next(self._numbers)
             self._own[number] = request
         self._node_tasks.start(self._change(number, request), completion)
@@ -237,7 +237,7 @@ class MembershipChanges:
             seen = seen or self._members.now.get(change.goes) is not None
             leader = self._leadership.now
             if leader != asked or now >= ask_at:
-                asked, ask_at = leader, self._peers.deadline(AGAIN)
+                asked, ask_at = leader, self._peers.deadline(RESEND_SECONDS)
                 if self._leads():
                     self._accept(self._node_id, number, change, request.deadline, seen)
                 elif leader is not None:
@@ -304,7 +304,7 @@ class MembershipChanges:
                 "node %d asks for a change of the members that this node does not understand: %s", node, error
             )
             return
-        if len(self._accepted) < MOST or (node, request.number) in self._accepted:
+        if len(self._accepted) < MAX_CHANGES or (node, request.number) in self._accepted:
             self._accept(node, request.number, change, self._engine.now() + request.left * 1_000_000, request.seen)
 
     def _accept(self, node: int, number: int, change: MembershipChange, deadline: int, seen: bool) -> None:
@@ -324,7 +324,7 @@ class MembershipChanges:
     async def _carry_out_requests(self) -> None:
         while self._accepted and self._leads():
             self._check_requests(self._engine.now())
-            await self._news.wait(self._engine.now() + nanoseconds(EVERY))
+            await self._news.wait(self._engine.now() + nanoseconds(POLL_SECONDS))
         self._accepted.clear()  # the nodes send their requests again, to the next leader
 
     def _check_requests(self, now: int) -> None:
@@ -374,7 +374,7 @@ class MembershipChanges:
                 self._order(wanted, change, now)
 
     def _order(self, wanted: MembershipTable, change: MembershipChange, now: int) -> None:
-        """Gives a change to the engine, and repeats this every ``AGAIN`` seconds until the change is chosen.
+        """Gives a change to the engine, and repeats this every ``RESEND_SECONDS`` until the change is chosen.
 
         The retries are necessary because the engine may silently ignore a change.
         """
@@ -386,7 +386,7 @@ class MembershipChanges:
                 self._engine.transfer(0)
             return
         table = wanted.change()
-        if self._ordered is None or self._ordered[0] != table or now - self._ordered[1] >= AGAIN * SECOND:
+        if self._ordered is None or self._ordered[0] != table or now - self._ordered[1] >= RESEND_SECONDS * SECOND:
             self._ordered = (table, now)
             self._engine.change_members(table)
 

@@ -18,7 +18,7 @@ from typing import Final
 from paxos.group.members.member_table import LEARNER, OBSERVER, VOTER, Members, MembershipTable, Row
 
 #: The smallest number of voters with which a group survives the loss of one of them.
-ENOUGH: Final = 3
+ENOUGH_VOTERS: Final = 3
 
 
 def staying_voters(cluster: Members, leaving: Mapping[int, int]) -> frozenset[int]:
@@ -52,7 +52,7 @@ def dispensable(voters: Collection[int], leaving: Mapping[int, int], down: Colle
     This voter is being removed and is down itself, so its vote does not help the group. If it waited, two dead nodes could
     each be the successor of the other, and neither could leave.
     """
-    if len(voters) <= ENOUGH:
+    if len(voters) <= ENOUGH_VOTERS:
         return 0
     return next((node for node in voters if leaving.get(node) == 0 and node in down), 0)
 
@@ -122,7 +122,7 @@ def next_members(
     if group.learners:
         if spare and _keeps_majority(group, cluster, spare, down):
             return group.without(spare)
-        if not (group.learners.issubset(down) and len(group.voters) > ENOUGH):
+        if not (group.learners.issubset(down) and len(group.voters) > ENOUGH_VOTERS):
             return None  # the next step comes after the learner has caught up, and has become a voter
         unwanted = [row for row in unwanted if row.node not in replaced]  # a replaced voter waits for its learner
     for row in fullest_first(unwanted):

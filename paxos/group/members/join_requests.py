@@ -15,9 +15,9 @@ from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 
 #: Seconds for which a member waits for the leader. The joining node waits a little longer, and then retries.
-WITHIN: Final = 3.0
+LEADER_WAIT_SECONDS: Final = 3.0
 #: A pseudo node id. The engine sends messages with this destination to all nodes that are asking to join.
-ASKING: Final = 0
+ASKING_ID: Final = 0
 
 
 def admit_nodes(
@@ -28,12 +28,12 @@ def admit_nodes(
     async def answer(node: int, address: str) -> None:
         changed: Future[Members] = Future()
         try:
-            changes.request(changed, MembershipChange.checked(ChangeKind.JOIN, node, 0, address), WITHIN)
+            changes.request(changed, MembershipChange.checked(ChangeKind.JOIN, node, 0, address), LEADER_WAIT_SECONDS)
             await changed.wait()
             members = changed.result()
         except PaxosError as error:
             final = isinstance(error, ChangeRefused | ConfigError)
-            peers.send(ASKING, JoinAnswer(node, address, str(error).encode(), final))
+            peers.send(ASKING_ID, JoinAnswer(node, address, str(error).encode(), final))
             return
         if len(configured) == 1:
             logger.warning(
@@ -41,6 +41,6 @@ def admit_nodes(
                 "and with auto_init it would form a second cluster. Give it join= with the address of another member", node,
             )  # fmt: skip
         addresses = {m.node_id: at for m in members.members if (at := m.address or configured.get(m.node_id))}
-        peers.send(ASKING, JoinAnswer(node, address, b"", True, engine.node.signature(), members.version, addresses))
+        peers.send(ASKING_ID, JoinAnswer(node, address, b"", True, engine.node.signature(), members.version, addresses))
 
     peers.on(AskToJoin, lambda node, question: tasks.start(answer(node, question.address)))

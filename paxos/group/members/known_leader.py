@@ -19,9 +19,9 @@ from paxos.group.tasks.completion import Completion, complete, complete_with
 from paxos.native.engine._node_engine import NodeEngine
 from paxos.status import Leader
 
-__all__ = ["LEASE_MAX", "Leader", "Leadership", "ask", "lease_not_chosen", "no_leader", "not_taken_over"]
+__all__ = ["LEASE_MAX_SECONDS", "Leader", "Leadership", "ask", "lease_not_chosen", "no_leader", "not_taken_over"]
 
-LEASE_MAX: Final = 60.0  # maximum length of a lease in seconds; the core refuses longer leases
+LEASE_MAX_SECONDS: Final = 60.0  # maximum length of a lease in seconds; the core refuses longer leases
 
 
 class _Wait(Struct, frozen=True):

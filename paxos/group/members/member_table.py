@@ -26,14 +26,14 @@ Role = Literal["voter", "learner", "observer", "leaving"]
 ROLES: Final[tuple[Role, ...]] = ("voter", "learner", "observer", "leaving")
 VOTER, LEARNER, OBSERVER, LEAVING = range(4)
 #: No node has this id.
-NO_NODE: Final = 0xFFFF_FFFF
+NO_NODE_ID: Final = 0xFFFF_FFFF
 
 #: A change of the voters is in force after this many instances (rule 7).
 ALPHA: Final = 64
 #: The longest name of a group or kind, in bytes of UTF-8.
-MAX_NAME: Final = 128
+MAX_NAME_BYTES: Final = 128
 #: The maximum number of groups in ``give_up=`` of one removal, so that the request fits into a message.
-MOST_GIVEN_UP: Final = 4096
+MOST_GROUPS_GIVEN_UP: Final = 4096
 
 #: The fields of an encoded membership that come before its rows: version, number of rows, alpha (0: ALPHA),
 #: leadership, leader_as_of, lease, in force, as of, leader, before.
@@ -345,9 +345,9 @@ def _group_names(give_up: Iterable[str]) -> frozenset[str]:
     names = list(give_up) if isinstance(give_up, Iterable) else [give_up]
     if isinstance(give_up, str) or not all(isinstance(name, str) and name and name.isprintable() for name in names):
         raise ConfigError(f"give_up={give_up!r:.200}: give a list with the names of groups")
-    if len(names) > MOST_GIVEN_UP or any(len(name.encode()) > MAX_NAME for name in names):
+    if len(names) > MOST_GROUPS_GIVEN_UP or any(len(name.encode()) > MAX_NAME_BYTES for name in names):
         raise ConfigError(
-            f"give_up= takes at most {MOST_GIVEN_UP} names of at most {MAX_NAME} bytes. Drop the other groups first"
+            f"give_up= takes at most {MOST_GROUPS_GIVEN_UP} names of at most {MAX_NAME_BYTES} bytes. Drop the other groups first"
         )
     return frozenset(names)
 

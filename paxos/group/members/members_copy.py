@@ -12,7 +12,7 @@ from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine.known_members import keep
 
-AGAIN: Final = 10.0  # seconds until the node tries again after a failure
+RETRY_SECONDS: Final = 10.0  # seconds until the node tries again after a failure
 
 
 async def keep_copy(engine: GroupEngine, known: KnownMembers, tasks: Tasks) -> None:
@@ -26,6 +26,6 @@ async def keep_copy(engine: GroupEngine, known: KnownMembers, tasks: Tasks) -> N
             error = await tasks.submit(partial(keep, files, engine.membership())).error()
             if error is not None:
                 logger.warning("the copy of the members in %s was not written: %s", files.path, error)
-                again = tasks.now() + nanoseconds(AGAIN)
+                again = tasks.now() + nanoseconds(RETRY_SECONDS)
         if known.now is members:
             await changed.wait(again)

@@ -9,10 +9,10 @@ from paxos.alarm import Alarms
 from paxos.group.members.current_members import KnownMembers
 from paxos.group.members.known_leader import Leader, Leadership
 from paxos.native.engine._node_engine import GroupEngine
-from paxos.native.log.quarantine_mark import NONE_WRONG
+from paxos.native.log.quarantine_mark import NO_WRONG_INSTANCE
 
 #: After this process has followed a leader for this many ns, any process that replaces it must be a newer one.
-SERVED: Final = 2 * 10**9
+SERVED_NS: Final = 2 * 10**9
 
 
 class OwnMembership:
@@ -35,7 +35,7 @@ class OwnMembership:
         self._leave = leave
         self._node_id, self._incarnation = engine.node.node_id, engine.node.incarnation
         self._led_since: int | None = None  # since when this process has continuously known a leader
-        self._served = False  # whether this process was a member for `SERVED` ns, so that any replacement is recent
+        self._served = False  # whether this process was a member for `SERVED_NS`, so that any replacement is recent
         #: Why this node no longer belongs to the cluster. None: the node still belongs to the cluster.
         self.outside: str | None = None
         self.removed = False
@@ -50,7 +50,7 @@ class OwnMembership:
             self._led_since = self._engine.now()
 
     def _note_service(self) -> None:
-        self._served |= self._led_since is not None and self._engine.now() - self._led_since >= SERVED
+        self._served |= self._led_since is not None and self._engine.now() - self._led_since >= SERVED_NS
 
     def _check(self) -> None:
         # Only a newer table of members, from the log or a member, proves a removal. A refused connection proves nothing: the
@@ -98,7 +98,7 @@ class OwnMembership:
         """
         why = f"another data directory has taken the place of node {self._node_id}"
         self._lose(why)
-        self._engine.distrust(NONE_WRONG, f"{why} while this node was down")
+        self._engine.distrust(NO_WRONG_INSTANCE, f"{why} while this node was down")
         self._alarms.sound(
             "place-taken",
             "%s while this node was down. Stop the process with the other directory if it runs, and open this node "

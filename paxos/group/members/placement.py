@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 #: A plan compares this many groups that could leave a node, and moves the one that finds the emptiest node.
-COMPARED: Final = 8
+COMPARED_GROUPS: Final = 8
 #: A small cluster moves this many groups at a time.
-AT_ONCE: Final = 4
+MOVES_AT_ONCE: Final = 4
 
 
 class Movable(NamedTuple):
@@ -49,7 +49,7 @@ class RebalancePlan:
 
     async def carry_out(self, step: Callable[..., Awaitable[list[int]]]) -> None:
         """Calls ``step`` with a few moves at a time, until it has returned the ids of all. More nodes can take more at once."""
-        waiting, at_once = iter(self.moves), max(AT_ONCE, len(self.zones) // 2)
+        waiting, at_once = iter(self.moves), max(MOVES_AT_ONCE, len(self.zones) // 2)
         moves: list[GroupMove] = []
         while moves := [*moves, *itertools.islice(waiting, at_once - len(moves))]:
             ended = await step(replicas=self.replicas, moves=moves)
@@ -140,7 +140,7 @@ class Placement:
         while held:
             source = max(held, key=lambda node: (self.load[node], node))
             offers: list[tuple[int, Movable]] = []
-            while held[source] and len(offers) < COMPARED:
+            while held[source] and len(offers) < COMPARED_GROUPS:
                 group = held[source].pop()
                 if target := self._emptier(group, places[group.name], source):
                     offers.append((target, group))

@@ -9,7 +9,7 @@ from paxos.group.system.answers import Answer
 __test__: dict[str, str]
 
 #: The number of a batch is less than this far above the watermark.
-WINDOW: Final[int]
+WINDOW_BATCHES: Final[int]
 #: The names of the nodes begin with these bytes. In the name of a client, as many bytes stand for its user. The id follows.
 NODES: Final[bytes]
 

@@ -14,27 +14,27 @@ from paxos.group.system import answers
 
 # These limits are part of the format, because all nodes must use the same ones.
 cdef enum:
-    NUMBERS = 4096
-    AT_ONCE = 16                    # a batch checks at most this many callers for expiry
-    PARTS = 8                       # a user must leave 1/PARTS of the capacity to others. Operators get 1/PARTS extra
-    PREFIX = 5                      # bytes before the id in a caller's name: the role, and a checksum of the user
-    EACH = 48                       # the overhead of a stored result, in bytes
+    WINDOW_NUMBERS = 4096
+    CALLERS_AT_ONCE = 16            # a batch checks at most this many callers for expiry
+    SHARE_DIVISOR = 8               # a user must leave 1/SHARE_DIVISOR of the capacity to others. Operators get as much extra
+    PREFIX_BYTES = 5                # bytes before the id in a caller's name: the role, and a checksum of the user
+    RESULT_OVERHEAD_BYTES = 48      # the overhead of a stored result, in bytes
 
 cdef enum:
     NODE, USER, OPERATOR            # the roles
 
-WINDOW = NUMBERS
-NODES = bytes(PREFIX)
+WINDOW_BATCHES = WINDOW_NUMBERS
+NODES = bytes(PREFIX_BYTES)
 
 cdef object Answer = answers.Answer
 cdef object DONE = answers.AnswerCode.DONE
 cdef object FENCED = answers.AnswerCode.FENCED
-cdef Py_ssize_t MAX_RESULT = answers.MAX_RESULT
+cdef Py_ssize_t MAX_RESULT_BYTES = answers.MAX_RESULT_BYTES
 
 
 cdef object _stored(result):
     """Returns the stored form of a result, or NOT_KEPT if the result cannot be reproduced exactly for a retry."""
-    if result is None or (type(result) is bytes and len(<bytes>result) <= MAX_RESULT):
+    if result is None or (type(result) is bytes and len(<bytes>result) <= MAX_RESULT_BYTES):
         return result
     if result is FENCED:
         return int(FENCED)
@@ -44,20 +44,20 @@ cdef object _stored(result):
 
 def client_name(bytes user not None, bint operator, bytes secret not None):
     role = bytes([OPERATOR if operator else USER])
-    return role + blake2b(user).digest()[:PREFIX - 1] + blake2b(secret).digest()[:16 - PREFIX]
+    return role + blake2b(user).digest()[:PREFIX_BYTES - 1] + blake2b(secret).digest()[:16 - PREFIX_BYTES]
 
 
 cdef inline bytes _id_in(bytes name):
     if len(name) != 16:
         raise ValueError(f"the name of a caller must have 16 bytes, but it is {name!r}")
-    return PyBytes_FromStringAndSize(<const char *>name + <int>PREFIX, 16 - PREFIX)     # a slice takes much longer
+    return PyBytes_FromStringAndSize(<const char *>name + <int>PREFIX_BYTES, 16 - PREFIX_BYTES)  # a slice takes much longer
 
 
 cdef inline bint _has_room(Py_ssize_t own, Py_ssize_t total, Py_ssize_t limit, int role) except -1:
     """Returns whether a user may take another slot. The user holds `own` of the `total` occupied slots."""
     if role == OPERATOR:
-        limit += limit // PARTS
-    return role == NODE or own < (PARTS - 1) * (limit - total)
+        limit += limit // SHARE_DIVISOR
+    return role == NODE or own < (SHARE_DIVISOR - 1) * (limit - total)
 
 
 @cython.final
@@ -122,7 +122,7 @@ cdef class CallerStore:
 
     cpdef admit(self, bytes name, uint64_t number, uint64_t watermark, uint64_t expiry, Py_ssize_t count, uint64_t time):
         cdef CallerBatch batch
-        if number < watermark or number - watermark >= NUMBERS:
+        if number < watermark or number - watermark >= WINDOW_NUMBERS:
             return answers.MALFORMED
         if self.first_due < time:
             self.forget(time)
@@ -149,15 +149,15 @@ cdef class CallerStore:
         """Returns whether the table has room for a new batch. The slot of a caller includes one batch."""
         if caller is not None:
             return not caller.batches or _has_room(caller.share.batches, self.batches, self.most_batches, name[0])
-        cdef _Share share = self.shares.get(name[:PREFIX])
+        cdef _Share share = self.shares.get(name[:PREFIX_BYTES])
         return _has_room(0 if share is None else share.callers, len(self.callers), self.most_callers, name[0])
 
     cpdef Caller add_caller(self, bytes name, uint64_t until, uint64_t due, uint64_t watermark):
         cdef Caller caller = Caller.__new__(Caller)
         caller.until, caller.due, caller.watermark, caller.batches = until, due, watermark, {}
-        caller.name, caller.id, caller.share = name, _id_in(name), self.shares.get(name[:PREFIX])
+        caller.name, caller.id, caller.share = name, _id_in(name), self.shares.get(name[:PREFIX_BYTES])
         if caller.share is None:
-            caller.share = self.shares[name[:PREFIX]] = _Share()
+            caller.share = self.shares[name[:PREFIX_BYTES]] = _Share()
             caller.share.ranks = defaultdict(OrderedDict)
         caller.share.callers += 1
         self.callers[caller.id] = caller
@@ -192,7 +192,7 @@ cdef class CallerStore:
             caller = self.callers.get(batch.caller)
         if caller is None or caller.batches.get(batch.number) is not batch:
             return                  # a later record has acknowledged the batch
-        batch.stored, batch.size = stored, EACH * len(stored)
+        batch.stored, batch.size = stored, RESULT_OVERHEAD_BYTES * len(stored)
         for each in stored:
             content = each[0] if type(each) is list else each
             if type(content) is bytes:
@@ -251,7 +251,7 @@ cdef class CallerStore:
     cdef int forget(self, uint64_t time) except -1:
         """Forgets some expired callers. Only batches trigger this cleanup, so other values need not look at the table."""
         cdef Caller caller
-        for _ in range(AT_ONCE):
+        for _ in range(CALLERS_AT_ONCE):
             if not self.queue or <uint64_t>(<tuple>self.queue[0])[0] >= time:
                 break
             id = heappop(self.queue)[1]
@@ -265,7 +265,7 @@ cdef class CallerStore:
             self.set_rank(caller)
             caller.share.callers -= 1
             if not caller.share.callers:
-                del self.shares[caller.name[:PREFIX]]
+                del self.shares[caller.name[:PREFIX_BYTES]]
         self.first_due, self.last = self.queue[0][0] if self.queue else 0, None
         return 0
 

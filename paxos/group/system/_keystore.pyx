@@ -14,40 +14,40 @@ from paxos.native.engine._prefetch cimport prefetch
 import os
 
 cdef enum:
-    PAGE = 64               # keys per page
-    SINGLE = 320            # the first SINGLE pages are allocated one by one
-    SLAB = 32               # later pages are allocated this many at once. Small blocks would lose a fifth to fragmentation
-    DIGEST = 16             # bytes of a key, and of a fingerprint
-    PAIR = 32               # bytes of a key plus its fingerprint
-    INLINE = 14             # the maximum size of a result that is stored inline in its entry, in bytes
-    APART = 255             # the `size` of an entry whose result is allocated separately
-    LONGEST = 4096          # the maximum size of a result, in bytes
-    OVERHEAD = 48           # extra bytes that a separately allocated result takes
-    SAVED = 56              # bytes at the beginning of an entry that a checkpoint stores
-    ROW = 60                # bytes per key in a checkpoint: SAVED, plus the user
-    PARTS = 16              # a user must leave 1/PARTS of the capacity available to it to other users
-    RESERVE = 64            # 1/RESERVE of the limit is reserved for the user 0
-    PIECE = 4096            # entries that are written or read at once
-    AHEAD = 4               # the distance between two prefetch stages, in keys
-    MOST = 0x7FFF0000       # the maximum number of keys
+    PAGE_KEYS = 64          # keys per page
+    SINGLE_PAGES = 320      # the first SINGLE_PAGES pages are allocated one by one
+    SLAB_PAGES = 32         # later pages are allocated this many at once. Small blocks would lose a fifth to fragmentation
+    DIGEST_BYTES = 16       # bytes of a key, and of a fingerprint
+    PAIR_BYTES = 32         # bytes of a key plus its fingerprint
+    INLINE_BYTES = 14       # the maximum size of a result that is stored inline in its entry, in bytes
+    APART_CODE = 255        # the `size` of an entry whose result is allocated separately
+    LONGEST_RESULT_BYTES = 4096  # the maximum size of a result, in bytes
+    OVERHEAD_BYTES = 48     # extra bytes that a separately allocated result takes
+    SAVED_BYTES = 56        # bytes at the beginning of an entry that a checkpoint stores
+    ROW_BYTES = 60          # bytes per key in a checkpoint: SAVED_BYTES, plus the user
+    SHARE_DIVISOR = 16      # a user must leave 1/SHARE_DIVISOR of the capacity available to it to other users
+    RESERVE_DIVISOR = 64    # 1/RESERVE_DIVISOR of the limit is reserved for the user 0
+    PIECE_ENTRIES = 4096    # entries that are written or read at once
+    PREFETCH_KEYS = 4       # the distance between two prefetch stages, in keys
+    MOST_KEYS = 0x7FFF0000  # the maximum number of keys
 
-cdef uint32_t NOBODY = 0xFFFFFFFFU
+cdef uint32_t NO_INDEX = 0xFFFFFFFFU
 
 cdef struct Entry:
-    uint8_t key[DIGEST]
-    uint8_t fingerprint[DIGEST]
+    uint8_t key[DIGEST_BYTES]
+    uint8_t fingerprint[DIGEST_BYTES]
     uint64_t until
     uint8_t state
     uint8_t size
-    uint8_t data[INLINE]    # the result, or the address of its Result
+    uint8_t data[INLINE_BYTES]  # the result, or the address of its Result
     uint32_t next           # in the same bucket
     uint32_t position       # in the heap
 
 cdef struct Page:
-    Entry entries[PAGE]
-    uint32_t users[PAGE]    # kept outside Entry, where padding would double their size
-    uint32_t buckets[PAGE]
-    uint32_t heap[PAGE]
+    Entry entries[PAGE_KEYS]
+    uint32_t users[PAGE_KEYS]  # kept outside Entry, where padding would double their size
+    uint32_t buckets[PAGE_KEYS]
+    uint32_t heap[PAGE_KEYS]
 
 # The header of a separately allocated result. The bytes of the result follow it in memory.
 cdef struct Result:
@@ -65,26 +65,26 @@ memcpy(FACTORS, <const char *>SECRET, sizeof(FACTORS))
 @cython.overflowcheck(False)
 cdef inline uint32_t _hash(const uint8_t *key) noexcept:
     cdef uint32_t words[4]
-    memcpy(words, key, DIGEST)
+    memcpy(words, key, DIGEST_BYTES)
     cdef uint64_t total = FACTORS[4] + FACTORS[0] * words[0] + FACTORS[1] * words[1]
     return <uint32_t>((total + FACTORS[2] * words[2] + FACTORS[3] * words[3]) >> 32)
 
 
 cdef inline const uint8_t *_digest(bytes data) except NULL:
-    if data is None or len(data) != DIGEST:
-        raise ValueError(f"a key and a fingerprint have {DIGEST} bytes")
+    if data is None or len(data) != DIGEST_BYTES:
+        raise ValueError(f"a key and a fingerprint have {DIGEST_BYTES} bytes")
     return <const uint8_t *><const char *>data
 
 
 cdef inline Result *_apart(Entry *entry) noexcept:
     cdef Result *result = NULL
-    if entry.size == APART:
+    if entry.size == APART_CODE:
         memcpy(&result, entry.data, sizeof(result))
     return result
 
 
 cdef inline bint _begins_block(size_t page) noexcept:
-    return page < SINGLE or page % SLAB == 0
+    return page < SINGLE_PAGES or page % SLAB_PAGES == 0
 
 
 cdef bytes _exactly(object take, Py_ssize_t size):
@@ -125,16 +125,16 @@ cdef class KeyStore:
         return self.count
 
     cdef inline Entry *entry(self, uint32_t index) noexcept:
-        return &self.pages[index // PAGE].entries[index % PAGE]
+        return &self.pages[index // PAGE_KEYS].entries[index % PAGE_KEYS]
 
     cdef inline uint32_t *bucket(self, uint32_t index) noexcept:
-        return &self.pages[index // PAGE].buckets[index % PAGE]
+        return &self.pages[index // PAGE_KEYS].buckets[index % PAGE_KEYS]
 
     cdef inline uint32_t *heap(self, uint32_t position) noexcept:
-        return &self.pages[position // PAGE].heap[position % PAGE]
+        return &self.pages[position // PAGE_KEYS].heap[position % PAGE_KEYS]
 
     cdef inline uint32_t *user_of(self, uint32_t index) noexcept:
-        return &self.pages[index // PAGE].users[index % PAGE]
+        return &self.pages[index // PAGE_KEYS].users[index % PAGE_KEYS]
 
     # -- the shares
 
@@ -149,9 +149,9 @@ cdef class KeyStore:
     cpdef size_t room(self, size_t limit, uint32_t user) except? 0:
         self.select(user)
         if user:
-            limit -= limit // RESERVE
+            limit -= limit // RESERVE_DIVISOR
         cdef size_t free = limit - self.count if limit > self.count else 0
-        cdef size_t for_others = (free + self.own) // PARTS if user else 0
+        cdef size_t for_others = (free + self.own) // SHARE_DIVISOR if user else 0
         return free - min(free, for_others)
 
     # -- the hash table
@@ -163,19 +163,19 @@ cdef class KeyStore:
     cdef uint32_t *link(self, const uint8_t *key) noexcept:
         """Returns the link to the entry of a key, or the empty link at the end of its bucket. The table must have a bucket."""
         cdef uint32_t *link = self.bucket_of(key)
-        while link[0] != NOBODY and memcmp(self.entry(link[0]).key, key, DIGEST) != 0:
+        while link[0] != NO_INDEX and memcmp(self.entry(link[0]).key, key, DIGEST_BYTES) != 0:
             link = &self.entry(link[0]).next
         return link
 
     cdef inline uint32_t index_of(self, const uint8_t *key) noexcept:
-        return self.link(key)[0] if self.count else NOBODY
+        return self.link(key)[0] if self.count else NO_INDEX
 
     cdef inline void load_entry(self, uint32_t index, int steps) noexcept:
         """Prefetches the entry that is `steps` links after `index` in its bucket."""
-        while steps and index != NOBODY:
+        while steps and index != NO_INDEX:
             index = self.entry(index).next
             steps -= 1
-        if index != NOBODY:
+        if index != NO_INDEX:
             prefetch(self.entry(index), 2 * sizeof(Entry))      # an entry may span two cache lines
 
     cdef void look_ahead(self, const uint8_t *pairs, size_t left) noexcept:
@@ -185,17 +185,17 @@ cdef class KeyStore:
         """
         cdef int steps
         cdef uint32_t ahead
-        if self.count < PAGE or left <= 4 * AHEAD:
+        if self.count < PAGE_KEYS or left <= 4 * PREFETCH_KEYS:
             return
-        prefetch(self.bucket_of(pairs + PAIR * 4 * AHEAD), 1)
+        prefetch(self.bucket_of(pairs + PAIR_BYTES * 4 * PREFETCH_KEYS), 1)
         for steps in range(3):
-            ahead = <uint32_t>(AHEAD * (3 - steps))
-            self.load_entry(self.bucket_of(pairs + PAIR * ahead)[0], steps)
+            ahead = <uint32_t>(PREFETCH_KEYS * (3 - steps))
+            self.load_entry(self.bucket_of(pairs + PAIR_BYTES * ahead)[0], steps)
             self.load_entry(self.bucket((self.count + ahead) & (self.mask >> 1))[0], steps)
 
     cdef uint32_t existing(self, bytes key) except? 0xFFFFFFFFU:
         cdef uint32_t index = self.index_of(_digest(key))
-        if index == NOBODY:
+        if index == NO_INDEX:
             raise KeyError(key)
         return index
 
@@ -203,9 +203,9 @@ cdef class KeyStore:
         """Puts each entry of a chain into the bucket to which it now hashes."""
         cdef Entry *entry
         cdef uint32_t following
-        while index != NOBODY:
+        while index != NO_INDEX:
             entry = self.entry(index)
-            following, entry.next = entry.next, NOBODY
+            following, entry.next = entry.next, NO_INDEX
             self.link(entry.key)[0] = index
             index = following
 
@@ -218,7 +218,7 @@ cdef class KeyStore:
                 raise MemoryError()
             self.pages, self.page_room = pages, room
         if _begins_block(self.page_count):
-            self.pages[self.page_count] = <Page *>PyMem_RawMalloc(sizeof(Page) * (1 if self.page_count < SINGLE else SLAB))
+            self.pages[self.page_count] = <Page *>PyMem_RawMalloc(sizeof(Page) * (1 if self.page_count < SINGLE_PAGES else SLAB_PAGES))
         else:
             self.pages[self.page_count] = self.pages[self.page_count - 1] + 1
         if self.pages[self.page_count] == NULL:
@@ -229,21 +229,21 @@ cdef class KeyStore:
     cdef int append(self, const Entry *new) except -1:
         """Adds an entry whose key the table does not have, for the selected user."""
         cdef uint32_t index = self.count, chain
-        if index == MOST:
+        if index == MOST_KEYS:
             raise MemoryError()
-        if index == self.page_count * PAGE:
+        if index == self.page_count * PAGE_KEYS:
             self.add_page()
         self.count += 1
         self.own += 1
         self.user_of(index)[0] = self.user
         if index > self.mask:
             self.mask = 2 * self.mask + 1
-        self.bucket(index)[0] = NOBODY
+        self.bucket(index)[0] = NO_INDEX
         chain = self.bucket(index & (self.mask >> 1))[0]
-        self.bucket(index & (self.mask >> 1))[0] = NOBODY
+        self.bucket(index & (self.mask >> 1))[0] = NO_INDEX
         self.spread(chain)
-        memcpy(self.entry(index), new, SAVED)
-        self.entry(index).next = NOBODY
+        memcpy(self.entry(index), new, SAVED_BYTES)
+        self.entry(index).next = NO_INDEX
         self.link(new.key)[0] = index
         self.settle(index, index)
         return 0
@@ -261,7 +261,7 @@ cdef class KeyStore:
             entry[0] = self.entry(last)[0]
             self.user_of(index)[0] = self.user_of(last)[0]
             self.heap(entry.position)[0] = index
-            if entry.size == APART:
+            if entry.size == APART_CODE:
                 _apart(entry).entry = index
         chain = self.bucket(last)[0]
         self.count = last
@@ -270,7 +270,7 @@ cdef class KeyStore:
         self.spread(chain)
         if position != last:
             self.settle(self.heap(last)[0], position)
-        if last == (self.page_count - 1) * PAGE:
+        if last == (self.page_count - 1) * PAGE_KEYS:
             self.page_count -= 1
             if _begins_block(self.page_count):
                 PyMem_RawFree(self.pages[self.page_count])
@@ -282,7 +282,7 @@ cdef class KeyStore:
         """Compares two entries by content only, so that all nodes expire the same keys, whatever their history."""
         cdef Entry *a = self.entry(one)
         cdef Entry *b = self.entry(other)
-        return a.until < b.until or (a.until == b.until and memcmp(a.key, b.key, DIGEST) < 0)
+        return a.until < b.until or (a.until == b.until and memcmp(a.key, b.key, DIGEST_BYTES) < 0)
 
     cdef inline void put(self, uint32_t index, uint32_t position) noexcept:
         self.heap(position)[0] = index
@@ -317,18 +317,18 @@ cdef class KeyStore:
                 self.newest = result.older
             else:
                 result.newer.older = result.older
-            self.result_bytes -= result.size + OVERHEAD
+            self.result_bytes -= result.size + OVERHEAD_BYTES
             PyMem_RawFree(result)
         entry.size = 0
-        memset(entry.data, 0, INLINE)
+        memset(entry.data, 0, INLINE_BYTES)
 
     cdef int set_result(self, uint32_t index, bytes data) except -1:
         cdef Entry *entry = self.entry(index)
         cdef size_t size = <size_t>len(data)
-        if size > LONGEST:
-            raise ValueError(f"a result of {size} bytes is above the limit of {LONGEST}")
+        if size > LONGEST_RESULT_BYTES:
+            raise ValueError(f"a result of {size} bytes is above the limit of {LONGEST_RESULT_BYTES}")
         self.drop_result(entry)
-        if size <= INLINE:
+        if size <= INLINE_BYTES:
             entry.size = <uint8_t>size
             memcpy(entry.data, <const char *>data, size)
             return 0
@@ -342,8 +342,8 @@ cdef class KeyStore:
         else:
             self.newest.newer = result
         self.newest = result
-        self.result_bytes += size + OVERHEAD
-        entry.size = APART
+        self.result_bytes += size + OVERHEAD_BYTES
+        entry.size = APART_CODE
         memcpy(entry.data, &result, sizeof(result))
         while self.result_bytes > self.budget:
             entry = self.entry(self.oldest.entry)
@@ -355,7 +355,7 @@ cdef class KeyStore:
 
     def get(self, bytes key):
         cdef uint32_t index = self.index_of(_digest(key))
-        if index == NOBODY:
+        if index == NO_INDEX:
             return None
         cdef Entry *entry = self.entry(index)
         cdef Result *result = _apart(entry)
@@ -363,31 +363,31 @@ cdef class KeyStore:
             data = PyBytes_FromStringAndSize(<char *>entry.data, entry.size)
         else:
             data = PyBytes_FromStringAndSize(<char *>(result + 1), result.size)
-        return PyBytes_FromStringAndSize(<char *>entry.fingerprint, DIGEST), entry.until, entry.state, data
+        return PyBytes_FromStringAndSize(<char *>entry.fingerprint, DIGEST_BYTES), entry.until, entry.state, data
 
     def add(self, bytes key, bytes fingerprint, uint64_t until, uint8_t state, uint32_t user):
         cdef Entry new
         memset(&new, 0, sizeof(new))
-        memcpy(new.key, _digest(key), DIGEST)
-        memcpy(new.fingerprint, _digest(fingerprint), DIGEST)
+        memcpy(new.key, _digest(key), DIGEST_BYTES)
+        memcpy(new.fingerprint, _digest(fingerprint), DIGEST_BYTES)
         new.until, new.state = until, state
         cdef uint32_t index = self.index_of(new.key)
-        if index != NOBODY:
+        if index != NO_INDEX:
             self.remove(index)
         self.select(user)
         self.append(&new)
 
     def add_new(self, bytes digests not None, size_t start, uint64_t until, size_t limit, uint32_t user):
         cdef const uint8_t *pairs = <const uint8_t *><const char *>digests
-        cdef size_t at = start, count = <size_t>len(digests) // PAIR
+        cdef size_t at = start, count = <size_t>len(digests) // PAIR_BYTES
         cdef Entry new
         memset(&new, 0, sizeof(new))
         new.until = until
         limit = self.count + self.room(limit, user)     # this selects the user
-        while at < count and self.count < limit and self.index_of(pairs + PAIR * at) == NOBODY:
-            self.look_ahead(pairs + PAIR * at, count - at)
-            memcpy(new.key, pairs + PAIR * at, DIGEST)
-            memcpy(new.fingerprint, pairs + PAIR * at + DIGEST, DIGEST)
+        while at < count and self.count < limit and self.index_of(pairs + PAIR_BYTES * at) == NO_INDEX:
+            self.look_ahead(pairs + PAIR_BYTES * at, count - at)
+            memcpy(new.key, pairs + PAIR_BYTES * at, DIGEST_BYTES)
+            memcpy(new.fingerprint, pairs + PAIR_BYTES * at + DIGEST_BYTES, DIGEST_BYTES)
             self.append(&new)
             at += 1
         return at
@@ -409,18 +409,18 @@ cdef class KeyStore:
         cdef list others = []
         cdef Py_ssize_t at
         cdef uint32_t index = self.count
-        if len(digests) != PAIR * len(results):
-            raise ValueError(f"{len(results)} results need {PAIR * len(results)} bytes of keys and fingerprints")
+        if len(digests) != PAIR_BYTES * len(results):
+            raise ValueError(f"{len(results)} results need {PAIR_BYTES * len(results)} bytes of keys and fingerprints")
         for at in range(len(results)):
             result = results[at]
             if type(result) is not bytes:
                 others.append(at)
-            elif len(<bytes>result) <= LONGEST:
+            elif len(<bytes>result) <= LONGEST_RESULT_BYTES:
                 # New keys usually have consecutive entries, so try the next index before a hash lookup.
-                if index >= self.count or memcmp(self.entry(index).key, pairs + PAIR * at, DIGEST) != 0:
-                    index = self.index_of(pairs + PAIR * at)
-                if index == NOBODY:
-                    raise KeyError(digests[PAIR * at:PAIR * at + DIGEST])
+                if index >= self.count or memcmp(self.entry(index).key, pairs + PAIR_BYTES * at, DIGEST_BYTES) != 0:
+                    index = self.index_of(pairs + PAIR_BYTES * at)
+                if index == NO_INDEX:
+                    raise KeyError(digests[PAIR_BYTES * at:PAIR_BYTES * at + DIGEST_BYTES])
                 self.entry(index).state = state
                 self.set_result(index, <bytes>result)
                 index += 1
@@ -444,15 +444,15 @@ cdef class KeyStore:
             result = result.newer
         write(PyBytes_FromStringAndSize(<char *>head, sizeof(head)))
         while start < self.count:
-            count = min(self.count - start, <uint32_t>PIECE)
-            piece = PyBytes_FromStringAndSize(NULL, count * ROW)
+            count = min(self.count - start, <uint32_t>PIECE_ENTRIES)
+            piece = PyBytes_FromStringAndSize(NULL, count * ROW_BYTES)
             for index in range(count):
                 saved = self.entry(start + index)[0]
-                if saved.size == APART:
+                if saved.size == APART_CODE:
                     saved.size = 0
-                    memset(saved.data, 0, INLINE)
-                memcpy(<char *>piece + index * ROW, &saved, SAVED)
-                memcpy(<char *>piece + index * ROW + <int>SAVED, self.user_of(start + index), ROW - SAVED)
+                    memset(saved.data, 0, INLINE_BYTES)
+                memcpy(<char *>piece + index * ROW_BYTES, &saved, SAVED_BYTES)
+                memcpy(<char *>piece + index * ROW_BYTES + <int>SAVED_BYTES, self.user_of(start + index), ROW_BYTES - SAVED_BYTES)
             write(piece)
             start += count
         result = self.oldest
@@ -471,19 +471,19 @@ cdef class KeyStore:
         memcpy(head, <const char *>piece, sizeof(head))
         keys, results = head[0], head[1]
         while keys:
-            count = min(keys, <uint32_t>PIECE)
-            piece = _exactly(take, count * ROW)
+            count = min(keys, <uint32_t>PIECE_ENTRIES)
+            piece = _exactly(take, count * ROW_BYTES)
             for index in range(count):
-                memcpy(&new, <const char *>piece + index * ROW, SAVED)
-                memcpy(&user, <const char *>piece + index * ROW + <int>SAVED, ROW - SAVED)
+                memcpy(&new, <const char *>piece + index * ROW_BYTES, SAVED_BYTES)
+                memcpy(&user, <const char *>piece + index * ROW_BYTES + <int>SAVED_BYTES, ROW_BYTES - SAVED_BYTES)
                 self.select(user)
-                if new.size > INLINE or new.state >= states or self.index_of(new.key) != NOBODY:
+                if new.size > INLINE_BYTES or new.state >= states or self.index_of(new.key) != NO_INDEX:
                     raise ValueError("a key in the checkpoint is not valid, or is there twice")
                 self.append(&new)
             keys -= count
         for index in range(results):
             piece = _exactly(take, sizeof(head))
             memcpy(head, <const char *>piece, sizeof(head))
-            if head[0] >= self.count or head[1] > LONGEST:
+            if head[0] >= self.count or head[1] > LONGEST_RESULT_BYTES:
                 raise ValueError(f"the keys in the checkpoint have a result of {head[1]} bytes for entry {head[0]}")
             self.set_result(head[0], _exactly(take, head[1]))

@@ -19,7 +19,7 @@ from paxos.group.system.deploy.version_table import VersionTable
 from paxos.group.system.keys import KeyTable
 from paxos.group.system.records import (
     RARE,
-    SYSTEM,
+    SYSTEM_ID,
     Bind,
     ConvertAgain,
     Incarnation,
@@ -37,20 +37,20 @@ from paxos.group.system.records import (
     sized,
     take_sized,
 )
-from paxos.group.system.timers import NEVER, Pauses, Timers
+from paxos.group.system.timers import NEVER_SECONDS, Pauses, Timers
 from paxos.machine.context import Context, GroupContext
-from paxos.machine.inspection import NEWEST, known_versions, span_text
+from paxos.machine.inspection import NEWEST_VERSION, known_versions, span_text
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
 from paxos.native.engine import formats
 from paxos.native.engine._running import NEXT_WAKE, TIMER
 from paxos.native.engine._timeline import SAVED_BYTES, Timeline
 
-__all__ = ["FIRST", "PAUSED", "Agreed", "is_stamp", "saved_position", "wall_of"]
+__all__ = ["FIRST", "PAUSED_VERSION", "Agreed", "is_stamp", "saved_position", "wall_of"]
 
 #: A timestamp with this version fires no timers. A leader uses it while it lacks the code in force and waits for an upgrade.
-PAUSED: Final = NEWEST
-_LONGEST: Final = 1 << 28  # the maximum size of the JSON text in a snapshot, in bytes
+PAUSED_VERSION: Final = NEWEST_VERSION
+_LONGEST_JSON_BYTES: Final = 1 << 28  # the maximum size of the JSON text in a snapshot, in bytes
 
 
 class _Saved(msgspec.Struct, omit_defaults=True):
@@ -76,7 +76,7 @@ class _Saved(msgspec.Struct, omit_defaults=True):
 
 
 def _read_saved(take: Callable[[int], bytes]) -> _Saved:
-    return msgspec.json.decode(take_sized(take, _LONGEST, "versions"), type=_Saved)
+    return msgspec.json.decode(take_sized(take, _LONGEST_JSON_BYTES, "versions"), type=_Saved)
 
 
 def saved_position(take: Callable[[int], bytes]) -> tuple[int, int]:
@@ -93,13 +93,13 @@ def is_stamp(record: bytes) -> bool:
 
 def wall_of(runs: Runs) -> int:
     """Returns the wall time in the timestamp of an instance, in ns since 1970. 0: the instance has none."""
-    if not runs or runs[-1][0] != SYSTEM or not is_stamp(stamp := runs[-1][1][-1]):
+    if not runs or runs[-1][0] != SYSTEM_ID or not is_stamp(stamp := runs[-1][1][-1]):
         return 0
     return int(Stamp.LAYOUT.unpack(stamp)[2])
 
 
 def _has_values(runs: Runs) -> bool:
-    return not all(id_ == SYSTEM and (is_stamp(each) or each.startswith(RARE)) for id_, run in runs for each in run)
+    return not all(id_ == SYSTEM_ID and (is_stamp(each) or each.startswith(RARE)) for id_, run in runs for each in run)
 
 
 def _has_timers(machine: StateMachine) -> bool:
@@ -133,9 +133,9 @@ class Agreed:
         #: The earliest steady time in ns at which a state machine wants to be woken, or None.
         self.due: int | None = None
         #: The newest format that this build knows.
-        self.newest_format = formats.NEWEST
+        self.newest_format = formats.NEWEST_FORMAT
         #: The format of the cluster. It rises only in the first group.
-        self.format = formats.OLDEST
+        self.format = formats.OLDEST_FORMAT
         #: The version of the state, and the highest version that the log has named.
         self.in_force = self.goal = 1
         #: The instance whose failed conversion keeps ``in_force`` below ``goal``, or None.
@@ -225,10 +225,10 @@ class Agreed:
 
     def unheard(self, runs: Runs) -> int:
         """Returns the version that an instance brings into force, if the node has not heard of its schema yet. Otherwise 0."""
-        if self.typed.heard is None or not runs or runs[-1][0] != SYSTEM or not is_stamp(stamp := runs[-1][1][-1]):
+        if self.typed.heard is None or not runs or runs[-1][0] != SYSTEM_ID or not is_stamp(stamp := runs[-1][1][-1]):
             return 0
         version = int.from_bytes(stamp[4:8], "little")
-        return version if self.typed.heard() < version < PAUSED else 0
+        return version if self.typed.heard() < version < PAUSED_VERSION else 0
 
     def begin(self, instance: int, runs: Runs) -> None:
         """Applies the timestamp of an instance, which is valid for all its values. Wakes the state machines that are due."""
@@ -238,9 +238,9 @@ class Agreed:
         if self.typed.replaced_at == instance:
             self.typed.move_to(self.in_force, instance)
             self._find_timers()
-        if not runs or runs[-1][0] != SYSTEM or not is_stamp(stamp := runs[-1][1][-1]):
+        if not runs or runs[-1][0] != SYSTEM_ID or not is_stamp(stamp := runs[-1][1][-1]):
             return
-        if (version := self.times.take(instance, stamp)) == PAUSED:
+        if (version := self.times.take(instance, stamp)) == PAUSED_VERSION:
             return
         # Once the first group has a schema, timestamps cannot raise its version. That needs a record, which binds the schema.
         if (version or not self.typed.begun) and not (self.unbound or FIRST in self.versions.schemas.bound):
@@ -455,13 +455,13 @@ class Agreed:
 
     def plan_wake(self, *_instance: object) -> None:
         """Sets ``due``. Call this after each instance of a group with timers. Any arguments are ignored."""
-        first = NEVER
+        first = NEVER_SECONDS
         for id_, machine in self._with_timers.items():
             self.typed.running.begin(NEXT_WAKE, id_)
             if (at := self._timers.due(id_, machine)) < first:
                 first = at
             self.typed.running.end()
-        due = int(max(first, 0) * 1e9) if first < NEVER else None
+        due = int(max(first, 0) * 1e9) if first < NEVER_SECONDS else None
         if due != self.due and not self.typed.lacking:  # while code is missing, keep the `due` from the checkpoint
             self.due, self.news = due, True
 

@@ -14,14 +14,18 @@ from paxos.machine.statemachine import StateMachine
 Runs = Sequence[tuple[int, list[bytes]]]
 
 #: The size in bytes of the longest result that is kept for a key or a caller.
-MAX_RESULT: Final = 4096
+MAX_RESULT_BYTES: Final = 4096
 
 
 def packed(result: object) -> bytes | None:
     """Returns a result encoded for storage, or None if it is too large or would not decode to the same result."""
     try:
         data = msgspec.msgpack.encode(result)
-        if len(data) <= MAX_RESULT and type(back := msgspec.msgpack.decode(data)) is type(result) and back == result:
+        if (
+            len(data) <= MAX_RESULT_BYTES
+            and type(back := msgspec.msgpack.decode(data)) is type(result)
+            and back == result
+        ):
             return data
     except Exception:  # a result may be any object. The first caller gets it, and later ones get ResultNotKept
         return None
@@ -114,7 +118,7 @@ _GIVEN: Final = Given, GivenMany
 
 
 class _Batches(msgspec.Struct):
-    """A run of ``size`` values for the id ``CALLS``. ``answers`` has the answer to each record, by its index in the run."""
+    """A run of ``size`` values for the id ``CALLS_ID``. ``answers`` has the answer to each record, by its index in the run."""
 
     size: int
     answers: dict[int, Answer | Given | GivenMany]
@@ -198,7 +202,7 @@ class Step:
         self._parts.append(answers)
 
     def add_batches(self, size: int, answers: dict[int, Answer | Given | GivenMany]) -> None:
-        """Adds the answers to the records in a run of ``size`` values for the id ``CALLS``, by their indexes."""
+        """Adds the answers to the records in a run of ``size`` values for the id ``CALLS_ID``, by their indexes."""
         self._parts.append(_Batches(size, answers))
 
     def give_many(

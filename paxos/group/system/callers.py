@@ -20,15 +20,15 @@ from typing import Final
 
 import msgspec
 
-from paxos.group.system._callers import NODES, WINDOW, CallerBatch, CallerStore, client_name
+from paxos.group.system._callers import NODES, WINDOW_BATCHES, CallerBatch, CallerStore, client_name
 from paxos.group.system.answers import MALFORMED, Answer, AnswerCode, Given, GivenMany, Step, answer_of, forgotten
 from paxos.group.system.records import Calls
-from paxos.machine.statemachine import RESERVED, StateMachine
+from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachine
 
-__all__ = ["NODES", "WINDOW", "CallerTable", "client_name"]
+__all__ = ["NODES", "WINDOW_BATCHES", "CallerTable", "client_name"]
 
 #: A group keeps this many bytes of results. Above that, it drops the results of the largest callers of the largest user.
-BUDGET: Final = 64 << 20
+RESULT_BUDGET_BYTES: Final = 64 << 20
 #: The maximum numbers of callers, and of unacknowledged batches. Both limits are part of the format.
 MOST_CALLERS: Final = 1 << 17
 MOST_BATCHES: Final = 1 << 19
@@ -59,7 +59,7 @@ class CallerTable(CallerStore):
     __slots__ = ()
 
     def __init__(self) -> None:
-        super().__init__(BUDGET, MOST_CALLERS, MOST_BATCHES)
+        super().__init__(RESULT_BUDGET_BYTES, MOST_CALLERS, MOST_BATCHES)
 
     def __len__(self) -> int:
         return len(self.callers)
@@ -76,7 +76,7 @@ class CallerTable(CallerStore):
         ``applies(machine)`` is False if a state machine has stored this instance already.
         """
         count = record.count or 1
-        if record.machine >= RESERVED or (record.count and not values):
+        if record.machine >= FIRST_RESERVED_ID or (record.count and not values):
             return MALFORMED
         batch = self.admit(record.caller, record.number, record.watermark, record.expiry, count, time)
         if type(batch) is not CallerBatch:
@@ -124,7 +124,7 @@ class CallerTable(CallerStore):
             caller = table.add_caller(name, until, due, watermark)
             for _ in range(batches):
                 number, size = _BATCH.unpack(take(_BATCH.size))
-                if size > BUDGET:
+                if size > RESULT_BUDGET_BYTES:
                     raise ValueError(f"the callers in the checkpoint have results of {size} bytes for one batch")
                 if number in caller.batches:
                     raise ValueError(f"the checkpoint has a batch of the caller {name.hex()} twice")

@@ -23,7 +23,7 @@ from paxos.group.system.agreed import Agreed
 from paxos.group.system.answers import Runs
 from paxos.group.system.deploy.code_in_force import Prepared
 from paxos.group.system.deploy.initial import initial_checksums, other_initial
-from paxos.group.system.records import SYSTEM, Check, Failure, GroupSchema, Verdict, decode, sized, take_sized
+from paxos.group.system.records import SYSTEM_ID, Check, Failure, GroupSchema, Verdict, decode, sized, take_sized
 from paxos.group.system.results import OtherResults
 from paxos.group.system.skip_list import ValueId
 from paxos.machine.codec.classes import type_name
@@ -34,8 +34,8 @@ from paxos.native.engine._receiver import json_records
 from paxos.native.protocol._codec import checksum
 
 _BEGINNINGS: Final = Check.BEGINNING, Verdict.BEGINNING
-_LONGEST: Final = 1 << 28  # the maximum size of the JSON text in a snapshot, in bytes
-_LONGEST_NAME: Final = 100  # the maximum size of `Failure.what`, in bytes
+_LONGEST_JSON_BYTES: Final = 1 << 28  # the maximum size of the JSON text in a snapshot, in bytes
+_LONGEST_NAME_BYTES: Final = 100  # the maximum size of `Failure.what`, in bytes
 _NO_FAILURE: Final = Failure(0, 0, "no call has failed")
 
 
@@ -66,7 +66,7 @@ def comparisons_in(runs: Runs) -> list[Check | Verdict]:
     """Returns the Check and Verdict records of an instance. Both refer to earlier instances."""
     found = []
     for id_, data in json_records(runs):
-        if id_ == SYSTEM and data.startswith(_BEGINNINGS) and isinstance(record := decode(data), Check | Verdict):
+        if id_ == SYSTEM_ID and data.startswith(_BEGINNINGS) and isinstance(record := decode(data), Check | Verdict):
             found.append(record)
     return found
 
@@ -148,7 +148,7 @@ class FailedCalls:
         instance, kind = self._agreed.context.instance, type_name(type(error))
         what = f"{type(root).__name__}.{name} has raised {kind}"
         before, raised = self._begin_doubt(instance), self.raised[instance]
-        first = before.what if raised.errors else what.encode()[:_LONGEST_NAME].decode(errors="ignore")
+        first = before.what if raised.errors else what.encode()[:_LONGEST_NAME_BYTES].decode(errors="ignore")
         total = zlib.crc32(f"{machine} {index} {name} {kind};".encode(), before.checksum)
         self.open[instance] = Failure(instance, total, first, before.initial)
         raised.errors.setdefault(what, error)
@@ -251,7 +251,7 @@ class FailedCalls:
 
     def restore(self, take: Callable[[int], bytes]) -> None:
         """Reads the state. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
-        text = take_sized(take, _LONGEST, "failed calls")
+        text = take_sized(take, _LONGEST_JSON_BYTES, "failed calls")
         self.judged, failures = msgspec.json.decode(text, type=tuple[int, list[Failure]])
         self.open = {each.instance: each for each in failures}
         self.raised, self.doubt = {}, None  # no node makes a checkpoint while it waits for a verdict

@@ -26,7 +26,7 @@ from paxos.native.log.freeing import remove_tree
 STATE: Final = "state"
 SET_ASIDE: Final = "set-aside"
 #: A full disk has room again when a file of this many bytes fits.
-ROOM: Final = 8 << 20
+ROOM_BYTES: Final = 8 << 20
 _NO_LEASE: Final = bytes(24)
 
 
@@ -131,7 +131,7 @@ class Folders:
         probe = folder.with_name(f"{folder.name}.room")
         try:
             try:
-                probe.write_bytes(bytes(ROOM))
+                probe.write_bytes(bytes(ROOM_BYTES))
             finally:
                 probe.unlink(missing_ok=True)
         except OSError as error:

@@ -30,9 +30,9 @@ from paxos.native.log._python_files import Files
 VERSION: Final = 4
 #: The largest number of groups of a cluster.
 MAX_GROUPS: Final = 65_536
-#: Users other than operators share this many groups. They never get the last ``RESERVED`` groups of the cluster.
+#: Users other than operators share this many groups. They never get the last ``RESERVED_GROUPS`` groups of the cluster.
 USER_GROUPS: Final = 16_384
-RESERVED: Final = 1024
+RESERVED_GROUPS: Final = 1024
 
 
 class GroupRow(msgspec.Struct, frozen=True):
@@ -207,7 +207,7 @@ class GroupTable:
 
     def _room_of_user(self, own: int) -> int:
         """Returns how many more groups a user with ``own`` groups may make."""
-        free = min(USER_GROUPS + self._owned[""], MAX_GROUPS - RESERVED) - len(self.rows)
+        free = min(USER_GROUPS + self._owned[""], MAX_GROUPS - RESERVED_GROUPS) - len(self.rows)
         return max(free - (free + own) // 4, 0)  # a user must leave a quarter of its available slots to other users
 
     def limits(self) -> list[tuple[str, int, int]]:

@@ -29,19 +29,19 @@ from paxos.group.system.answers import (
     packed,
 )
 from paxos.group.system.records import AbandonKey, KeyedCalls
-from paxos.machine.statemachine import RESERVED
+from paxos.machine.statemachine import FIRST_RESERVED_ID
 
 _SETTINGS: Final = struct.Struct("<QQQ")  # lifetime, limit, the latest expiry under an earlier lifetime
-_NEVER: Final = (1 << 64) - 1
-_EACH: Final = KeyedCalls.EACH
+_NEVER_NS: Final = (1 << 64) - 1
+_CALL_BYTES: Final = KeyedCalls.CALL_BYTES
 
 # These numbers are part of the format, because all nodes must use the same ones.
-LIMIT: Final = 2_500_000
-LIFETIME: Final = 3600 * 10**9
+MOST_KEYS: Final = 2_500_000
+LIFETIME_NS: Final = 3600 * 10**9
 #: An instance forgets at most this many keys. Otherwise the first instance after a quiet hour could take seconds.
-AT_ONCE: Final = 4096
+KEYS_AT_ONCE: Final = 4096
 #: The memory budget of a group, in bytes, for results that are too large to be stored inline with their keys.
-RESULT_BUDGET: Final = 64 << 20
+RESULT_BUDGET_BYTES: Final = 64 << 20
 #: The fingerprint of an abandoned key.
 NO_FINGERPRINT: Final = bytes(16)
 
@@ -54,7 +54,7 @@ _Asked = dict[bytes, object]
 
 
 def _key_at(digests: bytes, index: int) -> bytes:
-    return digests[_EACH * index : _EACH * index + 16]
+    return digests[_CALL_BYTES * index : _CALL_BYTES * index + 16]
 
 
 class KeyTable:
@@ -66,10 +66,10 @@ class KeyTable:
     __slots__ = ("_asked", "_old_expiry", "_store", "lifetime", "limit")
 
     def __init__(self) -> None:
-        self.lifetime = LIFETIME
-        self.limit = LIMIT
+        self.lifetime = LIFETIME_NS
+        self.limit = MOST_KEYS
         self._old_expiry = 0  # the latest possible expiry of calls that began under an earlier lifetime setting
-        self._store = KeyStore(RESULT_BUDGET)
+        self._store = KeyStore(RESULT_BUDGET_BYTES)
         self._asked: _Asked = {}
 
     def __len__(self) -> int:
@@ -86,7 +86,7 @@ class KeyTable:
 
     def forget(self, time: int) -> None:
         """Forgets the oldest keys that have expired."""
-        self._store.forget(time, AT_ONCE)
+        self._store.forget(time, KEYS_AT_ONCE)
 
     def take(
         self,
@@ -103,9 +103,9 @@ class KeyTable:
         """
         digests = record.rest
         if values is None and not record.count:
-            digests, values = digests[:_EACH], [digests[_EACH:]]
+            digests, values = digests[:_CALL_BYTES], [digests[_CALL_BYTES:]]
         count = record.count or 1
-        if values is None or len(digests) != _EACH * count or record.machine >= RESERVED:
+        if values is None or len(digests) != _CALL_BYTES * count or record.machine >= FIRST_RESERVED_ID:
             return MALFORMED
         if (until := self._end(time, record.lifetime_start)) < record.expiry:
             until = record.expiry
@@ -119,7 +119,7 @@ class KeyTable:
         others: dict[int, object] = {}  # the outcomes of the values that are not applied now, by their indexes
         at = 0
         while (at := self._store.add_new(digests, at, until, self.limit, record.user) if usual else at) < count:
-            key, fingerprint = _key_at(digests, at), digests[_EACH * at + 16 : _EACH * (at + 1)]
+            key, fingerprint = _key_at(digests, at), digests[_CALL_BYTES * at + 16 : _CALL_BYTES * (at + 1)]
             entry = self._store.get(key)
             if entry is not None and time <= entry[1]:
                 self._store.extend(key, record.expiry)
@@ -160,7 +160,7 @@ class KeyTable:
     def _end(self, time: int, lifetime_start: int) -> int:
         # Use conditional expressions, because `max` and `min` would slow down each unbatched call.
         end = (time if time > lifetime_start else lifetime_start) + self.lifetime
-        return end if end < _NEVER else _NEVER
+        return end if end < _NEVER_NS else _NEVER_NS
 
     def _outcome(self, key: bytes, state: int, result: bytes) -> object:
         """Returns the result of a key, or an answer code."""
@@ -181,7 +181,9 @@ class KeyTable:
     ) -> Answer:
         """Stores the results of the values at ``offsets``, and returns the answer. Runs after all records of the instance."""
         results = results if known else forgotten(results)
-        applied = b"".join([digests[_EACH * at : _EACH * (at + 1)] for at in offsets]) if others else digests
+        applied = (
+            b"".join([digests[_CALL_BYTES * at : _CALL_BYTES * (at + 1)] for at in offsets]) if others else digests
+        )
         for at in (unusual := self._store.keep_bytes(applied, _BYTES, results)):
             if results[at] is AnswerCode.FENCED:
                 self._store.keep(_key_at(applied, at), _SKIPPED, b"")

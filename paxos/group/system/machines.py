@@ -16,7 +16,7 @@ from paxos.group.system.agreed import is_stamp
 from paxos.group.system.answers import DONE, AnswerCode, Runs, Step
 from paxos.group.system.failed_calls import OtherOutcome, comparisons_in
 from paxos.group.system.group_table import GroupTable
-from paxos.group.system.records import CALLS, SKIPS, SYSTEM, Check, Checksums, Samples, Skip
+from paxos.group.system.records import CALLS_ID, SKIPS_ID, SYSTEM_ID, Check, Checksums, Samples, Skip
 from paxos.group.system.results import Results
 from paxos.group.system.skip_list import SkipList, ValueId, record_in, value_of
 from paxos.group.system.storage import Storage
@@ -55,7 +55,7 @@ class Begun:
 
     def has_passed(self, index: int) -> bool:
         """Whether the value at this index of the instance has an outcome. The state machines run in the order of their ids."""
-        paused = min((id_ for id_, _ in self.step.runs if id_ not in self.results), default=SKIPS)
+        paused = min((id_ for id_, _ in self.step.runs if id_ not in self.results), default=SKIPS_ID)
         done = {**self.results, paused: self.outcomes}
         return any(self.find(id_, index, range(len(each))) is not None for id_, each in done.items())
 
@@ -114,7 +114,7 @@ class Machines(Storage):
     @property
     def machines(self) -> dict[int, StateMachine]:
         """The state machines by id, including the system state machine."""
-        return {**self._machines, SYSTEM: self.system}
+        return {**self._machines, SYSTEM_ID: self.system}
 
     def stored(self) -> set[int]:
         """Returns the ids of the state machines that keep their state on disk."""
@@ -183,10 +183,10 @@ class Machines(Storage):
             else:
                 agreed.begin(instance, runs)
                 # A lone timestamp bypasses the system state machine. The fast path must produce the same state as this method.
-                stamped = bool(runs) and runs[-1][0] == SYSTEM and len(runs[-1][1]) == 1 and is_stamp(runs[-1][1][0])
+                stamped = bool(runs) and runs[-1][0] == SYSTEM_ID and len(runs[-1][1]) == 1 and is_stamp(runs[-1][1][0])
                 values = runs[:-1] if stamped else runs
                 for id_, _ in values:
-                    if id_ in (SYSTEM, CALLS):
+                    if id_ in (SYSTEM_ID, CALLS_ID):
                         step = self.system.unwrap(instance, runs)
                         values = step.runs
                         break
@@ -248,14 +248,14 @@ class Machines(Storage):
         values: dict[int, list[bytes]] = {id_: [] for id_ in sorted(self._machines)}  # events are emitted in id order
         spans = []
         for id_, run in runs:
-            if id_ not in values and id_ != SKIPS:
+            if id_ not in values and id_ != SKIPS_ID:
                 raise ConfigError(
                     f"instance {instance} has values for state machine {id_}, which this node does not have"
                 )
             batch = values.setdefault(id_, [])
             spans.append((id_, len(batch), len(run)))
             batch += run
-        records = values.pop(SKIPS, [])
+        records = values.pop(SKIPS_ID, [])
         for record in map(record_in, records):
             if isinstance(record, Skip):
                 self.system.skipped.setdefault(value_of(record), instance)
@@ -263,7 +263,7 @@ class Machines(Storage):
         for id_, batch in values.items():
             if id_ not in results:
                 results[id_] = apply(id_, instance, batch)
-        results[SKIPS] = [None] * len(records)
+        results[SKIPS_ID] = [None] * len(records)
         return [results[id_][start : start + count] for id_, start, count in spans]
 
     def _apply_ruled(self, begun: Begun, id_: int, instance: int, values: list[bytes]) -> Sequence[object]:

@@ -26,11 +26,11 @@ import msgspec
 
 from paxos.alarm import Alarms
 from paxos.errors import ConfigError, DamagedState, NodeClosed, caught_damage, error_repr, error_text
-from paxos.group.system.answers import MAX_RESULT, Runs, packed
+from paxos.group.system.answers import MAX_RESULT_BYTES, Runs, packed
 from paxos.group.system.folders import Folders
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import SYSTEM
+from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.results import Results
 from paxos.group.system.shared_folders import SharedFolder
 from paxos.group.system.skip_list import SkipList
@@ -44,16 +44,16 @@ T = TypeVar("T")
 
 FORMAT: Final = 1
 #: A mark includes the system state after this many bytes of values and marks, or twice that state's size if that is more.
-WHOLE_AFTER = 4 << 20
+WHOLE_AFTER_BYTES = 4 << 20
 #: The fixed cost of replaying one instance, expressed in bytes of values.
-EACH_INSTANCE: Final = 1024
+INSTANCE_COST_BYTES: Final = 1024
 #: The largest system state in a mark, since writes wait while it is stored. Above this size, the replay begins at a checkpoint.
-LARGEST_WHOLE = 32 << 20
-#: A group rebuilds a damaged state at most REPAIRS times in REPAIRS_WITHIN ns. Beyond that, the files are not the cause.
-REPAIRS: Final = 3
-REPAIRS_WITHIN: Final = 3600 * 10**9
+LARGEST_WHOLE_BYTES = 32 << 20
+#: A group rebuilds a damaged state at most MOST_REPAIRS times in REPAIRS_WITHIN_NS. Beyond that, the files are not the cause.
+MOST_REPAIRS: Final = 3
+REPAIRS_WITHIN_NS: Final = 3600 * 10**9
 #: The node reads back this many marks of a new state, so that a bug in storing them shows now, not at the next start.
-READ_BACK: Final = 2
+MARKS_READ_BACK: Final = 2
 NEVER_COMPARED: Final = "it has values that the log of this node lacks, and no other node can confirm them any more"
 
 #: The stored form of a result: the result itself, a one-item list with its MessagePack encoding, or 0 if it is not kept.
@@ -95,7 +95,7 @@ class _TooLarge(Exception):
 
 class _Bounded(io.BytesIO):
     def write(self, data: bytes, /) -> int:  # type: ignore[override]
-        if self.tell() + len(data) > LARGEST_WHOLE:
+        if self.tell() + len(data) > LARGEST_WHOLE_BYTES:
             raise _TooLarge
         return super().write(data)
 
@@ -158,7 +158,7 @@ class _Files:
         """Raises ConfigError unless a new state returns its marks, even on another thread (as happens after a restore)."""
         assert self.given is not None
         self.given[instance] = mark
-        given, self.given = self.given, self.given if len(self.given) < READ_BACK else None
+        given, self.given = self.given, self.given if len(self.given) < MARKS_READ_BACK else None
         stored = self.marks()
         if (error := _error_on_a_thread(self.marks)) is not None:
             raise ConfigError(
@@ -203,7 +203,7 @@ class MarkedMachines(Machines):
         self._present: dict[int, Mark] = {}  # the marks of the present instance, stored or new
         self._due_events: deque[tuple[_Event, int]] = deque()  # (event, machine) from stored marks, to re-emit
         self._oldest = 0  # the first instance whose mark a replay may need
-        self._until_whole = self._whole_after = whole_after or WHOLE_AFTER  # bytes
+        self._until_whole = self._whole_after = whole_after or WHOLE_AFTER_BYTES  # bytes
         self._too_large = len(machines) > 1  # whether only checkpoints have the system state
         self._table = table
         self._new_system = self._system_state(io.BytesIO())
@@ -247,7 +247,7 @@ class MarkedMachines(Machines):
             self._oldest = max(self._oldest, min(marks, default=0))
             self.goal = max(self.goal, self._last[id_])
             if len(self._machines) == 1 and (whole := [mark for mark in marks.values() if mark.system]):
-                self._system_to_load, self._last[SYSTEM] = whole[-1].system, whole[-1].instance - 1
+                self._system_to_load, self._last[SYSTEM_ID] = whole[-1].system, whole[-1].instance - 1
                 self._until_whole = max(self._whole_after, 2 * len(whole[-1].system))
 
     def share_lease(self) -> None:
@@ -300,7 +300,7 @@ class MarkedMachines(Machines):
             self._alarms.log(logging.ERROR, "cannot note whether %s is ahead of the log: %s", files.folder, error)
 
     def reach_back(self) -> bool:
-        first = self._last[SYSTEM] + 1
+        first = self._last[SYSTEM_ID] + 1
         return all([first in marks and marks[first].results is not None for marks in self._stored.values() if marks])
 
     def _read_marks(self, id_: int) -> dict[int, Mark]:
@@ -362,7 +362,7 @@ class MarkedMachines(Machines):
             return False
         self.system.restore(reader := io.BytesIO(self._system_to_load))
         self._system_to_load = b""
-        self.agreed.check_restored([SYSTEM])
+        self.agreed.check_restored([SYSTEM_ID])
         if self.system.table is not None:
             self.system.table.restore(reader)
         return self._table is not None and self.system.table is self._table
@@ -427,7 +427,7 @@ class MarkedMachines(Machines):
     def _commit_all(self, instance: int, size: int, whole: bytes) -> None:
         if whole:
             self._oldest = instance
-        weight = EACH_INSTANCE + size
+        weight = INSTANCE_COST_BYTES + size
         for id_, mark in self._present.items():
             if instance > self._last[id_]:
                 files = self._files[id_]
@@ -457,7 +457,7 @@ class MarkedMachines(Machines):
             with suppress(_TooLarge):
                 whole = self._system_state(_Bounded())
         self._too_large = not whole
-        self._until_whole = max(self._whole_after, 2 * len(whole)) if whole else 8 * LARGEST_WHOLE
+        self._until_whole = max(self._whole_after, 2 * len(whole)) if whole else 8 * LARGEST_WHOLE_BYTES
         return whole
 
     def _stored_mark(self, id_: int, instance: int, chain: int) -> Mark:
@@ -501,7 +501,9 @@ class MarkedMachines(Machines):
         return results
 
     def _keep_results(self, mark: Mark, results: Sequence[object]) -> None:
-        mark.results = [each if type(each) is bytes and len(each) <= MAX_RESULT else _stored(each) for each in results]
+        mark.results = [
+            each if type(each) is bytes and len(each) <= MAX_RESULT_BYTES else _stored(each) for each in results
+        ]
         if self.results.revision is not None:
             tally = Tally(True)  # the group's tally also counts events, but a replay adds those separately
             tally.add(mark.instance, mark.machine, list(results), self._machines[mark.machine].commands_of is not None)
@@ -543,7 +545,7 @@ class MarkedMachines(Machines):
                 self._folders.begin_restore(files.folder)
                 files.open()
             yield
-            if SYSTEM in ids:
+            if SYSTEM_ID in ids:
                 self._system_to_load, self._lacks_checkpoint = b"", False
                 self._due_events.clear()
             if replaced:
@@ -568,7 +570,7 @@ class MarkedMachines(Machines):
     def note_damage(self, error: DamagedState) -> None:
         """Sets ``damage``. A repair then calls ``empty_folders``, ``start_again`` and ``load_system``."""
         now = self._engine.now()
-        self.repairs = (*[at for at in self.repairs if now - at < REPAIRS_WITHIN], now)
+        self.repairs = (*[at for at in self.repairs if now - at < REPAIRS_WITHIN_NS], now)
         self.note_broken_off(error)
 
     def note_broken_off(self, error: BaseException) -> None:

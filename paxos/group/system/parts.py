@@ -20,8 +20,8 @@ from paxos.group.system.records import JoinParts, ValuePart
 
 #: The largest size in bytes of the parts of a value, and the number of instances after which they are dropped. Both are
 #: part of the format, because all nodes must use the same limits.
-MOST: Final = 1 << 27
-LIFETIME: Final = 1 << 20
+MOST_BYTES: Final = 1 << 27
+LIFETIME_INSTANCES: Final = 1 << 20
 
 _COUNT: Final = struct.Struct("<I")
 _ENTRY: Final = struct.Struct("<IQQI")  # node, number of the value, instance of the newest part, parts
@@ -72,7 +72,7 @@ class PartTable:
         """Drops the parts of values that nobody will join any more, because their node has failed."""
         if not self._waiting:  # the usual case; this method runs for every call with a key
             return
-        for node in [node for node, waiting in self._waiting.items() if instance - waiting.used > LIFETIME]:
+        for node in [node for node, waiting in self._waiting.items() if instance - waiting.used > LIFETIME_INSTANCES]:
             del self._waiting[node]
 
     def add(self, instance: int, record: ValuePart) -> bool:
@@ -83,7 +83,7 @@ class PartTable:
             waiting = self._waiting[node] = _Waiting(number, instance)
         waiting.used = instance
         waiting.size += ValuePart.LAYOUT.size + len(record.data)
-        if waiting.size > MOST:
+        if waiting.size > MOST_BYTES:
             del self._waiting[node]
             return False
         waiting.put(record.index, record.data)
@@ -128,7 +128,7 @@ class PartTable:
             for _ in range(parts):
                 index, size = _PIECE.unpack(take(_PIECE.size))
                 waiting.size += ValuePart.LAYOUT.size + size
-                if waiting.size > MOST:
-                    raise ValueError(f"the checkpoint has parts of more than {MOST} bytes for one value")
+                if waiting.size > MOST_BYTES:
+                    raise ValueError(f"the checkpoint has parts of more than {MOST_BYTES} bytes for one value")
                 waiting.put(index, take(size) if size else b"")
         return table

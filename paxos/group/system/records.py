@@ -1,6 +1,6 @@
 """All records that the library writes into the values of a group, and the one function that decodes them.
 
-The records are values for the reserved id ``SYSTEM``; :mod:`paxos.group.system.system_machine` applies them. Only
+The records are values for the reserved id ``SYSTEM_ID``; :mod:`paxos.group.system.system_machine` applies them. Only
 :class:`AboutValue` and :class:`Tombstone` have their own id, because a failed node must read them without applying anything.
 
 Each record begins with four bytes: 1, its kind, and two zeros. The rest has one of two encodings:
@@ -25,16 +25,16 @@ from paxos.errors import ConfigError, UnknownVersion
 from paxos.machine.inspection import Span
 
 #: The id of the system state machine. native/protocol/_batch_timestamps.pxd repeats this number.
-SYSTEM: Final = 0xFFFF_FFFC
+SYSTEM_ID: Final = 0xFFFF_FFFC
 #: The id for :class:`AboutValue` and :class:`Tombstone` records.
-SKIPS: Final = 0xFFFF_FFFE
+SKIPS_ID: Final = 0xFFFF_FFFE
 #: The id for a batch with several values: a :class:`Calls` or :class:`KeyedCalls` record, and then the values as they are.
 #: native/engine/_receiver.pyx repeats this number.
-CALLS: Final = 0xFFFF_FFFB
+CALLS_ID: Final = 0xFFFF_FFFB
 
 #: The lowest and the highest limit for the bytes of events in a group. The lowest limit fits three of the largest events.
 #: A subscription with an old cursor searches all kept events at once, and the highest limit bounds the resulting pause.
-EVENT_LIMITS: Final = 1 << 20, 256 << 20
+EVENT_LOG_BYTES: Final = 1 << 20, 256 << 20
 
 #: The id of a member, and its incarnation as 32 hexadecimal digits.
 Incarnation = tuple[int, str]
@@ -144,7 +144,7 @@ class KeyedCalls(_Fixed):
     PREFIX = _prefix(18)
     LAYOUT = struct.Struct("<4sIIIIQQI")
     #: The bytes in ``rest`` for each call.
-    EACH: ClassVar[int] = 32
+    CALL_BYTES: ClassVar[int] = 32
 
     padding: int
     machine: int
@@ -171,7 +171,7 @@ class Calls(_Fixed):
     padding: int
     machine: int
     count: int
-    """The number of values that follow the record, under the id ``CALLS``. 0: the record contains the only value."""
+    """The number of values that follow the record, under the id ``CALLS_ID``. 0: the record contains the only value."""
     caller: bytes
     number: int
     watermark: int
@@ -312,7 +312,7 @@ class KeyLimit(_Tagged, frozen=True):
 class EventLimit(_Tagged, frozen=True):
     """Sets how many bytes of events a group retains."""
 
-    size: Annotated[int, msgspec.Meta(ge=EVENT_LIMITS[0], le=EVENT_LIMITS[1])]
+    size: Annotated[int, msgspec.Meta(ge=EVENT_LOG_BYTES[0], le=EVENT_LOG_BYTES[1])]
 
 
 class Quota(_Tagged, frozen=True):

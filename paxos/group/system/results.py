@@ -27,9 +27,9 @@ from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
 
 #: The field ``sample`` of the checksums of a range whose state is not compared.
 NO_SAMPLE: Final = checksum_of([])
-_LONGEST: Final = 1024  # bytes of the JSON text in a snapshot
+_LONGEST_JSON_BYTES: Final = 1024  # bytes of the JSON text in a snapshot
 #: A replay keeps the checksum after each instance that is within this distance of the end of its log; see ``Results.kept``.
-NEAR_RESTART: Final = 64
+NEAR_RESTART_INSTANCES: Final = 64
 
 
 class OtherResults(Diverged):
@@ -171,7 +171,7 @@ class Results:
 
     # -- samples
 
-    def choose(self, seed: int, room: int = samples.LARGEST) -> Samples:
+    def choose(self, seed: int, room: int = samples.LARGEST_BYTES) -> Samples:
         """Chooses a sample for each state machine that supports sampling, up to a total of ``room`` bytes."""
         chosen: Samples = []
         ids = sorted(self._machines)
@@ -295,7 +295,7 @@ class Results:
         """Sets ``tail``. ``chosen`` is the number of instances in the log at startup."""
         self.tail = tail
         if chosen and self.revision is not None:
-            self._near_restart = range(max(chosen - NEAR_RESTART, 0), chosen + NEAR_RESTART)
+            self._near_restart = range(max(chosen - NEAR_RESTART_INSTANCES, 0), chosen + NEAR_RESTART_INSTANCES)
         self.jump_to(0)
 
     @property
@@ -352,7 +352,7 @@ class Results:
 
     def restore(self, take: Callable[[int], bytes]) -> None:
         """Reads the state. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
-        saved = msgspec.json.decode(take_sized(take, _LONGEST, "checksums"), type=_Saved)
+        saved = msgspec.json.decode(take_sized(take, _LONGEST_JSON_BYTES, "checksums"), type=_Saved)
         same = saved.revision == self.revision
         self.closed = saved.closed if same or saved.closed is None else saved.closed.unknown()
         self._unsampled = self.closed is not None and self.closed.sample == NO_SAMPLE

@@ -1,6 +1,6 @@
 """The values that the cluster has skipped, because no node could apply them (rules 33 and 34).
 
-A chosen record decides that a value is skipped. The record is a value for the reserved id ``SKIPS``. Each node also
+A chosen record decides that a value is skipped. The record is a value for the reserved id ``SKIPS_ID``. Each node also
 keeps the skipped values in the file ``skipped`` beside its checkpoints. So the node knows the skipped values before it
 applies the log again. A node that has lost this file learns the values again from the log.
 
@@ -49,7 +49,7 @@ def advice(value: ValueId | None, group: str) -> tuple[str, str]:
 
 
 def record_in(data: bytes) -> AboutValue | None:
-    """Decodes a record for ``SKIPS``. Returns None for a tombstone. Raises UnknownVersion if this build does not know it."""
+    """Decodes a record for ``SKIPS_ID``. Returns None for a tombstone. Raises UnknownVersion if this build does not know it."""
     if isinstance(record := decode(data), Tombstone):
         return None
     if not isinstance(record, AboutValue):

@@ -25,7 +25,14 @@ from paxos.group.system.results import Results
 from paxos.group.system.skip_list import ValueId
 from paxos.machine._checksums import Tally
 from paxos.machine.replicated import emit_into, report_writes_to
-from paxos.machine.statemachine import RESERVED, SnapshotReader, SnapshotWriter, StateMachine, read_exactly, unwrapped
+from paxos.machine.statemachine import (
+    FIRST_RESERVED_ID,
+    SnapshotReader,
+    SnapshotWriter,
+    StateMachine,
+    read_exactly,
+    unwrapped,
+)
 
 #: The version of the snapshot.
 VERSION: Final = 12
@@ -108,10 +115,10 @@ class SystemMachine(StateMachine):
         self.torn = True
         self.parts.expire(instance)
         for id_, values in runs:
-            if id_ == r.CALLS:
+            if id_ == r.CALLS_ID:
                 self._take_batches(values, step)
                 continue
-            if id_ != r.SYSTEM:
+            if id_ != r.SYSTEM_ID:
                 step.add_values(id_, values)
                 continue
             step.add_answers([self._dispatch(instance, r.decode(data), step) for data in values])
@@ -123,7 +130,7 @@ class SystemMachine(StateMachine):
         self.torn = True
 
     def _take_batches(self, run: list[bytes], step: Step) -> None:
-        """Processes the values for the id ``CALLS``: each record is followed by the values of its batch."""
+        """Processes the values for the id ``CALLS_ID``: each record is followed by the values of its batch."""
         answers: dict[int, Answer | Given | GivenMany] = {}
         at, agreed = 0, self.agreed
         while at < len(run):
@@ -148,10 +155,10 @@ class SystemMachine(StateMachine):
         results: list[Sequence[object]] = []
         self.torn = True
         with contextlib.suppress(UnknownVersion):  # `torn` stays set, so the caller stops applying records
-            if runs and runs[-1][0] == r.SYSTEM and is_stamp(stamp := runs[-1][1][-1]):
+            if runs and runs[-1][0] == r.SYSTEM_ID and is_stamp(stamp := runs[-1][1][-1]):
                 self.agreed.times.take(instance, stamp)
             for id_, values in runs:
-                records = [r.decode(data) if id_ == r.SYSTEM else None for data in values]
+                records = [r.decode(data) if id_ == r.SYSTEM_ID else None for data in values]
                 results.append([self._cluster_answer(instance, record) for record in records])
             self.torn = False
         return results
@@ -216,9 +223,9 @@ class SystemMachine(StateMachine):
         value = self.parts.join(record)
         if value is None:
             return LOST
-        if record.machine == r.SYSTEM:  # a large value wrapped in a KeyedCalls or Calls record
+        if record.machine == r.SYSTEM_ID:  # a large value wrapped in a KeyedCalls or Calls record
             return self._dispatch(instance, r.decode(value), step)
-        return step.give(record.machine, value) if record.machine < RESERVED else MALFORMED
+        return step.give(record.machine, value) if record.machine < FIRST_RESERVED_ID else MALFORMED
 
     # -- checkpoints
 

@@ -11,10 +11,11 @@ from paxos.machine.failed_calls import fails_call, goes_on
 from paxos.machine.replicated import serving, wake
 from paxos.machine.statemachine import StateMachine
 
-NEVER: Final = 9e9  # seconds; later times do not fit into a timestamp
-#: The pause after a timer's first exception, in seconds of steady time. Each later pause doubles, up to ``LONGEST_PAUSE``.
-FIRST_PAUSE: Final = 1.0
-LONGEST_PAUSE: Final = 300.0
+NEVER_SECONDS: Final = 9e9  # later times do not fit into a timestamp
+#: The pause after a timer's first exception, in seconds of steady time. Each later pause doubles, up to
+#: ``LONGEST_PAUSE_SECONDS``.
+FIRST_PAUSE_SECONDS: Final = 1.0
+LONGEST_PAUSE_SECONDS: Final = 300.0
 
 #: The end and the length of each pause, by state machine and timer. The timer "" is that of the whole state machine. While that
 #: timer pauses, each recipe among the base classes runs its own timer, under the recipe's name.
@@ -28,7 +29,7 @@ def _wake_at(machine: StateMachine, recipe: Any) -> float:
         raise TypeError(
             f"{type(machine).__name__}.wake_at() must return a steady time in seconds, or None, but not {at!r:.80}"
         )
-    return NEVER if at is None else at
+    return NEVER_SECONDS if at is None else at
 
 
 def _recipes(machine: StateMachine) -> tuple[type, ...]:
@@ -61,7 +62,7 @@ class Timers:
             return self._planned(root, None)
         pauses = self.pauses.get(id_, {})
         times = [max(self._planned(root, each), pauses.get(name, _NO_PAUSE)[0]) for name, each in timers.items()]
-        return min(times, default=NEVER)
+        return min(times, default=NEVER_SECONDS)
 
     @staticmethod
     def _planned(root: StateMachine, recipe: type | None) -> float:
@@ -111,5 +112,5 @@ class Timers:
         if not fails_call(root, serving(root), method, None, error):
             raise error
         pauses = self.pauses.setdefault(id_, {})
-        length = min(2 * pauses.get(name, _NO_PAUSE)[1] or FIRST_PAUSE, LONGEST_PAUSE)
+        length = min(2 * pauses.get(name, _NO_PAUSE)[1] or FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         pauses[name] = self._context.steady + length, length

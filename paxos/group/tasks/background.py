@@ -21,7 +21,7 @@ from paxos.logger import logger
 T = TypeVar("T")
 
 #: A mirror occupies one thread. Checkpoints of small groups are I/O-bound, and the disk can sync several files in parallel.
-WORKERS: Final = 6
+WORKER_THREADS: Final = 6
 
 
 class Background(Protocol):
@@ -114,12 +114,12 @@ class _Tick(partial[object]):
 
 
 class Threads:
-    """The worker threads of one node: up to ``WORKERS`` for work, and one for timers. ``poke`` makes the applying thread call
-    ``deliver`` soon."""
+    """The worker threads of one node: up to ``WORKER_THREADS`` for work, and one for timers. ``poke`` makes the applying thread
+    call ``deliver`` soon."""
 
     def __init__(self, poke: Callable[[], None]) -> None:
         self._poke = poke
-        self._pool = concurrent.futures.ThreadPoolExecutor(max_workers=WORKERS, thread_name_prefix="paxos-files")
+        self._pool = concurrent.futures.ThreadPoolExecutor(max_workers=WORKER_THREADS, thread_name_prefix="paxos-files")
         self._due: deque[Callable[[], object]] = deque()
         self._changed = threading.Condition()  # protects the fields below
         self._timers: list[tuple[float, int, Callable[[], object]]] = []  # a heap of (time, number, callback)

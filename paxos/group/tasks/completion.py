@@ -25,13 +25,13 @@ T = TypeVar("T")
 
 #: asyncio treats these exceptions as the end of a coroutine. A caller would wait for ever, get None, or seem cancelled.
 _SIGNALS: Final = StopIteration, GeneratorExit, asyncio.CancelledError
-FOREVER = 10**17  # a time in ns that is longer than any time limit, but easily fits into 64 bits
+FOREVER_NS = 10**17  # a time in ns that is longer than any time limit, but easily fits into 64 bits
 
 
 def nanoseconds(timeout: float) -> int:
     """Converts a timeout in seconds, which may be infinite, to ns for the engine."""
     try:
-        return int(max(min(timeout * 1e9, FOREVER), -FOREVER))
+        return int(max(min(timeout * 1e9, FOREVER_NS), -FOREVER_NS))
     except TypeError:
         raise TypeError(f"timeout={timeout!r} must be a number of seconds") from None
     except (ValueError, OverflowError):

@@ -426,8 +426,8 @@ class RoomLeft(Message, frozen=True):
 # -- the archive: node/archive/uploaders.py
 
 #: The largest number of groups in each field of ``ArchiveNews``.
-MOST_ARCHIVED: Final = 8192
-_Groups = Annotated[frozenset[U32], Meta(max_length=MOST_ARCHIVED)]
+MOST_ARCHIVED_GROUPS: Final = 8192
+_Groups = Annotated[frozenset[U32], Meta(max_length=MOST_ARCHIVED_GROUPS)]
 
 
 class ArchiveNews(Message, frozen=True):
@@ -437,9 +437,9 @@ class ArchiveNews(Message, frozen=True):
     rank: U32  # the sender's position in the queue of the uploaders
     steady: Annotated[int, Meta(ge=0, lt=1 << 48)]  # the steady time of the archive, in ms
     #: By group: what the archive has. The fields are those of ``backlog.Coverage``.
-    coverage: Annotated[dict[U32, tuple[U64, U64, U32, U64, U64, U64, U64, U64]], Meta(max_length=MOST_ARCHIVED)]
+    coverage: Annotated[dict[U32, tuple[U64, U64, U32, U64, U64, U64, U64, U64]], Meta(max_length=MOST_ARCHIVED_GROUPS)]
     #: By group: a chosen watermark whose upload is overdue.
-    overdue: Annotated[dict[U32, U64], Meta(max_length=MOST_ARCHIVED)]
+    overdue: Annotated[dict[U32, U64], Meta(max_length=MOST_ARCHIVED_GROUPS)]
     declined: _Groups  # the sender uploads these groups only if no other node can
     unable: _Groups  # the sender has diverged in these groups, or lacks their values
     window: Annotated[float, Meta(ge=0)]  # the seconds of history that the sender wants to keep

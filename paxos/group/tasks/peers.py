@@ -17,17 +17,18 @@ M = TypeVar("M", bound=Message)
 A = TypeVar("A", bound=AnswerMessage)
 
 #: A message and its answer may take this many round trips of an idle link, because they wait behind the bytes in flight.
-TRIPS: Final = 3
+ROUND_TRIPS: Final = 3
 #: Timeouts for a large answer, in seconds without progress: one for the first request, and one for the retry.
-PAUSES: Final = 2.0, 4.0
-#: LOOK: ns between progress checks. Unless the sender has a backlog, fewer than TRICKLE bytes are treated as unrelated traffic.
-LOOK: Final = 500_000_000
-TRICKLE: Final = 32 << 10
+STALL_SECONDS: Final = 2.0, 4.0
+#: The time between progress checks. Unless the sender has a backlog, fewer than TRICKLE_BYTES are treated as unrelated traffic.
+POLL_NS: Final = 500_000_000
+TRICKLE_BYTES: Final = 32 << 10
 #: A sender drops a large message if over 4 MiB are queued. So an answer is lost once this many other bytes have arrived.
-PASSED: Final = 8 << 20
-#: Messages of up to SMALL bytes bypass a link's queue. On a backlogged link, only one in SELDOM repeats of a larger one is sent.
-SMALL: Final = 4 << 10
-SELDOM: Final = 16
+PASSED_BYTES: Final = 8 << 20
+#: Messages of up to SMALL_MESSAGE_BYTES bypass a link's queue. On a backlogged link, only one in REPEATS_PER_SEND repeats of a
+#: larger one is sent.
+SMALL_MESSAGE_BYTES: Final = 4 << 10
+REPEATS_PER_SEND: Final = 16
 
 
 class _Node(Protocol):
@@ -78,11 +79,11 @@ class Peers:
     def tell(self, nodes: Collection[int], message: Message) -> None:
         """Sends a periodic message. Skips most repeats of a large message while an earlier copy may be queued."""
         data, due = encode(message), True
-        if len(data) > SMALL:
+        if len(data) > SMALL_MESSAGE_BYTES:
             self._told, self._repeats = hash(data), self._repeats + 1 if hash(data) == self._told else 0
-            due = self._repeats % SELDOM == 0
+            due = self._repeats % REPEATS_PER_SEND == 0
         for node in nodes:
-            if due or (link := self.link(node)) is None or link.queued <= SMALL:
+            if due or (link := self.link(node)) is None or link.queued <= SMALL_MESSAGE_BYTES:
                 self._engine.send(node, data)
 
     def link(self, node: int) -> EngineLink | None:
@@ -96,7 +97,7 @@ class Peers:
         A question is one exchange. A proposal is two, because it goes through the leader.
         """
         farthest = max([link.round_trip for link in self._engine.node.links().values() if link.connected], default=0)
-        return seconds + exchanges * TRIPS * farthest / 1e9
+        return seconds + exchanges * ROUND_TRIPS * farthest / 1e9
 
     def deadline(self, seconds: float, exchanges: float = 1) -> int:
         """Like :meth:`stretch`, but returns an absolute deadline, in ns on the node's clock."""
@@ -114,23 +115,23 @@ class Peers:
     async def fetch(self, node: int, question: Message, answer: type[A]) -> A | None:
         """Asks for a large answer, and waits while it may be in flight. Returns None if two attempts have failed."""
         with self._inquiry([node], question) as inquiry:
-            if await self._seems_lost(inquiry, node, PAUSES[0]):
+            if await self._seems_lost(inquiry, node, STALL_SECONDS[0]):
                 self.send(node, question)
-            await self._seems_lost(inquiry, node, PAUSES[1])
+            await self._seems_lost(inquiry, node, STALL_SECONDS[1])
             return inquiry.answers.get(node)
 
     async def _seems_lost(self, inquiry: _Inquiry, node: int, pause: float) -> bool:
         """Waits for the answer, or for ``pause`` seconds without progress. Returns whether another request may help."""
         link, passed, until = self.link(node), 0, self.deadline(pause)
-        while not await inquiry.answered.until(lambda: inquiry.answers, min(until, self._engine.now() + LOOK)):
+        while not await inquiry.answered.until(lambda: inquiry.answers, min(until, self._engine.now() + POLL_NS)):
             before, link = link, self.link(node)
             arrived = max(link.bulk_received - before.bulk_received, 0) if link and before else 0
             passed += arrived
             queued = link is not None and link.bulk_arriving
-            if arrived > (0 if queued else TRICKLE) and passed < PASSED:
+            if arrived > (0 if queued else TRICKLE_BYTES) and passed < PASSED_BYTES:
                 until = self.deadline(pause)
             elif self._engine.now() >= until:
-                return passed >= PASSED or not queued  # a stalled connection loses no data, so a retry would not help
+                return passed >= PASSED_BYTES or not queued  # a stalled connection loses no data, so no retry helps
         return False
 
     @contextmanager

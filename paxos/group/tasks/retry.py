@@ -7,8 +7,8 @@ from typing import Final
 from paxos.errors import Applied, DiskFull, Fenced, KeyReused, NotAvailable, OutcomeUnknown, Overloaded
 
 #: Seconds before the second attempt. The pauses then double, up to the longest one.
-FIRST_PAUSE: Final = 0.005
-LONGEST_PAUSE: Final = 0.25
+FIRST_PAUSE_SECONDS: Final = 0.005
+LONGEST_PAUSE_SECONDS: Final = 0.25
 
 TRANSIENT: Final = NotAvailable, Overloaded, DiskFull, OutcomeUnknown
 
@@ -25,12 +25,12 @@ class Retry:
         self.until = until
         #: Whether a failed attempt may have been executed.
         self.doubt = False
-        self._pause = FIRST_PAUSE
+        self._pause = FIRST_PAUSE_SECONDS
 
     def after(self, error: BaseException, now: float, *, final: bool = False) -> float:
         """Returns the seconds until the next attempt, or raises the caller's error. ``final``: no attempt can succeed."""
         self.doubt |= isinstance(error, OutcomeUnknown)
-        pause, self._pause = self._pause, min(2 * self._pause, LONGEST_PAUSE)
+        pause, self._pause = self._pause, min(2 * self._pause, LONGEST_PAUSE_SECONDS)
         if final or not isinstance(error, TRANSIENT) or now + pause >= self.until:
             raise self.for_caller(error)
         error.__traceback__ = None  # break the reference cycle that keeps the attempt's values in memory

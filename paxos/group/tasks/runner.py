@@ -18,8 +18,8 @@ from typing import Any, Final, Generic, Self, TypeVar
 from paxos.alarm import ends_process
 from paxos.errors import PaxosError
 from paxos.group.tasks.background import Background
-from paxos.group.tasks.completion import FOREVER, NOBODY, Completion, UserError, complete, complete_with
-from paxos.group.tasks.retry import FIRST_PAUSE, LONGEST_PAUSE
+from paxos.group.tasks.completion import FOREVER_NS, NOBODY, Completion, UserError, complete, complete_with
+from paxos.group.tasks.retry import FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS
 from paxos.logger import logger
 
 T = TypeVar("T")
@@ -27,7 +27,7 @@ T = TypeVar("T")
 #: A task that catches the error of ``Tasks.close`` may await this many more times. Then it is ended by force.
 MOST_AWAITS_AFTER_CLOSE: Final = 100
 #: The minimum delay in seconds when re-arming a timer that fired before its deadline on the node's clock.
-SHORTEST_TIMER: Final = 0.001
+SHORTEST_TIMER_SECONDS: Final = 0.001
 
 
 class _Wait:
@@ -296,7 +296,7 @@ class Task:
         left = wait.deadline - self._tasks.now()
         if left <= 0:
             self._tasks.background.soon(partial(_resume, wait, False))
-        elif left < FOREVER // 2:  # a timer cannot be removed, so set none for an infinite deadline
+        elif left < FOREVER_NS // 2:  # a timer cannot be removed, so set none for an infinite deadline
             self._tasks.background.later(max(left / 1e9, shortest), partial(_check_deadline, wait))
 
     def _end_wait(self) -> None:
@@ -329,7 +329,7 @@ def _resume(wait: _Wait, woken: bool) -> None:
 def _check_deadline(wait: _Wait) -> None:
     """Ends the wait, or sets the timer again. Timers do not use the node's clock, so they may fire a little early."""
     if wait.task is not None:
-        wait.task.set_timer(wait, SHORTEST_TIMER)
+        wait.task.set_timer(wait, SHORTEST_TIMER_SECONDS)
 
 
 def _log(error: BaseException) -> None:
@@ -416,7 +416,9 @@ class Tasks:
         if all_.error is not None:
             raise all_.error
 
-    def attempts(self, deadline: int, first: float = FIRST_PAUSE, most: float = LONGEST_PAUSE) -> AsyncIterator[None]:
+    def attempts(
+        self, deadline: int, first: float = FIRST_PAUSE_SECONDS, most: float = LONGEST_PAUSE_SECONDS
+    ) -> AsyncIterator[None]:
         """Returns an iterator for polling with ``async for``. It yields immediately, and last at ``deadline`` (ns). The pauses
         double from ``first`` to ``most`` seconds. To retry a write, use :class:`paxos.group.tasks.retry.Retry`."""
         return _Polling(self, deadline, first, most)

@@ -5,7 +5,7 @@ from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memcmp
 
 cdef enum:
-    PROBES = 8          # the slots that a key may use. So keys with equal hashes cause no long search
+    MOST_PROBES = 8     # the slots that a key may use. So keys with equal hashes cause no long search
     MOST_SLOTS = 1024
 
 
@@ -25,17 +25,17 @@ cdef class Cache:
     """Compares bytes by their content, and other keys by their identity. It may forget any key. Any thread may use it."""
 
     def __cinit__(self):
-        self.slots = [None] * PROBES
+        self.slots = [None] * MOST_PROBES
 
     cdef object get(self, object key):
-        for probe in range(<size_t>PROBES):
+        for probe in range(<size_t>MOST_PROBES):
             entry = <tuple>self.slots[_slot(self.slots, <size_t><void *>key, probe)]
             if entry is not None and entry[0] is key:
                 return entry[1]
 
     cdef object get_bytes(self, const uint8_t *data, Py_ssize_t size):
         cdef uint64_t hashed = _hash(data, size)
-        for probe in range(<size_t>PROBES):
+        for probe in range(<size_t>MOST_PROBES):
             entry = <tuple>self.slots[_slot(self.slots, hashed, probe)]
             key = None if entry is None else entry[0]
             if type(key) is bytes and len(<bytes>key) == size and memcmp(<char *><bytes>key, data, <size_t>size) == 0:
@@ -44,7 +44,7 @@ cdef class Cache:
     cdef object add(self, object key, object value):
         """Adds a key that is missing, and returns the value. A cache that grows begins anew."""
         cdef uint64_t hashed = _hash(key, len(key)) if type(key) is bytes else <size_t><void *>key
-        for probe in range(<size_t>PROBES):
+        for probe in range(<size_t>MOST_PROBES):
             if self.slots[_slot(self.slots, hashed, probe)] is None:
                 break
         else:

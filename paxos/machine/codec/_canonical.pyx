@@ -14,8 +14,8 @@ cdef enum:
     FALSE, TRUE, INT, BIG_INT, FLOAT, STR, BYTES, TUPLE, LIST, DICT, OBJECT, LEAF, MEMBER, CLASS, SHARED, AGAIN, DEFAULT
 
 cdef enum:
-    DEEPEST = 400       # deeper than any valid call
-    LONGEST = 64        # bytes; a longer container is replaced by its hash, so outer levels do not copy it again
+    MOST_LEVELS = 400   # deeper than any valid call
+    LONGEST_CONTAINER_BYTES = 64  # a longer container is replaced by its hash, so outer levels do not copy it again
 
 
 def canonical(bytes call not None, Py_ssize_t start, bytes name not None, tuple labels not None, layout_of):
@@ -108,7 +108,7 @@ cdef class CanonicalWalk:
             self.skip(self.number())
             self.skip(self.number())
         elif tag > TRUE:
-            if depth > DEEPEST:
+            if depth > MOST_LEVELS:
                 raise Malformed("a value is nested too deeply")
             return _short(self.container(tag, depth + 1))
         return self.since(start)
@@ -150,4 +150,4 @@ cdef class CanonicalWalk:
 
 
 cdef bytes _short(bytes form):
-    return form if len(form) <= LONGEST else b"\xff" + sha256(form).digest()
+    return form if len(form) <= LONGEST_CONTAINER_BYTES else b"\xff" + sha256(form).digest()

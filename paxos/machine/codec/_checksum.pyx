@@ -25,14 +25,14 @@ cdef extern from "Python.h":
 cdef dict RENAMED = OLD_MEMBER_NAMES
 
 cdef enum:
-    DEEPEST = 128           # levels; this limits the stack
+    MOST_LEVELS = 128       # levels; this limits the stack
     STEP_BYTES = 128        # hashing this many bytes costs about as much as visiting a value
     OBJECT_STEPS = 8        # an object or a leaf needs allocations and calls of Python code
     LEAF_STEPS = 32         # in a ChecksumWalk: a date, for example
     FRAME_STEPS = 12        # in a ChecksumWalk: a container; an object takes twice as many
     TABLE_BYTES = 1024      # skipping this many bytes of deleted dict entries costs one step
-    ENTRIES = 24            # skipping this many dict entries costs one step
-    UNLIMITED = 0x40000000
+    ENTRIES_PER_STEP = 24   # skipping this many dict entries costs one step
+    UNLIMITED_STEPS = 0x40000000
 
 
 cdef class Checksum:
@@ -40,7 +40,7 @@ cdef class Checksum:
 
     cdef readonly uint64_t value
     cdef readonly Py_ssize_t left
-    cdef PyObject *path[DEEPEST]        # the containers and objects that lead to the present value
+    cdef PyObject *path[MOST_LEVELS]    # the containers and objects that lead to the present value
 
     def __init__(self, Py_ssize_t steps):
         self.left = steps
@@ -127,7 +127,7 @@ cdef class Checksum:
     cdef bint enters(self, object value, int depth) noexcept:
         """Adds a value to the path. Returns False instead if the value closes a cycle, or lies too deep."""
         cdef int level
-        if depth >= DEEPEST:
+        if depth >= MOST_LEVELS:
             return False
         for level in range(depth):
             if self.path[level] == <PyObject *>value:
@@ -291,7 +291,7 @@ cdef class ChecksumWalk:
         return self.scratch.value
 
     cdef object plain(self, object value):
-        self.scratch.value, self.scratch.left = 0, UNLIMITED
+        self.scratch.value, self.scratch.left = 0, UNLIMITED_STEPS
         self.scratch.visit(value, 0)
         return self.scratch.value
 
@@ -325,7 +325,7 @@ cdef class ChecksumWalk:
                 return None
         self.spend(LEAF_STEPS + (<Py_ssize_t>value.__sizeof__() // 8 if kind is Decimal else 0))
         found = self.plain(value)
-        self.left -= UNLIMITED - self.scratch.left      # charge for long leaves, such as file paths
+        self.left -= UNLIMITED_STEPS - self.scratch.left  # charge for long leaves, such as file paths
         return found
 
     def parts(self, value):
@@ -449,14 +449,14 @@ cdef class ChecksumWalk:
             raise TypeError("a dict is expected")
         count = min(count, PyDict_Size(mapping) - skipped)      # so the deleted entries at the end are not read
         if skipped:
-            self.afford(skipped // ENTRIES)
+            self.afford(skipped // ENTRIES_PER_STEP)
         while len(items) < 2 * count and PyDict_Next(mapping, &at, &key, &item):
             if skipped > 0:
                 skipped -= 1
             else:
                 items.append(<object>key)
                 items.append(<object>item)
-        self.left -= (at - position) // ENTRIES + len(items) // 8
+        self.left -= (at - position) // ENTRIES_PER_STEP + len(items) // 8
         return items
 
 

@@ -21,7 +21,7 @@ cdef extern from "Python.h":
 
 cdef str FIELDS_SET = classes.FIELDS_SET
 cdef dict NO_ATTRIBUTES = {}
-cdef int DEEPEST = 100          # levels of recursion
+cdef int MOST_LEVELS = 100      # levels of recursion
 cdef object set_class = vars(object)["__class__"].__set__       # bypasses __setattr__ of frozen dataclasses
 
 
@@ -110,7 +110,7 @@ cdef class Owned:
         if not is_owned:                # the part stays in `rest` until all its references are found
             self.rest.pop(<size_t><PyObject *>part, None)
             is_owned = self.count(part) + 1 == references(<PyObject *>part)
-        if is_owned and depth < DEEPEST and self.enter(part, depth + 1):
+        if is_owned and depth < MOST_LEVELS and self.enter(part, depth + 1):
             return isinstance(part, tuple)
         self.rest[<size_t><PyObject *>part] = part
         return True

@@ -21,17 +21,17 @@ cdef struct Walk:
     PyObject *seen      # NULL, or a dict of the parts that fit or are being checked
 
 #: The step budget of a check. Unions of recursive types backtrack at each level, so checking a wrong value could take forever.
-cdef Py_ssize_t STEPS = 1 << 27
+cdef Py_ssize_t MOST_STEPS = 1 << 27
 #: A new call pays for its steps in bytes.
 cdef Py_ssize_t FREE_STEPS = 2048, STEPS_PER_BYTE = 64
 #: A row that needs more steps may have cycles. So its check begins again, and remembers the parts.
 cdef Py_ssize_t QUICK_STEPS = 1 << 12
 #: Ranges need their own limit, because a few bytes can encode a range of any length.
-cdef Py_ssize_t LONGEST_RANGE = 1 << 22
+cdef Py_ssize_t MOST_RANGE_ITEMS = 1 << 22
 #: Limits the recursion, because a shape can contain itself. Each of an argument's 100 levels may pass a few nested shapes.
-cdef int DEEPEST = 1000
+cdef int MOST_LEVELS = 1000
 #: The only item of "a" is "a", without end. So the check goes only this much deeper inside a string.
-cdef int DEEPEST_IN_STRING = 12
+cdef int MOST_LEVELS_IN_STRING = 12
 
 ABSENT = object()
 
@@ -97,7 +97,7 @@ cdef class Shape:
         return self.become(LIMITED, None, inner, allows)
 
     def misfit(self, value):
-        cdef Walk walk = Walk(STEPS, NULL)
+        cdef Walk walk = Walk(MOST_STEPS, NULL)
         return self.check(value, 0, &walk)
 
     def guide(self, kind):
@@ -136,7 +136,7 @@ cdef class Shape:
             walk.left -= 1
             return None
         if walk.seen == NULL:
-            if type(value) is self.first_class and self.is_leaf and walk.left > 0 and depth < DEEPEST:
+            if type(value) is self.first_class and self.is_leaf and walk.left > 0 and depth < MOST_LEVELS:
                 walk.left -= 1
                 return None
             return self.check_anew(value, depth, walk)
@@ -155,7 +155,7 @@ cdef class Shape:
         if walk.left < 0:
             return Misfit(value, "a value that takes less time to check")
         depth += 1
-        if depth > DEEPEST:
+        if depth > MOST_LEVELS:
             return Misfit(value, self.text if isinstance(value, str) else "nested less deeply")
         if self.sort == ANY:
             return None
@@ -196,12 +196,12 @@ cdef class Shape:
         cdef Py_ssize_t index = 0
         if self.sort == POSITIONS and tuple.__len__(value) != len(<tuple>self.parts):
             return Misfit(value, self.text)
-        if type(value) is range and value[LONGEST_RANGE:]:
-            return Misfit(value, f"{self.text} with at most {LONGEST_RANGE} items")
+        if type(value) is range and value[MOST_RANGE_ITEMS:]:
+            return Misfit(value, f"{self.text} with at most {MOST_RANGE_ITEMS} items")
         if type(value) is range and value[walk.left:]:
             return Misfit(value, "a list, or a shorter range")
         if isinstance(value, str):
-            depth = max(depth, DEEPEST - DEEPEST_IN_STRING)
+            depth = max(depth, MOST_LEVELS - MOST_LEVELS_IN_STRING)
         for item in tuple.__iter__(value) if self.sort == POSITIONS else value:
             found = (<Shape?>(self.parts if self.sort == ITEMS else (<tuple>self.parts)[index])).check(item, depth, walk)
             if found is not None:
@@ -264,14 +264,14 @@ cdef misfit_in_row(shape, row):
     if (<Shape?>shape).check(row, 0, &walk) is None:
         return None
     seen = {}
-    walk = Walk(STEPS, <PyObject *>seen)
+    walk = Walk(MOST_STEPS, <PyObject *>seen)
     return (<Shape>shape).check(row, 0, &walk)
 
 
 @cython.boundscheck(True)
 cpdef first_misfit(tuple shapes, values, Py_ssize_t size):
     cdef Py_ssize_t index = 0
-    cdef Walk walk = Walk(STEPS if size < 0 else min(STEPS, FREE_STEPS + STEPS_PER_BYTE * size), NULL)
+    cdef Walk walk = Walk(MOST_STEPS if size < 0 else min(MOST_STEPS, FREE_STEPS + STEPS_PER_BYTE * size), NULL)
     cdef Misfit found
     cdef Shape shape
     for value in values:

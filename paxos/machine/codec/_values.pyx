@@ -1,7 +1,7 @@
 # cython: language_level=3
 """Writes values as bytes, and reads them. docs/internals/value-format.md describes the bytes; see also _values.pyi.
 
-Neither direction recurses more than DEEPEST levels. The content of a deeper container is queued, and written after the top-level
+Neither direction recurses more than MOST_LEVELS. The content of a deeper container is queued, and written after the top-level
 value. So the reader creates each container first, and fills it later. That also restores reference cycles.
 """
 cimport cython
@@ -49,22 +49,22 @@ cdef enum:
 
 # The values are literals, because Cython cannot compile an operator in an enum when overflow checks are on.
 cdef enum:
-    DEEPEST = 100
-    TAG = 3                     # bytes before a field of a row that differs from its default
+    MOST_LEVELS = 100
+    TAG_BYTES = 3               # bytes before a field of a row that differs from its default
     MOST_COPIES = 0x100000      # of repeated lists, dicts and objects in the arguments of a call
-    DIGITS = 4300               # of a number in a new call. Python has the same limit for int(text), which takes quadratic time
-    LONGEST_LEAF = 0x4000       # bytes, in a new call. Making a Fraction or a URL takes quadratic time
+    MOST_DIGITS = 4300          # of a number in a new call. Python has the same limit for int(text), which takes quadratic time
+    LONGEST_LEAF_BYTES = 0x4000  # bytes, in a new call. Making a Fraction or a URL takes quadratic time
     FEW_KEYS = 64               # so many texts or numbers are cheap to insert, whatever their hashes are
-    PROBES = 100                # the slots of a dict that a key in a new call may try, on average
-    LARGEST_KEY = 0x400000      # values
-    PIECE = 0x100000            # bytes of a state that are written at once
-    CACHED = 1024               # layouts in a codec
-    LONGEST_CACHED = 0x4000     # bytes of a layout
+    MEAN_PROBES = 100           # the slots of a dict that a key in a new call may try, on average
+    MOST_KEY_VALUES = 0x400000  # values
+    PIECE_BYTES = 0x100000      # bytes of a state that are written at once
+    CACHED_LAYOUTS = 1024       # layouts in a codec
+    LONGEST_CACHED_BYTES = 0x4000  # bytes of a layout
     KEY_LEVELS = 1000           # of tuples in a key
     OBJECT_LEVELS = 5           # the nesting levels charged for one object in a key, because hashing it needs Python frames
     RESULT_STEPS = 0x4000       # for the checksum of a result
-    LARGEST = 0x40000000        # bytes of arguments or of a result
-    INNER_DEFAULTS = 0x10000    # bytes of the defaults that the objects within one default leave out
+    LARGEST_CALL_BYTES = 0x40000000  # bytes of arguments or of a result
+    INNER_DEFAULTS_BYTES = 0x10000  # bytes of the defaults that the objects within one default leave out
 
 cdef enum Mode:
     CALL            # the arguments of a new call, which have limits; see call_codec.py
@@ -84,11 +84,11 @@ cdef bytes ONE_NAN = bytes.fromhex("000000000000f87f")
 cdef tuple NO_ARGUMENTS = ()
 cdef object BY_ADDRESS = object.__hash__
 cdef object DICTS = containers.CONTAINERS[dict], DEFAULT_DICTS = containers.CONTAINERS[defaultdict]
-cdef object TOO_LARGE = pow(<object>10, <object>DIGITS)
+cdef object TOO_LARGE = pow(<object>10, <object>MOST_DIGITS)
 cdef object FROZEN_SET = FrozenOrderedSet
 cdef int LEAVES = len(leaves.LEAVES), URL = leaves.URLS[0], MULTI_HOST_URL = leaves.URLS[1]
 cdef str FIELDS_SET = classes.FIELDS_SET
-cdef object TOO_DEEP = f"is nested more than {DEEPEST} levels deep, or contains itself"
+cdef object TOO_DEEP = f"is nested more than {MOST_LEVELS} levels deep, or contains itself"
 cdef object HAS_CLASS = "has a class as a value, which a call cannot carry. Pass a name, or a member of an enum"
 
 
@@ -152,7 +152,7 @@ cdef class Codec:
         key = type(value), names
         layout = self._written.get(key)
         if layout is None:
-            if len(self._written) >= CACHED:
+            if len(self._written) >= CACHED_LAYOUTS:
                 self._written.clear()
             layout = self._written[key] = <Layout?>self.layout_to_write(value, names)
         self._written[type(value)] = names, layout
@@ -255,19 +255,19 @@ cdef object _small(object value):
     """Returns an int, a leaf or a member of an enum. Raises Unstorable if it has a number that makes arithmetic slow."""
     kind = type(value)
     if kind is Decimal:
-        if abs(value.adjusted()) >= DIGITS or (len(str(value)) > DIGITS and len(value.as_tuple().digits) > DIGITS):
-            raise Unstorable(value, f"has a Decimal with more than {DIGITS} digits, or an exponent beyond {DIGITS - 1}. Round it")
+        if abs(value.adjusted()) >= MOST_DIGITS or (len(str(value)) > MOST_DIGITS and len(value.as_tuple().digits) > MOST_DIGITS):
+            raise Unstorable(value, f"has a Decimal with more than {MOST_DIGITS} digits, or an exponent beyond {MOST_DIGITS - 1}. Round it")
     elif kind is Fraction or kind is range:
         for each in (value.start, value.stop, value.step) if kind is range else value.as_integer_ratio():
             _small(each)
     elif isinstance(value, int) and int.__abs__(value) >= TOO_LARGE:
-        raise Unstorable(value, f"has a number of more than {DIGITS} digits. Pass it as bytes")
+        raise Unstorable(value, f"has a number of more than {MOST_DIGITS} digits. Pass it as bytes")
     return value
 
 
 cdef inline int _check_leaf(Py_ssize_t size) except -1:
-    if size > LONGEST_LEAF:
-        raise Unstorable(None, f"has a number, a path, a URL or the like of more than {LONGEST_LEAF} bytes. Pass it as a str")
+    if size > LONGEST_LEAF_BYTES:
+        raise Unstorable(None, f"has a number, a path, a URL or the like of more than {LONGEST_LEAF_BYTES} bytes. Pass it as a str")
     return 0
 
 
@@ -287,7 +287,7 @@ def crowd_together(list hashes not None):
     cdef Py_ssize_t left
     cdef bytearray taken
     while size < 6 * <size_t>len(hashes):       # each size that the table of the dict may have while it grows
-        taken, left = bytearray(size), PROBES * len(hashes)
+        taken, left = bytearray(size), MEAN_PROBES * len(hashes)
         for each in hashes[:2 * size // 3]:
             slot = rest = <size_t><Py_ssize_t>each
             while taken[slot & (size - 1)]:     # the search of CPython's dictobject.c
@@ -354,8 +354,8 @@ cdef class Writer:
     cdef int grow(self, Py_ssize_t more) except -1:
         cdef Py_ssize_t room = max(self.size + more, 2 * self.room)
         cdef bint moves = self.data == self.first
-        if self.size + more > LARGEST:
-            raise Unstorable(None, f"has more than {LARGEST} bytes")
+        if self.size + more > LARGEST_CALL_BYTES:
+            raise Unstorable(None, f"has more than {LARGEST_CALL_BYTES} bytes")
         cdef uint8_t *data = <uint8_t *>PyMem_Realloc(NULL if moves else self.data, <size_t>room)
         if data == NULL:
             raise MemoryError()
@@ -380,7 +380,7 @@ cdef class Writer:
     cdef int put(self, const void *data, Py_ssize_t size) except -1:
         cdef Py_ssize_t part
         while size:
-            part = size if self.sink is None else min(size, <Py_ssize_t>PIECE)
+            part = size if self.sink is None else min(size, <Py_ssize_t>PIECE_BYTES)
             if self.room - self.size < part:
                 self.grow(part)
             memcpy(self.data + self.size, data, <size_t>part)
@@ -467,7 +467,7 @@ cdef class Writer:
         cdef double real
         value = <object>pointer
         kind = type(value)
-        if self.size >= PIECE and self.sink is not None:
+        if self.size >= PIECE_BYTES and self.sink is not None:
             self.flush()
         if kind is int:
             number = PyLong_AsLongLongAndOverflow(value, &overflow)
@@ -586,7 +586,7 @@ cdef class Writer:
         if container is not None:
             self.put_number(<uint64_t>count)
             if container.fill is None and container.make is not None:       # the reader needs these items at once
-                if depth > 2 * DEEPEST:
+                if depth > 2 * MOST_LEVELS:
                     raise Unstorable(value, TOO_DEEP)
                 was, self.at_once = self.at_once, True
                 for index in range(count):
@@ -625,8 +625,8 @@ cdef class Writer:
                 self.frozen_items(parts[first + index], depth)
             else:
                 self.value(PyList_GET_ITEM(parts, first + index), owners, depth)
-            if (default is not None and self.size - start - TAG == len(default)
-                    and memcmp(self.data + start + TAG, <char *>default, len(default)) == 0):
+            if (default is not None and self.size - start - TAG_BYTES == len(default)
+                    and memcmp(self.data + start + TAG_BYTES, <char *>default, len(default)) == 0):
                 self.size = start
             elif written is not None:
                 _note_field(written, layout.names[index])
@@ -643,7 +643,7 @@ cdef class Writer:
         cdef Py_ssize_t index, at = 0, start, first
         cdef PyObject *key
         cdef PyObject *item
-        if depth >= DEEPEST:
+        if depth >= MOST_LEVELS:
             if _is_call(self.mode):
                 raise Unstorable(None, TOO_DEEP)
             if self.waiting is None:
@@ -926,7 +926,7 @@ cdef class Reader:
     cdef int hash_keys(self) except -1:
         """Hashes the keys again until lookups find them all, because a key's hash may depend on another container in `hashed`."""
         wrong = self.hashed
-        for _ in range(DEEPEST):
+        for _ in range(MOST_LEVELS):
             self.fill_all(wrong)
             before, wrong = wrong, [entry for entry in self.hashed if not _finds_keys(entry[0], entry[1], entry[2])]
             if not wrong:
@@ -1059,7 +1059,7 @@ cdef class Reader:
         layout = self.codec._read.get_bytes(self.at, size)
         if layout is None:
             layout = <Layout?>self.codec.layout_to_read(text := <bytes>self.at[:size])
-            if size <= LONGEST_CACHED:
+            if size <= LONGEST_CACHED_BYTES:
                 self.codec._read.add(text, layout)
         self.at += size
         return <Layout>layout
@@ -1105,7 +1105,7 @@ cdef class Reader:
             elif container.fill is not None:
                 target = container.make(layout.kind, []) if container.make else container.kind.__new__(layout.kind)
             else:
-                if depth > 2 * DEEPEST:
+                if depth > 2 * MOST_LEVELS:
                     raise Malformed(f"a value {TOO_DEEP}")
                 was, self.at_once = self.at_once, True
                 # The depth restarts at 0, so that no item waits in the queue. Only sets in results may have deep items.
@@ -1146,7 +1146,7 @@ cdef class Reader:
     cdef int content(self, object target, Py_ssize_t count, Layout layout, int depth, tuple guide) except -1:
         cdef Py_ssize_t index, position
         cdef PyObject *old
-        if depth >= DEEPEST:
+        if depth >= MOST_LEVELS:
             if _is_call(self.mode):
                 raise Malformed(f"an argument {TOO_DEEP}")
             if self.waiting is None:
@@ -1221,9 +1221,9 @@ cdef class Reader:
     cdef object attribute_in_row(self, Layout layout, Py_ssize_t index, int depth, set written):
         cdef bytes default = layout.defaults[index]
         if default is not None:
-            if self.end - self.at < TAG or memcmp(self.at, <char *>layout.tags[index], TAG) != 0:
+            if self.end - self.at < TAG_BYTES or memcmp(self.at, <char *>layout.tags[index], TAG_BYTES) != 0:
                 return self.default(default, depth)
-            self.at += TAG
+            self.at += TAG_BYTES
         if index == layout.fields_set:
             text = self.sized()
             return written.symmetric_difference(json.loads(text)) if text else set(written)
@@ -1235,7 +1235,7 @@ cdef class Reader:
         """Reads the default of a field in a row. It comes from a checkpoint, so it may contain itself, or multiply."""
         cdef int level = self.in_default + depth + 1 if self.in_default else 1
         self.inner = self.inner + len(data) if self.in_default else 0
-        if level > DEEPEST or self.inner > INNER_DEFAULTS:
+        if level > MOST_LEVELS or self.inner > INNER_DEFAULTS_BYTES:
             raise Malformed("the default of a field contains itself, or too many other defaults")
         if len(data) == 1:
             return self.codec.read_row(data)
@@ -1318,7 +1318,7 @@ cdef int _check_keys(list items, Py_ssize_t step) except -1:
 
 cdef bint _can_be_hashed(object key) except -1:
     """Python hashes tuples and structs without a recursion limit. So a key that contains itself would crash the process."""
-    cdef Py_ssize_t left = LARGEST_KEY
+    cdef Py_ssize_t left = MOST_KEY_VALUES
     return _hash_ends(key, 0, False, &left)
 
 

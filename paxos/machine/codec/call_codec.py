@@ -21,7 +21,7 @@ from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.codec.texts import parts_of
 
 #: Characters. A call has the name of an attribute once, but a row and a fingerprint repeat it for each object.
-LONGEST_NAME: Final = 128
+MAX_NAME_CHARS: Final = 128
 _MOST_RIVALS: Final = 64  # keys with one hash
 #: The sampler and each lookup call the factory of a defaultdict. These only make an empty value.
 _PLAIN_FACTORIES: Final = (
@@ -69,8 +69,8 @@ class CallCodec(ClassCodec):
 def _check_layout(value: object, kind: type, names: Iterable[str]) -> None:
     if issubclass(kind, partial):
         raise Unstorable(value, "has a partial, which a call cannot carry. Pass plain data")
-    if any(len(name) > LONGEST_NAME for name in names):
-        raise Unstorable(value, f"has an attribute whose name has more than {LONGEST_NAME} characters. Use a dict")
+    if any(len(name) > MAX_NAME_CHARS for name in names):
+        raise Unstorable(value, f"has an attribute whose name has more than {MAX_NAME_CHARS} characters. Use a dict")
 
 
 def _rivals(keys: Iterable[object]) -> int:

@@ -49,7 +49,7 @@ MISPLACED_TABLE: Final = (
     "has a table, which can only be an attribute of the state machine itself. For rows within rows, give one table a key of "
     "two parts. For a recipe, derive your class from it. Elsewhere, use a dict"
 )
-_HEAP_TYPE, _IMMUTABLE_TYPE = 1 << 9, 1 << 8  # flags of classes
+_HEAP_TYPE_FLAG, _IMMUTABLE_TYPE_FLAG = 1 << 9, 1 << 8  # flags of classes
 #: Python 3.13 renamed these members of HTTPStatus. Encodings and checksums use the old names, which all versions support.
 OLD_MEMBER_NAMES: Final = {
     "CONTENT_TOO_LARGE": "REQUEST_ENTITY_TOO_LARGE",
@@ -191,7 +191,7 @@ def _container_of(kind: type) -> Container | None:
     for each in kind.__mro__[:-1]:
         if each in CONTAINERS:
             return CONTAINERS[each]
-        compiled = not each.__flags__ & _HEAP_TYPE or each.__flags__ & _IMMUTABLE_TYPE
+        compiled = not each.__flags__ & _HEAP_TYPE_FLAG or each.__flags__ & _IMMUTABLE_TYPE_FLAG
         makes_itself = isinstance(vars(each).get("__new__"), types.BuiltinFunctionType)
         if makes_itself or (compiled and each.__basicsize__ > object.__basicsize__ and each is not typing.Generic):
             break

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos.machine.codec.errors import Unstorable
 
-_PIECE: Final = 1 << 16  # buffers are split into items of this many bytes
+_PIECE_BYTES: Final = 1 << 16  # buffers are split into items of this many bytes
 
 
 class Container(NamedTuple):
@@ -56,8 +56,8 @@ def _scalar(kind: Any, plain: Callable[[Any], object]) -> Container:
 
 def _pieces(buffer: Any) -> Iterator[bytes]:
     with memoryview(buffer) as whole, whole.cast("B") as view:
-        for start in range(0, len(view), _PIECE):
-            yield bytes(view[start : start + _PIECE])
+        for start in range(0, len(view), _PIECE_BYTES):
+            yield bytes(view[start : start + _PIECE_BYTES])
 
 
 def _make_array(subclass: type, items: list[Any]) -> object:

@@ -24,7 +24,7 @@ from paxos.machine.codec.urls import core_name, stand_ins, url_classes
 _TIME: Final = struct.Struct("<BBBIB")  # the last byte is the fold
 _TIMEDELTA: Final = struct.Struct("<iII")
 _COMPLEX: Final = struct.Struct("<dd")
-_LONGEST_ZONE: Final = 100  # bytes of a name
+_LONGEST_ZONE_BYTES: Final = 100  # bytes of a name
 
 
 class Leaf(NamedTuple):
@@ -109,13 +109,13 @@ def _timezone(data: bytes) -> timezone:
 
 
 def _zone_key(value: zoneinfo.ZoneInfo) -> bytes:
-    if value.key is None or len(_text(value.key)) > _LONGEST_ZONE:
+    if value.key is None or len(_text(value.key)) > _LONGEST_ZONE_BYTES:
         raise Unstorable(value, "has a time zone without a name. Use ZoneInfo('Europe/Paris') or datetime.timezone")
     return _text(value.key)
 
 
 def _named_zone(data: bytes) -> zoneinfo.ZoneInfo:
-    if len(data) > _LONGEST_ZONE:  # zoneinfo imports a package for each part of the name, recursively
+    if len(data) > _LONGEST_ZONE_BYTES:  # zoneinfo imports a package for each part of the name, recursively
         raise Malformed("the name of a time zone is too long")
     key = data.decode()
     try:

@@ -12,7 +12,7 @@ from paxos.machine.codec._checksum import Checksum
 
 T = TypeVar("T")
 
-_STEPS: Final = 1 << 16  # for the checksum of one item
+_CHECKSUM_STEPS: Final = 1 << 16  # for the checksum of one item
 #: Items of these classes are sorted by their values.
 _RANKS: Final = {bool: 0, int: 0, float: 0, str: 1, bytes: 2, date: 3, UUID: 4}
 
@@ -22,7 +22,7 @@ def _rank(item: Any, depth: int = 8) -> tuple[int, Any]:
         return _RANKS[type(item)], item
     if isinstance(item, tuple) and depth:
         return 5, [_rank(each, depth - 1) for each in item]
-    checksum = Checksum(_STEPS)
+    checksum = Checksum(_CHECKSUM_STEPS)
     checksum.add(item)
     return 6, checksum.value
 

@@ -28,7 +28,7 @@ from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 _OF_MODELS: Final = "__pydantic_extra__", "__pydantic_private__"
 #: These factories give a constant default, like list and dict.
 _EMPTY: Final = OrderedSet, FrozenOrderedSet, deque, Counter, OrderedDict
-_ID: Final = 4  # bytes
+_ID_BYTES: Final = 4
 _read_irregular: Final = msgspec.msgpack.Decoder(tuple[set[str], list[str]]).decode
 
 
@@ -51,7 +51,7 @@ class Form(msgspec.Struct, frozen=True, array_like=True):
 
 
 def _id(name: str) -> bytes:
-    return zlib.crc32(name.encode()).to_bytes(_ID, "little")
+    return zlib.crc32(name.encode()).to_bytes(_ID_BYTES, "little")
 
 
 def _tag(field: str) -> bytes:
@@ -171,9 +171,9 @@ class RowCodec(Codec):
     # -- the compiled reader calls these methods
 
     def _name(self, text: bytes) -> str:
-        if text[:_ID] not in self._names:
+        if text[:_ID_BYTES] not in self._names:
             raise Malformed("a row names no class")
-        return self._names[text[:_ID]]
+        return self._names[text[:_ID_BYTES]]
 
     def class_named(self, name: bytes) -> type:
         return self.classes.class_named(self._name(name).encode())
@@ -188,7 +188,7 @@ class RowCodec(Codec):
 
 
 def _attributes(form: Form, text: bytes) -> tuple[str, ...]:
-    lacking, further = _read_irregular(text[_ID:]) if text[_ID:] else ((), ())
+    lacking, further = _read_irregular(text[_ID_BYTES:]) if text[_ID_BYTES:] else ((), ())
     return *(each for each in form.fields if each not in lacking), *further
 
 

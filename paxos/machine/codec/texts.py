@@ -14,14 +14,14 @@ from paxos.machine.codec.classes import name_in_checksums, name_of_member, type_
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.leaves import leaf_of
 
-_STEPS: Final = 1 << 14  # for the checksum of a value
-_SHORT: Final = 40  # characters of a value in a message
+_CHECKSUM_STEPS: Final = 1 << 14  # for the checksum of a value
+_SHORT_CHARS: Final = 40  # characters of a value in a message
 _SCALARS: Final = (type(None), bool, int, float, str, bytes)
 
 
 def _is_short(value: Any) -> bool:
     if type(value) in (str, bytes):
-        return len(value) <= _SHORT
+        return len(value) <= _SHORT_CHARS
     return value.bit_length() <= 128 if type(value) is int else type(value) in _SCALARS
 
 
@@ -31,7 +31,7 @@ def exact(value: object) -> str:
         return ascii(value)
     if isinstance(value, enum.Enum):
         return f"{type_name(type(value))}.{name_of_member(value)}"
-    checksum = Checksum(_STEPS)
+    checksum = Checksum(_CHECKSUM_STEPS)
     checksum.add(value)
     return f"<{name_in_checksums(type(value))} with the checksum {checksum.value:016x}>"
 
@@ -39,7 +39,7 @@ def exact(value: object) -> str:
 def brief(value: Any) -> str:
     """Returns a short text for a message. Calls no methods of the value."""
     if type(value) in (str, bytes) and not _is_short(value):
-        return f"{value[:_SHORT]!r}..."
+        return f"{value[:_SHORT_CHARS]!r}..."
     if _is_short(value) or isinstance(value, enum.Enum):
         return exact(value)
     return f"<{type(value).__name__}>"

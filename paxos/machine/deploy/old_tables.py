@@ -26,7 +26,7 @@ from paxos.machine.tables.stored import Stored, check_count, stores_in, tables_i
 from paxos.machine.tables.table import Table
 
 #: An :class:`OldTable` notices changes to this many of its latest rows. So it sees a loop's changes with little memory.
-_WATCHED: Final = 256
+_WATCHED_ROWS: Final = 256
 
 
 def stays(name: str, stored: Stored, machine: object, changes: Changes) -> bool:
@@ -66,7 +66,7 @@ class OldTable(Table[Any, Any]):
     def _watch(self, row: Any) -> Any:
         if self._watches:
             self._given.append((row, store_of(self).codec.encode_row(row)))
-            self.check(_WATCHED)
+            self.check(_WATCHED_ROWS)
         return row
 
     def _scan(self, *bounds: Any) -> Iterator[Any]:

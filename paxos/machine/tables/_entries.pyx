@@ -15,7 +15,7 @@ from paxos.errors import DuplicateKey
 from paxos.machine.tables._keys import has_datetimes
 
 cdef enum:
-    JOURNAL = 1024      # changes; a longer transaction pins the entries instead, which takes a time in proportion to their number
+    JOURNAL_CHANGES = 1024  # a longer transaction pins the entries instead, which takes a time in proportion to their number
 
 
 cdef bytes row_key(bytes entry, bytes value):
@@ -73,7 +73,7 @@ cdef class Entries:
     cdef bytes swap(self, bytes entry, bytes value):
         if self.original is None:
             self.journal.append((entry, self.rows.get(entry)))
-            if len(self.journal) > JOURNAL:
+            if len(self.journal) > JOURNAL_CHANGES:
                 self.original = self.undone(self.rows.copy())
         return self.rows.swap(entry, value)
 

@@ -26,7 +26,7 @@ cdef enum:
     HUGE = 0xFF
 
 cdef enum:
-    BUFFER = 128        # bytes
+    BUFFER_BYTES = 128
     INFINITE = 2        # stands in the place of a Decimal's sign
     MOST_ZEROS = 100    # a whole Decimal with more zeros at its end comes back with an exponent
 
@@ -35,7 +35,7 @@ cdef tuple CLASSES = (str, bytes, int, float, date, datetime, time, UUID, None, 
 cdef tuple EPOCHS = (datetime(1970, 1, 1), datetime(1970, 1, 1, tzinfo=UTC))
 cdef int64_t EPOCH_DAY = EPOCHS[0].toordinal()
 cdef int64_t SECOND = 1_000_000, DAY = 86_400 * SECOND      # microseconds
-cdef uint64_t SIGN = 0x8000000000000000ULL
+cdef uint64_t SIGN_BIT = 0x8000000000000000ULL
 cdef bytes INVERTED = bytes.maketrans(b"0123456789", b"9876543210")
 cdef object QUIET = Context(capitals=1, traps=[]), UNKNOWN_SAFETY = SafeUUID.unknown
 
@@ -84,12 +84,12 @@ cdef inline bytes _utf8(str text):
 @cython.internal
 @cython.no_gc
 cdef class KeyWriter:
-    cdef uint8_t buffer[BUFFER]
+    cdef uint8_t buffer[BUFFER_BYTES]
     cdef Py_ssize_t size
     cdef list earlier       # the pieces that did not fit into the buffer, or None
 
     cdef inline int put(self, const uint8_t *data, Py_ssize_t size) except -1:
-        if size <= BUFFER - self.size:
+        if size <= BUFFER_BYTES - self.size:
             memcpy(self.buffer + self.size, data, <size_t>size)
             self.size += size
         else:
@@ -184,7 +184,7 @@ cdef class KeyWriter:
             raise ValueError("NaN has no place in an order")
         if key != 0:        # -0.0 equals 0.0
             memcpy(&bits, &key, 8)
-        return self.last_bytes(~bits if key < 0 else bits | SIGN, 8)
+        return self.last_bytes(~bits if key < 0 else bits | SIGN_BIT, 8)
 
     cdef int decimal(self, object key) except -1:
         """Uses no arithmetic, which would round as the context of this thread says."""
@@ -284,7 +284,7 @@ cdef object _read(object key_type, bytes data, Py_ssize_t *at, Role role):
         return key
     if code == FLOAT:
         bits = int.from_bytes(_take(data, at, 8)[:8], "big")
-        bits = bits ^ SIGN if bits & SIGN else ~bits
+        bits = bits ^ SIGN_BIT if bits & SIGN_BIT else ~bits
         memcpy(&real, &bits, 8)
         return real
     if code == ID:      # the constructor is slow

@@ -19,9 +19,9 @@ cdef extern from "Python.h":
     uint64_t swapped "__builtin_bswap64"(uint64_t word)
 
 cdef enum:
-    BLOCK = 2048        # bytes; a larger block is split
-    CACHE_LINE = 64     # bytes
-    PIECE = 0x40000     # bytes that are verified at once, while this thread has the GIL
+    BLOCK_BYTES = 2048  # a larger block is split
+    CACHE_LINE_BYTES = 64
+    PIECE_BYTES = 0x40000  # bytes that are verified at once, while this thread has the GIL
 
 #: Stands for the block of a table without rows.
 cdef bytes EMPTY = b""
@@ -119,7 +119,7 @@ cdef class Rows:
                 last = _between(entry.key, entry.row)
                 self.count += 1
                 self.checksum += _checksum(entry.start, entry.end)
-                if entry.end - at > BLOCK and entry.start > at:
+                if entry.end - at > BLOCK_BYTES and entry.start > at:
                     self.blocks.append(_between(at, entry.start))
                     at = entry.start
             if entry.end > at:
@@ -134,8 +134,8 @@ cdef class Rows:
         return other
 
     def shares(self):
-        for start in range(0, len(self.blocks), PIECE // BLOCK):
-            yield self.blocks[start:start + PIECE // BLOCK]
+        for start in range(0, len(self.blocks), PIECE_BYTES // BLOCK_BYTES):
+            yield self.blocks[start:start + PIECE_BYTES // BLOCK_BYTES]
 
     def pieces(self):
         cdef uint64_t total = 0, expected = self.checksum
@@ -148,7 +148,7 @@ cdef class Rows:
                 total += _checksum(entry.start, entry.end)
             waiting.append(block)
             size += len(block)
-            if size >= PIECE:
+            if size >= PIECE_BYTES:
                 yield b"".join(waiting)
                 waiting, size = [], 0
         if total != expected:
@@ -186,8 +186,8 @@ cdef class Rows:
             self.last_block, self.last_start = self.block_for(key, rank), 0
         cdef bytes block = self.blocks[self.last_block] if self.blocks else EMPTY
         if self.last_start == 0:
-            for line in range(min(len(block), <Py_ssize_t>BLOCK) // CACHE_LINE):
-                prefetch(_start(block) + line * CACHE_LINE)
+            for line in range(min(len(block), <Py_ssize_t>BLOCK_BYTES) // CACHE_LINE_BYTES):
+                prefetch(_start(block) + line * CACHE_LINE_BYTES)
         entry.end = _start(block) + self.last_start
         while order < 0 and _parse(entry, entry.end, _end(block)):
             if _rank(entry.key, entry.row, _end(block)) >= rank:
@@ -242,7 +242,7 @@ cdef class Rows:
         """Halves a block that is too large. A large row ends up alone, so a change of its neighbour does not copy it."""
         cdef bytes block = self.blocks[index]
         cdef Entry entry
-        if len(block) <= BLOCK:
+        if len(block) <= BLOCK_BYTES:
             return 0
         entry.end = _start(block)
         while _parse(&entry, entry.end, _end(block)):

@@ -44,11 +44,11 @@ cdef extern from "Python.h":
     unsigned long PyThread_get_thread_ident()
 
 cdef enum:
-    ROOM = 0x80000  # the weight of the rows between two releases
-    WEIGHT = 512    # of a held row, in addition to its bytes
-    CONSTANT = 64   # an immutable object with more references is a constant, such as a default, and holds no row
-    SCALARS = 16    # a commit takes a slower path if more attributes have changed
-    LARGE = 100_000 # bytes; a slow-call warning names the table of a row this large
+    HELD_BYTES = 0x80000  # the weight of the rows between two releases
+    ROW_OVERHEAD_BYTES = 512  # of a held row, in addition to its bytes
+    CONSTANT_REFERENCES = 64  # an immutable object with more references is a constant, such as a default, and holds no row
+    MOST_SCALARS = 16  # a commit takes a slower path if more attributes have changed
+    LARGE_ROW_BYTES = 100_000  # a slow-call warning names the table of a row this large
 
 cdef object MISSING = object()
 #: The placeholder for a new mutable row until the commit. No real row is encoded as empty bytes.
@@ -76,7 +76,7 @@ cdef class HeldRow:
 
     cdef note_size(self):
         cdef Py_ssize_t size = len(self.stored or self.before or b"")
-        cdef CommandTimer timer = command_timer_used() if size >= LARGE else None
+        cdef CommandTimer timer = command_timer_used() if size >= LARGE_ROW_BYTES else None
         if timer is not None:
             timer.present_row = max(timer.present_row or (), (size, self.store.name))
 
@@ -162,7 +162,7 @@ cdef bint _is_in_reach(HeldRow held) except -1:
         if access.leaf >= 0 or access.is_enum:
             continue
         if <size_t><PyObject *>part not in parts:
-            if access.is_value and references(<PyObject *>part) > CONSTANT and not held.store.codec.mutable_parts(part):
+            if access.is_value and references(<PyObject *>part) > CONSTANT_REFERENCES and not held.store.codec.mutable_parts(part):
                 continue
             own = PyObject_GenericGetDict(part, NULL) if access.has_dict else ()
             if getweakrefcount(part) or not comes_back_alike(type(part), tuple(own)):
@@ -393,7 +393,7 @@ cdef class RowStore:
             self.transaction.used.append(self)
             self.used = True
         self.held[key] = held
-        self.transaction.room -= WEIGHT + len(data or b"")
+        self.transaction.room -= ROW_OVERHEAD_BYTES + len(data or b"")
         return held
 
     cdef Rows undone(self, Rows rows):
@@ -604,7 +604,7 @@ cdef class TableTransaction:
 
     def __init__(self, Codec codec not None, frozenset exempt not None):
         self.codec, self.exempt, self.tables, self.names, self.values = codec, exempt, {}, [], []
-        self.used, self.watches, self.least_room, self.limit = [], [], ROOM, CallLimit()
+        self.used, self.watches, self.least_room, self.limit = [], [], HELD_BYTES, CallLimit()
 
     def join_node(self):
         self.has_node, self.written = True, 0
@@ -689,7 +689,7 @@ cdef class TableTransaction:
         self.room = self.least_room
         for held in _held_in(self.used):
             if not held.release() and self.least_room >= 0:
-                self.room += WEIGHT + len(held.stored)
+                self.room += ROW_OVERHEAD_BYTES + len(held.stored)
         return 0
 
     def run(self, machine, call):
@@ -835,8 +835,8 @@ cdef inline bint _matches(TableTransaction saved, machine, bint saves_scalars) e
     """Whether an object has the saved attributes in their order. Saves changed scalars only if all the rest matches."""
     cdef PyObject *name
     cdef PyObject *value
-    cdef PyObject *changed[SCALARS]
-    cdef Py_ssize_t[SCALARS] places
+    cdef PyObject *changed[MOST_SCALARS]
+    cdef Py_ssize_t[MOST_SCALARS] places
     cdef Py_ssize_t at, count = 0, position = 0
     own = PyObject_GenericGetDict(machine, NULL)
     if PyDict_GET_SIZE(own) != len(saved.names):
@@ -847,7 +847,7 @@ cdef inline bint _matches(TableTransaction saved, machine, bint saves_scalars) e
         if name != item_at(<PyObject *>saved.names, at):
             return False
         if value != old and old != <PyObject *>MISSING:
-            if not (saves_scalars and count < SCALARS and value.ob_type == old.ob_type and is_scalar(<object>value)):
+            if not (saves_scalars and count < MOST_SCALARS and value.ob_type == old.ob_type and is_scalar(<object>value)):
                 return False
             changed[count], places[count], count = value, at, count + 1
     for at in range(count):

@@ -14,7 +14,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 T = TypeVar("T")
 
-_SHOWN: Final = 10  # the number of rows that repr() shows
+_ROWS_SHOWN: Final = 10  # the number of rows that repr() shows
 
 
 class SortedMapping(Mapping[K, V]):
@@ -44,10 +44,8 @@ class SortedMapping(Mapping[K, V]):
         return self._scan(b"", None, True, True, False)
 
     def __repr__(self) -> str:
-        rows = [f"{key!r}: {row!r}" for key, row in itertools.islice(self.items(), _SHOWN)]
-        return (
-            f"{'Table' if isinstance(self, Table) else 'Index'}({{{', '.join(rows + ['...'] * (len(self) > _SHOWN))}}})"
-        )
+        rows = [f"{key!r}: {row!r}" for key, row in itertools.islice(self.items(), _ROWS_SHOWN)]
+        return f"{'Table' if isinstance(self, Table) else 'Index'}({{{', '.join(rows + ['...'] * (len(self) > _ROWS_SHOWN))}}})"
 
     def keys(
         self, *, start: Any = None, stop: Any = None, after: Any = None, prefix: Any = None, reverse: bool = False

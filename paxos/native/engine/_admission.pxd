@@ -25,7 +25,7 @@ from libc.stdint cimport int64_t, uint64_t
 from paxos.native.engine._histogram cimport shared_get
 
 cdef enum:
-    ADMISSION_WINDOW = 100000000    # length of a measurement window, in ns
+    ADMISSION_WINDOW_NS = 100000000  # length of a measurement window, in ns
 
 cdef struct Rate:
     uint64_t waiting                # unfinished values or bytes
@@ -93,7 +93,7 @@ cdef inline void admission_measure(Rate *r, int64_t time) noexcept nogil:
 cdef inline void admission_done(Admission *a, int64_t now, uint64_t values, uint64_t bytes) noexcept nogil:
     a.values.done += values
     a.bytes.done += bytes
-    if now - a.since >= ADMISSION_WINDOW + 2 * shared_get(&a.distance):
+    if now - a.since >= ADMISSION_WINDOW_NS + 2 * shared_get(&a.distance):
         admission_measure(&a.values, now - a.since)
         admission_measure(&a.bytes, now - a.since)
         a.since = now

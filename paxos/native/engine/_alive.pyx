@@ -38,24 +38,24 @@ from paxos.native.engine._peer_clocks cimport peer_clocks_check_own, peer_clocks
 from paxos.native.protocol._codec cimport crc32c, out_free
 from paxos.native.protocol._election cimport election_deaf
 from paxos.native.protocol._formation cimport formation_admits
-from paxos.native.protocol._links cimport DELAY_MAX, link_crowded, link_slack
+from paxos.native.protocol._links cimport DELAY_MAX_NS, link_crowded, link_slack
 from paxos.native.protocol._membership cimport membership_index
 from paxos.native.protocol._proposer cimport idle_heartbeat
 from paxos.native.protocol._replica cimport ROLE_LEADER
-from paxos.native.protocol._types cimport Alive, EFFECT_SEND, Effect, FRAME_ALIVE, HEARTBEAT_MAX, NOWHERE, Outbox, bit, is_quorum
+from paxos.native.protocol._types cimport Alive, EFFECT_SEND, Effect, FRAME_ALIVE, HEARTBEAT_MAX_NS, NO_ROW, Outbox, bit, is_quorum
 
-cdef int64_t WALL_EVERY = 1000000000    # ns between two ALIVE frames to all members
-cdef uint32_t DOUBT_EVERY = 20          # periods between two checks of a sleeping leader that has a silent member
+cdef int64_t WALL_EVERY_NS = 1000000000  # ns between two ALIVE frames to all members
+cdef uint32_t DOUBT_PERIODS = 20        # periods between two checks of a sleeping leader that has a silent member
 cdef uint32_t DOUBTS_AT_ONCE = 16       # with many groups, the checks are rarer: about this many in each period
 
 
 cdef inline int64_t _period(const Host *h) noexcept nogil:
-    return idle_heartbeat(&h.options) if h.group_count > 1 else WALL_EVERY
+    return idle_heartbeat(&h.options) if h.group_count > 1 else WALL_EVERY_NS
 
 
 cdef inline int64_t _tell_all_at(const Host *h) noexcept nogil:
     """Returns when to next broadcast ALIVE. With several groups this is rarer: signs of life bring most members the clock."""
-    return h.alive_told + (2 * WALL_EVERY if h.group_count > 1 else WALL_EVERY)
+    return h.alive_told + (2 * WALL_EVERY_NS if h.group_count > 1 else WALL_EVERY_NS)
 
 
 cdef inline int64_t _send_at(const Host *h, uint32_t index) noexcept nogil:
@@ -69,7 +69,7 @@ cdef inline int64_t _lost_at(const Host *h, uint32_t index) noexcept nogil:
     """Returns when a silent member times out. A congested link gets extra time, as the sign of life may be queued behind data."""
     if h.alive[index] == 0:
         return INT64_MAX
-    return h.alive[index] + (DELAY_MAX if link_crowded(&h.links[index], h.now, h.options.election_min) else 0)
+    return h.alive[index] + (DELAY_MAX_NS if link_crowded(&h.links[index], h.now, h.options.election_min) else 0)
 
 
 cdef inline bint _tells(const Host *h) noexcept nogil:
@@ -97,14 +97,14 @@ cdef void _send(Host *h, uint32_t peers, bint asks) noexcept nogil:
 
 cdef void _rouse(Host *h, HostedGroup *g, uint32_t member_index) noexcept nogil:
     """Makes a sleeping leader talk to a member, as after a new connection. One of the two may have missed an election."""
-    if member_index != NOWHERE and g.replica.asleep and g.replica.role == ROLE_LEADER:
+    if member_index != NO_ROW and g.replica.asleep and g.replica.role == ROLE_LEADER:
         replica_peer(g.replica, h.now, member_index, True)
         execute_effects(h, &g.replica.out, g)
 
 
 cdef void _doubt(Host *h) noexcept nogil:
     """Wakes a few sleeping leaders that have a silent member. The other nodes may have elected that member as leader."""
-    cdef uint32_t stride = max(DOUBT_EVERY, h.group_count // DOUBTS_AT_ONCE)
+    cdef uint32_t stride = max(DOUBT_PERIODS, h.group_count // DOUBTS_AT_ONCE)
     cdef uint32_t k = <uint32_t>(h.now // _period(h) % stride) + 1
     cdef uint32_t i, heard
     cdef bint silent
@@ -114,9 +114,9 @@ cdef void _doubt(Host *h) noexcept nogil:
         k += stride
         if g.replica == NULL:
             continue
-        heard, silent = NOWHERE, False
+        heard, silent = NO_ROW, False
         for i in range(g.replica.members.count):
-            if i != g.replica.self and g.member_indexes[i] != NOWHERE:
+            if i != g.replica.self and g.member_indexes[i] != NO_ROW:
                 if h.alive[g.member_indexes[i]] == 0:
                     silent = True
                 else:
@@ -138,7 +138,7 @@ cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
     if frame.type == FRAME_ALIVE:
         memcpy(&body, frame + 1, sizeof(Alive))
         # The sender may have other options than this node.
-        h.alive_every[member_index] = <int64_t>min(body.every, <uint64_t>HEARTBEAT_MAX)
+        h.alive_every[member_index] = <int64_t>min(body.every, <uint64_t>HEARTBEAT_MAX_NS)
     h.alive[member_index] = (h.now + max(h.options.election_min, 3 * h.alive_every[member_index])
                              + link_slack(&h.links[member_index]))
     if frame.type != FRAME_ALIVE:
@@ -158,7 +158,7 @@ cdef void _check_majority(Host *h, HostedGroup *g) noexcept nogil:
     """
     cdef uint32_t i, silent = 0
     for i in range(g.replica.members.count):
-        if i != g.replica.self and g.member_indexes[i] != NOWHERE and h.alive[g.member_indexes[i]] == 0:
+        if i != g.replica.self and g.member_indexes[i] != NO_ROW and h.alive[g.member_indexes[i]] == 0:
             silent |= bit(i)
     if not is_quorum(&g.replica.members, g.replica.chosen, ~(silent | g.replica.down)):
         for i in range(g.replica.members.count):
@@ -173,10 +173,10 @@ cdef void _lost(Host *h, uint32_t index) noexcept nogil:
     for i in range(1, h.group_count):
         g = h.groups[i]
         member_index = group_member_index(g, index)
-        if member_index != NOWHERE and g.replica.leader == h.formation.members.members[index].node:
+        if member_index != NO_ROW and g.replica.leader == h.formation.members.members[index].node:
             replica_peer(g.replica, h.now, member_index, False)
             execute_effects(h, &g.replica.out, g)
-        elif member_index != NOWHERE and g.replica.role == ROLE_LEADER:
+        elif member_index != NO_ROW and g.replica.role == ROLE_LEADER:
             _check_majority(h, g)
 
 

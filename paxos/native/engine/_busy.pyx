@@ -7,8 +7,8 @@ from paxos.native.protocol._replica cimport ROLE_LEADER, Replica
 from paxos.native.protocol._types cimport xrealloc
 
 cdef enum:
-    ELECTION_GAP = 200000                   # ns between the elections of two groups
-    AT_ONCE = 16                    # maximum number of elections that begin in one round
+    ELECTION_GAP_NS = 200000                # ns between the elections of two groups
+    ELECTIONS_AT_ONCE = 16          # maximum number of elections that begin in one round
 
 
 # ---- the heap of timers ----
@@ -134,10 +134,10 @@ cdef void busy_delay_election(Host *h, HostedGroup *g) noexcept nogil:
         return
     if g.election_at + h.options.election_min < h.now:     # no election is scheduled, or the group has missed its turn
         g.election_at = h.next_election_at = max(h.next_election_at, h.now)
-        h.next_election_at += ELECTION_GAP
+        h.next_election_at += ELECTION_GAP_NS
     if h.now < g.election_at:
         r.election_deadline = g.election_at
-    elif h.elections_begun == AT_ONCE:
+    elif h.elections_begun == ELECTIONS_AT_ONCE:
         r.election_deadline = h.now + 1     # retry next round. A loaded node has long rounds, so it starts fewer elections
     else:
         h.elections_begun += 1

@@ -14,7 +14,7 @@ from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 from paxos.native.protocol._codec cimport crc32c, value_check, value_copy
 from paxos.native.engine._queues cimport EVENT_AHEAD, queues_chosen, queues_event, queues_room
-from paxos.native.engine._state cimport PEER_BACKLOG, TAIL, ReadJob
+from paxos.native.engine._state cimport PEER_BACKLOG_BYTES, TAIL_VALUES, ReadJob
 from paxos.native.protocol._links cimport LANE_BULK
 from paxos.native.log._segment_pool cimport pool_no_room
 from paxos.native.log._log_writer cimport index_chain, index_get, store_read
@@ -30,8 +30,8 @@ cdef extern from "<unistd.h>" nogil:
 
 cdef enum:
     LEARNED_BYTES = 1048576         # maximum bytes of values in a LEARNED frame. A single value may be larger
-    SCRATCH_RETAINED = 4194304          # a scratch buffer with more bytes than this is freed after use
-    REFILL = 256                    # maximum number of instances that one round reads from the log for Python
+    SCRATCH_RETAINED_BYTES = 4194304    # a scratch buffer with more bytes than this is freed after use
+    REFILL_INSTANCES = 256          # maximum number of instances that one round reads from the log for Python
     REFILL_BYTES = 4194304          # after reading this many bytes for Python, a round reads no more instances
     TAIL_BYTES = 16777216           # maximum bytes of chosen values in memory for Python
 
@@ -51,7 +51,7 @@ cdef void frame_head(Host *h, Frame *f, uint8_t type, size_t length) noexcept no
 # ---- to Python ----
 
 cdef void tail_pop(HostedGroup *g) noexcept nogil:
-    cdef Value *v = g.tail[g.tail_first & (TAIL - 1)]
+    cdef Value *v = g.tail[g.tail_first & (TAIL_VALUES - 1)]
     g.tail_bytes -= v.size
     g.tail_first += 1
     g.tail_count -= 1
@@ -65,7 +65,7 @@ cdef void deliver(Host *h, HostedGroup *g) noexcept nogil:
         if g.tail_first == g.cursor:
             if not queues_room(&h.queues):
                 return
-            queues_chosen(&h.queues, g.id, g.cursor, index_chain(&g.index, g.cursor), g.tail[g.tail_first & (TAIL - 1)])
+            queues_chosen(&h.queues, g.id, g.cursor, index_chain(&g.index, g.cursor), g.tail[g.tail_first & (TAIL_VALUES - 1)])
             g.cursor += 1
         tail_pop(g)
 
@@ -116,16 +116,16 @@ cdef void cache_chosen(Host *h, HostedGroup *g, uint64_t instance, Value *value)
         g.cursor += 1
         return
     if g.tail == NULL:
-        g.tail = <Value **>xalloc(TAIL * sizeof(Value *))
+        g.tail = <Value **>xalloc(TAIL_VALUES * sizeof(Value *))
     if g.tail_count == 0:
         g.tail_first = instance
     if instance != g.tail_first + g.tail_count:
         h.hooks.fatal(h, "a chosen instance does not follow the previous one", EINVAL)
-    while g.tail_count == TAIL or (g.tail_count and g.tail_bytes + value.size > TAIL_BYTES):
+    while g.tail_count == TAIL_VALUES or (g.tail_count and g.tail_bytes + value.size > TAIL_BYTES):
         tail_pop(g)
         if g.tail_count == 0:
             g.tail_first = instance
-    g.tail[instance & (TAIL - 1)] = value_ref(value)
+    g.tail[instance & (TAIL_VALUES - 1)] = value_ref(value)
     g.tail_count += 1
     g.tail_bytes += value.size
     deliver(h, g)
@@ -191,7 +191,7 @@ cdef void cache_refill(Host *h, HostedGroup *g) noexcept nogil:
     cdef Value *value
     cdef int n
     cdef size_t read = 0
-    for n in range(REFILL):
+    for n in range(REFILL_INSTANCES):
         if not cache_behind(g) or not queues_room(&h.queues) or read > REFILL_BYTES:
             break
         position = index_get(&g.index, g.cursor)
@@ -232,7 +232,7 @@ cdef bint cache_serve(Host *h, HostedGroup *g, uint32_t index) noexcept nogil:
     if not h.link.connected(h.link.context) & bit(index):
         g.reading &= ~bit(index)    # the peer asks again after it has reconnected
         return False
-    if h.links[index].waiting[<int>LANE_BULK] > PEER_BACKLOG:
+    if h.links[index].waiting[<int>LANE_BULK] > PEER_BACKLOG_BYTES:
         return False
     while job.next < job.end:
         position = index_get(&g.index, job.next)
@@ -274,7 +274,7 @@ cdef bint cache_serve(Host *h, HostedGroup *g, uint32_t index) noexcept nogil:
         memcpy(out, &f, sizeof(Frame))
         h.link.send(h.link.context, bit(index), out, sizeof(out), payload)
         value_unref(payload)
-        if h.scratch_size > SCRATCH_RETAINED:
+        if h.scratch_size > SCRATCH_RETAINED_BYTES:
             free(h.scratch)
             h.scratch = NULL
             h.scratch_size = 0

@@ -20,7 +20,7 @@ cdef void held_free(HeldQueue *q) noexcept nogil
 cdef void members_changed(Host *h, HostedGroup *g) noexcept nogil
 # Converts a bit mask of a group's members to the rows of the first group, which the network uses.
 cdef uint32_t node_member_indexes(const HostedGroup *g, uint32_t members) noexcept nogil
-# Returns a node's row in a group, or NOWHERE. `index` is the node's row in the first group.
+# Returns a node's row in a group, or NO_ROW. `index` is the node's row in the first group.
 cdef uint32_t group_member_index(const HostedGroup *g, uint32_t index) noexcept nogil
 cdef void tell_lease(Host *h, HostedGroup *g) noexcept nogil    # tells Python whether this node holds the lease
 cdef void make_replica(Host *h, HostedGroup *g, const Membership *members) noexcept nogil

@@ -27,8 +27,8 @@ from paxos.native.protocol._replica cimport Replica
 from paxos.native.log._log_writer cimport highs_note, index_set, index_set_chain
 from paxos.native.protocol._types cimport (
     EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_FORMED, EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP,
-    EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_SEND, EFFECT_SETTLED, SETTLE_NOT_AVAILABLE, BLOCK,
-    ChunkHead, Effect, Frame, NOWHERE, Outbox, RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, VALUE_BATCH, Value, bit,
+    EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_SEND, EFFECT_SETTLED, SETTLE_NOT_AVAILABLE, BLOCK_BYTES,
+    ChunkHead, Effect, Frame, NO_ROW, Outbox, RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, VALUE_BATCH, Value, bit,
     value_ref, value_unref, xalloc, xrealloc,
 )
 from paxos.native.engine._log_backlog cimport log_record
@@ -49,7 +49,7 @@ cdef void send(Host *h, uint32_t peers, uint8_t *head, size_t size, Value *value
 
     The records that the frame depends on are durable now, so this position is after these records.
     """
-    cdef uint32_t position = <uint32_t>(h.store.told // BLOCK), crc
+    cdef uint32_t position = <uint32_t>(h.store.told // BLOCK_BYTES), crc
     if h.stopped_voting:
         return
     if value == NULL:
@@ -224,7 +224,7 @@ cdef uint32_t node_member_indexes(const HostedGroup *g, uint32_t members) noexce
     if g == NULL or g.id == 0:
         return members
     for i in range(g.replica.members.count):
-        if members & bit(i) and g.member_indexes[i] != NOWHERE:
+        if members & bit(i) and g.member_indexes[i] != NO_ROW:
             mask |= bit(g.member_indexes[i])
     return mask
 
@@ -236,7 +236,7 @@ cdef uint32_t group_member_index(const HostedGroup *g, uint32_t index) noexcept 
     for i in range(g.replica.members.count):
         if g.member_indexes[i] == index:
             return i
-    return NOWHERE
+    return NO_ROW
 
 
 cdef void _find_member_indexes(Host *h, HostedGroup *g) noexcept nogil:
@@ -248,7 +248,7 @@ cdef void _find_member_indexes(Host *h, HostedGroup *g) noexcept nogil:
 cdef void _without_leader(Host *h, HostedGroup *g) noexcept nogil:
     """Wakes a sleeping group whose leader is no longer a member of the first group. No message would wake the group."""
     cdef uint32_t member_index = membership_index(&g.replica.members, g.replica.leader)
-    if member_index != NOWHERE and member_index != g.replica.self and g.member_indexes[member_index] == NOWHERE:
+    if member_index != NO_ROW and member_index != g.replica.self and g.member_indexes[member_index] == NO_ROW:
         replica_peer(g.replica, h.now, member_index, False)
         execute_effects(h, &g.replica.out, g)
 
@@ -280,7 +280,7 @@ cdef void members_changed(Host *h, HostedGroup *g) noexcept nogil:
             _without_leader(h, h.groups[i])
         return
     _find_member_indexes(h, g)
-    outside = r.outsider and not r.was_member and r.self != NOWHERE
+    outside = r.outsider and not r.was_member and r.self != NO_ROW
     h.outside = h.outside + outside - g.outside
     g.outside = outside
 
@@ -334,7 +334,7 @@ cdef void begin(Host *h, HostedGroup *g) noexcept nogil:
         execute_effects(h, &g.replica.out, g)
     for i in range(h.formation.members.count):
         member_index = group_member_index(g, i)
-        if up & bit(i) and member_index != NOWHERE:
+        if up & bit(i) and member_index != NO_ROW:
             replica_peer(g.replica, h.now, member_index, True)
             execute_effects(h, &g.replica.out, g)
 

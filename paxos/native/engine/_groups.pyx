@@ -28,14 +28,14 @@ from paxos.native.protocol._membership cimport membership_read
 from paxos.native.protocol._replica cimport Replica, slack_of_voters
 from paxos.native.protocol._batch_timestamps cimport STAMP_KIND
 from paxos.native.protocol._types cimport (
-    Dropped, FRAME_JOIN, Frame, GROUP_MAX, Join, Membership, RECORD_DROPPED, bit, popcount, xrealloc, xzalloc,
+    Dropped, FRAME_JOIN, Frame, GROUP_ID_MAX, Join, Membership, RECORD_DROPPED, bit, popcount, xrealloc, xzalloc,
 )
 
 cdef enum:
     MAX_RANGES = 1024               # maximum number of ranges in one RECORD_DROPPED
-    ASK_EVERY = 100000000           # ns between two calls of groups_ask that send something
-    ASK_FOR = 8                     # maximum number of JOINs per call of groups_ask
-    ASK_FIRST = 6                   # at most this many JOINs go to endangered groups ahead of their turn
+    ASK_EVERY_NS = 100000000        # ns between two calls of groups_ask that send something
+    MOST_JOINS = 8                  # maximum number of JOINs per call of groups_ask
+    URGENT_JOINS = 6                # at most this many JOINs go to endangered groups ahead of their turn
 
 
 cdef HostedGroup *groups_add(Host *h, uint32_t id) noexcept nogil:
@@ -211,7 +211,7 @@ cdef int groups_restore(Host *h, const uint8_t *body, uint32_t size, uint64_t se
         return -1
     for i in range(size // <uint32_t>sizeof(Dropped)):
         memcpy(&id_range, body + i * sizeof(Dropped), sizeof(Dropped))
-        if not 0 < id_range.first <= id_range.last <= GROUP_MAX:
+        if not 0 < id_range.first <= id_range.last <= GROUP_ID_MAX:
             return -1
         _note(h, id_range.first, id_range.last)
     h.dropped_segment = segment
@@ -248,15 +248,15 @@ cdef void groups_ask(Host *h) noexcept nogil:
     cdef const HostedGroup *g
     if h.outside == 0 or h.now < h.ask_due:
         return
-    h.ask_due = h.now + ASK_EVERY
+    h.ask_due = h.now + ASK_EVERY_NS
     connected = h.link.connected(h.link.context)
     for i in range(h.group_count):
-        g = h.groups[(<uint64_t>h.now // ASK_EVERY * 7919 + i) % h.group_count]     # the search begins elsewhere each time
-        if sent < ASK_FIRST and g.outside and _endangered(g, connected):
+        g = h.groups[(<uint64_t>h.now // ASK_EVERY_NS * 7919 + i) % h.group_count]  # the search begins elsewhere each time
+        if sent < URGENT_JOINS and g.outside and _endangered(g, connected):
             sent += 1
             _join(h, g)
     for i in range(h.group_count):
-        if sent == ASK_FOR:
+        if sent == MOST_JOINS:
             return
         h.asked = (h.asked + 1) % h.group_count
         if h.groups[h.asked].outside:

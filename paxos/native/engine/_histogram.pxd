@@ -16,7 +16,7 @@ cdef extern from * nogil:
     const long long *BOUNDS "paxos_bounds"      # the longest duration in each bucket, in ns
 
 cdef enum:
-    BUCKETS = 20                    # the last bucket has no bound
+    BUCKET_COUNT = 20               # the last bucket has no bound
 
 cdef struct Histogram:
     int64_t counts[20]
@@ -27,7 +27,7 @@ cdef struct Histogram:
 
 cdef inline void histogram_add(Histogram *h, int64_t ns) noexcept nogil:
     cdef int i = 0
-    while i < BUCKETS - 1 and ns > BOUNDS[i]:
+    while i < BUCKET_COUNT - 1 and ns > BOUNDS[i]:
         i += 1
     shared_set(&h.counts[i], h.counts[i] + 1)
     ns += h.nanos

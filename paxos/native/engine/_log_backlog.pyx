@@ -29,10 +29,10 @@ from paxos.native.engine._busy cimport busy_unsealed, busy_wake
 from paxos.native.engine._queues cimport ALARM_TOO_LARGE, queues_alarm
 from paxos.native.engine._state cimport BacklogRecord, LogBacklog, group_of
 from paxos.native.log._log_format cimport log_body_crc
-from paxos.native.log._log_writer cimport STORE_NO_ROOM, highs_note, index_set, store_append, store_takes
-from paxos.native.protocol._codec cimport CRC_JOIN_SIZE, crc32c, crc_with_value, value_at
+from paxos.native.log._log_writer cimport STORE_NO_ROOM_CODE, highs_note, index_set, store_append, store_takes
+from paxos.native.protocol._codec cimport CRC_JOIN_BYTES, crc32c, crc_with_value, value_at
 from paxos.native.protocol._types cimport (
-    BLOCK, ChunkHead, FRAME_FORWARD, FRAME_LEARNED, Forward, Learned, RECORD_ACCEPT, RECORD_LEARN, Value, ValueHead,
+    BLOCK_BYTES, ChunkHead, FRAME_FORWARD, FRAME_LEARNED, Forward, Learned, RECORD_ACCEPT, RECORD_LEARN, Value, ValueHead,
     value_ref, value_unref, xalloc, xrealloc,
 )
 
@@ -45,10 +45,10 @@ cdef uint64_t _append(Host *h, HostedGroup *g, uint8_t type, uint32_t group, uin
                                           value.data if value != NULL else NULL,
                                           value.size if value != NULL else 0, &error)
     if position == 0:
-        if error != STORE_NO_ROOM:
+        if error != STORE_NO_ROOM_CODE:
             h.hooks.fatal(h, "writing the log failed", error)
         return 0
-    if value != NULL and value.size >= CRC_JOIN_SIZE:
+    if value != NULL and value.size >= CRC_JOIN_BYTES:
         log_body_crc(&h.store.writer, position, crc_with_value(crc32c(0, head, size), value))
     if g == NULL:
         h.formation_appended += 1
@@ -138,7 +138,7 @@ cdef void log_too_small(Host *h, uint32_t sender) noexcept nogil:
 
 
 cdef bint fits_log(const Host *h, const Frame *frame) noexcept nogil:
-    cdef size_t room = h.store.writer.segment_size - 4 * BLOCK
+    cdef size_t room = h.store.writer.segment_size - 4 * BLOCK_BYTES
     cdef const uint8_t *data = <const uint8_t *>frame
     cdef size_t at = sizeof(Frame)
     cdef ValueHead head

@@ -12,10 +12,10 @@ from paxos.native.protocol._membership cimport membership_alone, membership_has,
 from paxos.native.engine._state cimport group_of
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica
 from paxos.native.protocol._starts cimport starts_answered, starts_newest
-from paxos.native.protocol._types cimport Change, Member, Membership, NOWHERE, Start, bit
+from paxos.native.protocol._types cimport Change, Member, Membership, NO_ROW, Start, bit
 
 cdef enum:
-    ALONE = 10                      # minimum seconds without a leader before this node trusts an unknown node
+    LEADERLESS_SECONDS = 10         # minimum seconds without a leader before this node trusts an unknown node
 
 
 cdef void members_join(Host *h, const Frame *frame) noexcept nogil:
@@ -38,7 +38,7 @@ cdef bint _is_alone(const Host *h, const Replica *r) noexcept nogil:
     Always False for a sole voter: it chose its members itself, so it accepts no membership from another node.
     """
     cdef int64_t since = max(h.awake, max(h.met_at, r.heard_leader))
-    cdef int64_t max_wait = max(ALONE * <int64_t>1000000000, max(2 * h.options.election_max, 3 * r.leader_every))
+    cdef int64_t max_wait = max(LEADERLESS_SECONDS * <int64_t>1000000000, max(2 * h.options.election_max, 3 * r.leader_every))
     return r.role != ROLE_LEADER and not membership_alone(r) and h.now - since >= max_wait
 
 
@@ -47,7 +47,7 @@ cdef void members_met(Host *h) noexcept nogil:
 
     A reconnection after a short break is ignored, because a removed node accepts each connection and closes it at once.
     """
-    if h.now - h.contact_at >= ALONE * <int64_t>1000000000:
+    if h.now - h.contact_at >= LEADERLESS_SECONDS * <int64_t>1000000000:
         h.met_at = h.now
     h.contact_at = h.now
 
@@ -80,7 +80,7 @@ cdef void members_told(Host *h, const Frame *frame, bint answers) noexcept nogil
     """
     cdef Membership members
     cdef HostedGroup *g = h.groups[0]     # the sender's membership is that of the first group
-    cdef bint known = membership_index(&h.formation.members, frame.sender) != NOWHERE
+    cdef bint known = membership_index(&h.formation.members, frame.sender) != NO_ROW
     if g.replica == NULL or not (answers or (starts_newest(&h.formation.starts, frame) if known
                                              else _is_alone(h, g.replica))):
         if g.replica != NULL and not known:
@@ -99,7 +99,7 @@ cdef bint members_heard(const Host *h, const Frame *frame) noexcept nogil:
         return False
     member_index = membership_index(&r.members, frame.sender)
     m = &r.members.members[member_index]
-    return (member_index != NOWHERE and (m.inc_hi != frame.inc_hi or m.inc_lo != frame.inc_lo)
+    return (member_index != NO_ROW and (m.inc_hi != frame.inc_hi or m.inc_lo != frame.inc_lo)
             and r.heard[member_index] != 0 and h.now - r.heard[member_index] < h.options.election_max)
 
 

@@ -7,7 +7,7 @@ from paxos.native.engine._state cimport Timings
 from paxos.machine._command_timer cimport CommandTimer
 
 cdef enum:
-    SAMPLES = 2048
+    MOST_SAMPLES = 2048
 
 cdef struct Sample:
     int64_t at

@@ -2,25 +2,25 @@
 """Counts and times the work of the Python side of a node, for its metrics and its slow calls. The GIL protects all fields."""
 cimport cython
 from libc.stdint cimport int64_t
-from paxos.native.engine._histogram cimport BOUNDS, BUCKETS, Histogram, shared_get
+from paxos.native.engine._histogram cimport BOUNDS, BUCKET_COUNT, Histogram, shared_get
 from paxos.native.engine._queues cimport clock_now, clock_real
 from paxos.machine._command_timer cimport Cost, CommandTimer
 
-cdef object WRAP = 4294967296
+cdef object WRAP_TICKS = 4294967296
 
 
 cdef tuple histogram_read(const Histogram *h):
     cdef list buckets = []
     cdef int64_t count = 0
     cdef int i
-    for i in range(BUCKETS):
+    for i in range(BUCKET_COUNT):
         count += shared_get(&h.counts[i])
-        buckets.append((BOUNDS[i] / 1e9 if i < BUCKETS - 1 else float("inf"), count))
+        buckets.append((BOUNDS[i] / 1e9 if i < BUCKET_COUNT - 1 else float("inf"), count))
     return buckets, shared_get(&h.micros) / 1e6
 
 
 cdef inline void sample(Track *track, int64_t at, int64_t total, int64_t length, int64_t grain) noexcept:
-    track.samples[track.count & (SAMPLES - 1)] = Sample(at, total, length)
+    track.samples[track.count & (MOST_SAMPLES - 1)] = Sample(at, total, length)
     track.count += 1
     track.due = at + grain
 
@@ -64,8 +64,8 @@ cdef class Meter:
     def log_time_at(self, int64_t at):
         cdef const Sample *s
         cdef int64_t i
-        for i in range(self.writing.count - 1, max(self.writing.count - SAMPLES, 0) - 1, -1):
-            s = &self.writing.samples[i & (SAMPLES - 1)]
+        for i in range(self.writing.count - 1, max(self.writing.count - MOST_SAMPLES, 0) - 1, -1):
+            s = &self.writing.samples[i & (MOST_SAMPLES - 1)]
             if s.at <= at:
                 return s.total if (at - s.at) // 2 <= self.grain else None      # a burst delays a sample a little
         return None
@@ -73,19 +73,19 @@ cdef class Meter:
     def busy_at(self, int64_t at):
         cdef const Sample *s
         cdef int64_t i, total = self.busy
-        for i in range(self.applying.count - 1, max(self.applying.count - SAMPLES, 0) - 1, -1):
-            s = &self.applying.samples[i & (SAMPLES - 1)]
+        for i in range(self.applying.count - 1, max(self.applying.count - MOST_SAMPLES, 0) - 1, -1):
+            s = &self.applying.samples[i & (MOST_SAMPLES - 1)]
             if s.at < at:
                 return total
             total = s.total - min(s.length, s.at - at)
-        return total if self.applying.count <= SAMPLES else None
+        return total if self.applying.count <= MOST_SAMPLES else None
 
     def unpack(self, moment):
         # Both halves of `moment` are truncated: take the high bits from the current values. See `stamp_events` in _round.pyx.
         now = clock_now(&self.clock)
         ticks, written = <object>now >> 14, <object>self.log_time(now) // 1000 >> 4
-        ticks -= (ticks - (moment >> 32)) % WRAP
-        written += (moment - written + WRAP // 2) % WRAP - WRAP // 2
+        ticks -= (ticks - (moment >> 32)) % WRAP_TICKS
+        written += (moment - written + WRAP_TICKS // 2) % WRAP_TICKS - WRAP_TICKS // 2
         return ticks << 14, written * 16_000
 
     def commands(self):

@@ -20,7 +20,7 @@ from paxos.native.engine.engine_status import EngineLink, EngineStatus, Recovere
 from paxos.native.log._log_tail import LogTail
 from paxos.native.log._python_files import Files
 from paxos.native.log._scrub import SegmentScrub
-from paxos.native.log.quarantine_mark import NONE_WRONG as NONE_WRONG
+from paxos.native.log.quarantine_mark import NO_WRONG_INSTANCE as NO_WRONG_INSTANCE
 
 __test__: dict[str, str]
 

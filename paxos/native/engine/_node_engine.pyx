@@ -16,13 +16,13 @@ from paxos.native.engine._queues cimport (
     GroupQueue, GroupStatus, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_DAMAGED_SEGMENT,
     ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS, ORDER_PATIENT,
     ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS, ORDER_STOP_VOTING, ORDER_TRANSFER,
-    ORDER_TRIM_LOG, ORDER_ABSTAIN, ORDER_WALL, REASONS, Status, clock_now, queues_add, queues_alive, queues_disk_full,
+    ORDER_TRIM_LOG, ORDER_ABSTAIN, ORDER_WALL, REASON_COUNT, Status, clock_now, queues_add, queues_alive, queues_disk_full,
     queues_forget, queues_gather, queues_group, queues_leased, queues_members, queues_membership, queues_order,
     queues_poke, queues_remove, queues_share_lease, queues_status,
 )
 from paxos.native.protocol._formation cimport STATE_EMPTY, STATE_FORMED, formation_init
-from paxos.native.log._log_format cimport SEGMENT_FOR_ANY, SEGMENT_MAX, SEGMENT_MIN, RecordRef
-from paxos.native.protocol._membership cimport MEMBERSHIP_MAX, membership_index, membership_read, membership_rows
+from paxos.native.log._log_format cimport SEGMENT_FOR_ANY_BYTES, SEGMENT_MAX_BYTES, SEGMENT_MIN_BYTES, RecordRef
+from paxos.native.protocol._membership cimport MEMBERSHIP_MAX_BYTES, membership_index, membership_read, membership_rows
 from paxos.native.engine._round cimport host_free, host_restore, host_restore_first, host_restored
 from paxos.native.log._data_dir cimport DataDir
 from paxos.native.log._segments cimport LogStore
@@ -34,14 +34,14 @@ from paxos.native.engine._pending_proposals cimport (
     proposals_admit, proposals_drain, proposals_queue, proposals_submit, proposals_submit_one,
 )
 from paxos.native.protocol._types cimport (
-    ALPHA, CHUNK_WINDOW, ChunkHead, GROUP_MAX, MAX_MEMBERS, Membership, MembershipHead, NOWHERE, ROUND_MAX, Value,
+    ALPHA, WINDOW_CHUNKS, ChunkHead, GROUP_ID_MAX, MAX_MEMBERS, Membership, MembershipHead, NO_ROW, ROUND_MAX, Value,
     popcount, value_new, xalloc,
 )
 
 from paxos.native.engine.engine_status import EngineLink, EngineStatus, Recovered
 from paxos.native.engine._replay import voters_in
 from paxos.native.engine.known_members import Others, decide, newest, others_of, save
-from paxos.native.log.quarantine_mark import NONE_WRONG, distrusted, mark, set_aside
+from paxos.native.log.quarantine_mark import NO_WRONG_INSTANCE, distrusted, mark, set_aside
 from paxos.native.log._log_tail import LogTail
 from paxos.native.log._scrub import SegmentScrub
 from paxos.errors import ConfigError, DamagedLog, DiskFull, NodeClosed, NotAvailable, StorageError
@@ -54,14 +54,14 @@ cdef tuple REASON_NAMES = (
     "other_incarnation", "other_config", "no_common_version", "old_copy", "no_hello", "sender", "not_admitted",
     "direction", "group", "too_many", "piece", "tls",
 )
-if len(REASON_NAMES) != REASONS:
+if len(REASON_NAMES) != REASON_COUNT:
     raise ImportError("paxos: the number of refusal reasons differs from the number of their names")
 
 cdef enum:
-    VALUE_MAX = 67108864            # maximum bytes of a value. The option max_value of a node may be lower
-    FRAME_ROOM = 1114112            # a frame may exceed the largest value by this much: 1 MiB of values, and headers
-    PEER_MESSAGE_MAX = 1110016      # maximum bytes in one call of send(). Every node accepts a frame of this size
-    RECORD_ROOM = 65536             # a segment is larger than the largest record by at least this many bytes
+    VALUE_MAX_BYTES = 67108864      # maximum bytes of a value. The option max_value of a node may be lower
+    FRAME_ROOM_BYTES = 1114112      # a frame may exceed the largest value by this much: 1 MiB of values, and headers
+    PEER_MESSAGE_MAX_BYTES = 1110016  # maximum bytes in one call of send(). Every node accepts a frame of this size
+    RECORD_ROOM_BYTES = 65536       # a segment is larger than the largest record by at least this many bytes
 
 
 cdef int in_bounds(str name, object value, object low, object high) except -1:
@@ -107,8 +107,8 @@ cdef class NodeEngine:
         in_bounds("election_min_ns", election_min_ns, 2 * heartbeat_ns, 600_000_000_000)
         in_bounds("election_max_ns", election_max_ns, election_min_ns + 1, 1_200_000_000_000)
         in_bounds("stuck_limit_ns", stuck_limit_ns, 100_000_000, 1 << 62)
-        in_bounds("max_value", max_value, 1, VALUE_MAX)
-        in_bounds("max_pending", max_pending, 1, CHUNK_WINDOW - 2)
+        in_bounds("max_value", max_value, 1, VALUE_MAX_BYTES)
+        in_bounds("max_pending", max_pending, 1, WINDOW_CHUNKS - 2)
         in_bounds("max_pending_bytes", max_pending_bytes, 1, 1 << 40)
         in_bounds("log_budget", log_budget, 1, 1 << 62)
         in_bounds("log_hold", log_hold, 0, 1 << 62)
@@ -119,9 +119,9 @@ cdef class NodeEngine:
         if node_id not in nodes:
             raise ConfigError(f"cluster= does not name node {node_id} itself, only {sorted(nodes)}")
         largest = max(batch_bytes, max_value + 4) + sizeof(ChunkHead)
-        in_bounds("segment_size", segment_size, SEGMENT_MIN, SEGMENT_MAX)
+        in_bounds("segment_size", segment_size, SEGMENT_MIN_BYTES, SEGMENT_MAX_BYTES)
         in_bounds("least_segment", least_segment, 0, 1 << 40)
-        self.least_segment = max(min(least_segment, segment_size), largest + RECORD_ROOM)
+        self.least_segment = max(min(least_segment, segment_size), largest + RECORD_ROOM_BYTES)
         memset(&self.host.configured, 0, sizeof(Membership))
         for node in sorted(nodes):
             in_bounds("a node id", node, 1, 0xFFFFFFFE)
@@ -142,7 +142,7 @@ cdef class NodeEngine:
         h.options.queue_bytes = max_pending_bytes
         # max_value and batch_bytes limit only what is proposed at this node. The other nodes may have higher limits, and
         # this node must learn their values, too.
-        h.options.max_frame = <uint32_t>(VALUE_MAX + 4 + sizeof(ChunkHead) + FRAME_ROOM)
+        h.options.max_frame = <uint32_t>(VALUE_MAX_BYTES + 4 + sizeof(ChunkHead) + FRAME_ROOM_BYTES)
         h.queues.node = node_id
         h.queues.max_pending = max_pending
         h.queues.max_pending_bytes = max_pending_bytes
@@ -197,7 +197,7 @@ cdef class NodeEngine:
         """Marks the log as an old copy and closes it (rule 31). The next call of recover() sets the log aside."""
         cdef Host *h = self.host
         # An old copy is stale, not wrong: all values in its log were chosen, so its checkpoints stay valid.
-        mark(self.log.files(), NONE_WRONG, h.old_copy_reason.decode())
+        mark(self.log.files(), NO_WRONG_INSTANCE, h.old_copy_reason.decode())
         self.release()
         h.old_copy_reason[0] = 0
         h.greeted_by = 0
@@ -234,17 +234,17 @@ cdef class NodeEngine:
         return 0
 
     cdef int open_log(self, object directory, object segment_size, bint direct) except -1:
-        cdef uint64_t largest = self.host.queues.max_chunk + sizeof(ChunkHead) + RECORD_ROOM
+        cdef uint64_t largest = self.host.queues.max_chunk + sizeof(ChunkHead) + RECORD_ROOM_BYTES
         # The option segment_size limits only how far segments grow. Other nodes may have higher limits, and this log must hold
         # their values, too.
-        self.log = LogStore(directory, self.host.options.node, segment_size=max(segment_size, SEGMENT_FOR_ANY),
+        self.log = LogStore(directory, self.host.options.node, segment_size=max(segment_size, SEGMENT_FOR_ANY_BYTES),
                             longest=max(segment_size, largest), least=self.least_segment, direct=direct)
         present_size = self.log.store.writer.segment_size
         if present_size < largest:
             # Only a tool can create segments this small. Refuse them: a record too large for a segment would terminate this
             # process, and every other node that receives the record and has segments of this size.
             raise ConfigError(f"the log in {directory} has segments of {present_size} bytes, and this size cannot change. Such "
-                              f"segments hold values of {present_size - RECORD_ROOM - sizeof(ChunkHead) - 4} bytes at most: "
+                              f"segments hold values of {present_size - RECORD_ROOM_BYTES - sizeof(ChunkHead) - 4} bytes at most: "
                               "lower max_value and tuning.batch_bytes to this number")
         self.log_mode = self.log.mode
         self.directory = self.log.directory
@@ -314,7 +314,7 @@ cdef class NodeEngine:
                                f"The node forms no new cluster: {others.value}")
         memset(&m, 0, sizeof(Membership))
         membership_read(&m, <const uint8_t *><const char *>table, len(table))
-        if membership_index(&m, self.host.options.node) == NOWHERE:
+        if membership_index(&m, self.host.options.node) == NO_ROW:
             return 0                    # this node was removed, and only cluster= can say where it belongs now
         memset(&self.host.configured, 0, sizeof(Membership))
         for i in range(m.count):
@@ -387,7 +387,7 @@ cdef class NodeEngine:
         cdef uint32_t i
         cdef uint8_t *table
         self.ensure_open()
-        in_bounds("the id of a group", id, 1, GROUP_MAX)
+        in_bounds("the id of a group", id, 1, GROUP_ID_MAX)
         queues_status(&self.host.queues, 0, &s)
         if not s.formed:
             raise NotAvailable(f"group {id} cannot be made here before the cluster is formed")
@@ -406,7 +406,7 @@ cdef class NodeEngine:
 
     def drop_group(self, uint32_t id):
         self.ensure_open()
-        in_bounds("the id of a group", id, 1, GROUP_MAX)
+        in_bounds("the id of a group", id, 1, GROUP_ID_MAX)
         queues_remove(&self.host.queues, id)
         queues_order(&self.host.queues, id, ORDER_GROUP_DROP, 0, 0, 0, NULL)
 
@@ -704,20 +704,20 @@ cdef class GroupEngine:
     def distrust(self, uint64_t first, str why not None):
         mark(self.files(), first, why)
         if self.id != 0:                # the groups share a log, so the next start must set all of it aside
-            mark(self.node.log.files(), NONE_WRONG, why)
+            mark(self.node.log.files(), NO_WRONG_INSTANCE, why)
 
     # -- members
 
     cdef void members(self, Membership *m) noexcept:
         """Reads the present membership. All fields are 0 if it is not known yet."""
-        cdef uint8_t table[MEMBERSHIP_MAX]
+        cdef uint8_t table[MEMBERSHIP_MAX_BYTES]
         cdef size_t size = queues_membership(&self.host.queues, self.id, table)
         memset(m, 0, sizeof(Membership))
         if size:
             membership_read(m, table, size)
 
     def membership(self):
-        cdef uint8_t table[MEMBERSHIP_MAX]
+        cdef uint8_t table[MEMBERSHIP_MAX_BYTES]
         cdef size_t size = queues_membership(&self.host.queues, self.id, table)
         if size == 0:                   # not known yet
             size = sizeof(MembershipHead)
@@ -730,7 +730,7 @@ cdef class GroupEngine:
         if self.id == 0:                # the members of this group are known even before the cluster is formed
             return popcount(self.host.formation.members.present) == 1
         self.members(&m)
-        return popcount(m.present) == 1 and membership_index(&m, self.host.options.node) != NOWHERE
+        return popcount(m.present) == 1 and membership_index(&m, self.host.options.node) != NO_ROW
 
     def change_members(self, bytes table not None):
         cdef Membership m
@@ -756,8 +756,8 @@ cdef class GroupEngine:
         cdef Value *value
         cdef size_t size = data.shape[0]
         self.ensure_open()
-        if size > PEER_MESSAGE_MAX:
-            raise ValueError(f"{size} bytes are too many for one call: at most {PEER_MESSAGE_MAX} can be sent at once")
+        if size > PEER_MESSAGE_MAX_BYTES:
+            raise ValueError(f"{size} bytes are too many for one call: at most {PEER_MESSAGE_MAX_BYTES} can be sent at once")
         value = value_new(0, 0, <uint32_t>size)
         if size:
             memcpy(value.data, &data[0], size)
@@ -828,7 +828,7 @@ cdef class GroupEngine:
             signature=hex_id(s.sig_hi, s.sig_lo), formed=bool(s.formed), peers=peers_in(&s, h.options.node),
             frames_sent=s.frames_sent, frames_received=s.frames_received, bytes_sent=s.bytes_sent,
             bytes_received=s.bytes_received, frames_dropped=s.frames_dropped,
-            frames_refused={REASON_NAMES[i]: s.refused[i] for i in range(REASONS)},
+            frames_refused={REASON_NAMES[i]: s.refused[i] for i in range(REASON_COUNT)},
             log_segments=s.segments, log_size=s.log_size, disk_full=bool(s.disk_full), log_mode=node.log_mode,
             log_writes=s.writes, log_bytes=s.log_bytes, log_records=s.log_records, log_ns=s.log_time,
             quarantined=node.quarantined, damage=node.damage,

@@ -22,13 +22,13 @@ from paxos.native.protocol._formation cimport REFUSE_NONE, REFUSE_OLD_COPY, STAT
 from paxos.native.protocol._membership cimport membership_index
 from paxos.native.protocol._replica cimport Replica
 from paxos.native.protocol._starts cimport (
-    STARTS_FRAME, STARTS_MAX, Starts, start_follows, starts_copied, starts_find, starts_greeted, starts_learn,
+    STARTS_FRAME_BYTES, MAX_RUNS, Starts, start_follows, starts_copied, starts_find, starts_greeted, starts_learn,
     starts_met, starts_own, starts_proved, starts_write,
 )
-from paxos.native.protocol._types cimport FRAME_STARTS, Frame, Hello, NOWHERE, RECORD_STARTS, Start, bit
+from paxos.native.protocol._types cimport FRAME_STARTS, Frame, Hello, NO_ROW, RECORD_STARTS, Start, bit
 
 cdef enum:
-    EVERY = 100000000               # minimum ns between two STARTS frames, and between two RECORD_STARTS
+    STARTS_EVERY_NS = 100000000     # minimum ns between two STARTS frames, and between two RECORD_STARTS
 
 
 cdef void _claimed(Host *h, uint32_t node, const Start *claim) noexcept nogil:
@@ -63,7 +63,7 @@ cdef bint _lives(Host *h, const Start *next) noexcept nogil:
     cdef uint32_t member_index = membership_index(&h.formation.members, next.node), at = 0
     while at < s.count and s.entries[at].node != next.node:
         at += 1
-    if (r == NULL or member_index == NOWHERE or at == s.count or s.entries[at].number == next.number
+    if (r == NULL or member_index == NO_ROW or at == s.count or s.entries[at].number == next.number
             or s.greeted[at] == 0 or s.greeted[at] != s.entries[at].number or r.down & bit(member_index)):
         return False
     if s.entries[at].inc_hi == next.inc_hi and s.entries[at].inc_lo == next.inc_lo:
@@ -91,7 +91,7 @@ cdef int copies_hello(Host *h, const Frame *frame) noexcept nogil:
 cdef void copies_answer(Host *h, const Frame *frame) noexcept nogil:
     cdef Hello hello
     memcpy(&hello, frame + 1, sizeof(Hello))
-    if membership_index(&h.formation.members, frame.sender) == NOWHERE:
+    if membership_index(&h.formation.members, frame.sender) == NO_ROW:
         # Only cluster= names the sender. The sender may run on a copy itself, so the rest of its HELLO has no effect.
         if hello.state == STATE_FORMED and hello.config > h.formation.members.version:
             h.outgrown = frame.sender
@@ -117,13 +117,13 @@ cdef void copies_told(Host *h, const Frame *frame) noexcept nogil:
 
 
 cdef void copies_tell(Host *h) noexcept nogil:
-    cdef uint8_t out[STARTS_FRAME]
+    cdef uint8_t out[STARTS_FRAME_BYTES]
     cdef Frame f
     cdef size_t size
     if not h.formation.starts.untold or h.now < h.tell_due or h.stopped_voting or h.formation.durable < h.formation.record:
         return                      # the frame names the cluster, so the formation record must be durable (rule 9)
     h.formation.starts.untold = False
-    h.tell_due = h.now + EVERY
+    h.tell_due = h.now + STARTS_EVERY_NS
     size = sizeof(Frame) + starts_write(&h.formation.starts, <Start *>(out + sizeof(Frame)))
     frame_head(h, &f, FRAME_STARTS, size)
     memcpy(out, &f, sizeof(Frame))
@@ -133,7 +133,7 @@ cdef void copies_tell(Host *h) noexcept nogil:
 
 
 cdef void copies_log(Host *h) noexcept nogil:
-    cdef Start entries[STARTS_MAX]
+    cdef Start entries[MAX_RUNS]
     cdef uint64_t segment = h.store.writer.segment
     cdef int error = 0
     if not h.formation.starts.unlogged or h.now < h.starts_due or h.backlog.count:
@@ -141,14 +141,14 @@ cdef void copies_log(Host *h) noexcept nogil:
     # If the log has no room now, `unlogged` stays set and a later call retries.
     if store_append(h.store, RECORD_STARTS, 0, 0, entries, starts_write(&h.formation.starts, entries), NULL, 0, &error) != 0:
         h.formation.starts.unlogged = False
-        h.starts_due = h.now + EVERY
+        h.starts_due = h.now + STARTS_EVERY_NS
         h.starts_segment = segment
 
 
 cdef int copies_restore(Host *h, const uint8_t *body, uint32_t size, uint64_t segment) noexcept nogil:
     cdef Start entry
     cdef uint32_t i
-    if size == 0 or size > sizeof(Start) * STARTS_MAX or size % sizeof(Start) != 0:
+    if size == 0 or size > sizeof(Start) * MAX_RUNS or size % sizeof(Start) != 0:
         return -1
     for i in range(size // <uint32_t>sizeof(Start)):
         memcpy(&entry, body + i * sizeof(Start), sizeof(Start))

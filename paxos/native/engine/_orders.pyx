@@ -16,7 +16,7 @@ from paxos.native.engine._queues cimport (
     ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS, ORDER_STEP_LOG, ORDER_STOP_VOTING,
     ORDER_TRANSFER, ORDER_ABSTAIN, ORDER_WALL, ORDER_TRIM_LOG, Order, queues_event, queues_orders,
 )
-from paxos.native.engine._state cimport PEER_BACKLOG, HostedGroup, group_of
+from paxos.native.engine._state cimport PEER_BACKLOG_BYTES, HostedGroup, group_of
 from paxos.native.engine._step_log cimport step_log_switch
 from paxos.native.log._log_writer cimport index_chain
 from paxos.native.protocol._codec cimport chain_next, crc32c
@@ -24,7 +24,7 @@ from paxos.native.protocol._formation cimport STATE_FORMED
 from paxos.native.protocol._links cimport LANE_BULK
 from paxos.native.protocol._membership cimport membership_index, membership_read
 from paxos.native.protocol._replica cimport Replica, Slot, slot_of
-from paxos.native.protocol._types cimport FRAME_PEER_MESSAGE, NOWHERE, PIECE_MIN, Frame, Membership, Value, bit, value_unref
+from paxos.native.protocol._types cimport FRAME_PEER_MESSAGE, NO_ROW, PIECE_MIN_BYTES, Frame, Membership, Value, bit, value_unref
 
 
 cdef void send_peer_message(Host *h, uint32_t group, uint32_t node, Value *bytes) noexcept nogil:
@@ -42,7 +42,7 @@ cdef void send_peer_message(Host *h, uint32_t group, uint32_t node, Value *bytes
         return
     for i in range(h.formation.members.count):
         if h.formation.members.members[i].node == node and (
-                f.length <= PIECE_MIN or h.links[i].waiting[<int>LANE_BULK] <= PEER_BACKLOG):
+                f.length <= PIECE_MIN_BYTES or h.links[i].waiting[<int>LANE_BULK] <= PEER_BACKLOG_BYTES):
             h.link.send(h.link.context, bit(i), out, sizeof(out), bytes)
 
 
@@ -138,7 +138,7 @@ cdef void _for_group(Host *h, HostedGroup *g, const Order *o) noexcept nogil:
         # If the handover cannot begin, nothing changes, and the call in Python ends with a timeout.
         # Unless o.chain (any_priority) is set, skip a target with a lower priority: it would hand the leadership back.
         member_index = membership_index(&g.replica.members, o.node)
-        if o.chain or (member_index != NOWHERE and g.replica.priority[member_index] >= g.replica.options.priority):
+        if o.chain or (member_index != NO_ROW and g.replica.priority[member_index] >= g.replica.options.priority):
             replica_transfer(g.replica, h.now, o.node)
     elif o.type == ORDER_PROMOTE_ONLY:
         g.replica.admitted = o.node

@@ -12,19 +12,19 @@ from paxos.native.engine._queues cimport ALARM_CLOCK_WRONG, clock_now, queues_al
 from paxos.native.engine._state cimport Host, HostedGroup, PeerClock
 from paxos.native.protocol._membership cimport membership_index
 from paxos.native.protocol._replica cimport Replica
-from paxos.native.protocol._types cimport NOWHERE, bit, popcount
+from paxos.native.protocol._types cimport NO_ROW, bit, popcount
 
 cdef int64_t SECOND = 1000000000
-cdef int64_t FRESH = 60 * SECOND        # the wall clock of another node stays valid for this long after its last frame
-cdef int64_t FAR = 5 * SECOND           # a larger difference to the majority raises the alarm
-cdef int64_t LATEST = <int64_t>1 << 62  # later times could overflow
+cdef int64_t FRESH_NS = 60 * SECOND     # the wall clock of another node stays valid for this long after its last frame
+cdef int64_t FAR_NS = 5 * SECOND        # a larger difference to the majority raises the alarm
+cdef int64_t LATEST_NS = <int64_t>1 << 62  # later times could overflow
 
 
 cdef bint peer_clocks_note(Host *h, uint32_t node, int64_t wall) noexcept nogil:
     cdef PeerClock *known = &h.peer_clocks[membership_index(&h.formation.members, node)]
     cdef int64_t now = clock_now(&h.queues.clock)      # h.now may be older than the frame
-    cdef bint new = known.node != node or now - known.heard >= FRESH
-    if not 0 < wall < LATEST:
+    cdef bint new = known.node != node or now - known.heard >= FRESH_NS
+    if not 0 < wall < LATEST_NS:
         return False
     known.node = node
     known.offset = wall - now
@@ -43,7 +43,7 @@ cdef uint32_t _offsets(const Host *h, const HostedGroup *g, uint32_t voters, int
         member_index = i if g.id == 0 else g.member_indexes[i]
         if node == h.options.node:
             offset = h.wall_offset
-        elif member_index != NOWHERE and h.peer_clocks[member_index].node == node and h.now - h.peer_clocks[member_index].heard < FRESH:
+        elif member_index != NO_ROW and h.peer_clocks[member_index].node == node and h.now - h.peer_clocks[member_index].heard < FRESH_NS:
             offset = h.peer_clocks[member_index].offset
         else:
             continue
@@ -74,7 +74,7 @@ cdef void peer_clocks_check_own(Host *h) noexcept nogil:
     if count < majority:
         return
     for i in range(count):
-        if not -FAR <= h.wall_offset - offsets[i] <= FAR:
+        if not -FAR_NS <= h.wall_offset - offsets[i] <= FAR_NS:
             difference = h.wall_offset - offsets[i]
             far += 1
     if far >= majority and not h.wall_wrong:

@@ -22,7 +22,7 @@ from paxos.native.engine._queues cimport (
 )
 from paxos.native.engine._step_log cimport step_text
 from paxos.native.protocol._types cimport (
-    CHUNK_WINDOW, ChunkHead, VALUE_BATCH, Value, incarnation_tag_of, value_new, value_unref, xzalloc,
+    WINDOW_CHUNKS, ChunkHead, VALUE_BATCH, Value, incarnation_tag_of, value_new, value_unref, xzalloc,
 )
 from paxos.native.log._values cimport chunk_head, chunk_values
 
@@ -34,7 +34,8 @@ from paxos.native.engine.engine_events import (
 from paxos.errors import NodeClosed, Overloaded, ValueTooLarge
 
 cdef enum:
-    RESERVE = 64                    # a group may use the reserve only while it holds at most `max_pending_bytes` / RESERVE
+    # A group may use the reserve only while it holds at most `max_pending_bytes` / RESERVE_DIVISOR.
+    RESERVE_DIVISOR = 64
 
 cdef int DEBUG = logging.DEBUG
 # Names of the alarms in paxos.alarm, by AlarmKind.
@@ -45,7 +46,7 @@ cdef uint64_t pend(Queues *d, GroupQueue *q, int64_t now, uint64_t values, uint6
     cdef PendingProposal *old = q.proposals
     cdef PendingProposal *p
     cdef uint64_t seq = q.next_seq, room = q.room, i
-    if seq - q.oldest == room:      # the ring is full. Its capacity is a power of two, up to CHUNK_WINDOW
+    if seq - q.oldest == room:      # the ring is full. Its capacity is a power of two, up to WINDOW_CHUNKS
         q.room = max(<uint64_t>4, 2 * room)
         q.proposals = <PendingProposal *>xzalloc(q.room * sizeof(PendingProposal))
         for i in range(q.oldest, seq):
@@ -96,19 +97,19 @@ cdef bint _room(const Queues *d, const GroupQueue *q, uint64_t size) noexcept no
     """
     if d.pending_bytes + size <= d.max_pending_bytes:
         return True
-    return (q.pending_bytes + size <= d.max_pending_bytes // RESERVE
+    return (q.pending_bytes + size <= d.max_pending_bytes // RESERVE_DIVISOR
             and d.pending_bytes + size <= d.max_pending_bytes + d.max_pending_bytes // 8)
 
 
 cdef int proposals_admit(Queues *d, uint32_t group, int64_t now) except -1:
     cdef const GroupQueue *q = proposals_queue(d, group)
     cdef int64_t wait
-    if q.pending_chunks >= d.max_pending or q.next_seq - q.oldest >= CHUNK_WINDOW - 1:
+    if q.pending_chunks >= d.max_pending or q.next_seq - q.oldest >= WINDOW_CHUNKS - 1:
         raise Overloaded(f"{q.pending_chunks} writes are waiting already: try again later, or write less at once")
     # After the pending bytes reached their limit, later proposals are refused here, before their values are copied.
     if d.crowded:
         d.crowded = d.pending_bytes + d.max_pending_bytes // 8 > d.max_pending_bytes
-        if d.crowded and q.pending_bytes > d.max_pending_bytes // RESERVE:
+        if d.crowded and q.pending_bytes > d.max_pending_bytes // RESERVE_DIVISOR:
             raise Overloaded(f"writes of {d.pending_bytes} bytes are waiting already: try again later")
     if q.pending_chunks:
         wait = admission_refuses(&q.admission, now, now - proposal(q, q.oldest).at)

@@ -35,10 +35,10 @@ from paxos.native.protocol._acceptor cimport acceptor_log_again
 from paxos.native.protocol._replica cimport Pending, Replica
 from paxos.native.engine._state cimport Host, HostedGroup
 from paxos.native.log._log_writer cimport highs_at, highs_below, index_chain, index_get, index_trim, store_newest
-from paxos.native.protocol._types cimport CHUNK_WINDOW, Membership, SETTLE_UNKNOWN, bit, is_majority
+from paxos.native.protocol._types cimport WINDOW_CHUNKS, Membership, SETTLE_UNKNOWN, bit, is_majority
 
 cdef enum:
-    MOVES = 64                      # maximum number of groups whose records one round rewrites
+    GROUPS_PER_ROUND = 64           # maximum number of groups whose records one round rewrites
 
 
 cdef bint prune_full(const Host *h) noexcept nogil:
@@ -114,7 +114,7 @@ cdef void _passed_over(Host *h, HostedGroup *g, uint64_t first, uint64_t end) no
     cdef uint64_t seq
     cdef const Pending *p
     cdef Event *event
-    for seq in range(g.seq + 1 - min(g.seq, <uint64_t>CHUNK_WINDOW), g.seq + 1):
+    for seq in range(g.seq + 1 - min(g.seq, <uint64_t>WINDOW_CHUNKS), g.seq + 1):
         p = &g.replica.pending[seq & (g.replica.pending_room - 1)]
         if p.seq == seq and first < p.chosen <= end:
             event = queues_event(&h.queues, EVENT_SETTLED, g.id)
@@ -187,7 +187,7 @@ cdef void prune_idle_groups(Host *h) noexcept nogil:
     for i in range(h.group_count):
         if not _pins(h.groups[i], oldest):
             continue
-        if moved == MOVES:
+        if moved == GROUPS_PER_ROUND:
             h.moving = True         # the next round moves more groups
             return
         moved += 1

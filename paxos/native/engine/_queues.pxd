@@ -44,7 +44,7 @@ cdef enum AlarmKind:                # the alarm that an EVENT_LOG raises; 0: non
     ALARM_CLOCK_WRONG = 6
 
 cdef enum:
-    REASONS = 21                    # how many reasons there are for refusing a frame or a connection, see _net
+    REASON_COUNT = 21               # how many reasons there are for refusing a frame or a connection, see _net
 
 cdef struct Event:
     int type
@@ -195,7 +195,7 @@ cdef struct Queues:
     uint64_t ring_size
     uint64_t head
     uint64_t tail
-    uint64_t bytes                  # size of the queued values, plus EVENT_WEIGHT for each value
+    uint64_t bytes                  # size of the queued values, plus EVENT_OVERHEAD_BYTES for each value
     uint64_t leader_event           # 1 + position of the newest EVENT_LEADER in the ring; 0: there is none
     uint64_t oldest_segment         # see Status.oldest
     bint signalled                  # true while wake_python is readable
@@ -326,6 +326,6 @@ cdef void queues_poke(Queues *d) noexcept nogil             # makes Python call 
 cdef void queues_stop(Queues *d) noexcept nogil             # tells the engine to stop
 # Returns the state of the node and of one of its groups.
 cdef void queues_status(Queues *d, uint32_t group, Status *status) noexcept nogil
-# Copies the encoded membership of a group to `out`, which has room for MEMBERSHIP_MAX bytes. Returns its size, or 0 if
+# Copies the encoded membership of a group to `out`, which has room for MEMBERSHIP_MAX_BYTES. Returns its size, or 0 if
 # it is not known yet.
 cdef size_t queues_membership(Queues *d, uint32_t group, uint8_t *out) noexcept nogil

@@ -38,15 +38,15 @@ cdef extern from "<pthread.h>" nogil:
 
 cdef enum:
     QUEUE_BYTES = 67108864          # maximum bytes of values in the queue to Python; later values stay in the log
-    EVENT_WEIGHT = 64               # the event of a queued value counts as this many bytes, in addition to the value
-    MAX_CONTROL = 65536             # if more events than this are queued, new log messages are dropped and counted
+    EVENT_OVERHEAD_BYTES = 64       # the event of a queued value counts as this many bytes, in addition to the value
+    MAX_CONTROL_EVENTS = 65536      # if more events than this are queued, new log messages are dropped and counted
     ORDER_BYTES = 16777216          # maximum bytes of queued orders. A full queue drops messages to other nodes
     GATHER_BYTES = 131072           # a burst ends early at this many bytes, which justify a log write of their own
     DELAY_FACTOR = 10
     LEASE_BYTES = 24                # size of the file that publishes a lease to other processes
-    COALESCE = 4096                 # if more events than this are queued, a new EVENT_LEADER replaces the previous one
-    PASS_EVERY = 50000000           # ns between two calls of _pass_backlogs, which reads the whole queue
-    BUCKETS = 1024                  # _pass_backlogs treats groups as one if their ids are equal modulo this number
+    COALESCE_EVENTS = 4096          # if more events than this are queued, a new EVENT_LEADER replaces the previous one
+    PASS_EVERY_NS = 50000000        # ns between two calls of _pass_backlogs, which reads the whole queue
+    GROUP_BUCKETS = 1024            # _pass_backlogs treats groups as one if their ids are equal modulo this number
 
 
 cdef int64_t _boottime(void *context) noexcept nogil:
@@ -205,14 +205,14 @@ cdef void queues_chosen(Queues *d, uint32_t group, uint64_t instance, uint32_t c
     e.instance = instance
     e.a = chain
     e.value = value_ref(value)
-    d.fresh_bytes += EVENT_WEIGHT + (value.size if value != NULL else 0)
+    d.fresh_bytes += EVENT_OVERHEAD_BYTES + (value.size if value != NULL else 0)
 
 
 cdef void queues_peer_message(Queues *d, uint32_t group, uint32_t node, Value *bytes) noexcept nogil:
     cdef Event *e = queues_event(d, EVENT_PEER_MESSAGE, group)
     e.a = node
     e.value = value_ref(bytes)
-    d.fresh_bytes += EVENT_WEIGHT + bytes.size
+    d.fresh_bytes += EVENT_OVERHEAD_BYTES + bytes.size
 
 
 cdef bint queues_room(const Queues *d) noexcept nogil:
@@ -226,7 +226,7 @@ cdef void queues_log(Queues *d, int level, const char *text) noexcept nogil:
 cdef void queues_alarm(Queues *d, int kind, int level, const char *text) noexcept nogil:
     cdef Event *e
     cdef size_t size = strlen(text) + 1
-    if d.fresh_count >= MAX_CONTROL:
+    if d.fresh_count >= MAX_CONTROL_EVENTS:
         d.logs_dropped += 1
         return
     e = queues_event(d, EVENT_LOG, 0)
@@ -238,7 +238,7 @@ cdef void queues_alarm(Queues *d, int kind, int level, const char *text) noexcep
 
 cdef void queues_step(Queues *d, uint32_t group, const Step *s) noexcept nogil:
     cdef Event *e
-    if d.fresh_count >= MAX_CONTROL:
+    if d.fresh_count >= MAX_CONTROL_EVENTS:
         d.steps_lost += 1
         return
     e = queues_event(d, EVENT_STEP, group)
@@ -249,17 +249,17 @@ cdef void queues_step(Queues *d, uint32_t group, const Step *s) noexcept nogil:
 cdef void push(Queues *d, const Event *e) noexcept nogil:
     cdef Event *ring
     cdef uint64_t n
-    if e.type == EVENT_LOG and d.tail - d.head >= MAX_CONTROL:
+    if e.type == EVENT_LOG and d.tail - d.head >= MAX_CONTROL_EVENTS:
         free(e.text)
         d.logs_dropped += 1
         return
-    if e.type == EVENT_STEP and d.tail - d.head >= MAX_CONTROL // 2:     # the rest of the queue is reserved for alarms
+    if e.type == EVENT_STEP and d.tail - d.head >= MAX_CONTROL_EVENTS // 2:  # the rest of the queue is reserved for alarms
         value_unref(e.value)
         d.steps_lost += 1
         return
     if e.type == EVENT_LEADER:
         # While Python is stuck, many elections may happen. Python needs only the newest leader.
-        if d.tail - d.head >= COALESCE and d.leader_event > d.head:
+        if d.tail - d.head >= COALESCE_EVENTS and d.leader_event > d.head:
             if d.ring[(d.leader_event - 1) & (d.ring_size - 1)].group == e.group:
                 d.ring[(d.leader_event - 1) & (d.ring_size - 1)] = e[0]
                 return
@@ -608,7 +608,7 @@ cdef inline size_t _take_event(Queues *d, const Event *e, Event *taken) noexcept
     """Copies an event that leaves the queue. Returns the number of its values."""
     taken[0] = e[0]
     if e.type == EVENT_CHOSEN or e.type == EVENT_PEER_MESSAGE:
-        d.bytes -= EVENT_WEIGHT + (e.value.size if e.value != NULL else 0)
+        d.bytes -= EVENT_OVERHEAD_BYTES + (e.value.size if e.value != NULL else 0)
     return _values_in(e)
 
 
@@ -617,21 +617,21 @@ cdef size_t _pass_backlogs(Queues *d, size_t most, Event **events, size_t count)
 
     Otherwise all groups would wait for one that catches up. Appends to the `count` events, and returns their new number.
     """
-    cdef size_t queued[BUCKETS]
+    cdef size_t queued[GROUP_BUCKETS]
     cdef size_t values = 0, longest = 0
     cdef uint64_t n, kept = d.head
     cdef Event *e
     memset(queued, 0, sizeof(queued))
     for n in range(d.head, d.tail):
         e = &d.ring[n & (d.ring_size - 1)]
-        queued[e.group % BUCKETS] += _values_in(e)
-        longest = max(longest, queued[e.group % BUCKETS])
+        queued[e.group % GROUP_BUCKETS] += _values_in(e)
+        longest = max(longest, queued[e.group % GROUP_BUCKETS])
     if longest <= most:
         return count
     events[0] = <Event *>xrealloc(events[0], (count + most) * sizeof(Event))
     for n in range(d.head, d.tail):
         e = &d.ring[n & (d.ring_size - 1)]
-        if values < most and queued[e.group % BUCKETS] <= most:
+        if values < most and queued[e.group % GROUP_BUCKETS] <= most:
             values += _take_event(d, e, &events[0][count])
             count += 1
         else:
@@ -653,7 +653,7 @@ cdef size_t queues_pop(Queues *d, int64_t now, size_t most, Event **events) noex
         values += _take_event(d, &d.ring[d.head & (d.ring_size - 1)], &events[0][count])
         d.head += 1
         count += 1
-    if d.head != d.tail and d.others.count and now - d.signalled_at >= PASS_EVERY:
+    if d.head != d.tail and d.others.count and now - d.signalled_at >= PASS_EVERY_NS:
         d.signalled_at = now        # the signal stays set, so it counts as a new one
         count = _pass_backlogs(d, most, events, count)
     # Also clear the signal if there were no events: it is sent outside the mutex, so it may arrive after they were drained.

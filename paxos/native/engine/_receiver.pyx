@@ -36,7 +36,7 @@ from paxos.errors import PaxosError
 from paxos.machine import statemachine
 from paxos.machine.failed_calls import CallUndone
 
-cdef uint32_t RESERVED = statemachine.RESERVED
+cdef uint32_t FIRST_RESERVED_ID = statemachine.FIRST_RESERVED_ID
 cdef uint32_t JSON_KIND = 0x1101    # the first bytes of a JSON-encoded record; see group/system/records.py
 cdef Meter UNUSED = Meter()         # a placeholder, so that compiled code need not check for None
 cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
@@ -55,7 +55,7 @@ def json_records(runs):
     cdef uint32_t machine
     cdef list found = []
     for machine, values in runs:
-        for data in values if machine >= RESERVED and machine != CALLS else ():
+        for data in values if machine >= FIRST_RESERVED_ID and machine != CALLS else ():
             if machine != SYSTEM or (len(<bytes?>data) >= 4 and memcmp(<const char *>data, &JSON_KIND, 4) == 0):
                 found.append((machine, data))
     return found
@@ -110,7 +110,7 @@ cdef bint _has_records(const Event *e) noexcept nogil:
         return False
     while at + sizeof(ChunkHead) <= e.value.size:
         memcpy(&head, e.value.data + at, sizeof(ChunkHead))
-        if head.machine >= RESERVED and not (head.size <= e.value.size - at - sizeof(ChunkHead)
+        if head.machine >= FIRST_RESERVED_ID and not (head.size <= e.value.size - at - sizeof(ChunkHead)
                                              and _is_batch(&head, e.value.data + at + sizeof(ChunkHead), &record)):
             return not stamp_at(e.value, at)
         at += sizeof(ChunkHead) + <size_t>head.size
@@ -224,7 +224,7 @@ cdef class Receiver:
             if machine == CALLS:
                 count += _calls_in(values)
                 continue
-            count += len(values) - (machine >= RESERVED and values[len(values) - 1].startswith(STAMP_PREFIX))
+            count += len(values) - (machine >= FIRST_RESERVED_ID and values[len(values) - 1].startswith(STAMP_PREFIX))
         self.begun = clock_now(&meter.clock)
         command_timer.longest = 0
         command_timer_use(command_timer)
@@ -380,7 +380,7 @@ cdef list _takers(const Event *e):
         memcpy(&head, e.value.data + at, sizeof(ChunkHead))
         at += sizeof(ChunkHead)
         kind = 0
-        if head.machine >= RESERVED and at + 8 <= e.value.size:
+        if head.machine >= FIRST_RESERVED_ID and at + 8 <= e.value.size:
             memcpy(&kind, e.value.data + at + 4, 4)
         if kind != STAMP_KIND and kind != JSON_KIND and head.origin not in takers:
             takers.append(head.origin)

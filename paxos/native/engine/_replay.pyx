@@ -6,9 +6,9 @@ from libc.string cimport memset
 from paxos._core cimport replica_free, replica_new, replica_restore, replica_restore_base
 from paxos.native.protocol._codec cimport out_clear
 from paxos.native.protocol._formation cimport Formation, formation_init, formation_restore
-from paxos.native.protocol._membership cimport MEMBERSHIP_MAX, membership_read, membership_size, membership_write
+from paxos.native.protocol._membership cimport MEMBERSHIP_MAX_BYTES, membership_read, membership_size, membership_write
 from paxos.native.protocol._replica cimport Options, Replica, slot_of
-from paxos.native.protocol._types cimport Membership, RECORD_FORMATION, RING, bit
+from paxos.native.protocol._types cimport Membership, RECORD_FORMATION, RING_INSTANCES, bit
 
 
 def voters_in(bytes membership not None):
@@ -52,7 +52,7 @@ cdef class Replay:
         return result == 0
 
     def membership(self):
-        cdef uint8_t out[MEMBERSHIP_MAX]
+        cdef uint8_t out[MEMBERSHIP_MAX_BYTES]
         membership_write(&self.replica.members, out)
         return (<const char *>out)[:membership_size(&self.replica.members)]
 
@@ -62,5 +62,5 @@ cdef class Replay:
         return {
             "promised": (r.promised.round, r.promised.node, r.promised.inc_hi, r.promised.inc_lo),
             "chosen": r.chosen, "chain": r.chain, "first_instance": r.first_instance, "outsider": bool(r.outsider),
-            "accepted": sum([slot_of(self.replica, i) != NULL for i in range(r.chosen, r.chosen + RING)]),
+            "accepted": sum([slot_of(self.replica, i) != NULL for i in range(r.chosen, r.chosen + RING_INSTANCES)]),
         }

@@ -57,18 +57,18 @@ from paxos.native.protocol._proposer cimport proposer_crowded, proposer_distance
 from paxos.native.engine._old_copies cimport copies_hello, copies_log, copies_restore, copies_tell, copies_told
 from paxos.native.engine._prune cimport prune_full, prune_idle_groups, prune_next, prune_rotates
 from paxos.native.engine._state cimport (
-    PEER_BACKLOG, Host, HostedGroup, LinkFigures, arrays_ahead, busy_ahead, group_ahead, group_of, shows_life,
+    PEER_BACKLOG_BYTES, Host, HostedGroup, LinkFigures, arrays_ahead, busy_ahead, group_ahead, group_of, shows_life,
 )
 from paxos.native.protocol._links cimport LANE_BULK, LinkState
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, slack_of_voters
 from paxos.native.protocol._starts cimport starts_heard, starts_newest
 from paxos.native.log._log_writer cimport (
-    STORE_NO_ROOM, store_flush, store_full, store_pending, store_recycle, store_rotate,
+    STORE_NO_ROOM_CODE, store_flush, store_full, store_pending, store_recycle, store_rotate,
 )
 from paxos.native.protocol._types cimport (
     FRAME_ALIVE, FRAME_PEER_MESSAGE, FRAME_JOIN, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_MEMBERS,
-    FRAME_PREVOTE, FRAME_READ_INDEX_REPLY, FRAME_STARTS, GROUP_MAX, RECORD_BASE, RECORD_DROPPED, RECORD_FORMATION,
-    RECORD_FORMED, RECORD_IDENTITY, RECORD_STARTS, PeerMessage, Frame, Membership, NOWHERE, Value, bit, value_new,
+    FRAME_PREVOTE, FRAME_READ_INDEX_REPLY, FRAME_STARTS, GROUP_ID_MAX, RECORD_BASE, RECORD_DROPPED, RECORD_FORMATION,
+    RECORD_FORMED, RECORD_IDENTITY, RECORD_STARTS, PeerMessage, Frame, Membership, NO_ROW, Value, bit, value_new,
     value_unref,
 )
 from paxos.native.engine._log_backlog cimport (
@@ -79,12 +79,12 @@ from paxos.native.protocol._membership cimport membership_has, membership_index,
 cdef enum:
     SECOND = 1000000000
     MILLISECOND = 1000000
-    FORMATION_TICK = 100            # ms between two calls of formation_tick()
-    SEAL_AFTER = 100                # the log is sealed after this many ms without a write
-    STAYS = 500                     # maximum ms that a stopping leader waits for a new leader, plus round trips
-    NOTICE_SHARE = 200000           # ns per busy group by which the notices of named groups may be delayed
-    PING_AFTER = 1                  # after this many s without a drain(), the engine asks Python to call drain()
-    GAP = 3                         # s. A longer pause between two rounds means that the whole process was probably
+    FORMATION_TICK_MS = 100         # ms between two calls of formation_tick()
+    SEAL_AFTER_MS = 100             # the log is sealed after this many ms without a write
+    LEADER_STAYS_MS = 500           # maximum ms that a stopping leader waits for a new leader, plus round trips
+    NOTICE_NS_PER_GROUP = 200000    # ns per busy group by which the notices of named groups may be delayed
+    PING_AFTER_SECONDS = 1          # after this many s without a drain(), the engine asks Python to call drain()
+    GAP_SECONDS = 3                 # A longer pause between two rounds means that the whole process was probably
                                     # stopped. Python does not count as stuck because of such a pause
 
 
@@ -122,7 +122,7 @@ cdef bint _superseded(const Host *h, const HostedGroup *g, uint32_t node, uint64
     """Whether a named group still lists an incarnation of a node that the first group has already replaced."""
     cdef const Membership *cluster = &h.formation.members
     cdef uint32_t member_index = membership_index(cluster, node)
-    if member_index == NOWHERE or (cluster.members[member_index].inc_hi == inc_hi and cluster.members[member_index].inc_lo == inc_lo):
+    if member_index == NO_ROW or (cluster.members[member_index].inc_hi == inc_hi and cluster.members[member_index].inc_lo == inc_lo):
         return False
     return ((cluster.members[member_index].inc_hi != 0 or cluster.members[member_index].inc_lo != 0)
             and membership_has(&g.replica.members, node, inc_hi, inc_lo))
@@ -238,7 +238,7 @@ cdef void round_peer(Host *h, uint32_t index, bint up) noexcept nogil:
         if g.replica == NULL:
             continue
         member_index = group_member_index(g, index)
-        if member_index != NOWHERE:
+        if member_index != NO_ROW:
             replica_peer(g.replica, h.now, member_index, up)
             execute_effects(h, &g.replica.out, g)
 
@@ -254,7 +254,7 @@ cdef void watch_python(Host *h) noexcept nogil:
             groups_stand(h)
         return
     if not h.queues.seen_signalled:
-        if h.now - last >= PING_AFTER * <int64_t>SECOND:
+        if h.now - last >= PING_AFTER_SECONDS * <int64_t>SECOND:
             queues_ping(&h.queues)
         return
     if last < h.awake:
@@ -446,7 +446,7 @@ cdef void pump(Host *h) noexcept nogil:
     cdef uint32_t i
     cdef uint64_t before
     cdef HostedGroup *g
-    cdef int64_t wait = min(h.active_before * <int64_t>NOTICE_SHARE, 4 * h.options.heartbeat)
+    cdef int64_t wait = min(h.active_before * <int64_t>NOTICE_NS_PER_GROUP, 4 * h.options.heartbeat)
     for i in range(h.busy_count):
         busy_ahead(h, i)
         g = h.busy[i]
@@ -478,7 +478,7 @@ cdef void flush(Host *h) noexcept nogil:
         error = store_recycle(h.store, oldest)
     else:
         error = store_flush(h.store)
-    if error == STORE_NO_ROOM:
+    if error == STORE_NO_ROOM_CODE:
         h.pruning = False           # the log has no room to record the deletion, so the segment stays for now
         queues_oldest(&h.queues, h.store.writer.oldest)
         error = store_flush(h.store)
@@ -538,7 +538,7 @@ cdef void round_write(Host *h) noexcept nogil:
     flush(h)
     # Other records may have joined the same write after seal(). Those records need a seal of their own.
     if not h.sealing or h.unsealed != NULL:
-        h.seal_due = h.now + SEAL_AFTER * <int64_t>MILLISECOND
+        h.seal_due = h.now + SEAL_AFTER_MS * <int64_t>MILLISECOND
     h.sealing = False
     pump(h)
     h.link.flush(h.link.context, h.now)
@@ -547,7 +547,7 @@ cdef void round_write(Host *h) noexcept nogil:
 # ---- the round ----
 
 cdef void round_begin(Host *h, int64_t now) noexcept nogil:
-    if now - h.now > GAP * <int64_t>SECOND:
+    if now - h.now > GAP_SECONDS * <int64_t>SECOND:
         h.awake = now
     h.now = now
 
@@ -565,8 +565,8 @@ cdef void stopping(Host *h) noexcept nogil:
     for i in range(h.group_count):
         r = h.groups[i].replica
         if (r != NULL and r.role == ROLE_LEADER and r.leader_settled
-                and (r.asleep or leadership_best(r) != NOWHERE)):
-            h.stop_at = max(h.stop_at, h.now + min(h.options.election_min, STAYS * <int64_t>MILLISECOND) + slack_of_voters(r))
+                and (r.asleep or leadership_best(r) != NO_ROW)):
+            h.stop_at = max(h.stop_at, h.now + min(h.options.election_min, LEADER_STAYS_MS * <int64_t>MILLISECOND) + slack_of_voters(r))
     h.may_lead = False
     groups_stand(h)
 
@@ -612,7 +612,7 @@ cdef bint round_steps(Host *h) noexcept nogil:
     leave_old_copy(h)
     expire(h)
     if (h.formation.state != STATE_FORMED or formation_outside(&h.formation)) and h.now >= h.formation_due:
-        h.formation_due = h.now + FORMATION_TICK * <int64_t>MILLISECOND
+        h.formation_due = h.now + FORMATION_TICK_MS * <int64_t>MILLISECOND
         formation_tick(&h.formation, h.now)
         execute_effects(h, &h.formation.out, NULL)
     busy_due(h)
@@ -693,7 +693,7 @@ cdef void round_end(Host *h) noexcept nogil:
 
 
 cdef int64_t round_deadline(Host *h) noexcept nogil:
-    cdef int64_t when = h.now + PING_AFTER * <int64_t>SECOND
+    cdef int64_t when = h.now + PING_AFTER_SECONDS * <int64_t>SECOND
     cdef uint32_t i, k
     cdef size_t n
     cdef HostedGroup *g
@@ -728,7 +728,7 @@ cdef int64_t round_deadline(Host *h) noexcept nogil:
         if cache_behind(g) and queues_room(&h.queues):
             return h.now
         for k in range(h.formation.members.count if g.reading else 0):
-            if g.reading & bit(k) and h.links[k].waiting[<int>LANE_BULK] <= PEER_BACKLOG:
+            if g.reading & bit(k) and h.links[k].waiting[<int>LANE_BULK] <= PEER_BACKLOG_BYTES:
                 return h.now
     return when
 
@@ -756,7 +756,7 @@ cdef int host_restore_first(Host *h, uint8_t type, uint32_t group, uint64_t inst
         return groups_restore(h, body, size, segment)
     if type != RECORD_BASE or groups_dropped(h, group):
         return 0
-    if group > GROUP_MAX or h.formation.state != STATE_FORMED:
+    if group > GROUP_ID_MAX or h.formation.state != STATE_FORMED:
         return -1
     g = group_of(h, group)
     if g == NULL:
@@ -803,9 +803,9 @@ cdef void round_start(Host *h, int64_t now) noexcept nogil:
     h.now = now
     h.awake = now
     shared_set(&h.timings.round_at, now)
-    h.formation_due = now + FORMATION_TICK * <int64_t>MILLISECOND
+    h.formation_due = now + FORMATION_TICK_MS * <int64_t>MILLISECOND
     h.queues.seen_drain = now
-    h.seal_due = now + SEAL_AFTER * <int64_t>MILLISECOND       # the records written during the start need a seal
+    h.seal_due = now + SEAL_AFTER_MS * <int64_t>MILLISECOND    # the records written during the start need a seal
     formation_start(&h.formation, now)
     execute_effects(h, &h.formation.out, NULL)
     for k in range(h.group_count):

@@ -6,7 +6,7 @@ cpdef enum:                         # the phases. 0: no code of the user runs
     VALUE = 1, TIMER = 2, NEXT_WAKE = 3, CONVERSION = 4, QUERY = 5
 
 cdef enum:
-    SLOTS = 64                      # further calls at the same time share a spare slot, which nobody reads
+    CALL_SLOTS = 64                 # further calls at the same time share a spare slot, which nobody reads
 
 cdef struct Slot:                   # what one thread runs
     int64_t serial, group, instance, phase, part, index     # `serial` rises with each call of the node
@@ -20,8 +20,8 @@ cdef struct Watch:                  # Python writes the first two fields, and th
     bint python_ran
     int64_t looked_at
     double silence                  # seconds for which Python has been stuck, and no other thread has had the GIL
-    double ages[SLOTS]              # seconds for which each call has run
-    int64_t serials[SLOTS]
+    double ages[CALL_SLOTS]         # seconds for which each call has run
+    int64_t serials[CALL_SLOTS]
     int64_t named                   # the highest serial that was named
 
 @cython.final

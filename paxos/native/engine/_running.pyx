@@ -22,7 +22,7 @@ cdef enum:
     SLACK_SECONDS = 2               # Python shows within this time that the GIL is free, or interrupts a call at its limit
     EXIT_BLOCKED = 75
 
-SIZE = (SLOTS + 1) * sizeof(Slot)
+SIZE = (CALL_SLOTS + 1) * sizeof(Slot)
 cdef double exit_after = INFINITY
 cdef CallSlots UNREAD = CallSlots(bytearray(SIZE))
 
@@ -45,7 +45,7 @@ cdef class CallSlots:
 
     def calls(self):
         return sorted([(s.serial, s.group, (s.instance, s.phase, s.part, s.index))
-                       for s in self.watch.slots[:SLOTS] if 0 < s.phase < QUERY])
+                       for s in self.watch.slots[:CALL_SLOTS] if 0 < s.phase < QUERY])
 
     def note_free_gil(self):
         self.watch.python_ran = True
@@ -65,7 +65,7 @@ cdef inline void _note(RunningCall running, int64_t index, object call) noexcept
 @cython.final
 cdef class RunningCall:
     def __cinit__(self):
-        self.slots, self.at, self.suspect, self.blank.instance, self.blank.taken = UNREAD, SLOTS, -1, -1, True
+        self.slots, self.at, self.suspect, self.blank.instance, self.blank.taken = UNREAD, CALL_SLOTS, -1, -1, True
 
     def attach(self, CallSlots slots not None, int64_t group, bytes title not None, bint typed, double limit):
         self.slots, self.blank.group, self.typed, self.limit = slots, group, typed, limit
@@ -77,7 +77,7 @@ cdef class RunningCall:
     cdef int enter(self, int64_t instance, bint apart) noexcept:
         cdef int outer = self.at
         self.at, self.blank.instance, self.blank.apart = 0, instance, apart
-        while self.at < SLOTS and self.slots.watch.slots[self.at].taken:
+        while self.at < CALL_SLOTS and self.slots.watch.slots[self.at].taken:
             self.at += 1
         self.slots.watch.slots[self.at] = self.blank
         return outer
@@ -189,7 +189,7 @@ cdef void watch_calls(Watch *w, uint32_t node, int64_t now, bint stuck) noexcept
     cdef bint waits = False
     cdef const Slot *s
     w.looked_at, w.silence, w.python_ran = now, w.silence + passed if stuck and not w.python_ran else 0, False
-    for at in range(SLOTS):
+    for at in range(CALL_SLOTS):
         s = &w.slots[at]
         w.ages[at], w.serials[at] = w.ages[at] + passed if s.serial == w.serials[at] else 0, s.serial
         # A call on its own thread blocks the node only with the GIL. Which thread holds the GIL is not known.
@@ -203,7 +203,7 @@ cdef void watch_calls(Watch *w, uint32_t node, int64_t now, bint stuck) noexcept
         else:
             waits = True
     if overdue >= 0 and not waits:
-        for at in range(SLOTS if w.silence <= SLACK_SECONDS else 0):
+        for at in range(CALL_SLOTS if w.silence <= SLACK_SECONDS else 0):
             if at != overdue:
                 w.slots[at].phase = 0       # this death must not count against a call that has blocked nothing
         _name(&w.slots[overdue], node, w.ages[overdue], "The process ends with status 75 (exit_after_stuck). Start it again")

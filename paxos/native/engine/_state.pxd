@@ -18,8 +18,8 @@ from paxos.native.log._log_writer cimport Highs, Index, Store
 from paxos.native.protocol._types cimport Ballot, Dropped, Effect, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, Frame, Membership, Value
 
 cdef enum:
-    TAIL = 4096                     # maximum number of chosen values in memory for Python; a power of two
-    PEER_BACKLOG = 4194304          # if more bytes than this wait in LANE_BULK for a peer, no more are added
+    TAIL_VALUES = 4096              # maximum number of chosen values in memory for Python; a power of two
+    PEER_BACKLOG_BYTES = 4194304    # if more bytes than this wait in LANE_BULK for a peer, no more are added
 
 cdef struct NetworkLink:            # sends frames to other members; frames may be lost. `index`: the row of a member
     void *context
@@ -104,7 +104,7 @@ cdef struct HostedGroup:
     uint64_t covered                # the newest checkpoint known to this process covers all instances below this one
     uint64_t base_segment           # the newest RECORD_BASE is in this or a newer segment; 0: there is no RECORD_BASE
     # For each row in this group's table of members: the row of the same node in the table of the first group, or
-    # NOWHERE. The connections and `reads` use the rows of the first group.
+    # NO_ROW. The connections and `reads` use the rows of the first group.
     uint32_t member_indexes[32]
     Told told
     ReadJob reads[31]

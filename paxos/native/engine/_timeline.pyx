@@ -12,8 +12,8 @@ from libc.string cimport memcpy
 from paxos.native.protocol._types cimport Stamp
 
 cdef enum:
-    DRIFT = 1000                    # the steady time runs slow by 1/DRIFT, because a clock may be fast
-    BRAKE = 100                     # an agreed time that is ahead of the wall clocks runs slow by 1/BRAKE
+    DRIFT_DIVISOR = 1000            # the steady time runs slow by 1/DRIFT_DIVISOR, because a clock may be fast
+    BRAKE_DIVISOR = 100             # an agreed time that is ahead of the wall clocks runs slow by 1/BRAKE_DIVISOR
 
 cdef object _SAVED = struct.Struct("<qqqQq?QQ")
 SAVED_BYTES = _SAVED.size
@@ -39,12 +39,12 @@ cdef class Timeline:
             self.ordered = True
         if self.ordered and stamp.reading > self.last_reading:
             passed = stamp.reading - self.last_reading
-            passed -= (passed + DRIFT - 1) // DRIFT
+            passed -= (passed + DRIFT_DIVISOR - 1) // DRIFT_DIVISOR
         self.last_reading = max(self.last_reading, stamp.reading)
         self.end = instance + 1
         self.steady += passed
         self.wall = stamp.time
-        self.time = max(stamp.time, self.time + passed - passed // BRAKE)
+        self.time = max(stamp.time, self.time + passed - passed // BRAKE_DIVISOR)
         return self.publish()
 
     cdef int publish(self) except -1:

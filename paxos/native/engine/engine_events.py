@@ -10,7 +10,7 @@ from msgspec import Struct
 #: One tuple (number, run, start, count) for each chunk that this process has submitted. ``number`` is the result of
 #: ``submit``. The values of the chunk are ``runs[run][1][start : start + count]``.
 Settled = Sequence[tuple[int, int, int, int]]
-UNKNOWN = 3  # a code of ChunkFailed
+UNKNOWN_CODE = 3  # a code of ChunkFailed
 
 
 class EngineEvent(Struct, gc=False):

@@ -1,6 +1,6 @@
 """The format of a cluster determines which of the library's records may appear in values and checkpoints.
 
-Every cluster begins with the format ``OLDEST``. ``upgrade()`` raises the format with a chosen record, but only after each
+Every cluster begins with the format ``OLDEST_FORMAT``. ``upgrade()`` raises the format with a chosen record, but only after each
 member has said that it knows the new format (rule 38). A node writes nothing in a newer format than that of its cluster. So
 each node can go back to the older release until the format is raised.
 """
@@ -10,5 +10,5 @@ from __future__ import annotations
 from typing import Final
 
 #: The oldest and the newest format that this build knows.
-OLDEST: Final = 5
-NEWEST: Final = 5
+OLDEST_FORMAT: Final = 5
+NEWEST_FORMAT: Final = 5

@@ -27,7 +27,7 @@ from paxos.native.protocol._codec import checksum
 
 COPY: Final = "members"
 #: The offset of the rows in a table. The fields before this offset change with each leader, but the rows do not.
-ROWS_AT: Final = 56
+ROWS_OFFSET: Final = 56
 #: The part of a manifest before its membership: see docs/internals/checkpoint-format.md.
 MANIFEST: Final = struct.Struct("<4sIIB3sQIIII16s")
 FORMATION, BASE, DROPPED, OF_GROUP = 3, 9, 11, range(5, 10)  # types of log records
@@ -95,7 +95,7 @@ def others_of(folder: DataDir, node: int | None) -> Others:
 def keep(files: Files, table: bytes) -> None:
     """Makes a copy of the table of members durable, unless the present copy has the same members."""
     old = copy_in(files)
-    if old is None or old[ROWS_AT:] != table[ROWS_AT:]:
+    if old is None or old[ROWS_OFFSET:] != table[ROWS_OFFSET:]:
         replace(files, COPY, struct.pack("<I", checksum(table)) + table)
 
 

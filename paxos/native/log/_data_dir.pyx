@@ -18,15 +18,15 @@ from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_READ, mmap, munmap
 from paxos.native.log._disk cimport Disk, disk_real
 from paxos.native.log._python_files cimport files_on
 from paxos.native.log._reserve cimport reserve_close, reserve_open
-from paxos.native.log._segment_pool cimport CHUNK
-from paxos.native.protocol._types cimport BLOCK, SEGMENT_VERSION
+from paxos.native.log._segment_pool cimport ZEROS_BYTES
+from paxos.native.protocol._types cimport BLOCK_BYTES, SEGMENT_VERSION
 
 from paxos.errors import DamagedLog, DirectoryInUse, StorageError
 from paxos.kernel import sync_all, sync_data
 from paxos.native.log.disk_formats import refuse_unknown_formats
 
 cdef enum:
-    READERS = 4                         # number of threads that read segments when the log is opened
+    READER_THREADS = 4                  # number of threads that read segments when the log is opened
 
 
 @cython.final
@@ -262,7 +262,7 @@ cdef class DataDir:
         """
         if not self.threads:
             return [self.view(name) for name in names]
-        with ThreadPoolExecutor(READERS, thread_name_prefix="paxos-log-reader") as readers:
+        with ThreadPoolExecutor(READER_THREADS, thread_name_prefix="paxos-log-reader") as readers:
             return list(readers.map(self.view, names))
 
     def view(self, name):
@@ -276,7 +276,7 @@ cdef class DataDir:
         try:
             size = os.fstat(fd).st_size
             offset = 0
-            chunk = bytearray(min(size, CHUNK))
+            chunk = bytearray(min(size, ZEROS_BYTES))
             try:
                 while offset < size:
                     n = os.preadv(fd, [chunk], offset)
@@ -284,7 +284,7 @@ cdef class DataDir:
                         break
                     offset += n
             except OSError as error:
-                raise DamagedLog(damage(path, offset // BLOCK * BLOCK,
+                raise DamagedLog(damage(path, offset // BLOCK_BYTES * BLOCK_BYTES,
                                         f"the disk cannot read it ({error.strerror})")) from error
             return MappedFile(fd, size) if size else b""
         finally:

@@ -18,7 +18,7 @@ cdef struct Disk:
     int (*open)(Disk *d, const char *name, int flags, int *fd) noexcept nogil
     int (*close)(Disk *d, int fd) noexcept nogil
     # Writes all bytes. `direct` is true if the file was opened with DISK_DIRECT. Then the address of the data, the size
-    # and the offset must be multiples of BLOCK. On a real disk, `write` returns ENOENT if the file was deleted.
+    # and the offset must be multiples of BLOCK_BYTES. On a real disk, `write` returns ENOENT if the file was deleted.
     int (*write)(Disk *d, int fd, const uint8_t *data, size_t size, uint64_t offset, bint direct) noexcept nogil
     # Makes the file `size` bytes long, and reserves room for them. The new bytes are zeros, but they are not written.
     # Returns EOPNOTSUPP if the file system cannot do this.

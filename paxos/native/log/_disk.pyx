@@ -7,7 +7,7 @@ from posix.types cimport mode_t, off_t
 
 from paxos.native._kernel cimport allocate, direct_flags, link_count, monotonic, sync_all, sync_data, uncache
 from paxos.native.log._reserve cimport reserve_lend, reserve_refill, reserve_returned
-from paxos.native.protocol._types cimport BLOCK
+from paxos.native.protocol._types cimport BLOCK_BYTES
 
 cdef extern from "<fcntl.h>" nogil:
     int O_RDONLY, O_RDWR, O_CREAT, O_EXCL, O_CLOEXEC, O_NOFOLLOW
@@ -73,8 +73,8 @@ cdef int _write(Disk *d, int fd, const uint8_t *data, size_t size, uint64_t offs
             if errno == EINTR:
                 continue
             return errno
-        if direct and n % BLOCK != 0:
-            n -= n % BLOCK
+        if direct and n % BLOCK_BYTES != 0:
+            n -= n % BLOCK_BYTES
             if n == 0:
                 return EIO
         if n == 0:

@@ -2,7 +2,7 @@
 """The byte layout of the log, without I/O. docs/internals/log-format.md describes every byte.
 
 A segment is a file of at most `segment_size` bytes. Segments are usually much shorter, but the limit leaves room for the largest
-value that any node may propose. A segment consists of a header block and a series of writes. Each write begins on a BLOCK
+value that any node may propose. A segment consists of a header block and a series of writes. Each write begins on a BLOCK_BYTES
 boundary with a RECORD_WRITE record. The records of the write follow, and then zeros up to the next boundary.
 
 A position is segment_number * segment_size + offset. The position of a new record is always higher than the positions of all
@@ -10,7 +10,7 @@ earlier records. If a file is shorter than `segment_size`, the positions beyond 
 """
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from paxos.native.protocol._types cimport (
-    RECORD_VERSION, BLOCK, Record, RECORD_ACCEPT, RECORD_DROPPED, RECORD_LEARN, RECORD_PROMISE, RECORD_WRITE,
+    RECORD_VERSION, BLOCK_BYTES, Record, RECORD_ACCEPT, RECORD_DROPPED, RECORD_LEARN, RECORD_PROMISE, RECORD_WRITE,
 )
 
 cdef struct Segment:                # segment header: the first 72 bytes of the file; the rest of the block is zero
@@ -28,12 +28,12 @@ cdef struct Segment:                # segment header: the first 72 bytes of the 
     uint32_t blocks                 # length of this file in blocks; 0: the file has `size` bytes
 
 cdef enum:
-    RECORD_HEAD = 32                # sizeof(Record)
-    WRITE_HEAD = 56                 # bytes of the RECORD_WRITE record at the start of every write
-    LOG_END = 1                     # flag of a RECORD_WRITE: the log continues in the next segment
-    SEGMENT_MIN = 65536
-    SEGMENT_MAX = 1073741824
-    SEGMENT_FOR_ANY = 134217728     # a segment of this size holds every value that any node may propose
+    RECORD_HEAD_BYTES = 32          # sizeof(Record)
+    WRITE_HEAD_BYTES = 56           # bytes of the RECORD_WRITE record at the start of every write
+    LOG_END_FLAG = 1                # flag of a RECORD_WRITE: the log continues in the next segment
+    SEGMENT_MIN_BYTES = 65536
+    SEGMENT_MAX_BYTES = 1073741824
+    SEGMENT_FOR_ANY_BYTES = 134217728  # a segment of this size holds every value that any node may propose
 
 cdef struct RecordRef:              # a record that recovery has found
     uint64_t position
@@ -47,21 +47,21 @@ cdef struct LogWriter:
     uint64_t segment_size
     uint64_t segment                # number of the segment that is being written
     uint64_t length                 # length of the file of this segment, in bytes
-    uint64_t offset                 # offset of the next write in this segment; a multiple of BLOCK
+    uint64_t offset                 # offset of the next write in this segment; a multiple of BLOCK_BYTES
     uint32_t seed                   # crc seed of this segment: crc32c of incarnation and segment number
     uint32_t previous               # crc of the last record in the log
     uint32_t restart_count
     uint64_t inc_hi
     uint64_t inc_lo
     uint64_t durable                # the log is durable up to this position
-    uint8_t *buffer                 # the pending write; the address is a multiple of BLOCK
+    uint8_t *buffer                 # the pending write; the address is a multiple of BLOCK_BYTES
     size_t used
     size_t capacity
     uint32_t records
     uint64_t oldest                 # number of the oldest segment in the log
-    uint16_t flags                  # flags of the pending write: 0 or LOG_END
+    uint16_t flags                  # flags of the pending write: 0 or LOG_END_FLAG
 
-# Returns memory whose address is a multiple of BLOCK, as direct I/O requires. Aborts the process if no memory is left.
+# Returns memory whose address is a multiple of BLOCK_BYTES, as direct I/O requires. Aborts the process if no memory is left.
 cdef uint8_t *log_memory(size_t size) noexcept nogil
 cdef void log_writer_init(LogWriter *w, uint64_t segment_size, uint64_t inc_hi, uint64_t inc_lo,
                           uint32_t restart_count) noexcept nogil
@@ -87,7 +87,7 @@ cdef void log_body_crc(LogWriter *w, uint64_t position, uint32_t crc) noexcept n
 cdef size_t log_close_write(LogWriter *w) noexcept nogil
 # Call this when the pending write has become durable. It advances `offset` and `durable`, and empties the buffer.
 cdef void log_written(LogWriter *w) noexcept nogil
-# Puts the header block of segment `number` into out[0:BLOCK]. The file of the segment has `length` bytes.
+# Puts the header block of segment `number` into out[0:BLOCK_BYTES]. The file of the segment has `length` bytes.
 cdef void log_segment_header(uint8_t *out, const LogWriter *w, uint64_t number, uint64_t length,
                              uint32_t node) noexcept nogil
 cdef uint32_t log_seed(uint64_t inc_hi, uint64_t inc_lo, uint64_t segment) noexcept nogil
@@ -99,18 +99,18 @@ cdef inline size_t log_aligned(size_t size) noexcept nogil:
     return (size + 7) & ~(<size_t>7)
 
 cdef inline size_t log_blocks(size_t size) noexcept nogil:
-    return (size + (BLOCK - 1)) & ~(<size_t>(BLOCK - 1))
+    return (size + (BLOCK_BYTES - 1)) & ~(<size_t>(BLOCK_BYTES - 1))
 
 cdef inline uint64_t log_length(const Segment *h) noexcept nogil:
     """Returns the length of a segment's file according to its header."""
-    return <uint64_t>h.blocks * BLOCK if h.blocks else h.size
+    return <uint64_t>h.blocks * BLOCK_BYTES if h.blocks else h.size
 
 cdef inline uint64_t log_least(size_t size) noexcept nogil:
     """Returns the length of the shortest file that can hold a record with a body of `size` bytes.
 
     Besides the record, the file needs room for its header and for the write that ends the segment.
     """
-    return log_blocks(WRITE_HEAD + RECORD_HEAD + log_aligned(size)) + 2 * BLOCK
+    return log_blocks(WRITE_HEAD_BYTES + RECORD_HEAD_BYTES + log_aligned(size)) + 2 * BLOCK_BYTES
 
 cdef inline bint log_known(const Record *r) noexcept nogil:
     return r.version == RECORD_VERSION and RECORD_WRITE <= r.type <= RECORD_DROPPED

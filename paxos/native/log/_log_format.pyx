@@ -10,14 +10,14 @@ from libc.string cimport memcpy, memset
 from paxos.native._kernel cimport prefer_huge_pages
 from paxos.native.protocol._codec cimport crc32c, crc_joined
 from paxos.native.protocol._types cimport (
-    BLOCK, RECORD_VERSION, Record, RECORD_WRITE, RecordWrite, SEGMENT_MAGIC, SEGMENT_VERSION, xrealloc,
+    BLOCK_BYTES, RECORD_VERSION, Record, RECORD_WRITE, RecordWrite, SEGMENT_MAGIC, SEGMENT_VERSION, xrealloc,
 )
 
 cdef extern from "<stdlib.h>" nogil:
     int posix_memalign(void **out, size_t alignment, size_t size)
 
 cdef enum:
-    HUGE_PAGE = 2097152
+    HUGE_PAGE_BYTES = 2097152
 
 if sizeof(Segment) != 72:
     raise ImportError(f"paxos: the segment header has {sizeof(Segment)} bytes on this platform, the format says 72")
@@ -33,8 +33,8 @@ cdef uint32_t log_seed(uint64_t inc_hi, uint64_t inc_lo, uint64_t segment) noexc
 
 cdef uint8_t *log_memory(size_t size) noexcept nogil:
     cdef void *memory = NULL
-    cdef bint huge = size != 0 and size % HUGE_PAGE == 0
-    if posix_memalign(&memory, <size_t>HUGE_PAGE if huge else <size_t>BLOCK, size) != 0:
+    cdef bint huge = size != 0 and size % HUGE_PAGE_BYTES == 0
+    if posix_memalign(&memory, <size_t>HUGE_PAGE_BYTES if huge else <size_t>BLOCK_BYTES, size) != 0:
         xrealloc(NULL, <size_t>-1 >> 1)     # prints "out of memory" and ends the process
     if huge:
         # A direct write has a per-page cost, especially on a virtual disk, so ask for huge pages. The kernel may ignore the hint.
@@ -47,7 +47,7 @@ cdef void _reserve(LogWriter *w, size_t need) noexcept nogil:
     cdef uint8_t *bigger
     if need <= w.capacity:
         return
-    w.capacity = (max(2 * w.capacity, need) + HUGE_PAGE - 1) // HUGE_PAGE * HUGE_PAGE
+    w.capacity = (max(2 * w.capacity, need) + HUGE_PAGE_BYTES - 1) // HUGE_PAGE_BYTES * HUGE_PAGE_BYTES
     bigger = log_memory(w.capacity)
     memcpy(bigger, w.buffer, w.used)
     free(w.buffer)
@@ -62,8 +62,8 @@ cdef void log_writer_init(LogWriter *w, uint64_t segment_size, uint64_t inc_hi, 
     w.inc_lo = inc_lo
     w.restart_count = restart_count
     w.oldest = 1
-    log_writer_at(w, 1, segment_size, BLOCK, 0, segment_size + BLOCK)
-    w.capacity = 2 * BLOCK
+    log_writer_at(w, 1, segment_size, BLOCK_BYTES, 0, segment_size + BLOCK_BYTES)
+    w.capacity = 2 * BLOCK_BYTES
     w.buffer = log_memory(w.capacity)
 
 
@@ -86,15 +86,15 @@ cdef void log_writer_at(LogWriter *w, uint64_t segment, uint64_t length, uint64_
 
 
 cdef bint log_fits(const LogWriter *w, size_t size) noexcept nogil:
-    cdef size_t end = (w.used if w.used else WRITE_HEAD) + RECORD_HEAD + log_aligned(size)
-    # The last block of a segment is reserved for the write that ends the segment (LOG_END).
-    return w.offset + log_blocks(end) + BLOCK <= w.length
+    cdef size_t end = (w.used if w.used else WRITE_HEAD_BYTES) + RECORD_HEAD_BYTES + log_aligned(size)
+    # The last block of a segment is reserved for the write that ends the segment (LOG_END_FLAG).
+    return w.offset + log_blocks(end) + BLOCK_BYTES <= w.length
 
 
 cdef void log_begin(LogWriter *w) noexcept nogil:
     if w.used == 0:
-        memset(w.buffer, 0, WRITE_HEAD)
-        w.used = WRITE_HEAD
+        memset(w.buffer, 0, WRITE_HEAD_BYTES)
+        w.used = WRITE_HEAD_BYTES
 
 
 cdef uint64_t log_append(LogWriter *w, uint8_t type, uint32_t group, uint64_t instance, const void *head,
@@ -104,20 +104,20 @@ cdef uint64_t log_append(LogWriter *w, uint8_t type, uint32_t group, uint64_t in
     cdef Record *r
     log_begin(w)
     at = w.used
-    end = at + RECORD_HEAD + log_aligned(size)
+    end = at + RECORD_HEAD_BYTES + log_aligned(size)
     _reserve(w, log_blocks(end))
     r = <Record *>(w.buffer + at)
-    memset(r, 0, RECORD_HEAD)
+    memset(r, 0, RECORD_HEAD_BYTES)
     r.size = <uint32_t>size
     r.version = RECORD_VERSION
     r.type = type
     r.group = group
     r.instance = instance
     if head_size:
-        memcpy(w.buffer + at + RECORD_HEAD, head, head_size)
+        memcpy(w.buffer + at + RECORD_HEAD_BYTES, head, head_size)
     if rest_size:
-        memcpy(w.buffer + at + RECORD_HEAD + head_size, rest, rest_size)
-    memset(w.buffer + at + RECORD_HEAD + size, 0, end - at - RECORD_HEAD - size)
+        memcpy(w.buffer + at + RECORD_HEAD_BYTES + head_size, rest, rest_size)
+    memset(w.buffer + at + RECORD_HEAD_BYTES + size, 0, end - at - RECORD_HEAD_BYTES - size)
     w.used = end
     w.records += 1
     return w.segment * w.segment_size + w.offset + at
@@ -135,7 +135,7 @@ cdef size_t log_close_write(LogWriter *w) noexcept nogil:
     cdef bint known
     cdef uint32_t chain = w.previous
     cdef Record *r = <Record *>w.buffer
-    cdef RecordWrite *write = <RecordWrite *>(w.buffer + RECORD_HEAD)
+    cdef RecordWrite *write = <RecordWrite *>(w.buffer + RECORD_HEAD_BYTES)
     if w.used == 0:
         return 0
     length = log_blocks(w.used)
@@ -155,11 +155,11 @@ cdef size_t log_close_write(LogWriter *w) noexcept nogil:
         known = r.previous != 0     # see log_body_crc
         r.previous = chain
         if known:
-            r.crc = crc_joined(crc32c(w.seed, w.buffer + at + 4, RECORD_HEAD - 4), r.crc, r.size)
+            r.crc = crc_joined(crc32c(w.seed, w.buffer + at + 4, RECORD_HEAD_BYTES - 4), r.crc, r.size)
         else:
-            r.crc = crc32c(w.seed, w.buffer + at + 4, RECORD_HEAD - 4 + <size_t>r.size)
+            r.crc = crc32c(w.seed, w.buffer + at + 4, RECORD_HEAD_BYTES - 4 + <size_t>r.size)
         chain = r.crc
-        at += RECORD_HEAD + log_aligned(r.size)
+        at += RECORD_HEAD_BYTES + log_aligned(r.size)
     w.previous = chain
     return length
 
@@ -175,7 +175,7 @@ cdef void log_written(LogWriter *w) noexcept nogil:
 cdef void log_segment_header(uint8_t *out, const LogWriter *w, uint64_t number, uint64_t length,
                              uint32_t node) noexcept nogil:
     cdef Segment *h = <Segment *>out
-    memset(out, 0, BLOCK)
+    memset(out, 0, BLOCK_BYTES)
     h.magic = SEGMENT_MAGIC
     h.version = SEGMENT_VERSION
     h.node = node
@@ -186,14 +186,14 @@ cdef void log_segment_header(uint8_t *out, const LogWriter *w, uint64_t number, 
     h.durable = w.durable
     h.oldest = w.oldest
     h.previous = w.previous
-    h.blocks = <uint32_t>(length // BLOCK) if length != w.segment_size else 0
-    h.crc = crc32c(0, out + 8, BLOCK - 8)
+    h.blocks = <uint32_t>(length // BLOCK_BYTES) if length != w.segment_size else 0
+    h.crc = crc32c(0, out + 8, BLOCK_BYTES - 8)
 
 
 cdef bint log_crc_right(const uint8_t *data, size_t size, uint32_t seed, Record *r) noexcept nogil:
-    if size < RECORD_HEAD:
+    if size < RECORD_HEAD_BYTES:
         return False
-    memcpy(r, data, RECORD_HEAD)
-    if r.size > size - RECORD_HEAD:
+    memcpy(r, data, RECORD_HEAD_BYTES)
+    if r.size > size - RECORD_HEAD_BYTES:
         return False
-    return crc32c(seed, data + 4, RECORD_HEAD - 4 + <size_t>r.size) == r.crc
+    return crc32c(seed, data + 4, RECORD_HEAD_BYTES - 4 + <size_t>r.size) == r.crc

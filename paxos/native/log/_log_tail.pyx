@@ -33,7 +33,7 @@ from paxos.native.log._values cimport value_runs
 from paxos.native.protocol._batch_timestamps cimport stamp_at, stamp_read
 from paxos.native.protocol._codec cimport chain_next, value_check, value_copy
 from paxos.native.protocol._types cimport (
-    RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, RECORD_WATERMARK, RING, VALUE_BATCH, Ballot, ChunkHead, RecordBase,
+    RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, RECORD_WATERMARK, RING_INSTANCES, VALUE_BATCH, Ballot, ChunkHead, RecordBase,
     RecordWatermark, Stamp, Value, ValueHead, ballot_compare, value_unref,
 )
 
@@ -47,8 +47,8 @@ cdef extern from "Python.h" nogil:
     void PyEval_RestoreThread(PyThreadState *state)
 
 cdef enum:
-    READ_AHEAD = 1048576            # bytes in one disk read. The thread holds the GIL while it verifies them
-    MOST_SCANNED = 67108864         # limit on the bytes scanned in one call, because a closing node waits for the call
+    READ_AHEAD_BYTES = 1048576      # bytes in one disk read. The thread holds the GIL while it verifies them
+    MOST_SCANNED_BYTES = 67108864   # limit on the bytes scanned in one call, because a closing node waits for the call
 
 
 cdef class _Value:
@@ -106,7 +106,8 @@ cdef class _Cursor:
     cdef uint32_t group
     cdef readonly uint64_t chosen   # the next instance whose chosen value the cursor must find
     cdef readonly uint32_t chain    # chain checksum of all values below `chosen`
-    cdef dict accepted              # by instance, from `chosen` on: the value with the highest ballot so far. At most RING
+    # By instance, from `chosen` on: the value with the highest ballot so far. At most RING_INSTANCES.
+    cdef dict accepted
     cdef list found                 # the most recent values below `chosen`, kept until a subclass consumes them
 
     def __cinit__(self):
@@ -124,7 +125,7 @@ cdef class _Cursor:
         if ref.type == RECORD_LEARN and ref.instance == self.chosen:
             self.accepted[ref.instance] = each
             return self.choose(ref.instance + 1, chain_next(self.chain, ref.instance, each.value))
-        if ref.type != RECORD_ACCEPT or ref.instance - self.chosen >= RING:
+        if ref.type != RECORD_ACCEPT or ref.instance - self.chosen >= RING_INSTANCES:
             raise ValueError("an instance is too far above the chosen watermark")
         each.ballot = (<const Ballot *>ref.body)[0]
         if each.ballot.round == 0:
@@ -213,8 +214,8 @@ cdef class LogTail:
 
     def __cinit__(self, DataDir folder not None, uint64_t segment, uint32_t node, incarnation, start_of):
         reader_init(&self.log, &folder.disk, node, incarnation[0], incarnation[1])
-        self.log.capacity = READ_AHEAD
-        self.log.buffer = log_memory(READ_AHEAD)
+        self.log.capacity = READ_AHEAD_BYTES
+        self.log.buffer = log_memory(READ_AHEAD_BYTES)
         self.log.number = segment
         self.folder, self.start_of = folder, start_of
         self.cursors, self.moved, self.runs = {}, {}, []
@@ -233,7 +234,7 @@ cdef class LogTail:
             self._leave_for(oldest)
         try:
             while self.log.number < segment or (self.log.number == segment and self.log.walk.offset < offset):
-                if self.size >= most or scanned >= MOST_SCANNED:
+                if self.size >= most or scanned >= MOST_SCANNED_BYTES:
                     return False
                 before = self.log.walk.offset
                 if self.log.fd < 0:
@@ -448,8 +449,8 @@ cdef class LogReader(_Cursor):
                         known = watermark_in(&self.log.walk.table.refs[i])
                     if known != NULL:
                         break
-                # A node accepts values for at most RING instances above its watermark. So earlier segments end below `first`.
-                if known != NULL and known.chosen + RING <= self.first:
+                # A node accepts values for at most RING_INSTANCES above its watermark. So earlier segments end below `first`.
+                if known != NULL and known.chosen + RING_INSTANCES <= self.first:
                     break
         return self._enter(number, False)       # goes back to the first write
 

@@ -10,9 +10,9 @@ from paxos.native.log._log_format cimport LogWriter
 from paxos.native.log._segment_pool cimport SegmentPool
 
 cdef enum:
-    CACHED = 8                      # number of old segments whose files stay open for reading
-    RESERVE = 32768                 # see store_takes()
-    STORE_NO_ROOM = -1              # returned instead of an errno if the disk has no room for a new segment
+    CACHED_SEGMENTS = 8             # number of old segments whose files stay open for reading
+    RESERVE_BYTES = 32768           # see store_takes()
+    STORE_NO_ROOM_CODE = -1         # returned instead of an errno if the disk has no room for a new segment
 
 cdef struct Cached:
     uint64_t segment                # number of the segment; 0: this entry is free
@@ -56,14 +56,14 @@ cdef struct Store:
     void *context
     # private data
     int failed                      # errno of the first failed durable write, else 0
-    uint8_t *block                  # memory for one segment header; the address is a multiple of BLOCK
+    uint8_t *block                  # memory for one segment header; the address is a multiple of BLOCK_BYTES
     uint64_t uses
     Cached cache[8]
     SegmentPool spares
 
 # Appends a record to the pending write and returns the position of the record. If the segment is full, this function
 # first makes the pending write durable, and continues the log in a spare.
-# Returns 0 after an error, and sets *error to its errno. STORE_NO_ROOM in *error means that no spare is available. The
+# Returns 0 after an error, and sets *error to its errno. STORE_NO_ROOM_CODE in *error means that no spare is available. The
 # caller may then try again later.
 cdef uint64_t store_append(Store *s, uint8_t type, uint32_t group, uint64_t instance, const void *head,
                            size_t head_size, const void *rest, size_t rest_size, int *error) noexcept nogil
@@ -73,7 +73,7 @@ cdef int store_flush(Store *s) noexcept nogil
 cdef bint store_pending(const Store *s) noexcept nogil
 # Returns the errno if the latest attempt to make a spare found no room, else 0; see pool_no_room().
 cdef int store_full(Store *s) noexcept nogil
-# Returns whether the log has room for records of `size` bytes in total. The last RESERVE bytes are excluded: they are kept for
+# Returns whether the log has room for records of `size` bytes in total. The last RESERVE_BYTES are excluded: they are kept for
 # the records that free old segments. If a spare is needed and none is ready, this function makes one.
 cdef bint store_takes(Store *s, size_t size) noexcept nogil
 # Reads and verifies the record at a position. Returns a copy of its header and body, and sets *size to the size of the
@@ -82,12 +82,12 @@ cdef bint store_takes(Store *s, size_t size) noexcept nogil
 cdef uint8_t *store_read(Store *s, uint64_t position, uint32_t *size, int *error) noexcept nogil
 # Recycles the oldest segment: its file becomes a spare, or is removed. Before that, a durable write says that the log
 # now begins after this segment. This write also makes all pending records durable.
-# Returns 0, an errno, or STORE_NO_ROOM if there is no room for the new segment that this write needs. Returns EINVAL if
+# Returns 0, an errno, or STORE_NO_ROOM_CODE if there is no room for the new segment that this write needs. Returns EINVAL if
 # `segment` is not the oldest segment, or if it is the current one.
 cdef int store_recycle(Store *s, uint64_t segment) noexcept nogil
 
 # Ends the current segment with the pending write, and continues in the next segment. The file of that segment has at
-# least `need` bytes. Returns 0, an errno or STORE_NO_ROOM. After STORE_NO_ROOM nothing has changed, and store_flush()
+# least `need` bytes. Returns 0, an errno or STORE_NO_ROOM_CODE. After STORE_NO_ROOM_CODE nothing has changed, and store_flush()
 # can still write the pending records.
 cdef int store_rotate(Store *s, uint64_t need) noexcept nogil
 # Returns the length of a segment's file in bytes. The segment must be part of the log.

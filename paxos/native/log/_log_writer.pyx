@@ -11,18 +11,18 @@ from libc.string cimport memcpy, memmove, memset
 
 from paxos.native.log._disk cimport DISK_DIRECT, DISK_WRITE
 from paxos.native.log._log_format cimport (
-    LOG_END, RECORD_HEAD, log_append, log_begin, log_close_write, log_crc_right,
+    LOG_END_FLAG, RECORD_HEAD_BYTES, log_append, log_begin, log_close_write, log_crc_right,
     log_counts, log_fits, log_known, log_least, log_seed, log_segment_header, log_writer_at, log_written,
 )
 from paxos.native.log._segment_pool cimport (
-    NAME, Spare, segment_name, spare_name, pool_full, pool_give, pool_grow, pool_lost, pool_no_room, pool_supply,
+    NAME_BYTES, Spare, segment_name, spare_name, pool_full, pool_give, pool_grow, pool_lost, pool_no_room, pool_supply,
     pool_take, pool_written,
 )
-from paxos.native.protocol._types cimport BLOCK, Record, xalloc, xrealloc
+from paxos.native.protocol._types cimport BLOCK_BYTES, Record, xalloc, xrealloc
 
 cdef enum:
-    INDEX_GAP = 16777216            # largest gap between two instances in the index; see index_set()
-    PIECE = 2097152                 # a slow disk with 50 MB/s writes this many bytes in 40 ms; a multiple of BLOCK
+    INDEX_GAP_INSTANCES = 16777216  # largest gap between two instances in the index; see index_set()
+    PIECE_BYTES = 2097152           # a slow disk with 50 MB/s writes this many bytes in 40 ms; a multiple of BLOCK_BYTES
 
 
 # ---- durable writes ----
@@ -51,7 +51,7 @@ cdef int store_open_segment(Store *s, const char *name, int *fd) noexcept nogil:
 
 
 cdef void _pause(Store *s, size_t size) noexcept nogil:
-    if s.between != NULL and size > PIECE and s.failed == 0:       # after an error, no message may be sent (rule 11)
+    if s.between != NULL and size > PIECE_BYTES and s.failed == 0:  # after an error, no message may be sent (rule 11)
         s.between(s.context)
 
 
@@ -60,7 +60,7 @@ cdef int _write_pending(Store *s, size_t length) noexcept nogil:
 
     A crash between two pieces leaves the same bytes as a crash during a single write: the beginning of the write.
     """
-    cdef size_t piece = <size_t>PIECE if s.between != NULL and length > PIECE else length
+    cdef size_t piece = <size_t>PIECE_BYTES if s.between != NULL and length > PIECE_BYTES else length
     cdef size_t done = 0
     cdef int error = 0
     _pause(s, length)
@@ -73,7 +73,7 @@ cdef int _write_pending(Store *s, size_t length) noexcept nogil:
 
 cdef int _open_spare(Store *s, uint64_t need, Spare *spare, int *fd) noexcept nogil:
     """Takes a spare of at least `need` bytes, and opens it."""
-    cdef char name[NAME]
+    cdef char name[NAME_BYTES]
     cdef int error = pool_take(&s.spares, need, spare, &s.made_here)
     if error:
         return error
@@ -128,13 +128,13 @@ cdef int _become_segment(Store *s, const Spare *spare, uint64_t number, int *fd)
 
     The order of the steps matters (rule 14): write the header durably, rename the file, sync the directory.
     """
-    cdef char spare_file[NAME]
-    cdef char name[NAME]
+    cdef char spare_file[NAME_BYTES]
+    cdef char name[NAME_BYTES]
     cdef int error
     spare_name(spare_file, spare.number)
     segment_name(name, number)
     log_segment_header(s.block, &s.writer, number, spare.length, s.node)
-    error = store_write(s, fd[0], s.block, BLOCK, 0)
+    error = store_write(s, fd[0], s.block, BLOCK_BYTES, 0)
     if error == 0:
         error = s.disk.rename(s.disk, spare_file, name)
     if error == 0:
@@ -168,12 +168,12 @@ cdef int store_rotate(Store *s, uint64_t need) noexcept nogil:
     # Open the spare first, so that running out of descriptors cannot interrupt the steps below.
     error = _open_spare(s, need, &spare, &fd)
     if pool_no_room(error):
-        return STORE_NO_ROOM        # nothing has changed: the pending write still fits into this segment
+        return STORE_NO_ROOM_CODE   # nothing has changed: the pending write still fits into this segment
     if error:
         s.failed = error
         return error
     log_begin(&s.writer)
-    s.writer.flags |= LOG_END
+    s.writer.flags |= LOG_END_FLAG
     length = log_close_write(&s.writer)
     error = _become_segment(s, &spare, number, &fd)
     if error == 0:
@@ -186,7 +186,7 @@ cdef int store_rotate(Store *s, uint64_t need) noexcept nogil:
     _written(s)
     error = s.disk.close(s.disk, s.current)
     s.current = fd
-    log_writer_at(&s.writer, number, spare.length, BLOCK, s.writer.previous, number * s.writer.segment_size + BLOCK)
+    log_writer_at(&s.writer, number, spare.length, BLOCK_BYTES, s.writer.previous, number * s.writer.segment_size + BLOCK_BYTES)
     store_added(s, number, spare.length)
     if error:
         s.failed = error
@@ -219,8 +219,8 @@ cdef int store_flush(Store *s) noexcept nogil:
     length = log_close_write(&s.writer)
     if length == 0:
         return 0
-    if s.writer.offset + length + BLOCK > s.writer.length:
-        s.failed = EOVERFLOW        # the last block is reserved for LOG_END: see log_fits()
+    if s.writer.offset + length + BLOCK_BYTES > s.writer.length:
+        s.failed = EOVERFLOW        # the last block is reserved for LOG_END_FLAG: see log_fits()
         return EOVERFLOW
     error = _write_pending(s, length)
     if error:
@@ -239,19 +239,19 @@ cdef int store_full(Store *s) noexcept nogil:
 
 cdef bint store_takes(Store *s, size_t size) noexcept nogil:
     # `least` is enough for the largest record. Several records may continue in further segments.
-    return (log_fits(&s.writer, size + RESERVE)
-            or pool_supply(&s.spares, min(log_least(size + RESERVE), s.spares.least), &s.made_here))
+    return (log_fits(&s.writer, size + RESERVE_BYTES)
+            or pool_supply(&s.spares, min(log_least(size + RESERVE_BYTES), s.spares.least), &s.made_here))
 
 
 # ---- reading back ----
 
 cdef int _cached(Store *s, uint64_t segment, int *fd) noexcept nogil:
     """Sets *fd to an open descriptor for reading a segment through the page cache. Returns 0 or an errno."""
-    cdef char name[NAME]
+    cdef char name[NAME_BYTES]
     cdef Cached *oldest = &s.cache[0]
     cdef int i, error
     s.uses += 1
-    for i in range(CACHED):
+    for i in range(CACHED_SEGMENTS):
         if s.cache[i].segment == segment:
             s.cache[i].used = s.uses
             fd[0] = s.cache[i].fd
@@ -261,7 +261,7 @@ cdef int _cached(Store *s, uint64_t segment, int *fd) noexcept nogil:
     segment_name(name, segment)
     error = s.disk.open(s.disk, name, 0, fd)
     if pool_no_room(error):
-        for i in range(CACHED):                   # out of descriptors: close the other cached segments, and retry
+        for i in range(CACHED_SEGMENTS):          # out of descriptors: close the other cached segments, and retry
             store_forget(s, s.cache[i].segment)
         error = s.disk.open(s.disk, name, 0, fd)
     if error:
@@ -276,7 +276,7 @@ cdef int _cached(Store *s, uint64_t segment, int *fd) noexcept nogil:
 
 cdef void store_forget(Store *s, uint64_t segment) noexcept nogil:
     cdef int i
-    for i in range(CACHED):
+    for i in range(CACHED_SEGMENTS):
         if s.cache[i].segment == segment and segment:
             s.disk.close(s.disk, s.cache[i].fd)
             s.cache[i].segment = 0
@@ -289,12 +289,12 @@ cdef uint8_t *store_read(Store *s, uint64_t position, uint32_t *size, int *error
     cdef uint64_t end                               # offset where the written part of the segment ends
     cdef const uint8_t *pending = NULL              # the record, if it is still in the write buffer
     cdef size_t first = 0, whole
-    cdef uint8_t near[BLOCK]
+    cdef uint8_t near[BLOCK_BYTES]
     cdef Record r
     cdef uint8_t *out
     cdef int fd = -1
     error[0] = ENOENT
-    if segment < s.writer.oldest or segment > s.writer.segment or offset < BLOCK or offset % 8 != 0:
+    if segment < s.writer.oldest or segment > s.writer.segment or offset < BLOCK_BYTES or offset % 8 != 0:
         return NULL
     end = store_length(s, segment)
     if segment == s.writer.segment:
@@ -303,22 +303,22 @@ cdef uint8_t *store_read(Store *s, uint64_t position, uint32_t *size, int *error
             pending = s.writer.buffer + (offset - end)
             end += s.writer.used
     # A wrong position may be so close to the end that no record header fits.
-    if offset + RECORD_HEAD > end:
+    if offset + RECORD_HEAD_BYTES > end:
         return NULL
     if pending != NULL:
-        memcpy(&r, pending, RECORD_HEAD)
+        memcpy(&r, pending, RECORD_HEAD_BYTES)
     else:
-        first = <size_t>min(<uint64_t>BLOCK, end - offset)
+        first = <size_t>min(<uint64_t>BLOCK_BYTES, end - offset)
         error[0] = _cached(s, segment, &fd)
         if error[0] == 0:
             error[0] = s.disk.read(s.disk, fd, near, first, offset)
         if error[0]:
             return NULL
-        memcpy(&r, near, RECORD_HEAD)
+        memcpy(&r, near, RECORD_HEAD_BYTES)
     error[0] = EBADMSG
-    if not log_known(&r) or r.size > end - offset - RECORD_HEAD:
+    if not log_known(&r) or r.size > end - offset - RECORD_HEAD_BYTES:
         return NULL
-    whole = RECORD_HEAD + <size_t>r.size
+    whole = RECORD_HEAD_BYTES + <size_t>r.size
     out = <uint8_t *>xalloc(whole)
     error[0] = 0
     if pending != NULL:
@@ -346,12 +346,12 @@ cdef int store_recycle(Store *s, uint64_t segment) noexcept nogil:
     # The write below records that the segment was recycled. Otherwise recovery would report the segment as lost (rule 14).
     length = store_length(s, segment)
     s.writer.oldest = segment + 1
-    if s.writer.used == 0 and s.writer.offset + 2 * BLOCK > s.writer.length:
+    if s.writer.used == 0 and s.writer.offset + 2 * BLOCK_BYTES > s.writer.length:
         error = store_rotate(s, 0)
     else:
         log_begin(&s.writer)
         error = store_flush(s)
-    if error == STORE_NO_ROOM:
+    if error == STORE_NO_ROOM_CODE:
         s.writer.oldest = segment   # roll back: no durable write contains the new value of `oldest`
     if error:
         return error
@@ -370,11 +370,11 @@ cdef void index_set(Index *x, uint64_t instance, uint64_t position) noexcept nog
         # Accepted values arrive almost in order. An instance far below all others is not added, because the gap in the
         # index would take too much memory.
         shift = x.first - instance
-        if shift > INDEX_GAP:
+        if shift > INDEX_GAP_INSTANCES:
             return
     else:
         shift = 0
-        if instance - x.first > x.count and instance - x.first - x.count > INDEX_GAP:
+        if instance - x.first > x.count and instance - x.first - x.count > INDEX_GAP_INSTANCES:
             x.first = instance      # the node has installed a checkpoint, so it does not need the older instances
             x.count = 0
     need = x.count + shift if shift else max(x.count, instance - x.first + 1)

@@ -4,7 +4,7 @@ from libc.stdint cimport uint64_t
 from paxos.native.log._disk cimport Disk
 
 cdef enum:
-    NAME_ROOM = 48                  # maximum size of a file name, with the final NUL; a limit of the simulated disk
+    NAME_BYTES = 48                 # maximum size of a file name, with the final NUL; a limit of the simulated disk
 
 cdef class Files:
     cdef Disk disk

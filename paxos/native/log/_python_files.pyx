@@ -46,8 +46,8 @@ cdef str _beginning(str name):
 def _checked_name(files, name):
     """Checks a file name and returns it as bytes."""
     raw = name.encode("ascii", "replace")
-    if not 0 < len(raw) < NAME_ROOM or set(raw) & set(b"/\0?") or name in (".", "..") or name.endswith(LOG_ENDINGS):
-        raise OSError(EINVAL, f"a file name has 1 to {NAME_ROOM - 1} ASCII characters, none of them / ? or NUL, and "
+    if not 0 < len(raw) < NAME_BYTES or set(raw) & set(b"/\0?") or name in (".", "..") or name.endswith(LOG_ENDINGS):
+        raise OSError(EINVAL, f"a file name has 1 to {NAME_BYTES - 1} ASCII characters, none of them / ? or NUL, and "
                       f"does not end in {' or '.join(LOG_ENDINGS)}", files.path + "/" + name)
     return raw
 

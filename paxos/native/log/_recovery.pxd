@@ -36,7 +36,7 @@ cdef struct Walk:                   # progress of recovery through the writes of
     uint64_t oldest                 # highest `oldest` in any valid RECORD_WRITE or header
     uint64_t last                   # position of the last complete write
     uint64_t offset                 # offset of the next write in the current segment
-    bint ended                      # true after a write with LOG_END, which ends the current segment
+    bint ended                      # true after a write with LOG_END_FLAG, which ends the current segment
     RecordTable table
 
 # _segment_reader uses these functions, too.

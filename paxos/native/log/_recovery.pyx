@@ -15,15 +15,15 @@ A recycled file still contains old bytes. Recovery never uses them, for two reas
 - Each record contains the crc of the previous record. So a record is valid only if it still follows the record after
   which it was written.
 
-The last write of a segment has the flag LOG_END. The writer changes from segment n to segment n+1 in this order:
+The last write of a segment has the flag LOG_END_FLAG. The writer changes from segment n to segment n+1 in this order:
 
     1. It writes the header of n+1 into a spare and makes it durable.
     2. It renames the spare to segment n+1 and syncs the directory.
-    3. It ends n with a durable write that has the flag LOG_END.
+    3. It ends n with a durable write that has the flag LOG_END_FLAG.
     4. It makes the first write in n+1.
 
-So a write with LOG_END in n proves that n+1 existed with a valid header. The field `durable` in the header of n+1
-proves that n was durable up to the write with LOG_END.
+So a write with LOG_END_FLAG in n proves that n+1 existed with a valid header. The field `durable` in the header of n+1
+proves that n was durable up to the write with LOG_END_FLAG.
 
 Before the writer recycles a segment, it makes a durable write. The field `oldest` of this write says that the log now
 begins with the next segment.
@@ -45,7 +45,7 @@ for each case. The table uses these names:
      6   a header contradicts another header, the name or length of the
          file, or the crc of the previous record; or the segment
          number is too high for positions of 64 bits                        damage
-     7   the last segment ends with LOG_END                                 damage: the newest segment is missing
+     7   the last segment ends with LOG_END_FLAG                                 damage: the newest segment is missing
      8   H > P                                                              damage: acknowledged data is bad
      9   a record has the right crc and chain, but impossible contents      damage
     10   H <= P, only zeros from P to the end of S, no segment S+1          good: the log ends at P
@@ -55,7 +55,7 @@ for each case. The table uses these names:
          from S to S+1                                                      torn: S+1 becomes a spare again
     13   as row 12, but D < P, or there are more segments after S+1         damage
 
-A special case of row 2: segment n ends with LOG_END, but n+1 has a bad header and contains no write. A crash cannot
+A special case of row 2: segment n ends with LOG_END_FLAG, but n+1 has a bad header and contains no write. A crash cannot
 cause this, because n+1 gets its header before n ends. So the disk must have lost the header.
 
 Recovery keeps or removes a write as a whole, because the node acknowledges all records of a write together.
@@ -70,11 +70,11 @@ from libc.string cimport memcmp, memcpy, memset
 
 from paxos.native.protocol._codec cimport crc32c
 from paxos.native.log._log_format cimport (
-    LOG_END, RECORD_HEAD, RecordRef, SEGMENT_MAX, SEGMENT_MIN, Segment, WRITE_HEAD, log_aligned, log_blocks,
+    LOG_END_FLAG, RECORD_HEAD_BYTES, RecordRef, SEGMENT_MAX_BYTES, SEGMENT_MIN_BYTES, Segment, WRITE_HEAD_BYTES, log_aligned, log_blocks,
     log_crc_right, log_known, log_length, log_seed,
 )
 from paxos.native.protocol._types cimport (
-    BLOCK, RECORD_VERSION, Record, RECORD_IDENTITY, RECORD_WRITE, RecordIdentity, RecordWrite, SEGMENT_MAGIC,
+    BLOCK_BYTES, RECORD_VERSION, Record, RECORD_IDENTITY, RECORD_WRITE, RecordIdentity, RecordWrite, SEGMENT_MAGIC,
     SEGMENT_VERSION, xrealloc, xzalloc,
 )
 
@@ -104,7 +104,7 @@ cdef int recovery_write(const uint8_t *data, size_t room, uint64_t position, uin
 
     `data` has at least one block. `room` is the number of bytes up to the end of the segment.
     """
-    if not log_crc_right(data, BLOCK, seed, r):
+    if not log_crc_right(data, BLOCK_BYTES, seed, r):
         return NO_WRITE
     if r.version != RECORD_VERSION:
         return UNKNOWN
@@ -112,12 +112,12 @@ cdef int recovery_write(const uint8_t *data, size_t room, uint64_t position, uin
     # position check rejects it.
     if r.type != RECORD_WRITE or r.instance != position:
         return NO_WRITE
-    if r.size != sizeof(RecordWrite) or r.group != 0 or r.zero != 0 or r.flags & ~LOG_END:
+    if r.size != sizeof(RecordWrite) or r.group != 0 or r.zero != 0 or r.flags & ~LOG_END_FLAG:
         return IMPOSSIBLE_WRITE
-    memcpy(write, data + RECORD_HEAD, sizeof(RecordWrite))
-    if (write.durable != position or write.length < BLOCK or write.length % BLOCK != 0 or write.length > room
-            or (not r.flags & LOG_END and room - write.length < BLOCK)
-            or write.records > (write.length - WRITE_HEAD) / RECORD_HEAD):
+    memcpy(write, data + RECORD_HEAD_BYTES, sizeof(RecordWrite))
+    if (write.durable != position or write.length < BLOCK_BYTES or write.length % BLOCK_BYTES != 0 or write.length > room
+            or (not r.flags & LOG_END_FLAG and room - write.length < BLOCK_BYTES)
+            or write.records > (write.length - WRITE_HEAD_BYTES) / RECORD_HEAD_BYTES):
         return IMPOSSIBLE_WRITE
     return OK
 
@@ -155,7 +155,7 @@ cdef void _found(RecordTable *t, uint64_t position, const Record *r, const uint8
 cdef int recovery_records(Walk *k, const uint8_t *data, uint64_t position, uint32_t seed, const RecordWrite *write,
                           uint32_t chain) noexcept nogil:
     """Checks the records of the write at `data` and adds them to the table. `chain` is the crc of the preceding record."""
-    cdef size_t at = WRITE_HEAD, end
+    cdef size_t at = WRITE_HEAD_BYTES, end
     cdef uint32_t i
     cdef Record r
     cdef RecordIdentity identity
@@ -171,14 +171,14 @@ cdef int recovery_records(Walk *k, const uint8_t *data, uint64_t position, uint3
         if r.type == RECORD_IDENTITY:
             if r.size != sizeof(RecordIdentity):
                 return IMPOSSIBLE_RECORD
-            memcpy(&identity, data + at + RECORD_HEAD, sizeof(RecordIdentity))
+            memcpy(&identity, data + at + RECORD_HEAD_BYTES, sizeof(RecordIdentity))
             if (identity.inc_hi != k.inc_hi or identity.inc_lo != k.inc_lo or identity.node != k.node
                     or identity.restart_count != write.restart_count):
                 return OTHER_IDENTITY
         chain = r.crc
-        end = at + RECORD_HEAD + r.size
-        _found(&k.table, position + at, &r, data + at + RECORD_HEAD)
-        at = at + RECORD_HEAD + log_aligned(r.size)
+        end = at + RECORD_HEAD_BYTES + r.size
+        _found(&k.table, position + at, &r, data + at + RECORD_HEAD_BYTES)
+        at = at + RECORD_HEAD_BYTES + log_aligned(r.size)
         if at > write.length:
             return IMPOSSIBLE_RECORD        # lengths are multiples of 8, so only a bug in the writer leads here
         if not _zeros(data + end, at - end):
@@ -214,7 +214,7 @@ cdef int recovery_step(Walk *k, const uint8_t *data, size_t there, uint64_t numb
     _note(k, &write)
     k.last = position
     k.offset += write.length
-    k.ended = r.flags & LOG_END
+    k.ended = r.flags & LOG_END_FLAG
     return OK
 
 
@@ -224,24 +224,24 @@ cdef uint64_t _scan(Walk *k, const uint8_t *data, uint64_t number, uint64_t offs
     cdef uint64_t position, last = 0
     cdef Record r
     cdef RecordWrite write
-    while offset + BLOCK <= size:
+    while offset + BLOCK_BYTES <= size:
         position = number * k.segment_size + offset
         if recovery_write(data + offset, size - offset, position, seed, &r, &write) == OK:
             _note(k, &write)
             last = position
-        offset += BLOCK
+        offset += BLOCK_BYTES
     return last
 
 
 cdef int recovery_header(const uint8_t *data, size_t size, Segment *h) noexcept nogil:
-    if size < BLOCK:
+    if size < BLOCK_BYTES:
         return -1
     memcpy(h, data, sizeof(Segment))
-    if h.magic != SEGMENT_MAGIC or crc32c(0, data + 8, BLOCK - 8) != h.crc:
+    if h.magic != SEGMENT_MAGIC or crc32c(0, data + 8, BLOCK_BYTES - 8) != h.crc:
         return -1
     if h.version != SEGMENT_VERSION:
         return 1
-    if (h.size < SEGMENT_MIN or h.size > SEGMENT_MAX or h.size % BLOCK != 0 or log_length(h) < SEGMENT_MIN
+    if (h.size < SEGMENT_MIN_BYTES or h.size > SEGMENT_MAX_BYTES or h.size % BLOCK_BYTES != 0 or log_length(h) < SEGMENT_MIN_BYTES
             or log_length(h) > h.size):
         return -1
     return 0
@@ -375,7 +375,7 @@ cdef class RecoveredLog:
         k.chain = first.previous
         at = 0
         while True:
-            k.offset = BLOCK
+            k.offset = BLOCK_BYTES
             k.ended = False
             k.length = views[at].len
             data = <const uint8_t *>views[at].buf
@@ -403,7 +403,7 @@ cdef class RecoveredLog:
         for i in range(at, n):
             data = <const uint8_t *>views[i].buf
             with nogil:
-                last = _scan(k, data, self.numbers[i], k.offset if i == at else BLOCK,
+                last = _scan(k, data, self.numbers[i], k.offset if i == at else BLOCK_BYTES,
                              min(<uint64_t>views[i].len, k.segment_size))
             if i > at:
                 valid = max(valid, last)
@@ -430,19 +430,19 @@ cdef class RecoveredLog:
             # write may be at the end of the previous segment.
             i = at if k.last / k.segment_size == self.numbers[at] else at - 1
             last = k.last % k.segment_size
-            memcpy(&write, <const uint8_t *>views[i].buf + last + RECORD_HEAD, sizeof(write))
+            memcpy(&write, <const uint8_t *>views[i].buf + last + RECORD_HEAD_BYTES, sizeof(write))
             self.rewrite.append((self.numbers[i], last, write.length))
 
     cdef _list_erase(self, const uint8_t *data, uint64_t number, uint64_t offset):
         cdef uint64_t begin = 0, size = self.walk.length
         while offset < size:
-            if _zeros(data + offset, BLOCK):
+            if _zeros(data + offset, BLOCK_BYTES):
                 if begin:
                     self.erase.append((number, begin, offset - begin))
                 begin = 0
             elif begin == 0:
                 begin = offset
-            offset += BLOCK
+            offset += BLOCK_BYTES
         if begin:
             self.erase.append((number, begin, size - begin))
 

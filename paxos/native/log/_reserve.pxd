@@ -2,8 +2,8 @@
 """A reserve of descriptors for the nodes of this process. These functions need no GIL."""
 
 cdef enum:
-    RESERVE = 8                     # number of descriptors in the reserve
-    FOR_LOG = 4                     # number of reserved descriptors that only the log and the checkpoints may use
+    RESERVED_DESCRIPTORS = 8        # number of descriptors in the reserve
+    LOG_DESCRIPTORS = 4             # number of reserved descriptors that only the log and the checkpoints may use
 
 # Call reserve_open when a node opens its data directory, and reserve_close when the node closes it.
 cdef void reserve_open() noexcept nogil

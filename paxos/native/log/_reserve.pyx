@@ -29,7 +29,7 @@ cdef extern from "<unistd.h>" nogil:
 
 # The mutex guards the variables below it. A thread holds it from reserve_lend() to reserve_refill().
 cdef pthread_mutex_t mutex
-cdef int[RESERVE] kept
+cdef int[RESERVED_DESCRIPTORS] kept
 cdef int count = 0
 cdef int nodes = 0                  # number of open data directories
 cdef int borrowers = 0              # number of threads that are retrying their call in with_reserve()
@@ -48,7 +48,7 @@ os.register_at_fork(after_in_child=_after_fork)
 cdef void _fill() noexcept nogil:
     global count
     cdef int fd
-    while nodes and not borrowers and count < RESERVE:
+    while nodes and not borrowers and count < RESERVED_DESCRIPTORS:
         fd = open("/dev/null", O_RDONLY | O_CLOEXEC)
         if fd < 0:
             return                  # the reserve stays smaller until a descriptor is free

@@ -15,9 +15,9 @@ cdef extern from "<pthread.h>" nogil:
 cdef enum:
     SPARES_WANTED = 2               # spares to keep ready: one for the next segment, one in case the disk is full
     SPARES_MAX = 4                  # maximum number of spares; if the pool is full, recycled segments are deleted
-    CHUNK = 1048576                 # bytes of zeros in one write of the preparer thread
-    NAME = 48                       # size of a buffer for a file name, in bytes
-    POOL_RETRY = 1000000000         # ns between two attempts to make a spare on a full disk
+    ZEROS_BYTES = 1048576           # bytes of zeros in one write of the preparer thread
+    NAME_BYTES = 48                 # size of a buffer for a file name, in bytes
+    POOL_RETRY_NS = 1000000000      # ns between two attempts to make a spare on a full disk
 
 cdef struct Spare:
     uint64_t number                 # number in the name of the file
@@ -62,7 +62,7 @@ cdef void pool_written(SegmentPool *f, uint64_t size) noexcept nogil
 # thread.
 cdef bint pool_make(SegmentPool *f, bint paced) noexcept nogil
 # Returns whether pool_make would try to make a spare. If the disk is full, callers should call pool_make only once
-# every POOL_RETRY ns.
+# every POOL_RETRY_NS.
 cdef bint pool_wanted(SegmentPool *f) noexcept nogil
 # Returns the errno if the last attempt to make a spare found no room, else 0; see pool_no_room().
 cdef int pool_full(SegmentPool *f) noexcept nogil

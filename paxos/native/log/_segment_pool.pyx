@@ -29,7 +29,7 @@ from libc.string cimport memset
 from paxos.native._kernel cimport cond_init, cond_wait_until, monotonic
 from paxos.native.log._disk cimport DISK_CREATE, DISK_NEW, DISK_WRITE, Disk
 from paxos.native.log._log_format cimport log_blocks
-from paxos.native.protocol._types cimport BLOCK
+from paxos.native.protocol._types cimport BLOCK_BYTES
 
 cdef extern from "<pthread.h>" nogil:
     int pthread_mutex_init(pthread_mutex_t *mutex, const void *attributes)
@@ -39,25 +39,25 @@ cdef extern from "<pthread.h>" nogil:
     int pthread_cond_signal(pthread_cond_t *cond)
 
 cdef enum:
-    PACE = 2000000                  # ns that the preparer thread waits after each write, so that the engine can write
-    FIRST = 1048576                 # length of the first segment of a new log, unless `least` is shorter
-    LONG_WRITE = 32768              # spares are only preallocated from this mean write size on, until it falls to half of this
-    MEAN_OF = 64                    # the moving average of the write size covers about this many writes
-    SHARE = 8                       # a log consists of about this many segments, until they have their full length
+    PACE_NS = 2000000               # ns that the preparer thread waits after each write, so that the engine can write
+    FIRST_SEGMENT_BYTES = 1048576   # length of the first segment of a new log, unless `least` is shorter
+    LONG_WRITE_BYTES = 32768        # spares are only preallocated from this mean write size on, until it falls to half of this
+    MEAN_OF_WRITES = 64             # the moving average of the write size covers about this many writes
+    SEGMENTS_PER_LOG = 8            # a log consists of about this many segments, until they have their full length
 
-cdef uint8_t[CHUNK] ZEROS
+cdef uint8_t[ZEROS_BYTES] ZEROS
 
 
 cdef void segment_name(char *out, uint64_t number) noexcept nogil:
-    snprintf(out, NAME, "%016llx.seg", <unsigned long long>number)
+    snprintf(out, NAME_BYTES, "%016llx.seg", <unsigned long long>number)
 
 
 cdef void spare_name(char *out, uint64_t number) noexcept nogil:
-    snprintf(out, NAME, "spare-%llu.tmp", <unsigned long long>number)
+    snprintf(out, NAME_BYTES, "spare-%llu.tmp", <unsigned long long>number)
 
 
 cdef void making_name(char *out, uint64_t number) noexcept nogil:
-    snprintf(out, NAME, "making-%llu.tmp", <unsigned long long>number)
+    snprintf(out, NAME_BYTES, "making-%llu.tmp", <unsigned long long>number)
 
 
 # ---- spares ----
@@ -67,7 +67,7 @@ cdef void pool_init(SegmentPool *f, Disk *disk, uint64_t limit, uint64_t least) 
     f.disk = disk
     f.limit = f.longest = limit
     f.least = least
-    f.length = min(<uint64_t>FIRST, least)
+    f.length = min(<uint64_t>FIRST_SEGMENT_BYTES, least)
     pthread_mutex_init(&f.mutex, NULL)      # cannot fail without attributes
     cond_init(&f.wake)
 
@@ -92,7 +92,7 @@ cdef bint _pause(SegmentPool *f) noexcept nogil:
     cdef bint stop
     pthread_mutex_lock(&f.mutex)
     if not f.stopping:
-        cond_wait_until(&f.wake, &f.mutex, monotonic() + PACE)
+        cond_wait_until(&f.wake, &f.mutex, monotonic() + PACE_NS)
     stop = f.stopping
     pthread_mutex_unlock(&f.mutex)
     return stop
@@ -100,8 +100,8 @@ cdef bint _pause(SegmentPool *f) noexcept nogil:
 
 cdef void pool_written(SegmentPool *f, uint64_t size) noexcept nogil:
     # Cap `size`, so that one huge write does not dominate the moving average.
-    f.mean_write = (f.mean_write * (MEAN_OF - 1) + min(size, <uint64_t>8 * LONG_WRITE)) // MEAN_OF
-    if f.mean_write < LONG_WRITE // 2 if f.long_writes else f.mean_write >= LONG_WRITE:
+    f.mean_write = (f.mean_write * (MEAN_OF_WRITES - 1) + min(size, <uint64_t>8 * LONG_WRITE_BYTES)) // MEAN_OF_WRITES
+    if f.mean_write < LONG_WRITE_BYTES // 2 if f.long_writes else f.mean_write >= LONG_WRITE_BYTES:
         pthread_mutex_lock(&f.mutex)
         f.long_writes = not f.long_writes
         pthread_cond_signal(&f.wake)
@@ -120,8 +120,8 @@ cdef int _make(SegmentPool *f, Spare *spare, bint paced) noexcept nogil:
 
     Returns 0, an errno, or -1 if the pool must stop.
     """
-    cdef char name[NAME]
-    cdef char whole[NAME]
+    cdef char name[NAME_BYTES]
+    cdef char whole[NAME_BYTES]
     cdef int fd = -1, error, other
     cdef uint64_t done = 0
     cdef size_t size
@@ -139,7 +139,7 @@ cdef int _make(SegmentPool *f, Spare *spare, bint paced) noexcept nogil:
                 error = error or d.sync(d, fd)
                 spare.bare = True
                 break
-        size = <size_t>min(<uint64_t>CHUNK, spare.length - done)
+        size = <size_t>min(<uint64_t>ZEROS_BYTES, spare.length - done)
         error = d.write(d, fd, ZEROS, size, done, False)
         if error == 0:
             error = d.sync(d, fd)
@@ -223,7 +223,7 @@ cdef uint64_t _longer(const SegmentPool *f, uint64_t length, uint64_t need) noex
 
 cdef void pool_grow(SegmentPool *f, uint64_t size) noexcept nogil:
     pthread_mutex_lock(&f.mutex)
-    f.length = max(f.least, min(f.longest, _longer(f, f.least, size // SHARE)))
+    f.length = max(f.least, min(f.longest, _longer(f, f.least, size // SEGMENTS_PER_LOG)))
     pthread_mutex_unlock(&f.mutex)
 
 
@@ -253,7 +253,7 @@ cdef int pool_full(SegmentPool *f) noexcept nogil:
 
 
 cdef bint pool_make(SegmentPool *f, bint paced) noexcept nogil:
-    cdef char name[NAME]
+    cdef char name[NAME_BYTES]
     cdef Spare spare, surplus
     cdef int error
     pthread_mutex_lock(&f.mutex)
@@ -293,7 +293,7 @@ cdef bint _replace_bare(SegmentPool *f) noexcept nogil:
 
     The bare spare stays until its replacement is ready, because the disk may be full. The caller holds the mutex.
     """
-    cdef char name[NAME]
+    cdef char name[NAME_BYTES]
     cdef int i = 0, error
     while i < f.ready and not f.spares[i].bare:
         i += 1
@@ -336,7 +336,7 @@ cdef void pool_prepare(SegmentPool *f) noexcept nogil:
             continue                # the wait ended early: a spare was taken or added, or the thread must stop
         pthread_mutex_unlock(&f.mutex)
         failed = not pool_make(f, True)
-        until = monotonic() + POOL_RETRY
+        until = monotonic() + POOL_RETRY_NS
         pthread_mutex_lock(&f.mutex)
     pthread_mutex_unlock(&f.mutex)
 
@@ -395,7 +395,7 @@ cdef bint pool_supply(SegmentPool *f, uint64_t need, uint64_t *made_here) noexce
 
 
 cdef void pool_lost(SegmentPool *f, uint64_t number, int error) noexcept nogil:
-    cdef char name[NAME]
+    cdef char name[NAME_BYTES]
     spare_name(name, number)
     f.disk.unlink(f.disk, name)     # if this fails, the next start uses or removes the file
     pthread_mutex_lock(&f.mutex)
@@ -406,8 +406,8 @@ cdef void pool_lost(SegmentPool *f, uint64_t number, int error) noexcept nogil:
 
 
 cdef int pool_give(SegmentPool *f, uint64_t segment, uint64_t length) noexcept nogil:
-    cdef char old[NAME]
-    cdef char name[NAME]
+    cdef char old[NAME_BYTES]
+    cdef char name[NAME_BYTES]
     cdef uint64_t number
     cdef bint keep
     cdef int error
@@ -415,7 +415,7 @@ cdef int pool_give(SegmentPool *f, uint64_t segment, uint64_t length) noexcept n
     segment_name(old, segment)
     pthread_mutex_lock(&f.mutex)
     # A short spare is worth keeping only while the disk has no room for another one.
-    keep = f.ready < SPARES_MAX and (length >= f.least or f.full != 0) and length % BLOCK == 0
+    keep = f.ready < SPARES_MAX and (length >= f.least or f.full != 0) and length % BLOCK_BYTES == 0
     number = f.next_spare
     f.next_spare += 1
     pthread_mutex_unlock(&f.mutex)

@@ -11,11 +11,11 @@ from libc.string cimport memset
 from paxos.native.log._disk cimport DISK_DIRECT, Disk
 from paxos.native.log._log_format cimport Segment, log_length, log_memory
 from paxos.native.log._recovery cimport MORE, recovery_header, recovery_step
-from paxos.native.log._segment_pool cimport NAME, segment_name
-from paxos.native.protocol._types cimport BLOCK
+from paxos.native.log._segment_pool cimport NAME_BYTES, segment_name
+from paxos.native.protocol._types cimport BLOCK_BYTES
 
 cdef enum:
-    READ_AHEAD = 2097152            # bytes in one disk read, unless a write is larger
+    READ_AHEAD_BYTES = 2097152      # bytes in one disk read, unless a write is larger
 
 
 cdef void reader_init(SegmentReader *s, Disk *disk, uint32_t node, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
@@ -47,7 +47,7 @@ cdef int _read(SegmentReader *s, size_t size) noexcept nogil:
         return 0
     if size > s.capacity:
         free(s.buffer)
-        s.capacity = max(size, <size_t>READ_AHEAD)
+        s.capacity = max(size, <size_t>READ_AHEAD_BYTES)
         s.buffer = log_memory(s.capacity)
     s.begin = s.walk.offset
     s.filled = <size_t>min(<uint64_t>s.capacity, s.walk.length - s.begin)
@@ -58,14 +58,14 @@ cdef int _read(SegmentReader *s, size_t size) noexcept nogil:
 
 
 cdef int reader_enter(SegmentReader *s, uint64_t number, bint following) noexcept nogil:
-    cdef char name[NAME]
+    cdef char name[NAME_BYTES]
     cdef Segment h
     reader_close(s)
     s.number = number
     s.filled = 0
     s.walk.offset = 0
     s.walk.ended = False
-    s.walk.length = BLOCK                               # the header contains the real length
+    s.walk.length = BLOCK_BYTES                         # the header contains the real length
     if not following:
         s.walk.restart_count = 0                        # the previously open segment may have been newer
     segment_name(name, number)
@@ -77,21 +77,21 @@ cdef int reader_enter(SegmentReader *s, uint64_t number, bint following) noexcep
     if s.error:
         s.fd = -1
         return BAD_DISK
-    if _read(s, BLOCK):
+    if _read(s, BLOCK_BYTES):
         return BAD_DISK
-    if (recovery_header(s.buffer, BLOCK, &h) != 0 or h.number != number or h.node != s.walk.node
+    if (recovery_header(s.buffer, BLOCK_BYTES, &h) != 0 or h.number != number or h.node != s.walk.node
             or h.inc_hi != s.walk.inc_hi or h.inc_lo != s.walk.inc_lo
             or (following and (h.previous != s.walk.chain or h.durable != s.walk.last))):
         return BAD_HEADER
     s.walk.segment_size = h.size
     s.walk.length = log_length(&h)
     s.walk.chain = h.previous
-    s.walk.offset = BLOCK
+    s.walk.offset = BLOCK_BYTES
     return TAKEN
 
 
 cdef int reader_next(SegmentReader *s) noexcept nogil:
-    cdef size_t size = BLOCK
+    cdef size_t size = BLOCK_BYTES
     s.walk.table.count = 0
     while True:
         if _read(s, size):

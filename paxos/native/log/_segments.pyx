@@ -23,18 +23,18 @@ from libc.string cimport memcpy, memset
 from paxos.native.log._disk cimport DISK_CREATE, DISK_DIRECT, DISK_WRITE, Disk
 from paxos.native.log._data_dir cimport DataDir
 from paxos.native.log._log_format cimport (
-    RECORD_HEAD, SEGMENT_FOR_ANY, SEGMENT_MAX, SEGMENT_MIN, RecordRef, log_blocks, log_counts, log_memory,
+    RECORD_HEAD_BYTES, SEGMENT_FOR_ANY_BYTES, SEGMENT_MAX_BYTES, SEGMENT_MIN_BYTES, RecordRef, log_blocks, log_counts, log_memory,
     log_writer_at, log_writer_free, log_writer_init,
 )
 from paxos.native.log._recovery cimport RecordTable, RecoveredLog
 from paxos.native.log._segment_pool cimport (
-    CHUNK, NAME, pthread_mutex_lock, pthread_mutex_unlock, segment_name, pool_adopt, pool_free, pool_give, pool_init,
+    ZEROS_BYTES, NAME_BYTES, pthread_mutex_lock, pthread_mutex_unlock, segment_name, pool_adopt, pool_free, pool_give, pool_init,
     pool_make, pool_no_room, pool_prepare, pool_stop,
 )
 from paxos.native.log._log_writer cimport (
-    CACHED, STORE_NO_ROOM, store_added, store_begin_segment, store_forget, store_open_segment, store_write,
+    CACHED_SEGMENTS, STORE_NO_ROOM_CODE, store_added, store_begin_segment, store_forget, store_open_segment, store_write,
 )
-from paxos.native.protocol._types cimport BLOCK, Record, RECORD_IDENTITY, RECORD_STARTS, RecordIdentity, Start, xzalloc
+from paxos.native.protocol._types cimport BLOCK_BYTES, Record, RECORD_IDENTITY, RECORD_STARTS, RecordIdentity, Start, xzalloc
 
 from paxos.native.log._data_dir import damage
 from paxos.native.log._recovery import recover
@@ -87,8 +87,8 @@ cdef class LogStore:
     Only one thread at a time may use an object. The C functions of this module need no GIL.
     """
 
-    def __cinit__(self, directory, uint32_t node_id, *, uint64_t segment_size=SEGMENT_FOR_ANY,
-                  uint64_t longest=SEGMENT_MAX, uint64_t least=SEGMENT_MAX, bint direct=True):
+    def __cinit__(self, directory, uint32_t node_id, *, uint64_t segment_size=SEGMENT_FOR_ANY_BYTES,
+                  uint64_t longest=SEGMENT_MAX_BYTES, uint64_t least=SEGMENT_MAX_BYTES, bint direct=True):
         self._folder = directory if isinstance(directory, DataDir) else DataDir(directory)
         self.directory = self._folder.path
         self._where = os.fsencode(self.directory)
@@ -150,7 +150,7 @@ cdef class LogStore:
         """Raises StorageError for an errno of a storage call, with an OSError as its cause."""
         if error == 0:
             return
-        if error == STORE_NO_ROOM:
+        if error == STORE_NO_ROOM_CODE:
             what = f"{what} (it needs another segment of {self.store.spares.least} bytes: make room for one)"
             error = ENOSPC
         cause = OSError(error, os.strerror(error))
@@ -158,8 +158,8 @@ cdef class LogStore:
 
     cdef _allocate(self, uint32_t node_id, uint64_t segment_size, uint64_t longest, uint64_t least, RecoveredLog found):
         cdef bytes fresh
-        if not SEGMENT_MIN <= segment_size <= SEGMENT_MAX or segment_size % BLOCK != 0:
-            raise StorageError(f"segment_size must be a multiple of {BLOCK} from {SEGMENT_MIN} to {SEGMENT_MAX}, "
+        if not SEGMENT_MIN_BYTES <= segment_size <= SEGMENT_MAX_BYTES or segment_size % BLOCK_BYTES != 0:
+            raise StorageError(f"segment_size must be a multiple of {BLOCK_BYTES} from {SEGMENT_MIN_BYTES} to {SEGMENT_MAX_BYTES}, "
                                f"not {segment_size}")
         if found.outcome == "empty":
             fresh = self._folder.entropy(16)
@@ -175,10 +175,10 @@ cdef class LogStore:
         self.store.current = -1
         self.store.where = self._where
         self.store.node = node_id
-        self.store.block = log_memory(BLOCK)
+        self.store.block = log_memory(BLOCK_BYTES)
         log_writer_init(&self.store.writer, segment_size, self.incarnation_hi, self.incarnation_lo, self.restart_count)
         pool_init(&self.store.spares, self.store.disk, longest,
-                  min(longest, max(<uint64_t>SEGMENT_MIN, <uint64_t>log_blocks(least))))
+                  min(longest, max(<uint64_t>SEGMENT_MIN_BYTES, <uint64_t>log_blocks(least))))
 
     cdef _probe(self, bint direct):
         """Writes a test file to find out whether the file system supports aligned direct writes."""
@@ -187,10 +187,10 @@ cdef class LogStore:
         if not direct:
             self.mode = f"pwrite + {DATA_SYNC} (O_DIRECT was not asked for)"
             return
-        memset(self.store.block, 0, BLOCK)
+        memset(self.store.block, 0, BLOCK_BYTES)
         error = d.open(d, b"probe.tmp", DISK_WRITE | DISK_CREATE | DISK_DIRECT, &fd)
         if error == 0:
-            error = d.write(d, fd, self.store.block, BLOCK, 0, True)
+            error = d.write(d, fd, self.store.block, BLOCK_BYTES, 0, True)
             other = d.close(d, fd)
             error = error if error else other
         other = d.unlink(d, b"probe.tmp")
@@ -212,8 +212,8 @@ cdef class LogStore:
         for name in names:
             digits = name[len("spare-"):-len(".tmp")] if name.startswith("spare-") else ""
             length = self._folder.size(name)
-            whole = (digits.isascii() and digits.isdigit() and len(digits) < 19 and length % BLOCK == 0
-                     and SEGMENT_MIN <= length <= self.store.writer.segment_size)
+            whole = (digits.isascii() and digits.isdigit() and len(digits) < 19 and length % BLOCK_BYTES == 0
+                     and SEGMENT_MIN_BYTES <= length <= self.store.writer.segment_size)
             if whole:
                 self._folder.settle(name)
             if not whole or not pool_adopt(&self.store.spares, int(digits), length):
@@ -222,16 +222,16 @@ cdef class LogStore:
     cdef _overwrite(self, uint64_t segment, uint64_t offset, uint64_t length, const uint8_t *data):
         """Durably overwrites a part of a segment with `data`, or with zeros if `data` is NULL."""
         cdef Store *s = self.store
-        cdef char name[NAME]
+        cdef char name[NAME_BYTES]
         cdef uint64_t done = 0
-        cdef size_t size = <size_t>min(<uint64_t>CHUNK, length)
+        cdef size_t size = <size_t>min(<uint64_t>ZEROS_BYTES, length)
         cdef uint8_t *chunk = log_memory(size)
         cdef int fd = -1, error, other
         memset(chunk, 0, size)
         segment_name(name, segment)
         error = store_open_segment(s, name, &fd)
         while error == 0 and done < length:
-            size = <size_t>min(<uint64_t>CHUNK, length - done)
+            size = <size_t>min(<uint64_t>ZEROS_BYTES, length - done)
             if data != NULL:
                 memcpy(chunk, data + done, size)
             error = store_write(s, fd, chunk, size, offset + done)
@@ -251,10 +251,10 @@ cdef class LogStore:
            page cache.
         """
         cdef Store *s = self.store
-        cdef char name[NAME]
+        cdef char name[NAME_BYTES]
         cdef uint64_t segment, offset, length
         # Step 1 must come before step 2. If a crash interrupts step 1, the new zeros may complete a torn write. If this
-        # write has the flag LOG_END, the next start needs the segment that step 2 removes.
+        # write has the flag LOG_END_FLAG, the next start needs the segment that step 2 removes.
         for segment, offset, length in found.erase:
             self._overwrite(segment, offset, length, NULL)
         for segment in found.drop:
@@ -323,7 +323,7 @@ cdef class LogStore:
     cdef _close_files(self):
         cdef Store *s = self.store
         cdef int i
-        for i in range(CACHED):
+        for i in range(CACHED_SEGMENTS):
             store_forget(s, s.cache[i].segment)
         if s.current >= 0:
             s.disk.close(s.disk, s.current)       # errors are ignored: all writes were synced
@@ -432,8 +432,8 @@ cdef class LogStore:
             self._check(error, f"reading the record at segment {position // s.writer.segment_size}, offset "
                         f"{position % s.writer.segment_size}")
         try:
-            memcpy(&r, data, RECORD_HEAD)
-            return r.type, r.group, r.instance, <bytes>(<char *>data)[RECORD_HEAD:size]
+            memcpy(&r, data, RECORD_HEAD_BYTES)
+            return r.type, r.group, r.instance, <bytes>(<char *>data)[RECORD_HEAD_BYTES:size]
         finally:
             free(data)
 

@@ -17,7 +17,7 @@ MANIFEST_MAGIC: Final = b"PXCP"
 #: The format version of checkpoints, including the system state that they contain.
 MANIFEST_VERSION: Final = 2
 #: The largest size of a manifest in bytes.
-MAX_MANIFEST: Final = 16 << 20
+MAX_MANIFEST_BYTES: Final = 16 << 20
 
 
 class _Kind(NamedTuple):
@@ -30,7 +30,7 @@ class _Kind(NamedTuple):
 
 
 _SEGMENT: Final = _Kind(".seg", b"PXS1", slice(8, 12), 4096)
-_MANIFEST: Final = _Kind(".manifest", MANIFEST_MAGIC, slice(12, 13), MAX_MANIFEST)
+_MANIFEST: Final = _Kind(".manifest", MANIFEST_MAGIC, slice(12, 13), MAX_MANIFEST_BYTES)
 
 
 def unknown_version(name: str, version: int, known: int) -> StorageError:

@@ -16,7 +16,7 @@ from typing import Final
 from paxos.kernel import is_open_only_here
 from paxos.logger import logger
 
-STEP: Final = 4 << 20
+STEP_BYTES: Final = 4 << 20
 
 
 @contextlib.contextmanager
@@ -28,7 +28,7 @@ def freed_in_steps(directory: int, name: str, hurried: Callable[[], bool]) -> It
     fd = None
     try:
         # Opening and closing a hard link would release the locks that this process has on the file.
-        if (status := os.stat(name, dir_fd=directory)).st_size > STEP and status.st_nlink == 1:
+        if (status := os.stat(name, dir_fd=directory)).st_size > STEP_BYTES and status.st_nlink == 1:
             fd = os.open(name, os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=directory)
     except OSError as error:
         logger.debug("%s is freed at once: %s", name, error)
@@ -62,7 +62,7 @@ def _shorten(fd: int, hurried: Callable[[], bool]) -> None:
         return  # an operator may have made a hard link as a copy
     if not is_open_only_here(fd):
         return
-    for size in range(status.st_size - STEP, 0, -STEP):
+    for size in range(status.st_size - STEP_BYTES, 0, -STEP_BYTES):
         if hurried():
             return
         begun = time.monotonic()

@@ -19,7 +19,7 @@ from paxos.native.log._python_files import Files
 MARKER: Final = "distrust"
 ASIDE: Final = "distrusted-"
 #: A marker with this instance means that no value is wrong, but the node must still stop voting with this log.
-NONE_WRONG: Final = 1 << 63
+NO_WRONG_INSTANCE: Final = 1 << 63
 
 
 def mark(files: Files, first: int, why: str) -> None:

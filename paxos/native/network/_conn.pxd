@@ -33,7 +33,7 @@ cdef enum:                          # why a frame or a connection was refused; a
     REASON_NOT_ADMITTED = 15        # after a valid handshake, a frame came from another cluster or incarnation
     REASON_DIRECTION = 16           # a frame of this type must not be sent in this direction; see _net.pxd
     REASON_GROUP = 17               # a frame is for a group that does not exist here; the connection stays open
-    REASON_TOO_MANY = 18            # MAX_ACCEPTED connections are open, or a budget of _gate is used up
+    REASON_TOO_MANY = 18            # MAX_ACCEPTED_CONNECTIONS connections are open, or a budget of _gate is used up
     REASON_PIECE = 19               # a piece of a large frame does not fit the previous pieces
     REASON_TLS = 20                 # the other side has not proved by TLS that it is the node that it claims to be
 
@@ -52,7 +52,7 @@ cdef struct Conn:
     int fd
     int kind
     int state
-    uint32_t peer                   # index of the peer in Net.peers; NO_PEER if the other node is not a known member
+    uint32_t peer                   # index of the peer in Net.peers; NO_PEER_INDEX if the other node is not a known member
     uint32_t node
     uint64_t inc_hi                 # incarnation of the other node, as its HELLO says
     uint64_t inc_lo
@@ -130,7 +130,7 @@ cdef struct Net:
     int64_t told_missing            # time of the last log message about nodes that are missing for the formation
     uint32_t peer_count
     Peer peers[31]                  # one entry for each member, in the order of the membership
-    Obstacle obstacles[32]          # by the index of the peer, and then VISITOR
+    Obstacle obstacles[32]          # by the index of the peer, and then VISITOR_INDEX
     uint32_t configured_count       # number of nodes in the configuration of this node
     Configured configured[31]
     Conn *accepted[64]
@@ -156,12 +156,12 @@ cdef struct Net:
     uint64_t unlogged[21]           # number of refusals since the last log message, by reason
 
 cdef enum:
-    NO_PEER = 0xFFFFFFFF
-    VISITOR = 31                    # a member of another cluster that has dialled this node, and has authenticated with TLS
-    MAX_ACCEPTED = 64
-    HELLO_TIMEOUT = 5               # maximum number of seconds until a HELLO arrives on a new connection
-    BACKOFF_LOW = 10                # ms between the first failed attempt to connect and the next attempt
-    BACKOFF_HIGH = 1000             # longest pause between two attempts to connect, in ms
+    NO_PEER_INDEX = 0xFFFFFFFF
+    VISITOR_INDEX = 31              # a member of another cluster that has dialled this node, and has authenticated with TLS
+    MAX_ACCEPTED_CONNECTIONS = 64
+    HELLO_SECONDS = 5               # maximum number of seconds until a HELLO arrives on a new connection
+    BACKOFF_LOW_MS = 10             # ms between the first failed attempt to connect and the next attempt
+    BACKOFF_HIGH_MS = 1000          # longest pause between two attempts to connect, in ms
 
 # Counts a refusal. Logs it unless a refusal for the same reason was logged in the last ten seconds.
 cdef void note(Net *net, int reason, const Conn *conn) noexcept nogil

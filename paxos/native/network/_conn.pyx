@@ -21,11 +21,11 @@ from paxos.native.protocol._types cimport WIRE_VERSION, bit, xrealloc, xzalloc
 cdef enum:
     SECOND = 1000000000
     MILLISECOND = 1000000
-    UNACKNOWLEDGED = 5              # a connection is closed if sent bytes are not acknowledged within this many seconds
-    PROBE_EVERY = 1                 # an idle connection is probed after this many seconds, and then at the same interval
-    PROBES = 4                      # a connection is closed if this many probes are not answered
-    UNSENT = 131072                 # maximum unsent bytes in the kernel's buffer of a socket
-    NOTE_EVERY = 10                 # minimum number of seconds between two log messages for the same reason
+    UNACKNOWLEDGED_SECONDS = 5      # a connection is closed if sent bytes are not acknowledged within this many seconds
+    PROBE_EVERY_SECONDS = 1         # an idle connection is probed after this many seconds, and then at the same interval
+    MOST_PROBES = 4                 # a connection is closed if this many probes are not answered
+    UNSENT_BYTES = 131072           # maximum unsent bytes in the kernel's buffer of a socket
+    NOTE_EVERY_SECONDS = 10         # minimum number of seconds between two log messages for the same reason
 
 cdef const char **REASON_TEXT = [
     "it does not speak this protocol (bad magic), or it uses TLS and this node has neither tls= nor secret=",
@@ -60,7 +60,7 @@ cdef void note_as(Net *net, int reason, const Conn *conn, const char *why) noexc
     cdef char text[640]
     cdef char address[80]
     net.refused[reason] += 1
-    if net.logged_at[reason] and net.now - net.logged_at[reason] < NOTE_EVERY * <int64_t>SECOND:
+    if net.logged_at[reason] and net.now - net.logged_at[reason] < NOTE_EVERY_SECONDS * <int64_t>SECOND:
         net.unlogged[reason] += 1
         return
     address_text(&conn.address, address, sizeof(address))
@@ -75,7 +75,7 @@ cdef void note_as(Net *net, int reason, const Conn *conn, const char *why) noexc
 
 
 cdef void note_obstacle(Net *net, const Conn *conn, uint32_t node, uint32_t cause) noexcept nogil:
-    cdef Obstacle *obstacle = &net.obstacles[conn.peer if conn.kind == CONN_DIALLED else <uint32_t>VISITOR]
+    cdef Obstacle *obstacle = &net.obstacles[conn.peer if conn.kind == CONN_DIALLED else <uint32_t>VISITOR_INDEX]
     if conn.kind == CONN_DIALLED or (cause == REFUSE_OTHER_CLUSTER and conn.tls != NULL and conn.tls.ready):
         shared_set(&obstacle.node, node)
         shared_set(&obstacle.cause, cause)
@@ -106,7 +106,7 @@ cdef Conn *conn_new(int fd, int kind, int state, int64_t now, int64_t deadline, 
     c.fd = fd
     c.kind = kind
     c.state = state
-    c.peer = NO_PEER
+    c.peer = NO_PEER_INDEX
     c.version = WIRE_VERSION
     c.opened = now
     c.deadline = deadline
@@ -125,7 +125,7 @@ cdef void conn_free(Conn *conn) noexcept nogil:
 cdef void back_off(Net *net, Peer *p) noexcept nogil:
     cdef int64_t wait = p.backoff // 2 + <int64_t>(draw(net) % <uint64_t>(p.backoff // 2 + 1))
     p.next_dial = net.now + wait
-    p.backoff = min(p.backoff * 2, <int64_t>BACKOFF_HIGH * MILLISECOND)
+    p.backoff = min(p.backoff * 2, <int64_t>BACKOFF_HIGH_MS * MILLISECOND)
 
 
 cdef bint conn_held(const Net *net, const Conn *conn) noexcept nogil:
@@ -153,7 +153,7 @@ cdef void drop(Net *net, Conn *conn) noexcept nogil:
         # when a peer accepts each connection and closes it at once.
         p.try_next = not conn_held(net, conn)
         if not p.try_next:
-            p.backoff = BACKOFF_LOW * MILLISECOND
+            p.backoff = BACKOFF_LOW_MS * MILLISECOND
         # Retry this address without TLS only if the peer said that it has no TLS. A flooded peer may also close silently.
         p.cleartext = net.insecure and conn.tls != NULL and conn.tls.obstacle == OBSTACLE_LACKS_TLS
         if p.cleartext:
@@ -170,7 +170,7 @@ cdef void drop(Net *net, Conn *conn) noexcept nogil:
                 net.accepted_count -= 1
                 net.accepted[i] = net.accepted[net.accepted_count]
                 break
-        if conn.peer != NO_PEER and net.peers[conn.peer].accepted == conn:
+        if conn.peer != NO_PEER_INDEX and net.peers[conn.peer].accepted == conn:
             net.peers[conn.peer].accepted = NULL
             net.went_down |= bit(conn.peer)
     conn.state = CONN_CLOSED
@@ -184,9 +184,9 @@ cdef void drop(Net *net, Conn *conn) noexcept nogil:
 
 
 cdef int options(Net *net, int fd) noexcept nogil:
-    cdef TcpLimits limits = TcpLimits(UNACKNOWLEDGED, PROBE_EVERY, PROBES, UNSENT)
-    # A peer that lost its power acknowledges nothing. Without UNACKNOWLEDGED, the connection would hang for 15 minutes.
-    # A heartbeat must wait for all data in the kernel's buffer. Without UNSENT, the buffer would hold megabytes.
+    cdef TcpLimits limits = TcpLimits(UNACKNOWLEDGED_SECONDS, PROBE_EVERY_SECONDS, MOST_PROBES, UNSENT_BYTES)
+    # A peer that lost its power acknowledges nothing. Without UNACKNOWLEDGED_SECONDS, the connection would hang for 15 minutes.
+    # A heartbeat must wait for all data in the kernel's buffer. Without UNSENT_BYTES, the buffer would hold megabytes.
     # Two followers send each other nothing until the leader fails. Without keepalive probes, a firewall would drop their idle
     # connection, and the next election would stall until they noticed the dead connection.
     return errno if tcp_limit(fd, &limits) != 0 else 0

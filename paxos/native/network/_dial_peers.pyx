@@ -13,11 +13,11 @@ from libc.stdio cimport snprintf
 from libc.string cimport memcpy, memset, strcmp, strerror, strlen
 from paxos.native._kernel cimport READABLE, WRITABLE, poller_add, poller_change, tcp_open
 from paxos.native.network._conn cimport (
-    BACKOFF_LOW, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_OPEN, HELLO_TIMEOUT, PEER_ENDPOINTS, ENDPOINT_CLUSTER,
+    BACKOFF_LOW_MS, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_OPEN, HELLO_SECONDS, PEER_ENDPOINTS, ENDPOINT_CLUSTER,
     ENDPOINT_HELLO, ENDPOINT_MEMBERS, Conn, Net, Peer, PeerEndpoint, back_off, conn_new, drop, note_obstacle, options,
 )
 from paxos.native.engine._queues cimport queues_log
-from paxos.native.log._reserve cimport FOR_LOG, reserve_lend, reserve_refill
+from paxos.native.log._reserve cimport LOG_DESCRIPTORS, reserve_lend, reserve_refill
 from paxos.native.network._obstacle cimport OBSTACLE_NONE, OBSTACLE_ONE_WAY
 from paxos.native.network._resolver cimport lookup_answered, lookup_drop, lookup_start
 from paxos.native.network._sockets cimport (
@@ -30,10 +30,10 @@ from paxos.native.protocol._types cimport bit
 cdef enum:
     SECOND = 1000000000
     MILLISECOND = 1000000
-    CONNECT_TIMEOUT = 2             # s
-    ANSWER_TIMEOUT = 1              # timeout for resolving a name, in seconds
-    COMPLAIN_AFTER = 2              # the first log message follows after this many seconds of failed attempts
-    COMPLAIN_EVERY = 60             # number of seconds between the log messages after that
+    CONNECT_SECONDS = 2
+    RESOLVE_SECONDS = 1             # timeout for resolving a name, in seconds
+    COMPLAIN_AFTER_SECONDS = 2      # the first log message follows after this many seconds of failed attempts
+    COMPLAIN_EVERY_SECONDS = 60     # number of seconds between the log messages after that
 
 
 cdef void set_endpoint(Peer *p, uint32_t kind, const char *text) noexcept nogil:
@@ -60,7 +60,7 @@ cdef void set_endpoint(Peer *p, uint32_t kind, const char *text) noexcept nogil:
 cdef void dial_to(Net *net, uint32_t index, const char *in_members, const char *in_cluster) noexcept nogil:
     cdef char said[200]
     cdef Peer *p = &net.peers[index]
-    p.backoff = BACKOFF_LOW * MILLISECOND
+    p.backoff = BACKOFF_LOW_MS * MILLISECOND
     p.next_dial = net.now
     if p.node == 0 or p.node == net.node:
         return
@@ -96,8 +96,8 @@ cdef void dial_failed(Net *net, uint32_t index, const char *why) noexcept nogil:
         note_obstacle(net, p.dialled, p.node, OBSTACLE_NONE)
     if not endpoint.failing:
         endpoint.failing = True
-        endpoint.complained = net.now - (COMPLAIN_EVERY - COMPLAIN_AFTER) * <int64_t>SECOND
-    if net.now - endpoint.complained < COMPLAIN_EVERY * <int64_t>SECOND:
+        endpoint.complained = net.now - (COMPLAIN_EVERY_SECONDS - COMPLAIN_AFTER_SECONDS) * <int64_t>SECOND
+    if net.now - endpoint.complained < COMPLAIN_EVERY_SECONDS * <int64_t>SECOND:
         return
     endpoint.complained = net.now
     if endpoint.named and why != endpoint.why:
@@ -158,7 +158,7 @@ cdef void dial(Net *net, uint32_t index) noexcept nogil:
     choose(p)
     fd = tcp_open(address_family(&p.address))
     error = errno if fd < 0 else 0
-    if reserve_lend(error, FOR_LOG):
+    if reserve_lend(error, LOG_DESCRIPTORS):
         fd = tcp_open(address_family(&p.address))
         error = errno if fd < 0 else 0
         reserve_refill()
@@ -167,7 +167,7 @@ cdef void dial(Net *net, uint32_t index) noexcept nogil:
         p.next_dial = net.now + SECOND
         dial_failed(net, index, strerror(error))
         return
-    conn = conn_new(fd, CONN_DIALLED, CONN_CONNECTING, net.now, net.now + CONNECT_TIMEOUT * <int64_t>SECOND, &p.address)
+    conn = conn_new(fd, CONN_DIALLED, CONN_CONNECTING, net.now, net.now + CONNECT_SECONDS * <int64_t>SECOND, &p.address)
     conn.peer = index
     conn.node = p.node
     p.dialled = conn
@@ -196,12 +196,12 @@ cdef bint resolved(Net *net, Peer *p) noexcept nogil:
         lookup_drop(endpoint.lookup)
         endpoint.lookup = NULL
     elif p.asked == 0:
-        p.asked = net.now + ANSWER_TIMEOUT * <int64_t>SECOND
+        p.asked = net.now + RESOLVE_SECONDS * <int64_t>SECOND
         return False
     elif net.now < p.asked:
         return False
     else:
-        snprintf(endpoint.why, sizeof(endpoint.why), "the name does not resolve (no answer within %d s)", <int>ANSWER_TIMEOUT)
+        snprintf(endpoint.why, sizeof(endpoint.why), "the name does not resolve (no answer within %d s)", <int>RESOLVE_SECONDS)
     p.asked = 0
     return True
 
@@ -232,7 +232,7 @@ cdef void connected(Net *net, Conn *conn) noexcept nogil:
         drop(net, conn)
         return
     conn.state = CONN_HANDSHAKE
-    conn.deadline = net.now + HELLO_TIMEOUT * <int64_t>SECOND
+    conn.deadline = net.now + HELLO_SECONDS * <int64_t>SECOND
     if net.tls != NULL and not net.peers[conn.peer].cleartext:
         conn.tls = tls_new(net.tls, conn.fd, conn.node)
         conn.more = True            # the first read begins the handshake, and the HELLO follows after it
@@ -254,7 +254,7 @@ cdef void dial_proved(Net *net, Conn *conn) noexcept nogil:
     for i in range(PEER_ENDPOINTS):
         p.endpoints[i].failing = False
     if p.at == ENDPOINT_MEMBERS or named.text[0] == 0 or (
-            p.astray and net.now - p.astray < COMPLAIN_EVERY * <int64_t>SECOND):
+            p.astray and net.now - p.astray < COMPLAIN_EVERY_SECONDS * <int64_t>SECOND):
         return
     p.astray = net.now
     snprintf(text, sizeof(text), "node %u does not answer at %s, its address in the membership. This node has found it "

@@ -11,7 +11,7 @@ import weakref
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport free
-from paxos.native.network._conn cimport VISITOR, Net
+from paxos.native.network._conn cimport VISITOR_INDEX, Net
 from paxos.native.network._obstacle cimport OBSTACLE_OLD_COPY, Obstacle
 from paxos.native.engine._histogram cimport shared_get
 from paxos.native.engine._queues cimport ORDER_STEP_LOG, queues_free, queues_init, queues_log, queues_order, queues_stop
@@ -32,9 +32,9 @@ from paxos.native.protocol.signatures import new_signature
 logger = logging.getLogger("paxos")
 
 cdef enum:
-    MAX_OUT = 67108864              # maximum bytes in the queue for one peer; higher if values may be very large
-    OBSTACLE_LASTS = 10             # seconds for which an obstacle is reported; enough to cycle through all addresses of a peer
-    FRAME_ROOM = 1114112            # a frame may exceed its largest value by this much
+    MAX_OUT_BYTES = 67108864        # maximum bytes in the queue for one peer; higher if values may be very large
+    OBSTACLE_LASTS_SECONDS = 10     # seconds for which an obstacle is reported; enough to cycle through all addresses of a peer
+    FRAME_ROOM_BYTES = 1114112      # a frame may exceed its largest value by this much
 
 
 cdef list own(object what, object address):
@@ -168,11 +168,11 @@ cdef class Engine(NodeEngine):
     def obstacles(self):
         cdef Obstacle *each
         cdef int i
-        found, connected, since = {}, self.peers(), self.now() - OBSTACLE_LASTS * <int64_t>1_000_000_000
-        for i in range(VISITOR + 1):
+        found, connected, since = {}, self.peers(), self.now() - OBSTACLE_LASTS_SECONDS * <int64_t>1_000_000_000
+        for i in range(VISITOR_INDEX + 1):
             each = &self.native.net.obstacles[i]
             node, cause = shared_get(&each.node), shared_get(&each.cause)
-            if cause and shared_get(&each.at) > since and (cause == OBSTACLE_OLD_COPY or not connected.get(node, i != VISITOR)):
+            if cause and shared_get(&each.at) > since and (cause == OBSTACLE_OLD_COPY or not connected.get(node, i != VISITOR_INDEX)):
                 found.setdefault(node, cause)
         return found
 
@@ -183,8 +183,8 @@ cdef class Engine(NodeEngine):
         cdef uint32_t i
         # The queue of a peer has room for at least one window of the largest values of this node, and for any single
         # frame. These values need no extra memory, because a leader keeps them in memory anyway.
-        cdef uint64_t most = max(max(<uint64_t>MAX_OUT, <uint64_t>h.options.max_frame),
-                                 h.options.window * (h.queues.max_chunk + FRAME_ROOM))
+        cdef uint64_t most = max(max(<uint64_t>MAX_OUT_BYTES, <uint64_t>h.options.max_frame),
+                                 h.options.window * (h.queues.max_chunk + FRAME_ROOM_BYTES))
         listening = sock.getsockname()[0]
         cdef int error = net_init(net, &h.queues, h.options.node, h.options.max_frame, most, sock.fileno(), h.seed)
         sock.detach()               # from here on, net_free() closes this socket

@@ -1,7 +1,7 @@
 # cython: language_level=3
 from libc.stdint cimport int64_t, uint64_t
 from paxos.native.protocol._links cimport LinkState
-from paxos.native.protocol._types cimport PIECE_MIN, Probe
+from paxos.native.protocol._types cimport PIECE_MIN_BYTES, Probe
 
 cdef struct Flow:                   # the measurements of one connection; all times are in ns
     int64_t opened                  # time when the connection began; 0: there is none
@@ -18,7 +18,7 @@ cdef struct Flow:                   # the measurements of one connection; all ti
 
 cdef inline int64_t flow_step(const LinkState *link) noexcept nogil:
     """Returns the bytes of a frame that one piece carries. This is also the number of bytes between two probes."""
-    return min(max(link.window >> 3, <int64_t>PIECE_MIN), 130992)      # with its head, such a piece has FRAME_WHOLE bytes
+    return min(max(link.window >> 3, <int64_t>PIECE_MIN_BYTES), 130992)  # with its head, such a piece has WHOLE_FRAME_BYTES
 
 cdef inline void flow_sent(Flow *f, LinkState *link, int64_t now, size_t size) noexcept nogil:
     if link.in_flight == 0:

@@ -13,33 +13,33 @@ proxies and routers alike. The rate is sampled as in BBR (Cheng et al., "Deliver
 measured in one direction as in LEDBAT (RFC 6817, section 2.4), so data in the other direction does not shrink the window.
 """
 from libc.stdint cimport INT64_MAX, uint32_t
-from paxos.native.protocol._links cimport DELAY_MAX, LANES
+from paxos.native.protocol._links cimport DELAY_MAX_NS, LANE_COUNT
 
 cdef enum:
-    WINDOW_MIN = 4096
-    WINDOW_FIRST = 65536
-    WINDOW_MAX = 268435456
-    QUEUE = 80000000                # ns that data may wait in the network, besides a round trip and the peer's log writes
-    BUSY_EVERY = 100000000          # ns between two probes while data is in flight, or the round trip changes
-    IDLE_EVERY = 2000000000
-    JITTER = 5000000                # ns of variation in the round trip that is always tolerated
+    WINDOW_MIN_BYTES = 4096
+    WINDOW_FIRST_BYTES = 65536
+    WINDOW_MAX_BYTES = 268435456
+    QUEUE_NS = 80000000             # ns that data may wait in the network, besides a round trip and the peer's log writes
+    BUSY_EVERY_NS = 100000000       # ns between two probes while data is in flight, or the round trip changes
+    IDLE_EVERY_NS = 2000000000
+    JITTER_NS = 5000000             # ns of variation in the round trip that is always tolerated
 
-cdef int64_t CLOCK_MAX = 1LL << 62
+cdef int64_t CLOCK_MAX_NS = 1LL << 62
 
 
 cdef void flow_open(Flow *f, LinkState *link, int64_t now) noexcept nogil:
     f.opened = f.delivered_at = link.delivered_until = now
     f.sent = f.probed = 0
-    f.probed_at = now - BUSY_EVERY
+    f.probed_at = now - BUSY_EVERY_NS
     f.last_trip = 0
     f.steady = link.thin = False
-    link.window = WINDOW_FIRST
+    link.window = WINDOW_FIRST_BYTES
 
 
 cdef int64_t flow_deadline(const Flow *f, const LinkState *link) noexcept nogil:
     if f.opened == 0:
         return INT64_MAX
-    return f.probed_at + (IDLE_EVERY if f.steady and link.in_flight == 0 else BUSY_EVERY)
+    return f.probed_at + (IDLE_EVERY_NS if f.steady and link.in_flight == 0 else BUSY_EVERY_NS)
 
 
 cdef void flow_probe(Flow *f, const LinkState *link, int64_t now, Probe *probe) noexcept nogil:
@@ -52,12 +52,12 @@ cdef void flow_probe(Flow *f, const LinkState *link, int64_t now, Probe *probe) 
 cdef inline bint _unqueued(const LinkState *link, int64_t in_flight) noexcept nogil:
     """Whether this node has too few bytes in flight to cause a queueing delay. If the latency of the route rises under load, the
     window shrinks until this function returns True."""
-    return in_flight <= (2 * WINDOW_MIN if link.window == WINDOW_MIN else PIECE_MIN)
+    return in_flight <= (2 * WINDOW_MIN_BYTES if link.window == WINDOW_MIN_BYTES else PIECE_MIN_BYTES)
 
 
 cdef void flow_probed(Flow *f, LinkState *link, int64_t now, int64_t log_write, Probe *probe) noexcept nogil:
     cdef int lane
-    for lane in range(<int>LANES):
+    for lane in range(<int>LANE_COUNT):
         if link.backlog[lane] or probe.oldest[lane] != 0:
             link.backlog_at = now
         if probe.oldest[lane] != 0 and (not link.backlog[lane] or probe.oldest[lane] > f.cutoff[lane]):
@@ -68,7 +68,7 @@ cdef void flow_probed(Flow *f, LinkState *link, int64_t now, int64_t log_write, 
         link.backlog[lane] = probe.oldest[lane] != 0
     probe.arrived_at = now
     probe.log_write = log_write
-    probe.busy = link.in_flight + link.waiting[0] + link.waiting[1] > PIECE_MIN and link.window != WINDOW_MIN
+    probe.busy = link.in_flight + link.waiting[0] + link.waiting[1] > PIECE_MIN_BYTES and link.window != WINDOW_MIN_BYTES
 
 
 cdef void _measure(Flow *f, LinkState *link, const Probe *receipt, int64_t trip, int64_t transit) noexcept nogil:
@@ -79,7 +79,7 @@ cdef void _measure(Flow *f, LinkState *link, const Probe *receipt, int64_t trip,
     else:
         f.least_transit = min(transit, f.last_transit if unqueued else f.least_transit)
         link.round_trip = min(trip, f.last_trip if unqueued and not receipt.busy else link.round_trip)
-        f.steady = trip <= 2 * link.round_trip + JITTER
+        f.steady = trip <= 2 * link.round_trip + JITTER_NS
     f.last_trip, f.last_transit = trip, transit
 
 
@@ -89,27 +89,28 @@ cdef void flow_receipt(Flow *f, LinkState *link, int64_t now, const Probe *recei
     if (f.opened == 0 or not f.opened <= receipt.since <= receipt.sent_at <= now
             or not f.sent - link.in_flight <= receipt.position <= f.sent):
         return                      # the probe was sent on an earlier connection
-    if not 0 <= receipt.arrived_at < CLOCK_MAX or receipt.log_write < 0:
+    if not 0 <= receipt.arrived_at < CLOCK_MAX_NS or receipt.log_write < 0:
         return                      # no correct node sends such times (rule 32)
     trip, transit = max(now - receipt.sent_at, 1), receipt.arrived_at - receipt.sent_at
     _measure(f, link, receipt, trip, transit)
-    link.log_write = min(receipt.log_write, <int64_t>DELAY_MAX)
+    link.log_write = min(receipt.log_write, <int64_t>DELAY_MAX_NS)
     link.delivered_until = receipt.oldest[0] if receipt.oldest[0] != 0 else receipt.sent_at
     if receipt.position == f.sent - link.in_flight:
         return
     link.in_flight = f.sent - receipt.position
     f.delivered_at = now
     queued = min(transit - f.least_transit, trip)
-    allowed = QUEUE + link.round_trip + 2 * link.log_write      # the peer reads nothing during a log write
+    allowed = QUEUE_NS + link.round_trip + 2 * link.log_write   # the peer reads nothing during a log write
     if queued > allowed // 2 and not _unqueued(link, receipt.in_flight):
         link.thin = True
         link.data_at = now
     elif link.waiting[0] != 0:
         link.data_at = now
     rate = <double>receipt.in_flight / max(now - receipt.since, 1)
-    window = <int64_t>min(rate * <double>(trip - queued + allowed), <double>WINDOW_MAX)
+    window = <int64_t>min(rate * <double>(trip - queued + allowed), <double>WINDOW_MAX_BYTES)
     # Receipts that wait behind the peer's data come in bursts. This node then sends bursts, too, which queue briefly.
     if queued > (2 * allowed if receipt.busy else allowed):
-        link.window = max(window - PIECE_MIN, link.window * 7 // 8, <int64_t>WINDOW_MIN)    # a piece may overshoot the window
+        # A piece may overshoot the window.
+        link.window = max(window - PIECE_MIN_BYTES, link.window * 7 // 8, <int64_t>WINDOW_MIN_BYTES)
     else:
         link.window = max(window, link.window)      # the rate may be low only because this node had little to send

@@ -20,10 +20,10 @@ from paxos.native.network._conn cimport PEER_ENDPOINTS, Conn, Net, Peer, complai
 from paxos.native.network._sockets cimport Address, address_words
 
 cdef enum:
-    SHARE = 100                     # each budget is 1/SHARE of the thread's time
-    SAVED = 50000000                # an unused budget grows up to this many ns: enough for the handshakes of all members
-    WAKING = 20000                  # ns for the work that is not measured: accepting, the rest of the round, and closing
-    DEBT = 2000000000               # maximum ns for which an exhausted budget blocks new connections
+    BUDGET_DIVISOR = 100            # each budget is 1/BUDGET_DIVISOR of the thread's time
+    SAVED_NS = 50000000             # an unused budget grows up to this many ns: enough for the handshakes of all members
+    WAKING_NS = 20000               # ns for the work that is not measured: accepting, the rest of the round, and closing
+    DEBT_NS = 2000000000            # maximum ns for which an exhausted budget blocks new connections
 
 
 cdef bint _same_host(const Address *address, const uint32_t *words) noexcept nogil:
@@ -69,8 +69,8 @@ cdef bint gate_admits(const Net *net, Conn *conn) noexcept nogil:
 
 
 cdef void gate_charge(Net *net, const Conn *conn, int64_t begun) noexcept nogil:
-    cdef int64_t paid = max(net.paid_at[conn.familiar], net.now - <int64_t>SAVED * SHARE)
-    net.paid_at[conn.familiar] = min(paid + (gate_clock() - begun + WAKING) * SHARE, net.now + DEBT)
+    cdef int64_t paid = max(net.paid_at[conn.familiar], net.now - <int64_t>SAVED_NS * BUDGET_DIVISOR)
+    net.paid_at[conn.familiar] = min(paid + (gate_clock() - begun + WAKING_NS) * BUDGET_DIVISOR, net.now + DEBT_NS)
 
 
 cdef void gate_tick(Net *net) noexcept nogil:

@@ -16,7 +16,7 @@ cdef struct Native:
 # queues.
 cdef void native_init(Native *n) noexcept nogil
 # Before a node takes part in the protocol, it exchanges HELLOs with all other members (rule 31). This function waits for their
-# HELLOs for at most one election timeout (two with TLS), plus up to FAR_ANSWER seconds if the peers may be far away. Afterwards,
+# HELLOs for at most one election timeout (two with TLS), plus up to FAR_ANSWER_SECONDS if the peers may be far away. Afterwards,
 # host.old_copy_reason says whether the data directory is an old copy.
 cdef void native_ask(Native *n) noexcept nogil
 # Runs the loop until the node is told to stop.

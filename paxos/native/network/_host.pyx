@@ -10,7 +10,7 @@ from libc.string cimport memcpy, memset, strdup, strerror, strlen, strncmp
 from paxos.native._kernel cimport TcpState, tcp_waits
 from paxos.native.protocol._codec cimport crc32c
 from paxos.native.network._conn cimport (
-    BACKOFF_LOW, CONN_HANDSHAKE, CONN_OPEN, NO_PEER, REASON_NOT_MEMBER, REASON_DIRECTION, REASON_GROUP, REASON_LENGTH,
+    BACKOFF_LOW_MS, CONN_HANDSHAKE, CONN_OPEN, NO_PEER_INDEX, REASON_NOT_MEMBER, REASON_DIRECTION, REASON_GROUP, REASON_LENGTH,
     REASON_NOT_ADMITTED, REASON_NOT_FOR_ME, REASON_NO_HELLO, REASON_SENDER, Conn, Net, Peer, conn_held, drop,
     note_obstacle,
 )
@@ -22,7 +22,7 @@ from paxos.native.protocol._election cimport election_start
 from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE
 from paxos.native.engine._queues cimport Status, clock_now, queues_log, queues_peer_message, queues_room, queues_sleep
 from paxos.native.protocol._formation cimport (
-    Formation, HELLO_FRAME, HELLO_NEWER, MEMBERS_FRAME, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_NOT_MEMBER,
+    Formation, HELLO_FRAME_BYTES, HELLO_NEWER, MEMBERS_FRAME_BYTES, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_NOT_MEMBER,
     REFUSE_NO_VERSION, REFUSE_OLD_COPY, REFUSE_OTHER_CLUSTER, REFUSE_OTHER_CONFIG, REFUSE_OTHER_INCARNATION, STATE_FORMED,
     STATE_FORMING, formation_answered, formation_hello, formation_kin, formation_members, formation_version,
 )
@@ -32,9 +32,9 @@ from paxos.native.network._net cimport (
     net_read, net_refuse, net_refused, net_same, net_send, net_stranger, net_sweep, net_tick,
 )
 from paxos.native.protocol._membership cimport membership_alone, membership_index
-from paxos.native.network._obstacle cimport OBSTACLE_NONE, OBSTACLE_OLD_COPY, TO_NOBODY
+from paxos.native.network._obstacle cimport OBSTACLE_NONE, OBSTACLE_OLD_COPY, NOBODY_ID
 from paxos.native.network._outqueue cimport out_fill, out_open
-from paxos.native.engine._init_request cimport INIT_ANSWER, init_asked
+from paxos.native.engine._init_request cimport INIT_ANSWER_BYTES, init_asked
 from paxos.native.engine._member_gossip cimport members_told
 from paxos.native.engine._old_copies cimport copies_answer
 from paxos.native.engine._alive cimport long_write_pause
@@ -47,7 +47,7 @@ from paxos.native.engine._round cimport (
 from paxos.native.engine._state cimport Host, HostedGroup, arrays_ahead, group_ahead, group_of
 from paxos.native.protocol._types cimport (
     FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_REFUSE, Frame, Hello, MAX_MEMBERS, Member, Membership,
-    NOWHERE, PeerMessage, Refuse, Value, WIRE_OLDEST, WIRE_VERSION, bit, value_new, value_unref,
+    NO_ROW, PeerMessage, Refuse, Value, WIRE_OLDEST, WIRE_VERSION, bit, value_new, value_unref,
 )
 
 from paxos.errors import no_cluster_advice
@@ -68,8 +68,8 @@ cdef enum:
     MILLISECOND = 1000000
     SECOND = 1000000000
     ROUND_BYTES = 1048576           # maximum bytes that one round reads from one connection
-    LOOK_EVERY = 20                 # ms between two checks of a connection with election frames in flight
-    FAR_ANSWER = 3                  # maximum extra seconds that a starting node waits if its peers may be far away
+    LOOK_EVERY_MS = 20              # ms between two checks of a connection with election frames in flight
+    FAR_ANSWER_SECONDS = 3          # maximum extra seconds that a starting node waits if its peers may be far away
     EXIT_LOG = 74                   # exit status EX_IOERR; see fatal()
 
 
@@ -176,7 +176,7 @@ cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept
     memcpy(out + sizeof(Frame) + sizeof(Refuse), text, body.size)
     f.crc = crc32c(0, out + 12, size - 12)
     memcpy(out, &f, sizeof(Frame))
-    if hello.to == <uint32_t>TO_NOBODY:         # a probe by `paxos doctor` is not a fault, so it is neither logged nor counted
+    if hello.to == <uint32_t>NOBODY_ID:         # a probe by `paxos doctor` is not a fault, so it is neither logged nor counted
         net_hello(&n.net, conn, conn.version, out, size)
         drop(&n.net, conn)
         return
@@ -193,9 +193,9 @@ cdef int member_of(const Native *n, uint32_t node) noexcept nogil:
 
 cdef bint answer(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
     """Answers a valid HELLO with the HELLO of this node. The two frames determine which version both nodes use."""
-    cdef uint8_t hello[HELLO_FRAME]
+    cdef uint8_t hello[HELLO_FRAME_BYTES]
     formation_hello(&n.host.formation, frame.sender, hello)
-    return net_hello(&n.net, conn, formation_version(<const Hello *>(frame + 1)), hello, HELLO_FRAME)
+    return net_hello(&n.net, conn, formation_version(<const Hello *>(frame + 1)), hello, HELLO_FRAME_BYTES)
 
 
 cdef void prove(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
@@ -203,7 +203,7 @@ cdef void prove(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
 
     The refused node needs the membership as proof, because it does not trust a refusal alone (rule 30).
     """
-    cdef uint8_t members[MEMBERS_FRAME]
+    cdef uint8_t members[MEMBERS_FRAME_BYTES]
     cdef size_t size = formation_members(&n.host.formation, members)
     if size != 0 and conn.state == CONN_HANDSHAKE and formation_kin(&n.host.formation, frame) and answer(n, conn, frame):
         net_hello(&n.net, conn, conn.version, members, size)
@@ -212,14 +212,14 @@ cdef void prove(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
 cdef void dial_back(Native *n, uint32_t index) noexcept nogil:
     """Makes sure that the process at a peer's address soon learns what this node knows about the peer's log (rule 31)."""
     cdef Peer *p = &n.net.peers[index]
-    cdef uint8_t hello[HELLO_FRAME]
+    cdef uint8_t hello[HELLO_FRAME_BYTES]
     if p.dialled == NULL:
-        p.backoff = BACKOFF_LOW * <int64_t>MILLISECOND
+        p.backoff = BACKOFF_LOW_MS * <int64_t>MILLISECOND
         p.next_dial = n.net.now
         return
     # If the peer's process has died silently, this frame makes its machine close the connection. This node then redials.
     formation_hello(&n.host.formation, p.node, hello)
-    net_send(&n.net, bit(index), hello, HELLO_FRAME, NULL)
+    net_send(&n.net, bit(index), hello, HELLO_FRAME_BYTES, NULL)
 
 
 cdef void note_old_copy(Net *net, Conn *conn, uint32_t index, uint32_t cause) noexcept nogil:
@@ -245,7 +245,7 @@ cdef bint may_introduce(const Native *n, const Conn *conn) noexcept nogil:
 
 cdef void asked_to_init(Native *n, Conn *conn, const Hello *hello) noexcept nogil:
     """Answers a request from `paxos init`. The sender has passed the same TLS checks as a member."""
-    cdef uint8_t out[INIT_ANSWER + 128]
+    cdef uint8_t out[INIT_ANSWER_BYTES + 128]
     cdef Frame f
     cdef size_t size = sizeof(Frame) + sizeof(PeerMessage)
     memset(out, 0, size)
@@ -337,7 +337,7 @@ cdef void receive(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
     if frame.type == FRAME_REFUSE:
         net_refuse(net, conn, REASON_DIRECTION, NULL, 0)
         return
-    if conn.peer == NO_PEER:
+    if conn.peer == NO_PEER_INDEX:
         # The sender is not a known member. From such a sender, this node accepts only a newer list of members, and this
         # list must contain the sender.
         if frame.type == FRAME_MEMBERS and may_introduce(n, conn):
@@ -391,10 +391,10 @@ cdef void read_frames(Native *n, Conn *conn) noexcept nogil:
 
 
 cdef void read_connection(Native *n, Conn *conn) noexcept nogil:
-    cdef bint unproved = conn.more and conn.peer == NO_PEER and n.net.tls != NULL
+    cdef bint unproved = conn.more and conn.peer == NO_PEER_INDEX and n.net.tls != NULL
     cdef int64_t begun = gate_clock() if unproved else 0
     read_frames(n, conn)
-    if unproved and conn.peer == NO_PEER:
+    if unproved and conn.peer == NO_PEER_INDEX:
         gate_charge(&n.net, conn, begun)
 
 
@@ -444,18 +444,18 @@ cdef void read_answer(Native *n, Conn *conn, bint only_hello) noexcept nogil:
 
 cdef void say_hello(Native *n) noexcept nogil:
     """Sends HELLO on the connections that this node has just dialled."""
-    cdef uint8_t hello[HELLO_FRAME]
+    cdef uint8_t hello[HELLO_FRAME_BYTES]
     cdef uint32_t i, new = n.net.to_greet
     n.net.to_greet = 0
     for i in range(n.net.peer_count):
         if new & bit(i):
             formation_hello(&n.host.formation, n.net.peers[i].node, hello)
-            net_hello(&n.net, n.net.peers[i].dialled, WIRE_VERSION, hello, HELLO_FRAME)
+            net_hello(&n.net, n.net.peers[i].dialled, WIRE_VERSION, hello, HELLO_FRAME_BYTES)
 
 
 cdef void greet(Native *n) noexcept nogil:
     """Sends HELLO on new connections. Tells the replicas which connections were opened and closed."""
-    cdef uint8_t members[MEMBERS_FRAME]
+    cdef uint8_t members[MEMBERS_FRAME_BYTES]
     cdef size_t size = 0
     cdef uint32_t i, up, down
     say_hello(n)
@@ -490,10 +490,10 @@ cdef bint forgotten(Net *net, Conn *conn) noexcept nogil:
     conn.deadline = INT64_MAX
     if not tcp_waits(conn.fd, &tcp):
         return False                # if the kernel gives no information, the usual timeout of the connection applies
-    conn.deadline = net.now + LOOK_EVERY * <int64_t>MILLISECOND
+    conn.deadline = net.now + LOOK_EVERY_MS * <int64_t>MILLISECOND
     # A new connection gets a grace period, so a bad network causes at most one redial per second.
     return (conn_held(net, conn) and tcp.repeated and tcp.since_acknowledged > tcp.since_sent
-            and tcp.since_sent >= LOOK_EVERY + 2 * tcp.round_trip)
+            and tcp.since_sent >= LOOK_EVERY_MS + 2 * tcp.round_trip)
 
 
 cdef void replace_forgotten(Native *n) noexcept nogil:
@@ -588,7 +588,7 @@ cdef uint32_t _strangers(Native *n) noexcept nogil:
     if f.state != STATE_FORMED or not membership_alone(n.host.groups[0].replica):
         return 0
     for i in range(n.net.configured_count):
-        if m.count == MAX_MEMBERS or membership_index(&m, n.net.configured[i].node) != NOWHERE:
+        if m.count == MAX_MEMBERS or membership_index(&m, n.net.configured[i].node) != NO_ROW:
             continue
         memset(&m.members[m.count], 0, sizeof(Member))
         m.members[m.count].node = n.net.configured[i].node
@@ -608,7 +608,7 @@ cdef void native_ask(Native *n) noexcept nogil:
     cdef int64_t asked = clock_now(&h.queues.clock)
     # With TLS, a HELLO needs up to twice as many round trips.
     cdef int64_t until = asked + h.options.election_min * (1 if net.tls == NULL else 2)
-    cdef int64_t latest = until + FAR_ANSWER * <int64_t>SECOND
+    cdef int64_t latest = until + FAR_ANSWER_SECONDS * <int64_t>SECOND
     cdef int64_t begun
     cdef uint32_t i, strangers
     if h.restart_count == 1:

@@ -5,13 +5,13 @@ import time
 
 from libc.stdint cimport uint8_t, uint32_t
 from libc.string cimport memcpy, memset
-from paxos.native.network._obstacle cimport OBSTACLE_LACKS_TLS, TLS_ALERT, TO_NOBODY
+from paxos.native.network._obstacle cimport OBSTACLE_LACKS_TLS, TLS_ALERT_CODE, NOBODY_ID
 from paxos.native.network._sockets cimport iovec
 from paxos.native.network._tls cimport Tls, TlsContext, context_free, context_new, tls_flush, tls_free, tls_new, tls_read, tls_write
 from paxos.native.protocol._codec cimport FRAME_OK, FRAME_SHORT, crc32c, frame_check
 from paxos.native.protocol._formation cimport STATE_FORMED, STATE_LOST
 from paxos.native.protocol._types cimport (
-    FRAME_HELLO, FRAME_MAGIC, FRAME_PEER_MESSAGE, FRAME_REFUSE, FRAME_WHOLE, Frame, Hello, PeerMessage, Refuse, WIRE_OLDEST,
+    FRAME_HELLO, FRAME_MAGIC, FRAME_PEER_MESSAGE, FRAME_REFUSE, WHOLE_FRAME_BYTES, Frame, Hello, PeerMessage, Refuse, WIRE_OLDEST,
     WIRE_VERSION,
 )
 
@@ -23,7 +23,7 @@ cdef bytes _hello(uint32_t node, bytes address, bytes signature, bint trial):
     cdef Hello hello
     memset(&frame, 0, sizeof(frame))
     memset(&hello, 0, sizeof(hello))
-    hello.to = <uint32_t>TO_NOBODY if trial else 0
+    hello.to = <uint32_t>NOBODY_ID if trial else 0
     hello.oldest = WIRE_OLDEST
     hello.newest = WIRE_VERSION
     hello.state = STATE_FORMED if signature else STATE_LOST
@@ -73,7 +73,7 @@ def ask(sock, credentials, uint32_t node, str address not None, bytes signature 
         if t == NULL:
             sock.sendall(hello)
         while True:
-            code = frame_check(<const uint8_t *><const char *>data, len(data), WIRE_VERSION, FRAME_WHOLE, &need)
+            code = frame_check(<const uint8_t *><const char *>data, len(data), WIRE_VERSION, WHOLE_FRAME_BYTES, &need)
             if code == FRAME_SHORT:
                 left = deadline - time.monotonic()
                 if left <= 0:
@@ -83,7 +83,7 @@ def ask(sock, credentials, uint32_t node, str address not None, bytes signature 
                 if t == NULL and not more:
                     raise EOFError
                 data += more
-                if t == NULL and data[0] == TLS_ALERT:
+                if t == NULL and data[0] == TLS_ALERT_CODE:
                     raise EOFError("it demands TLS, but this node has none")
                 continue
             memcpy(&frame, <const char *>data, sizeof(Frame))

@@ -18,18 +18,18 @@ from libc.stdio cimport snprintf
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memmove, memset, strcmp, strerror
 from paxos.native._kernel cimport (
-    BROKEN, READABLE, WATCHED, WRITABLE, Ready, boottime, poller_add, poller_change, poller_close, poller_open,
+    BROKEN, READABLE, MOST_DESCRIPTORS, WRITABLE, Ready, boottime, poller_add, poller_change, poller_close, poller_open,
     poller_wait, tcp_accept,
 )
 from paxos.native.protocol._codec cimport FRAME_BAD_MAGIC, FRAME_OK, FRAME_SHORT, frame_check
 from paxos.native.network._conn cimport (
-    BACKOFF_HIGH, BACKOFF_LOW, CONN_ACCEPTED, CONN_CLOSED, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_LINGER,
-    CONN_OPEN, HELLO_TIMEOUT, MAX_ACCEPTED, NO_PEER, PEER_ENDPOINTS, ENDPOINT_HELLO, ENDPOINT_MEMBERS, REASON_LENGTH,
+    BACKOFF_HIGH_MS, BACKOFF_LOW_MS, CONN_ACCEPTED, CONN_CLOSED, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_LINGER,
+    CONN_OPEN, HELLO_SECONDS, MAX_ACCEPTED_CONNECTIONS, NO_PEER_INDEX, PEER_ENDPOINTS, ENDPOINT_HELLO, ENDPOINT_MEMBERS, REASON_LENGTH,
     REASON_MAGIC, REASON_NO_HELLO, REASON_PIECE, REASON_TLS, REASON_TOO_MANY, Address, Peer, complain, conn_free,
     conn_new, drop, note, note_as, note_obstacle, options,
 )
 from paxos.native.engine._queues cimport Queues, queues_log
-from paxos.native.log._reserve cimport FOR_LOG, reserve_lend, reserve_refill
+from paxos.native.log._reserve cimport LOG_DESCRIPTORS, reserve_lend, reserve_refill
 from paxos.native.network._dial_peers cimport connected, dial_due, dial_failed, dial_named, dial_to
 from paxos.native.network._gate cimport gate_admits, gate_charge, gate_clock, gate_pause, gate_tick
 from paxos.native.network._obstacle cimport OBSTACLE_NO_NODE, OBSTACLE_SILENT
@@ -41,20 +41,20 @@ from paxos.native.network._stream cimport stream_flush, stream_read, stream_send
 from paxos.native.network._tls cimport context_free
 from paxos.native.protocol._links cimport LANE_CONTROL
 from paxos.native.protocol._types cimport (
-    FRAME_PIECE, FRAME_PREVOTE, FRAME_PROMISE, FRAME_WHOLE, Frame, Membership, Refuse, Value, bit, xrealloc,
+    FRAME_PIECE, FRAME_PREVOTE, FRAME_PROMISE, WHOLE_FRAME_BYTES, Frame, Membership, Refuse, Value, bit, xrealloc,
 )
 
 cdef enum:
     SECOND = 1000000000
     MILLISECOND = 1000000
-    LINGER_TIMEOUT = 1              # s
-    COMPLAIN_EVERY = 60             # s
-    SMALL_BUFFER = 4096             # size of the read buffer before the handshake, and for answers to a HELLO
-    BUFFER = 262144                 # size of the read buffer after the handshake
-    OUT_RESERVE = 4194304           # part of each peer's queue that is reserved for control frames, in bytes
+    LINGER_SECONDS = 1
+    COMPLAIN_EVERY_SECONDS = 60
+    SMALL_BUFFER_BYTES = 4096       # size of the read buffer before the handshake, and for answers to a HELLO
+    BUFFER_BYTES = 262144           # size of the read buffer after the handshake
+    OUT_RESERVE_BYTES = 4194304     # part of each peer's queue that is reserved for control frames, in bytes
     ROUND_ACCEPTS = 1024            # maximum connections that one round accepts from the listening socket
     ROUND_ADMITS = 16               # maximum connections kept per round; more would evict each other before they are read
-    TYPE_AT = 13                    # offset of Frame.type; the head of a frame to send may not be aligned
+    TYPE_OFFSET = 13                # offset of Frame.type; the head of a frame to send may not be aligned
 
 # ---- accepting ----
 
@@ -68,7 +68,7 @@ cdef void admit(Net *net, Conn *conn) noexcept nogil:
     cdef uint32_t i
     cdef int error
     conn.undecided = True
-    if net.accepted_count == MAX_ACCEPTED:
+    if net.accepted_count == MAX_ACCEPTED_CONNECTIONS:
         # Members must be able to connect even if strangers use up all connections. So close the oldest connection
         # without a finished handshake.
         for i in range(net.accepted_count):
@@ -99,7 +99,7 @@ cdef void take_connection(Net *net) noexcept nogil:
     for n in range(ROUND_ACCEPTS):
         fd = tcp_accept(net.listening, address_pointer(&address), address_room(&address))
         error = errno if fd < 0 else 0
-        if reserve_lend(error, FOR_LOG):
+        if reserve_lend(error, LOG_DESCRIPTORS):
             fd = tcp_accept(net.listening, address_pointer(&address), address_room(&address))
             error = errno if fd < 0 else 0
             reserve_refill()
@@ -117,7 +117,7 @@ cdef void take_connection(Net *net) noexcept nogil:
                 return
             complain(net, "accepting a connection failed", error)
             return
-        conn = conn_new(fd, CONN_ACCEPTED, CONN_HANDSHAKE, net.now, net.now + HELLO_TIMEOUT * <int64_t>SECOND, &address)
+        conn = conn_new(fd, CONN_ACCEPTED, CONN_HANDSHAKE, net.now, net.now + HELLO_SECONDS * <int64_t>SECOND, &address)
         if not gate_admits(net, conn):
             note_as(net, REASON_TOO_MANY, conn, "too many connections arrive that prove nothing. Let a firewall keep "
                     "strangers from this port")
@@ -140,7 +140,7 @@ cdef void make_room(Conn *conn, size_t need) noexcept nogil:
     if conn.start == conn.end:
         conn.start = 0
         conn.end = 0
-    size = SMALL_BUFFER if conn.state != CONN_OPEN or conn.kind == CONN_DIALLED else BUFFER
+    size = SMALL_BUFFER_BYTES if conn.state != CONN_OPEN or conn.kind == CONN_DIALLED else BUFFER_BYTES
     if size < need:
         size = need
     if conn.start and conn.capacity - conn.start < size:
@@ -153,7 +153,7 @@ cdef void make_room(Conn *conn, size_t need) noexcept nogil:
 
 
 cdef uint32_t limit(const Conn *conn) noexcept nogil:
-    return FRAME_WHOLE if conn.state == CONN_OPEN else SMALL_BUFFER
+    return WHOLE_FRAME_BYTES if conn.state == CONN_OPEN else SMALL_BUFFER_BYTES
 
 
 cdef void net_read(Net *net, Conn *conn) noexcept nogil:
@@ -220,7 +220,7 @@ cdef const Frame *whole_frame(Net *net, Conn *conn) noexcept nogil:
     cdef int error = 0
     cdef Transfer *transfer
     # Only members may send pieces and probes, and only on connections that this node accepted. The caller refuses others.
-    cdef bint member = conn.state == CONN_OPEN and conn.kind == CONN_ACCEPTED and conn.peer != NO_PEER
+    cdef bint member = conn.state == CONN_OPEN and conn.kind == CONN_ACCEPTED and conn.peer != NO_PEER_INDEX
     transfer_done(&conn.transfers[0])
     transfer_done(&conn.transfers[1])
     while True:
@@ -274,7 +274,7 @@ cdef void net_opened(Net *net, Conn *conn, uint32_t peer) noexcept nogil:
     conn.deadline = INT64_MAX
     # The peer is alive, so this node dials it without waiting for the back-off.
     if p.known and p.dialled == NULL:
-        p.backoff = BACKOFF_LOW * MILLISECOND
+        p.backoff = BACKOFF_LOW_MS * MILLISECOND
         p.next_dial = net.now
 
 
@@ -298,11 +298,11 @@ cdef void net_refuse(Net *net, Conn *conn, int reason, const uint8_t *frame, siz
     if not stream_send(net, conn, frame, size) or shutdown(conn.fd, SHUT_WR) != 0:
         drop(net, conn)
         return
-    if conn.peer != NO_PEER and net.peers[conn.peer].accepted == conn:
+    if conn.peer != NO_PEER_INDEX and net.peers[conn.peer].accepted == conn:
         net.peers[conn.peer].accepted = NULL
         net.went_down |= bit(conn.peer)
     conn.state = CONN_LINGER
-    conn.deadline = net.now + LINGER_TIMEOUT * <int64_t>SECOND
+    conn.deadline = net.now + LINGER_SECONDS * <int64_t>SECOND
 
 
 cdef void net_refused(Net *net, Conn *conn, const Refuse *refuse) noexcept nogil:
@@ -310,9 +310,9 @@ cdef void net_refused(Net *net, Conn *conn, const Refuse *refuse) noexcept nogil
     cdef char text[1400]
     cdef Peer *p = &net.peers[conn.peer]
     note_obstacle(net, conn, p.node, refuse.reason)
-    p.backoff = BACKOFF_HIGH * <int64_t>MILLISECOND
+    p.backoff = BACKOFF_HIGH_MS * <int64_t>MILLISECOND
     if (p.refused_at == 0 or p.refused_reason != refuse.reason
-            or net.now - p.refused_at >= COMPLAIN_EVERY * <int64_t>SECOND):
+            or net.now - p.refused_at >= COMPLAIN_EVERY_SECONDS * <int64_t>SECOND):
         p.refused_at = net.now
         p.refused_reason = refuse.reason
         snprintf(text, sizeof(text), "node %u refused this node: %.*s", p.node, <int>refuse.size,
@@ -330,7 +330,7 @@ cdef int net_init(Net *net, Queues *queues, uint32_t node, uint32_t max_frame, u
     net.queues = queues
     net.node = node
     net.max_frame = max_frame
-    net.max_out = max_out + OUT_RESERVE
+    net.max_out = max_out + OUT_RESERVE_BYTES
     net.random = seed
     # net_poll recognizes events of the listening socket by their owner.
     if poller_open(&net.poller, &queues.wake_engine) != 0 or poller_add(&net.poller, listening, READABLE, &net.listening) != 0:
@@ -421,7 +421,7 @@ cdef void net_abandon(const Net *net) noexcept nogil:
 
 
 cdef bint net_poll(Net *net, int timeout_ms) noexcept nogil:
-    cdef Ready events[WATCHED]
+    cdef Ready events[MOST_DESCRIPTORS]
     cdef int n
     cdef int i
     cdef Conn *conn
@@ -462,8 +462,8 @@ cdef void net_send(void *context, uint32_t peers, const uint8_t *head, size_t si
     cdef uint32_t i
     cdef Peer *p
     cdef size_t whole = size + (value.size if value != NULL else 0)
-    cdef uint64_t room = net.max_out - (0 if out_lane(head[TYPE_AT], whole) == LANE_CONTROL else <uint64_t>OUT_RESERVE)
-    cdef bint elects = FRAME_PREVOTE <= head[TYPE_AT] <= FRAME_PROMISE
+    cdef uint64_t room = net.max_out - (0 if out_lane(head[TYPE_OFFSET], whole) == LANE_CONTROL else <uint64_t>OUT_RESERVE_BYTES)
+    cdef bint elects = FRAME_PREVOTE <= head[TYPE_OFFSET] <= FRAME_PROMISE
     for i in range(net.peer_count):
         if not peers & bit(i):
             continue

@@ -18,9 +18,9 @@ cdef enum:                          # the causes 1 to 7 are those of RefuseReaso
     OBSTACLE_OWN_EXPIRED = 111
 
 cdef enum:
-    TLS_ALERT = 21                  # the first byte of a refusal by TLS
-    TLS_BEGINS = 22                 # the first byte of a TLS connection. No frame begins with TLS_ALERT or TLS_BEGINS
-    TO_NOBODY = 0xFFFFFFFF          # `to` in the HELLO of `paxos doctor`. No node has this id, so every node refuses the HELLO
+    TLS_ALERT_CODE = 21             # the first byte of a refusal by TLS
+    TLS_BEGINS_CODE = 22            # the first byte of a TLS connection. No frame begins with TLS_ALERT_CODE or TLS_BEGINS_CODE
+    NOBODY_ID = 0xFFFFFFFF          # `to` in the HELLO of `paxos doctor`. No node has this id, so every node refuses the HELLO
 
 cdef struct Obstacle:               # other threads read the fields, with shared_get
     int64_t node

@@ -16,17 +16,17 @@ from libc.string cimport memcmp, memcpy, memmove, memset
 from paxos.native.network._flow_control cimport flow_deadline, flow_open, flow_probe, flow_probed, flow_receipt, flow_sent, flow_step
 from paxos.native.network._pieces cimport piece_lane
 from paxos.native.protocol._codec cimport crc32c
-from paxos.native.protocol._links cimport LANE_BULK, LANE_CONTROL, LANE_DATA, LANES
+from paxos.native.protocol._links cimport LANE_BULK, LANE_CONTROL, LANE_DATA, LANE_COUNT
 from paxos.native.protocol._types cimport (
     FRAME_ACCEPT, FRAME_FORWARD, FRAME_LEARNED, FRAME_MAGIC, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_PROBE,
-    FRAME_PROMISE_VALUE, FRAME_RECEIPT, PIECE_MIN, Piece, Probe, WIRE_VERSION, value_ref, value_unref, xalloc, xrealloc,
+    FRAME_PROMISE_VALUE, FRAME_RECEIPT, PIECE_MIN_BYTES, Piece, Probe, WIRE_VERSION, value_ref, value_unref, xalloc, xrealloc,
 )
 
 cdef enum:
-    PART = 65536                    # once the heads in an OutItem reach this size, no further frame is merged into the item
-    READY = 131072                  # the lanes wait while this many bytes are ready, because nothing can overtake ready bytes
-    STUCK = 1048576                 # from this many ready bytes on, assume the peer is not reading; skip probes and receipts
-    DATA_SHARE = 3                  # bytes of LANE_DATA for each byte of LANE_BULK, if both lanes have queued frames
+    PART_BYTES = 65536              # once the heads in an OutItem reach this size, no further frame is merged into the item
+    READY_BYTES = 131072            # the lanes wait while this many bytes are ready, because nothing can overtake ready bytes
+    STUCK_BYTES = 1048576           # from this many ready bytes on, assume the peer is not reading; skip probes and receipts
+    DATA_FACTOR = 3                 # bytes of LANE_DATA for each byte of LANE_BULK, if both lanes have queued frames
 
 cdef struct ProbeFrame:
     Frame frame
@@ -60,7 +60,7 @@ cdef void append(OutQueue *q, const void *head, size_t size, Value *value, size_
             q.arena = <uint8_t *>xrealloc(q.arena, q.size)
     memcpy(q.arena + q.used, head, size)
     q.bytes += size + length
-    if q.count > q.first and q.items[q.count - 1].value == NULL and q.items[q.count - 1].head_size < PART:
+    if q.count > q.first and q.items[q.count - 1].value == NULL and q.items[q.count - 1].head_size < PART_BYTES:
         # The heads are adjacent in memory, so several small frames can share one item. The size of an item is limited, because
         # its memory can be reused only after the whole item was sent. Without the limit, the arena would grow forever if the
         # queue never drained.
@@ -134,7 +134,7 @@ cdef void header(const OutQueue *q, Frame *frame, uint8_t type, size_t length) n
 # ---- probes ----
 
 cdef void append_probe(OutQueue *q, uint8_t type, ProbeFrame *out) noexcept nogil:
-    if q.flow.opened != 0 and q.bytes < STUCK:
+    if q.flow.opened != 0 and q.bytes < STUCK_BYTES:
         header(q, &out.frame, type, sizeof(ProbeFrame))
         out.frame.crc = crc32c(0, <uint8_t *>out + 12, sizeof(ProbeFrame) - 12)
         append(q, out, sizeof(ProbeFrame), NULL, 0, 0)
@@ -145,7 +145,7 @@ cdef void probe(OutQueue *q, int64_t now) noexcept nogil:
     cdef int lane
     memset(&out, 0, sizeof(out))
     flow_probe(&q.flow, q.link, now, &out.body)
-    for lane in range(<int>LANES):
+    for lane in range(<int>LANE_COUNT):
         q.lanes[lane].announced = q.lanes[lane].first != NULL
         if q.lanes[lane].announced:
             out.body.oldest[lane] = q.lanes[lane].first.queued_at
@@ -189,9 +189,9 @@ cdef bint out_heard(OutQueue *q, int64_t now, const Frame *frame) noexcept nogil
 cdef int out_lane(uint8_t type, size_t size) noexcept nogil:
     if type in (FRAME_ACCEPT, FRAME_FORWARD, FRAME_PROMISE_VALUE):
         return LANE_DATA
-    if type == FRAME_LEARNED or (type == FRAME_PEER_MESSAGE and size > PIECE_MIN):
+    if type == FRAME_LEARNED or (type == FRAME_PEER_MESSAGE and size > PIECE_MIN_BYTES):
         return LANE_BULK
-    return LANE_CONTROL if size <= READY else LANE_DATA     # a long list of refusals must be split into pieces, like data
+    return LANE_CONTROL if size <= READY_BYTES else LANE_DATA  # a long list of refusals must be split into pieces, like data
 
 
 cdef inline size_t size_of(const Value *value) noexcept nogil:
@@ -275,7 +275,7 @@ cdef size_t advance(OutQueue *q, int index, int64_t now) noexcept nogil:
 
 cdef bint goes_at_once(OutQueue *q, const OutLane *lane, uint32_t group, int64_t size) noexcept nogil:
     if q.lanes[0].first == NULL and q.lanes[1].first == NULL:
-        return size <= flow_step(q.link) and q.link.in_flight < q.link.window and q.bytes < READY
+        return size <= flow_step(q.link) and q.link.in_flight < q.link.window and q.bytes < READY_BYTES
     # Short frames need not wait for the long ones of other groups. Frames that overtake get at most half of the bandwidth.
     if lane.frames[group % 64] != 0 or q.passed + size > flow_step(q.link):
         return False
@@ -293,7 +293,7 @@ cdef void out_push(OutQueue *q, int64_t now, const uint8_t *head, size_t size, V
         append(q, head, size, value, 0, size_of(value))
         if lane != LANE_CONTROL:
             flow_sent(&q.flow, q.link, now, whole)
-    elif whole <= PART or not lane_holds(&q.lanes[lane], &frame, head, size, value):
+    elif whole <= PART_BYTES or not lane_holds(&q.lanes[lane], &frame, head, size, value):
         lane_push(&q.lanes[lane], now, head, size, value)
         q.link.waiting[lane] += whole
 
@@ -302,11 +302,11 @@ cdef void out_fill(OutQueue *q, int64_t now) noexcept nogil:
     if q.flow.opened == 0:
         return
     probe_news(q, now)
-    while (q.lanes[0].first != NULL or q.lanes[1].first != NULL) and q.bytes < READY and q.link.in_flight < q.link.window:
+    while (q.lanes[0].first != NULL or q.lanes[1].first != NULL) and q.bytes < READY_BYTES and q.link.in_flight < q.link.window:
         if q.lanes[0].first == NULL or q.lanes[1].first == NULL:
             advance(q, LANE_BULK if q.lanes[0].first == NULL else LANE_DATA, now)
         elif q.bulk_credit > 0:
-            q.bulk_credit -= DATA_SHARE * <int64_t>advance(q, LANE_BULK, now)
+            q.bulk_credit -= DATA_FACTOR * <int64_t>advance(q, LANE_BULK, now)
         else:
             q.bulk_credit += <int64_t>advance(q, LANE_DATA, now)
         probe_news(q, now)
@@ -333,7 +333,7 @@ cdef void out_reset(OutQueue *q) noexcept nogil:
         return
     for i in range(q.first, q.count):
         value_unref(q.items[i].value)
-    for i in range(<size_t>LANES):
+    for i in range(<size_t>LANE_COUNT):
         while q.lanes[i].first != NULL:
             lane_pop(&q.lanes[i])
         q.lanes[i].transfer = 0

@@ -15,8 +15,8 @@ from paxos.native.protocol._codec cimport FRAME_BAD_LENGTH, FRAME_OK, frame_chec
 from paxos.native.protocol._types cimport FRAME_MAGIC, FRAME_PREVOTE, Frame, Piece, xrealloc
 
 cdef enum:
-    TRANSFER_FIRST = 262144         # bytes of memory that are allocated at the beginning of a transfer
-    TRANSFER_RETAINED = 2097152         # maximum bytes of memory that are kept for the next transfer
+    TRANSFER_FIRST_BYTES = 262144   # bytes of memory that are allocated at the beginning of a transfer
+    TRANSFER_RETAINED_BYTES = 2097152   # maximum bytes of memory that are kept for the next transfer
 
 
 cdef bint _begins(const Transfer *t, const Frame *frame, const Piece *piece, const uint8_t *data,
@@ -50,7 +50,7 @@ cdef int transfer_take(Transfer *t, const Frame *frame, uint32_t max_frame, int 
         return TRANSFER_WRONG
     # The codec has checked that the piece does not extend past the end of the large frame.
     if t.size + size > t.capacity:
-        need = max(max(t.size + size, t.capacity * 2), <size_t>TRANSFER_FIRST)
+        need = max(max(t.size + size, t.capacity * 2), <size_t>TRANSFER_FIRST_BYTES)
         t.capacity = min(need, <size_t>t.total)
         t.data = <uint8_t *>xrealloc(t.data, t.capacity)
     memcpy(t.data + t.size, data, size)
@@ -63,7 +63,7 @@ cdef int transfer_take(Transfer *t, const Frame *frame, uint32_t max_frame, int 
 
 
 cdef void transfer_done(Transfer *t) noexcept nogil:
-    if t.total == 0 and t.capacity > TRANSFER_RETAINED:
+    if t.total == 0 and t.capacity > TRANSFER_RETAINED_BYTES:
         free(t.data)
         t.data = NULL
         t.capacity = 0

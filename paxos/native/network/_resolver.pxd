@@ -8,7 +8,7 @@ from paxos.native._kernel cimport Wake
 from paxos.native.network._sockets cimport Address
 
 cdef enum:
-    MAX_FOUND = 8                   # maximum number of addresses that are kept from one answer
+    MAX_ADDRESSES = 8               # maximum number of addresses that are kept from one answer
 
 cdef struct Lookup:
     int refs                        # the engine and the thread hold a reference each

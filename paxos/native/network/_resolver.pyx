@@ -42,7 +42,7 @@ cdef void ask_system(Lookup *l) noexcept nogil:
         snprintf(l.why, sizeof(l.why), "%s", gai_strerror(error))
         return
     each = found
-    while each != NULL and l.count < MAX_FOUND:
+    while each != NULL and l.count < MAX_ADDRESSES:
         memcpy(address_pointer(&l.found[l.count]), each.ai_addr, each.ai_addrlen)
         address_room(&l.found[l.count])[0] = each.ai_addrlen
         l.count += 1

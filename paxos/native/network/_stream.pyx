@@ -5,11 +5,11 @@ from libc.stdint cimport SIZE_MAX, int64_t, uint8_t, uint32_t
 from libc.string cimport memset
 from paxos.native._kernel cimport READABLE, WRITABLE, poller_change
 from paxos.native.network._conn cimport (
-    CONN_DIALLED, CONN_HANDSHAKE, NO_PEER, REASON_MAGIC, REASON_NO_HELLO, REASON_TLS, Conn, Net, Peer, complain, drop, note,
+    CONN_DIALLED, CONN_HANDSHAKE, NO_PEER_INDEX, REASON_MAGIC, REASON_NO_HELLO, REASON_TLS, Conn, Net, Peer, complain, drop, note,
     note_as, note_obstacle,
 )
 from paxos.native.network._dial_peers cimport dial_failed
-from paxos.native.network._obstacle cimport OBSTACLE_LACKS_TLS, OBSTACLE_WANTS_TLS, TLS_ALERT, TLS_BEGINS
+from paxos.native.network._obstacle cimport OBSTACLE_LACKS_TLS, OBSTACLE_WANTS_TLS, TLS_ALERT_CODE, TLS_BEGINS_CODE
 from paxos.native.network._outqueue cimport out_consume, out_fill, out_iovecs, out_ready
 from paxos.native.network._sockets cimport MSG_NOSIGNAL, MSG_PEEK, iovec, msghdr, recv, send, sendmsg
 from paxos.native.network._tls cimport Tls, TlsContext, context_free, tls_flush, tls_new, tls_read, tls_trusted, tls_write
@@ -21,13 +21,13 @@ cdef extern from * nogil:
 
 cdef enum:
     FLUSH_BYTES = 16777216          # maximum bytes that one call of stream_flush sends
-    IOVECS = 128
+    MOST_IOVECS = 128
     UNPROVED_READS = 48             # a handshake that needs more reads is treated as an attempt to keep this node busy
     UNPROVED_BYTES = 1024           # maximum bytes per read on an unauthenticated connection
 
 
 cdef bint _unproved(const Conn *conn) noexcept nogil:
-    return conn.peer == NO_PEER or not conn.tls.ready
+    return conn.peer == NO_PEER_INDEX or not conn.tls.ready
 
 
 cdef size_t _read_cleartext(Net *net, Conn *conn, uint8_t *out, size_t room, int flags) noexcept nogil:
@@ -88,14 +88,14 @@ cdef size_t stream_read(Net *net, Conn *conn, uint8_t *out, size_t room) noexcep
             return 0
         conn.undecided = False
         if conn.kind == CONN_DIALLED:
-            if out[0] == TLS_ALERT:
+            if out[0] == TLS_ALERT_CODE:
                 dial_failed(net, conn.peer, "it demands TLS. Give this node tls= or secret=, too")
                 note_obstacle(net, conn, conn.node, OBSTACLE_WANTS_TLS)
                 drop(net, conn)
                 return 0
-        elif out[0] == TLS_BEGINS and net.tls != NULL:
+        elif out[0] == TLS_BEGINS_CODE and net.tls != NULL:
             conn.tls = tls_new(net.tls, conn.fd, 0)
-        elif out[0] == TLS_BEGINS or (net.tls != NULL and not net.insecure):
+        elif out[0] == TLS_BEGINS_CODE or (net.tls != NULL and not net.insecure):
             _turn_away(net, conn, out, room)
             return 0
     if conn.tls == NULL:
@@ -131,7 +131,7 @@ cdef bint stream_waits(const Peer *p) noexcept nogil:
 
 
 cdef void stream_flush(Net *net, Peer *p) noexcept nogil:
-    cdef iovec parts[IOVECS]
+    cdef iovec parts[MOST_IOVECS]
     cdef msghdr message
     cdef Conn *conn = p.dialled
     cdef ssize_t n
@@ -142,12 +142,12 @@ cdef void stream_flush(Net *net, Peer *p) noexcept nogil:
         if conn.tls == NULL:
             memset(&message, 0, sizeof(message))
             message.msg_iov = parts
-            message.msg_iovlen = out_iovecs(&p.out, parts, IOVECS)
+            message.msg_iovlen = out_iovecs(&p.out, parts, MOST_IOVECS)
             n = sendmsg(conn.fd, &message, MSG_NOSIGNAL)
             error = errno if n < 0 else 0
         else:
             # A heartbeat cannot overtake bytes that are encrypted already. So those bytes must be sent first.
-            n = 0 if conn.tls.size else <ssize_t>tls_write(conn.tls, parts, <size_t>out_iovecs(&p.out, parts, IOVECS))
+            n = 0 if conn.tls.size else <ssize_t>tls_write(conn.tls, parts, <size_t>out_iovecs(&p.out, parts, MOST_IOVECS))
             error = tls_flush(conn.tls)
         if n > 0:
             net.bytes_sent += n

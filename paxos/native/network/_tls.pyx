@@ -20,7 +20,7 @@ from libc.time cimport time_t, tm
 from paxos.native.network cimport _openssl as o
 from paxos.native.network._obstacle cimport (
     OBSTACLE_EXPIRED, OBSTACLE_ITS_CERTIFICATE, OBSTACLE_LACKS_TLS, OBSTACLE_NO_NODE, OBSTACLE_NOT_YET_VALID,
-    OBSTACLE_OWN_CERTIFICATE, OBSTACLE_OWN_EXPIRED, OBSTACLE_SECRET, TLS_ALERT, TLS_BEGINS,
+    OBSTACLE_OWN_CERTIFICATE, OBSTACLE_OWN_EXPIRED, OBSTACLE_SECRET, TLS_ALERT_CODE, TLS_BEGINS_CODE,
 )
 from paxos.native.network._sockets cimport MSG_NOSIGNAL, iovec, recv, send
 from paxos.native.protocol._formation cimport REFUSE_NOT_FOR_ME
@@ -77,11 +77,11 @@ cdef extern from * nogil:
     void guard_exit "px_guard_exit"()
 
 cdef enum:
-    RECORD = 16384                  # maximum bytes in one record
-    AT_ONCE = 65536                 # approximate number of bytes sent or received per system call
+    RECORD_BYTES = 16384            # maximum bytes in one record
+    BYTES_AT_ONCE = 65536           # approximate number of bytes sent or received per system call
     KEY_RECORDS = 4096              # a key is replaced after this many records, far below the limit in RFC 8446, section 5.5
     CHAIN_BYTES = 16384             # maximum size of the certificates that a node presents
-    CHAIN_LENGTH = 4                # maximum number of these certificates
+    CHAIN_CERTIFICATES = 4          # maximum number of these certificates
 
 cdef o.BIO_METHOD *SOCKET = NULL
 
@@ -142,7 +142,7 @@ cdef bint _cheap(const uint8_t *message, size_t size) noexcept nogil:
         if at + 2 <= size:
             at += 2 + (<size_t>message[at] << 8 | message[at + 1])
     # Explicit curve parameters include the field type, whose OID begins with 1.2.840.10045.1.
-    return message[4] == 0 and count <= CHAIN_LENGTH and memmem(message, size, b"\x2a\x86\x48\xce\x3d\x01", 6) == NULL
+    return message[4] == 0 and count <= CHAIN_CERTIFICATES and memmem(message, size, b"\x2a\x86\x48\xce\x3d\x01", 6) == NULL
 
 
 cdef void _screen(int sent, int version, int type, const void *data, size_t size, o.SSL *ssl, void *unused) noexcept nogil:
@@ -158,7 +158,7 @@ cdef void _screen(int sent, int version, int type, const void *data, size_t size
     if not t.context.cluster[0]:
         snprintf(t.why, sizeof(t.why), "it uses certificates, but this node has only a secret; compare tls= and secret=")
     elif not _cheap(message, size):
-        snprintf(t.why, sizeof(t.why), "it presents more than %d certificates, or a curve without a name", <int>CHAIN_LENGTH)
+        snprintf(t.why, sizeof(t.why), "it presents more than %d certificates, or a curve without a name", <int>CHAIN_CERTIFICATES)
         t.obstacle = OBSTACLE_ITS_CERTIFICATE
     else:
         return
@@ -362,8 +362,8 @@ cdef int _use_certificates(TlsContext *c, object credentials, uint32_t node) exc
     _load_key(ssl, credentials.key, credentials.certificate)
     if node == 0:
         return _check_own(c, credentials, o.X509_PURPOSE_SSL_SERVER, trusted)
-    if credentials.certificate.data.count(b"-----BEGIN CERTIFICATE") > CHAIN_LENGTH:
-        raise ConfigError(f"{credentials.certificate.path} has more than {<int>CHAIN_LENGTH} certificates: move those of "
+    if credentials.certificate.data.count(b"-----BEGIN CERTIFICATE") > CHAIN_CERTIFICATES:
+        raise ConfigError(f"{credentials.certificate.path} has more than {<int>CHAIN_CERTIFICATES} certificates: move those of "
                           "authorities to ca.crt")
     named = _named(o.SSL_CTX_get0_certificate(ssl), c.cluster)
     if named == 0:
@@ -408,7 +408,7 @@ cdef int _configure(o.SSL_CTX *ssl) except -1:
     o.SSL_CTX_set_mode(ssl, o.SSL_MODE_NO_AUTO_CHAIN)
     o.SSL_CTX_set_max_cert_list(ssl, CHAIN_BYTES)
     o.SSL_CTX_set_read_ahead(ssl, True)
-    o.SSL_CTX_set_default_read_buffer_len(ssl, AT_ONCE)
+    o.SSL_CTX_set_default_read_buffer_len(ssl, BYTES_AT_ONCE)
     o.SSL_CTX_set_verify(ssl, o.SSL_VERIFY_PEER | o.SSL_VERIFY_FAIL_IF_NO_PEER_CERT, NULL)
     o.SSL_CTX_set_cert_verify_callback(ssl, _check_peer, NULL)
     o.SSL_CTX_set_psk_use_session_callback(ssl, _offer_secret)
@@ -478,7 +478,7 @@ cdef int _receive(o.BIO *bio, char *out, int room) noexcept nogil:
         room = <int>min(<size_t>room, t.may_receive)
         t.may_receive = 0
         n = recv(t.fd, out, <size_t>room, 0)
-        if n > 0 and not t.heard and out[0] != TLS_BEGINS and out[0] != TLS_ALERT:
+        if n > 0 and not t.heard and out[0] != TLS_BEGINS_CODE and out[0] != TLS_ALERT_CODE:
             t.obstacle = OBSTACLE_LACKS_TLS if <uint8_t>out[0] == <uint8_t>FRAME_MAGIC else OBSTACLE_NO_NODE
         if t.obstacle == OBSTACLE_LACKS_TLS:
             n = 0                   # see _turn_away in _stream
@@ -613,22 +613,22 @@ cdef void _seal(Tls *t, const uint8_t *data, size_t size) noexcept nogil:
 
 
 cdef size_t tls_write(Tls *t, const iovec *parts, size_t count) noexcept nogil:
-    cdef uint8_t record[RECORD]     # small frames share a record
+    cdef uint8_t record[RECORD_BYTES]  # small frames share a record
     cdef const uint8_t *data
     cdef size_t done = 0, filled = 0, i, left, size
     enter()
     for i in range(count):
         data = <const uint8_t *>parts[i].iov_base
         left = parts[i].iov_len
-        while left and done < AT_ONCE:
-            size = min(left, RECORD - filled)
-            if size == RECORD:
-                _seal(t, data, RECORD)
+        while left and done < BYTES_AT_ONCE:
+            size = min(left, RECORD_BYTES - filled)
+            if size == RECORD_BYTES:
+                _seal(t, data, RECORD_BYTES)
             else:
                 memcpy(record + filled, data, size)
-                filled = (filled + size) % RECORD
+                filled = (filled + size) % RECORD_BYTES
                 if filled == 0:
-                    _seal(t, record, RECORD)
+                    _seal(t, record, RECORD_BYTES)
             data += size
             left -= size
             done += size

@@ -14,8 +14,8 @@ from paxos.errors import ConfigError
 from paxos.native.network._tls import check_credentials, holders
 
 #: Used instead of a node id when the credentials belong to a port for clients.
-CLIENTS: Final = 0
-_LARGEST: Final = 1 << 20  # bytes in a file
+CLIENTS_ID: Final = 0
+_LARGEST_FILE_BYTES: Final = 1 << 20  # bytes in a file
 _MOST_SECRETS: Final = 4
 
 
@@ -58,12 +58,12 @@ class Credentials:
     def judge(self, node: int) -> CertificateExpiry | None:
         """Returns the earliest expiry, or None without certificates. Raises ConfigError if the credentials are unusable now.
 
-        :param node: the id of this node, or ``CLIENTS``.
+        :param node: the id of this node, or ``CLIENTS_ID``.
         """
         if self.certificate is None:
             return None
         times = check_credentials(self, node)
-        if node != CLIENTS:
+        if node != CLIENTS_ID:
             own = any(expires == times[0] for expires, _ in holders(self.certificate).values())
             first = self.certificate if own or self.authorities is None else self.authorities
             return CertificateExpiry(*times, f"a certificate in {first.path}")
@@ -120,11 +120,11 @@ def _read(path: Path, hint: str) -> CredentialFile:
     try:
         # Without O_NONBLOCK, a named pipe would block this thread for ever.
         with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
-            data = file.read(_LARGEST + 1) or b""
+            data = file.read(_LARGEST_FILE_BYTES + 1) or b""
     except OSError as error:
         raise ConfigError(f"{path} cannot be read: {error.strerror}. {hint}") from error
-    if len(data) > _LARGEST:
-        raise ConfigError(f"{path} has more than {_LARGEST} bytes. {hint}")
+    if len(data) > _LARGEST_FILE_BYTES:
+        raise ConfigError(f"{path} has more than {_LARGEST_FILE_BYTES} bytes. {hint}")
     return CredentialFile(path, data)
 
 

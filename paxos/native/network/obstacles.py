@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-OTHER_CLUSTER: Final = 2
+OTHER_CLUSTER_CODE: Final = 2
 _ADDRESS: Final = (
     "Correct node_id= or cluster= of the wrong node, and restart it. If a member has moved: `paxos member move`"
 )
@@ -22,7 +22,7 @@ _TLS: Final = "Give all nodes the same secret= or tls=, and restart those that y
 _TWICE: Final = "Make sure that only one process has the id of the refused node, and follow its alarm"
 _CAUSES: Final = {
     1: ("a node with another id answers at its address", _ADDRESS),
-    OTHER_CLUSTER: (
+    OTHER_CLUSTER_CODE: (
         "it belongs to another cluster",
         "Keep all data directories, and ask both sides which one has your data. Then start the wrong node with its right "
         "directory and cluster=. If that directory is lost, give it a new one, and it joins the others",

@@ -25,7 +25,7 @@ from paxos.native.protocol._replica cimport (
 )
 from paxos.native.protocol._types cimport (
     Accept, Accepted, EFFECT_READ, Effect, FRAME_ACCEPTED, FRAME_PROMISE, FRAME_PROMISE_VALUE, Prepare, Promise,
-    PromiseValue, RECORD_ACCEPT, RING, RecordAccept, Value, ballot_compare, bit, value_ref, value_unref,
+    PromiseValue, RECORD_ACCEPT, RING_INSTANCES, RecordAccept, Value, ballot_compare, bit, value_ref, value_unref,
 )
 
 cdef enum:
@@ -80,7 +80,7 @@ cdef void _buffer(Replica *r, uint32_t index, const Accept *a, Value *value) noe
     The value is stored in `report_value`, which a follower does not otherwise use. Starting an election discards the value.
     """
     cdef Slot *s
-    if r.role == ROLE_FOLLOWER and slack(r, index) != 0 and in_ring(r, a.instance) and value.size <= BUFFERED_BYTES // RING:
+    if r.role == ROLE_FOLLOWER and slack(r, index) != 0 and in_ring(r, a.instance) and value.size <= BUFFERED_BYTES // RING_INSTANCES:
         s = slot_take(r, a.instance)
         value_unref(s.report_value)
         s.report_ballot, s.report_value = a.ballot, value_ref(value)

@@ -10,18 +10,18 @@ from paxos.native.protocol._types cimport ChunkHead, Stamp, Value
 
 cdef enum:
     STAMP_KIND = 0x1001             # the first bytes of the record: format 1, kind 16
-    STAMP_SIZE = 84                 # bytes of the whole chunk
+    STAMP_BYTES = 84                # bytes of the whole chunk
 
 
 cdef inline void stamp_write(Value *batch, const Stamp *stamp) noexcept nogil:
-    """Writes a timestamp into the last STAMP_SIZE bytes of a batch."""
-    cdef uint8_t *at = batch.data + batch.size - STAMP_SIZE
+    """Writes a timestamp into the last STAMP_BYTES of a batch."""
+    cdef uint8_t *at = batch.data + batch.size - STAMP_BYTES
     cdef uint32_t length = sizeof(Stamp)
     cdef ChunkHead head
     memset(&head, 0, sizeof(ChunkHead))
     head.size = 4 + length
     head.count = 1
-    head.machine = 0xFFFFFFFCU      # SYSTEM in group/system/records.py
+    head.machine = 0xFFFFFFFCU      # SYSTEM_ID in group/system/records.py
     memcpy(at, &head, sizeof(ChunkHead))
     memcpy(at + sizeof(ChunkHead), &length, 4)
     memcpy(at + sizeof(ChunkHead) + 4, stamp, sizeof(Stamp))
@@ -31,7 +31,7 @@ cdef inline bint stamp_at(const Value *batch, size_t at) noexcept nogil:
     """Returns whether the chunk that begins at byte `at` of a batch is its timestamp."""
     cdef ChunkHead head
     cdef uint32_t words[2]
-    if at + STAMP_SIZE != batch.size:
+    if at + STAMP_BYTES != batch.size:
         return False
     memcpy(&head, batch.data + at, sizeof(ChunkHead))
     memcpy(words, batch.data + at + sizeof(ChunkHead), 8)
@@ -46,4 +46,4 @@ cdef inline void stamp_read(const Value *batch, Stamp *stamp) noexcept nogil:
 
 cdef inline uint32_t proposed_count(const Value *value) noexcept nogil:
     """Returns the number of values, excluding the timestamp. Use only for metrics: a value can imitate a timestamp."""
-    return value.count - (value.size >= STAMP_SIZE and stamp_at(value, value.size - STAMP_SIZE))
+    return value.count - (value.size >= STAMP_BYTES and stamp_at(value, value.size - STAMP_BYTES))

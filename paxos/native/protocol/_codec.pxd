@@ -6,7 +6,7 @@ from paxos.native.protocol._types cimport Effect, Frame, Outbox, Value, ValueHea
 cdef uint32_t crc32c(uint32_t crc, const void *data, size_t size) noexcept nogil
 
 cdef enum:
-    CRC_JOIN_SIZE = 8192               # below this size, recomputing a crc is no slower than crc_joined
+    CRC_JOIN_BYTES = 8192              # below this size, recomputing a crc is no slower than crc_joined
 
 # Returns the crc32c of two concatenated byte strings, given the crc of each. `size` is the length of the second string.
 cdef uint32_t crc_joined(uint32_t first, uint32_t second, uint32_t size) noexcept nogil

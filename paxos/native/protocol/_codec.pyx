@@ -11,16 +11,16 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
-from paxos.native.protocol._links cimport LANES
+from paxos.native.protocol._links cimport LANE_COUNT
 from paxos.native.protocol._types cimport (
-    ADDRESS_MAX, ALPHA, Accept, Accepted, Alive, Ballot, Change, ChunkHead, Dropped, Effect, FRAME_ACCEPT,
+    ADDRESS_MAX_BYTES, ALPHA, Accept, Accepted, Alive, Ballot, Change, ChunkHead, Dropped, Effect, FRAME_ACCEPT,
     FRAME_ACCEPTED, FRAME_ALIVE, FRAME_FORM, FRAME_FORMED, FRAME_FORM_OK, FRAME_FORWARD, FRAME_FORWARD_REFUSED,
     FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_HELLO, FRAME_JOIN, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED,
     FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY,
     FRAME_PROBE, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, FRAME_RECEIPT,
     FRAME_REFUSE, FRAME_REJECT, FRAME_RELIEVE, FRAME_SLEEP, FRAME_STARTS, FRAME_TRANSFER, FRAME_WELCOME, Form, Forward,
-    ForwardRefused, Frame, Heartbeat, HeartbeatReply, Hello, INSTANCE_MAX, Join, LEASE_MAX, Leadership, Learn, Learned,
-    LogTruncated, MAX_MEMBERS, MEMBER_LEAVING, MEMBER_VOTER, Member, MembershipHead, MembershipRow, Outbox, PIECE_MIN,
+    ForwardRefused, Frame, Heartbeat, HeartbeatReply, Hello, INSTANCE_MAX, Join, LEASE_MAX_NS, Leadership, Learn, Learned,
+    LogTruncated, MAX_MEMBERS, MEMBER_LEAVING, MEMBER_VOTER, Member, MembershipHead, MembershipRow, Outbox, PIECE_MIN_BYTES,
     PeerMessage, Piece, Prepare, Prevote, PrevoteReply, Probe, Promise, PromiseValue, ROUND_MAX, ReadIndex,
     ReadIndexReply, Record, RecordAccept, RecordBase, RecordIdentity, RecordLearn, RecordPromise, RecordWatermark,
     RecordWrite, Refuse, Reject, Relieve, SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, Sleep, Stamp, Start,
@@ -36,8 +36,8 @@ cdef extern from "<dlfcn.h>":
     void *dlsym(void *library, const char *name)
 
 cdef enum:
-    ARENA_RETAINED = 4194304            # out_clear frees an arena that has more bytes than this
-    REFUSE_TEXT = 1024              # longest text in a REFUSE, in bytes
+    ARENA_RETAINED_BYTES = 4194304      # out_clear frees an arena that has more bytes than this
+    REFUSE_TEXT_BYTES = 1024        # longest text in a REFUSE, in bytes
 
 ctypedef uint32_t (*crc_function)(uint32_t crc, const uint8_t *data, size_t size) noexcept nogil
 
@@ -165,7 +165,7 @@ cdef uint32_t crc_joined(uint32_t first, uint32_t second, uint32_t size) noexcep
 
 
 cdef uint32_t crc_with_value(uint32_t crc, const Value *value) noexcept nogil:
-    if value.size < CRC_JOIN_SIZE:
+    if value.size < CRC_JOIN_BYTES:
         return _extend(crc, value.data, value.size)
     if not value.known:
         (<Value *>value).known = 1ULL << 32 | _extend(0, value.data, value.size)
@@ -286,7 +286,7 @@ cdef int rows_check(const uint8_t *data, size_t size, uint32_t count) noexcept n
             return -1
         memcpy(&row, data + at, sizeof(MembershipRow))
         at += sizeof(MembershipRow)
-        if row.role > MEMBER_LEAVING or row.address > ADDRESS_MAX or row.address > size - at:
+        if row.role > MEMBER_LEAVING or row.address > ADDRESS_MAX_BYTES or row.address > size - at:
             return -1
         nodes[i] = row.node
         if row.node == 0 and (row.role or row.inc_hi or row.inc_lo or row.since or row.instead or row.address):
@@ -307,7 +307,7 @@ cdef int members_check(const uint8_t *data, size_t size) noexcept nogil:
     if size < sizeof(MembershipHead):
         return -1
     memcpy(&head, data, sizeof(MembershipHead))
-    if head.lease > LEASE_MAX or head.count > MAX_MEMBERS or head.before >> head.count:
+    if head.lease > LEASE_MAX_NS or head.count > MAX_MEMBERS or head.before >> head.count:
         return -1
     if head.alpha >= ALPHA:
         return -1
@@ -333,7 +333,7 @@ cdef int value_check(const ValueHead *head, const uint8_t *data, size_t availabl
         memcpy(&leadership, data, sizeof(Leadership))
         if leadership.takeover == 1:
             return 0 if leadership.number <= INSTANCE_MAX else -1
-        return 0 if leadership.takeover == 0 and leadership.number <= LEASE_MAX else -1
+        return 0 if leadership.takeover == 0 and leadership.number <= LEASE_MAX_NS else -1
     if head.kind != VALUE_BATCH:
         return -1
     if _check_chunks(data, head.size, &values) <= 0 or values != head.count:
@@ -419,10 +419,10 @@ cdef int _check_body(uint8_t type, const uint8_t *body, size_t size) noexcept no
         return _check_text(<const uint8_t *>hello.address, sizeof(hello.address))
     if type == FRAME_REFUSE:
         memcpy(&refuse, body, sizeof(Refuse))
-        return 0 if refuse.size <= REFUSE_TEXT and refuse.size <= size - fixed else -1
+        return 0 if refuse.size <= REFUSE_TEXT_BYTES and refuse.size <= size - fixed else -1
     if type == FRAME_PIECE:
         memcpy(&piece, body, sizeof(Piece))
-        if piece.total <= PIECE_MIN or piece.offset >= piece.total or piece.lane >= LANES:
+        if piece.total <= PIECE_MIN_BYTES or piece.offset >= piece.total or piece.lane >= LANE_COUNT:
             return -1
         return 0 if 0 < size - fixed <= piece.total - piece.offset else -1
     return 0 if size == fixed else -1
@@ -488,7 +488,7 @@ cdef Value *value_of_frame(const Frame *frame, const ValueHead *head) noexcept n
     cdef const uint8_t *data = <const uint8_t *>frame
     cdef size_t before = frame.length - head.size
     cdef Value *value = value_copy(head, data + before)
-    if value.size >= CRC_JOIN_SIZE:      # derive the value's crc from the frame's: adding the prefix's crc again cancels it
+    if value.size >= CRC_JOIN_BYTES:     # derive the value's crc from the frame's: adding the prefix's crc again cancels it
         value.known = 1ULL << 32 | crc_joined(_extend(0, data + 12, before - 12), frame.crc, value.size)
     return value
 
@@ -529,7 +529,7 @@ cdef void out_clear(Outbox *out) noexcept nogil:
         value_unref(out.effects[i].value)
     out.count = 0
     out.used = 0
-    if out.size > ARENA_RETAINED:
+    if out.size > ARENA_RETAINED_BYTES:
         free(out.arena)
         out.arena = NULL
         out.size = 0

@@ -27,7 +27,7 @@ from libc.string cimport memset
 
 from paxos.native.protocol._codec cimport frame_round
 from paxos.native.protocol._leadership cimport leadership_bound, leadership_fit
-from paxos.native.protocol._links cimport DELAY_MAX, LANE_DATA, link_crowded, link_sending
+from paxos.native.protocol._links cimport DELAY_MAX_NS, LANE_DATA, link_crowded, link_sending
 from paxos.native.protocol._membership cimport electors, membership_index, remote_leader, votes
 from paxos.native.protocol._replica cimport (
     ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, ROLE_PRE_CANDIDATE, Replica, Slot, arriving, draw, frame_begin,
@@ -35,14 +35,14 @@ from paxos.native.protocol._replica cimport (
     slot_of, slot_take,
 )
 from paxos.native.protocol._types cimport (
-    Ballot, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_RELIEVE, Frame, NOWHERE, Prepare, Prevote,
+    Ballot, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_RELIEVE, Frame, NO_ROW, Prepare, Prevote,
     PrevoteReply, Promise, PromiseValue, ROUND_LEAP, ROUND_MAX, Relieve, Transfer, Value, ballot_compare, bit,
     is_majority, is_quorum, popcount, value_ref, value_unref,
 )
 
 
 cdef enum:
-    FORCED_MAX = 5                  # limit of Replica.forced: a forced election waits at most 64 * election_max
+    FORCED_DOUBLINGS = 5            # limit of Replica.forced: a forced election waits at most 64 * election_max
 
 
 cdef int64_t _leader_timeout(const Replica *r) noexcept nogil:
@@ -216,7 +216,7 @@ cdef bint _held_up(const Replica *r) noexcept nogil:
 
 cdef bint _waking(const Replica *r) noexcept nogil:
     """Whether the leader may still be asleep, because the frame that should wake it is queued behind data."""
-    return (r.options.group != 0 and r.leader != 0 and r.now - r.heard_leader < DELAY_MAX and moving(r, _leader_index(r))
+    return (r.options.group != 0 and r.leader != 0 and r.now - r.heard_leader < DELAY_MAX_NS and moving(r, _leader_index(r))
             and link_sending(link_to(r, _leader_index(r)), r.now - r.options.election_min // 2))
 
 
@@ -263,7 +263,7 @@ cdef void election_prevote(Replica *r, uint32_t index, const Frame *frame, const
     # fetched the checkpoint.
     reply.granted = votes(r) and not hears_leader and frame.chosen >= r.first_instance
     frame_end(r, NULL)
-    if body.cut_off and votes(r) and r.role == ROLE_FOLLOWER and remote_leader(r) != NOWHERE:
+    if body.cut_off and votes(r) and r.role == ROLE_FOLLOWER and remote_leader(r) != NO_ROW:
         # Normally a follower gets messages only from the leader. The answers to this probe show which other members
         # this node hears. This node uses the answers when the next Prevote with `cut_off` arrives.
         _probe(r)
@@ -291,7 +291,7 @@ cdef void election_prevote_reply(Replica *r, uint32_t index, const PrevoteReply 
             and r.now - r.heard_leader >= (r.options.election_max + slack_of_voters(r)) << (r.forced + 1)):
         if not _bound(r):
             if not is_quorum(&r.members, r.chosen, r.granted):
-                r.forced = min(r.forced + 1, <uint32_t>FORCED_MAX)
+                r.forced = min(r.forced + 1, <uint32_t>FORCED_DOUBLINGS)
                 r.forced_at = r.now
             _raise(r)
 
@@ -391,7 +391,7 @@ cdef void election_extend(Replica *r) noexcept nogil:
 
 cdef void election_leader_heard(Replica *r, const Ballot *ballot) noexcept nogil:
     r.heard_leader = r.now
-    if r.forced and r.now - r.forced_at >= r.options.election_max << (FORCED_MAX + 2):
+    if r.forced and r.now - r.forced_at >= r.options.election_max << (FORCED_DOUBLINGS + 2):
         r.forced = 0
     r.highest_round = max(r.highest_round, ballot.round)
     _set_deadline(r)

@@ -26,8 +26,8 @@ cdef enum RefuseReason:             # why a node refuses a HELLO; its REFUSE fra
     HELLO_NEWER = 8                 # no refusal yet: the sender is unknown, but its MEMBERS frame may list it
 
 cdef enum:
-    HELLO_FRAME = 456               # size of a HELLO of this release in bytes, including the frame header
-    MEMBERS_FRAME = 9289            # largest size of a MEMBERS frame in bytes: header, Form and membership
+    HELLO_FRAME_BYTES = 456         # size of a HELLO of this release in bytes, including the frame header
+    MEMBERS_FRAME_BYTES = 9289      # largest size of a MEMBERS frame in bytes: header, Form and membership
 
 cdef struct Formation:
     uint32_t node
@@ -68,7 +68,7 @@ cdef size_t formation_members(const Formation *f, uint8_t *out) noexcept nogil
 # Whether a MEMBERS frame contains a newer membership of this cluster that this node cannot learn from the log. That is the case
 # if the sender is unknown, or if this node is not a member any more (rule 30). Copies the membership in the frame to *m.
 cdef bint formation_newer(const Formation *f, const Frame *frame, Membership *m) noexcept nogil
-# Writes a HELLO frame for node `node` into `out`. The frame has HELLO_FRAME bytes.
+# Writes a HELLO frame for node `node` into `out`. The frame has HELLO_FRAME_BYTES.
 cdef void formation_hello(Formation *f, uint32_t node, uint8_t *out) noexcept nogil
 # Checks the HELLO with which a dialled node has answered. Returns a RefuseReason; REFUSE_NONE means that the node is the
 # right one, and that other frames may be sent to it (rule 29).

@@ -29,15 +29,15 @@ from paxos.native.protocol._codec cimport common_version, crc32c, out_effect, ou
 from paxos.native.protocol._types cimport (
     ALPHA, EFFECT_FORMED, EFFECT_LOG, EFFECT_SEND, Effect, FRAME_FORM, FRAME_FORM_OK, FRAME_FORMED, FRAME_HELLO,
     FRAME_JOIN, FRAME_MAGIC, FRAME_MEMBERS, FRAME_WELCOME, Form, Frame, Hello, Join, MAX_MEMBERS, Member, Membership,
-    NOWHERE, RECORD_FORMATION, RECORD_FORMED, WIRE_OLDEST, WIRE_VERSION, bit,
+    NO_ROW, RECORD_FORMATION, RECORD_FORMED, WIRE_OLDEST, WIRE_VERSION, bit,
 )
 from paxos.native.protocol._starts cimport starts_proved
 
 cdef enum:
-    RETRY = 100000000               # ns after which an unanswered FORM, FORM_OK or JOIN is sent again
+    RETRY_NS = 100000000            # ns after which an unanswered FORM, FORM_OK or JOIN is sent again
 
-if sizeof(Frame) + sizeof(Hello) != HELLO_FRAME:
-    raise ImportError(f"paxos: a HELLO has {sizeof(Frame) + sizeof(Hello)} bytes, HELLO_FRAME says {HELLO_FRAME}")
+if sizeof(Frame) + sizeof(Hello) != HELLO_FRAME_BYTES:
+    raise ImportError(f"paxos: a HELLO has {sizeof(Frame) + sizeof(Hello)} bytes, HELLO_FRAME_BYTES says {HELLO_FRAME_BYTES}")
 
 
 cdef void formation_init(Formation *f, uint32_t node, uint64_t inc_hi, uint64_t inc_lo, uint32_t restart_count,
@@ -128,9 +128,9 @@ cdef bint formation_newer(const Formation *f, const Frame *frame, Membership *m)
             or membership_read(m, body + sizeof(Form), frame.length - sizeof(Frame) - sizeof(Form)) != 0):
         return False
     self = membership_index(m, f.node)
-    if f.was_member and (self == NOWHERE or m.members[self].inc_hi != f.inc_hi or m.members[self].inc_lo != f.inc_lo):
+    if f.was_member and (self == NO_ROW or m.members[self].inc_hi != f.inc_hi or m.members[self].inc_lo != f.inc_lo):
         return m.version > f.members.version or membership_left(&f.members, m, f.node)
-    return membership_index(&f.members, frame.sender) == NOWHERE and m.version > f.members.version
+    return membership_index(&f.members, frame.sender) == NO_ROW and m.version > f.members.version
 
 
 cdef void _send(Formation *f, uint8_t type, uint32_t peers) noexcept nogil:
@@ -141,7 +141,7 @@ cdef void _send(Formation *f, uint8_t type, uint32_t peers) noexcept nogil:
     if peers == 0:
         return
     e = out_effect(&f.out, EFFECT_SEND)
-    at = <uint8_t *>out_head(&f.out, e, MEMBERS_FRAME)
+    at = <uint8_t *>out_head(&f.out, e, MEMBERS_FRAME_BYTES)
     e.peers = peers
     e.after = f.record
     if type == FRAME_JOIN:
@@ -160,7 +160,7 @@ cdef void _log_record(Formation *f) noexcept nogil:
     f.logged += 1
     e.code = RECORD_FORMATION
     e.after = f.logged
-    e.head_size = <uint32_t>_write_form(f, &f.first, False, <uint8_t *>out_head(&f.out, e, MEMBERS_FRAME))
+    e.head_size = <uint32_t>_write_form(f, &f.first, False, <uint8_t *>out_head(&f.out, e, MEMBERS_FRAME_BYTES))
 
 
 cdef void _log_formation(Formation *f) noexcept nogil:
@@ -254,7 +254,7 @@ cdef void formation_try(Formation *f) noexcept nogil:
 
 
 cdef void formation_start(Formation *f, int64_t now) noexcept nogil:
-    f.next_send = now + RETRY
+    f.next_send = now + RETRY_NS
     if f.state == STATE_FORMED:
         out_effect(&f.out, EFFECT_FORMED)
         return
@@ -272,12 +272,12 @@ cdef int _receive_hello(Formation *f, const Frame *frame, const Hello *hello) no
         return REFUSE_NOT_FOR_ME
     if f.state == STATE_FORMED and hello.state == STATE_FORMED and not formation_kin(f, frame):
         return REFUSE_OTHER_CLUSTER
-    if (index == NOWHERE and f.state == STATE_FORMED and hello.state == STATE_FORMED and hello.sig_hi == f.sig_hi
+    if (index == NO_ROW and f.state == STATE_FORMED and hello.state == STATE_FORMED and hello.sig_hi == f.sig_hi
             and hello.sig_lo == f.sig_lo and hello.config > f.members.version):
         return HELLO_NEWER
-    if index == NOWHERE and f.state == STATE_EMPTY and hello.state == STATE_FORMED and f.fresh_lo == 0:
+    if index == NO_ROW and f.state == STATE_EMPTY and hello.state == STATE_FORMED and f.fresh_lo == 0:
         f.empty &= ~bit(f.self)         # this node's cluster exists and has outgrown cluster=, so refuse `paxos init`
-    if index == NOWHERE or index == f.self:
+    if index == NO_ROW or index == f.self:
         return REFUSE_NOT_MEMBER
     member = &f.members.members[index]
     if f.state == STATE_EMPTY:
@@ -322,7 +322,7 @@ cdef bint _welcomed(Formation *f, const uint8_t *body, size_t size) noexcept nog
             or membership_read(&members, body + sizeof(Form), size - sizeof(Form)) != 0):
         return False
     self = membership_index(&members, f.node)
-    if self == NOWHERE or (members.members[self].inc_hi == f.inc_hi and members.members[self].inc_lo == f.inc_lo):
+    if self == NO_ROW or (members.members[self].inc_hi == f.inc_hi and members.members[self].inc_lo == f.inc_lo):
         return False
     if members.version == 0:
         membership_first(&members)
@@ -363,7 +363,7 @@ cdef int formation_receive(Formation *f, int64_t now, const Frame *frame) noexce
     cdef uint32_t index = membership_index(&f.members, frame.sender)
     if frame.type == FRAME_HELLO:
         return _receive_hello(f, frame, <const Hello *>body)
-    if index == NOWHERE or index == f.self:
+    if index == NO_ROW or index == f.self:
         return REFUSE_NONE
     if frame.type == FRAME_FORM:
         if index == 0 and f.state == STATE_EMPTY and _adopt(f, body):
@@ -403,7 +403,7 @@ cdef void _try_to_finish(Formation *f) noexcept nogil:
 
 cdef bint formation_admits(const Formation *f, const Frame *frame) noexcept nogil:
     cdef uint32_t index = membership_index(&f.members, frame.sender)
-    return f.state == STATE_FORMED and index != NOWHERE and index != f.self and frame.signature == f.sig_lo
+    return f.state == STATE_FORMED and index != NO_ROW and index != f.self and frame.signature == f.sig_lo
 
 
 cdef void formation_rewrite(Formation *f) noexcept nogil:
@@ -412,7 +412,7 @@ cdef void formation_rewrite(Formation *f) noexcept nogil:
 
 
 cdef bint formation_outside(const Formation *f) noexcept nogil:
-    return f.state == STATE_FORMED and not f.was_member and f.self != NOWHERE and (
+    return f.state == STATE_FORMED and not f.was_member and f.self != NO_ROW and (
         f.members.members[f.self].inc_hi != f.inc_hi or f.members.members[f.self].inc_lo != f.inc_lo)
 
 
@@ -420,7 +420,7 @@ cdef void formation_durable(Formation *f, int64_t now, uint64_t logged) noexcept
     f.durable = max(f.durable, logged)
     if f.state == STATE_FORMING and f.durable >= f.record and not f.formed_ok & bit(f.self):
         f.formed_ok |= bit(f.self)
-        f.next_send = now + RETRY
+        f.next_send = now + RETRY_NS
         if _is_coordinator(f):
             _send(f, FRAME_FORM, f.members.present & ~f.formed_ok)
         _try_to_finish(f)
@@ -430,11 +430,11 @@ cdef void formation_tick(Formation *f, int64_t now) noexcept nogil:
     if now < f.next_send or f.durable < f.record:
         return
     if formation_outside(f) or (f.state == STATE_EMPTY and f.met_formed):
-        f.next_send = now + RETRY
+        f.next_send = now + RETRY_NS
         _send(f, FRAME_JOIN, f.met_formed if f.state == STATE_EMPTY else f.members.present & ~bit(f.self))
     if f.state != STATE_FORMING:
         return
-    f.next_send = now + RETRY
+    f.next_send = now + RETRY_NS
     if _is_coordinator(f):
         _send(f, FRAME_FORM, f.members.present & ~f.formed_ok)
     else:
@@ -467,7 +467,7 @@ cdef int formation_restore(Formation *f, uint8_t type, const uint8_t *body, uint
         memcpy(members.members, body + sizeof(Form), form.count * sizeof(Member))
         membership_first(&members)
     self = membership_index(&members, f.node)
-    if self == NOWHERE:
+    if self == NO_ROW:
         return -1
     f.members = members
     # If the state is already FORMED, this record is a copy that formation_rewrite has logged. The state stays FORMED,

@@ -17,7 +17,7 @@ cdef void leadership_begin(Replica *r) noexcept nogil
 cdef void leadership_answered(Replica *r, uint32_t index, const Frame *frame, const HeartbeatReply *body) noexcept nogil
 # Returns the time when this leader's lease ends, or 0 if it holds no lease.
 cdef int64_t leadership_lease(const Replica *r) noexcept nogil
-# Returns the row of the member that is most suitable to take over, or NOWHERE if no member can take over.
+# Returns the row of the member that is most suitable to take over, or NO_ROW if no member can take over.
 cdef uint32_t leadership_best(const Replica *r) noexcept nogil
 cdef bint leadership_fit(const Replica *r, uint32_t index) noexcept nogil
 # Begins a hand-over to a member. When all instances in flight are chosen, leadership_tell asks the member to take over.

@@ -32,15 +32,15 @@ from paxos.native.protocol._codec cimport out_effect
 from paxos.native.protocol._membership cimport membership_led, votes
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, frame_begin, frame_end, promise_here, slack, slack_of_voters
 from paxos.native.protocol._types cimport (
-    Ballot, EFFECT_LEADERSHIP, Effect, FRAME_TRANSFER, Frame, HeartbeatReply, Leadership, NOWHERE, Transfer,
+    Ballot, EFFECT_LEADERSHIP, Effect, FRAME_TRANSFER, Frame, HeartbeatReply, Leadership, NO_ROW, Transfer,
     VALUE_LEADER, Value, ballot_compare, bit, is_quorum_of_all, value_new,
 )
 
 cdef enum:
     DRIFT_SHIFT = 6                 # the leader shortens its lease by 1/64, so each clock may be wrong by 0.7 %
     # The wait before a hand-over to a higher-priority member is at most 1024 * election_max, by default ten minutes.
-    PREFERRED_MAX = 9
-    LEVEL = 1024                    # a member can take over only if it lacks at most this many instances
+    PREFERRED_DOUBLINGS = 9
+    MAX_LAG_INSTANCES = 1024        # a member can take over only if it lacks at most this many instances
 
 
 # ---- replicated state ----
@@ -196,16 +196,16 @@ cdef bint leadership_fit(const Replica *r, uint32_t index) noexcept nogil:
     return (index != r.self and r.members.voters & bit(index) and r.priority[index] != 0 and not r.down & bit(index)
             and r.heard[index] != 0 and r.now - r.heard[index] < r.options.election_min + slack(r, index)
             and r.members.since[index] <= r.chosen
-            and r.known[index] + LEVEL >= r.chosen and r.known[index] >= r.first_instance)
+            and r.known[index] + MAX_LAG_INSTANCES >= r.chosen and r.known[index] >= r.first_instance)
 
 
 cdef uint32_t leadership_best(const Replica *r) noexcept nogil:
     """Returns the member with the highest priority among the members that can take over. If several members have this
-    priority, returns the member that knows the most instances. Returns NOWHERE if no member can take over."""
+    priority, returns the member that knows the most instances. Returns NO_ROW if no member can take over."""
     cdef uint32_t i
-    cdef uint32_t best = NOWHERE
+    cdef uint32_t best = NO_ROW
     for i in range(r.members.count):
-        if leadership_fit(r, i) and (best == NOWHERE or r.priority[i] > r.priority[best]
+        if leadership_fit(r, i) and (best == NO_ROW or r.priority[i] > r.priority[best]
                                      or (r.priority[i] == r.priority[best] and r.known[i] > r.known[best])):
             best = i
     return best
@@ -236,7 +236,7 @@ cdef void leadership_leave(Replica *r) noexcept nogil:
     """Hands over if this leader is about to lose its vote. Tries only once, because a hand-over blocks new values."""
     if not r.leaving and r.leader_settled and r.hand_to == 0 and not r.members.voters & bit(r.self):
         r.leaving = True
-        if leadership_best(r) != NOWHERE:
+        if leadership_best(r) != NO_ROW:
             leadership_hand(r, leadership_best(r))
 
 
@@ -249,7 +249,7 @@ cdef void leadership_tick(Replica *r) noexcept nogil:
     if r.hand_to != 0 or not r.leader_settled:
         return
     best = leadership_best(r)
-    if best == NOWHERE or r.priority[best] <= r.options.priority:
+    if best == NO_ROW or r.priority[best] <= r.options.priority:
         r.prefer = 0
     elif r.prefer != best + 1:
         r.prefer = best + 1
@@ -257,9 +257,9 @@ cdef void leadership_tick(Replica *r) noexcept nogil:
     elif r.now - r.prefer_since >= (r.options.election_max * 2) << r.preferred:
         # The wait doubles after each hand-over, because the preferred node may fail to take over or soon hand over again. This
         # happens if only a few members hear from the preferred node.
-        if r.now - r.preferred_at >= r.options.election_max << (PREFERRED_MAX + 4):
+        if r.now - r.preferred_at >= r.options.election_max << (PREFERRED_DOUBLINGS + 4):
             r.preferred = 0
-        r.preferred = min(r.preferred + 1, <uint32_t>PREFERRED_MAX)
+        r.preferred = min(r.preferred + 1, <uint32_t>PREFERRED_DOUBLINGS)
         r.preferred_at = r.now
         r.prefer = 0
         leadership_hand(r, best)

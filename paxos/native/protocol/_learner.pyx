@@ -35,14 +35,14 @@ from paxos.native.protocol._replica cimport (
 from paxos.native.protocol._batch_timestamps cimport proposed_count
 from paxos.native.protocol._types cimport (
     ALPHA, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_READ, Effect,
-    FRAME_LOG_TRUNCATED, FRAME_LEARN, Frame, LogTruncated, Learn, Learned, Membership, NOWHERE, RECORD_BASE,
-    RECORD_LEARN, RECORD_WATERMARK, RING, RecordBase, RecordLearn, RecordWatermark, VALUE_BATCH, VALUE_CHANGE,
+    FRAME_LOG_TRUNCATED, FRAME_LEARN, Frame, LogTruncated, Learn, Learned, Membership, NO_ROW, RECORD_BASE,
+    RECORD_LEARN, RECORD_WATERMARK, RING_INSTANCES, RecordBase, RecordLearn, RecordWatermark, VALUE_BATCH, VALUE_CHANGE,
     VALUE_LEADER, Value, ValueHead, ballot_compare, bit, incarnation_tag_of, value_ref, value_unref,
 )
 
 cdef enum:
-    NEAR = 3000000                  # up to this slack in ns, sending a Learn is quicker than waiting for the leader's next notice
-    SHORT_VALUE = 4096              # sending a Learn instead of waiting for the notice pays off only up to this value size
+    NEAR_NS = 3000000               # up to this slack in ns, sending a Learn is quicker than waiting for the leader's next notice
+    SHORT_VALUE_BYTES = 4096        # sending a Learn instead of waiting for the notice pays off only up to this value size
     LEARN_BYTES = 1048576           # largest number of bytes that one LEARN asks for
 
 
@@ -71,7 +71,7 @@ cdef void _settle_chunks(Replica *r, const Value *value) noexcept nogil:
         elif r.role == ROLE_LEADER and head.origin != 0:        # no caller waits for a timestamp
             r.notice_due = r.now
             member_index = membership_index(&r.members, head.origin)
-            r.awaiting |= bit(member_index) if member_index != NOWHERE else 0
+            r.awaiting |= bit(member_index) if member_index != NO_ROW else 0
 
 
 cdef void learner_watermark(Replica *r) noexcept nogil:
@@ -257,7 +257,7 @@ cdef inline uint32_t _able(const Replica *r) noexcept nogil:
 cdef uint32_t _source(const Replica *r) noexcept nogil:
     """Returns the member to ask for missing values. A node without a vote prefers the members in its option `follow`. If this
     node lacks many instances, it asks the leader only if no other member can send the values."""
-    cdef uint32_t i, k, best = NOWHERE
+    cdef uint32_t i, k, best = NO_ROW
     cdef uint32_t able = _able(r)
     for i in range(r.options.follow_count if not votes(r) else 0):
         k = membership_index(&r.members, r.options.follow[i])
@@ -265,14 +265,14 @@ cdef uint32_t _source(const Replica *r) noexcept nogil:
             return k
     for i in range(r.members.count):
         if (i != r.heard_from and able & bit(i) and r.first_instances[i] <= r.chosen
-                and (best == NOWHERE or r.known[i] > r.known[best])):
+                and (best == NO_ROW or r.known[i] > r.known[best])):
             best = i
-    if best == NOWHERE:
+    if best == NO_ROW:
         return r.heard_from
     if not able & bit(r.heard_from) or r.first_instances[r.heard_from] > r.chosen:
         return best
-    if (r.heard_chosen > r.chosen + RING and r.members.members[r.heard_from].node == r.leader
-            and r.known[best] > r.chosen + RING):
+    if (r.heard_chosen > r.chosen + RING_INSTANCES and r.members.members[r.heard_from].node == r.leader
+            and r.known[best] > r.chosen + RING_INSTANCES):
         return best
     return r.heard_from
 
@@ -298,7 +298,7 @@ cdef bint _awaits_notice(Replica *r, uint32_t leader) noexcept nogil:
     cdef const Slot *s = slot_of(r, r.chosen)
     cdef int64_t distance = slack(r, leader)
     return (distance != 0 and s != NULL and ballot_compare(&s.ballot, &r.leader_ballot) == 0 and r.leader_chosen <= r.chosen
-            and (distance > NEAR or s.value.size > SHORT_VALUE) and r.now - r.gap_at < answer_time(r, leader))
+            and (distance > NEAR_NS or s.value.size > SHORT_VALUE_BYTES) and r.now - r.gap_at < answer_time(r, leader))
 
 
 cdef bint _awaits_accept(Replica *r) noexcept nogil:

@@ -9,12 +9,12 @@ from libc.stdint cimport int64_t, uint64_t
 cdef enum Lane:
     LANE_DATA = 0                   # values that are not chosen yet: ACCEPT, FORWARD and PROMISE_VALUE
     LANE_BULK = 1                   # chosen values and checkpoints: LEARNED, and a long PEER_MESSAGE
-    LANES = 2
+    LANE_COUNT = 2
     LANE_CONTROL = 2                # all other frames; they bypass the lanes
 
 cdef enum:
-    ROUND_TRIP_MAX = 3000000000     # cap on the round trip that is used to extend timeouts
-    DELAY_MAX = 5000000000          # arriving data delays a timeout at most this long
+    ROUND_TRIP_MAX_NS = 3000000000  # cap on the round trip that is used to extend timeouts
+    DELAY_MAX_NS = 5000000000       # arriving data delays a timeout at most this long
 
 cdef struct LinkState:
     int64_t round_trip              # without queueing delay; 0: not measured
@@ -36,7 +36,7 @@ cdef struct LinkState:
 
 cdef inline int64_t link_slack(const LinkState *link) noexcept nogil:
     """Returns the time that network latency adds to a timeout. TCP needs up to three round trips to deliver a lost packet."""
-    return 3 * min(link.round_trip, <int64_t>ROUND_TRIP_MAX)
+    return 3 * min(link.round_trip, <int64_t>ROUND_TRIP_MAX_NS)
 
 cdef inline bint link_sending(const LinkState *link, int64_t queued_at) noexcept nogil:
     """Whether a frame that this node has put into LANE_DATA may still be on its way."""

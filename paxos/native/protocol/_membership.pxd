@@ -5,7 +5,7 @@ from paxos.native.protocol._replica cimport Replica
 from paxos.native.protocol._types cimport Membership, Value
 
 cdef enum:
-    MEMBERSHIP_MAX = 9201           # largest membership in bytes: 56 + 31 * (40 + 255)
+    MEMBERSHIP_MAX_BYTES = 9201     # largest membership in bytes: 56 + 31 * (40 + 255)
 
 # ---- a replica and its members ----
 
@@ -15,7 +15,7 @@ cdef bint votes(const Replica *r) noexcept nogil
 # Returns the bits of all nodes that vote at the next instance, and of all nodes that will vote after a pending change.
 # The result does not include this node.
 cdef uint32_t electors(const Replica *r) noexcept nogil
-# Returns the row of the leader. Returns NOWHERE if this node cannot send to the leader, or if this node is the leader.
+# Returns the row of the leader. Returns NO_ROW if this node cannot send to the leader, or if this node is the leader.
 cdef uint32_t remote_leader(const Replica *r) noexcept nogil
 # Returns the first instance where this leader must not propose yet. This is the instance where the newest change of the
 # voters comes into force. The leader may propose there after all earlier instances are chosen (rule 23), and after a
@@ -45,7 +45,7 @@ cdef uint64_t membership_settled(const Replica *r) noexcept nogil
 
 # ---- tables ----
 
-# Returns the row of a node, or NOWHERE if the node has no row.
+# Returns the row of a node, or NO_ROW if the node has no row.
 cdef uint32_t membership_index(const Membership *m, uint32_t node) noexcept nogil
 # Whether this incarnation of a node is a member.
 cdef bint membership_has(const Membership *m, uint32_t node, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil

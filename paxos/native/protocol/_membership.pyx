@@ -39,8 +39,8 @@ from libc.string cimport memcpy, memset, strcmp, strlen
 from paxos.native.protocol._codec cimport members_check, out_effect, rows_check
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, Slot, slot_of
 from paxos.native.protocol._types cimport (
-    CHUNK_WINDOW, Change, EFFECT_LEADERSHIP, EFFECT_MEMBERSHIP, Effect, MEMBER_LEAVING, MEMBER_VOTER, Member,
-    Membership, MembershipHead, MembershipRow, NOWHERE, VALUE_CHANGE, Value, bit, is_majority, value_new, voters_at,
+    WINDOW_CHUNKS, Change, EFFECT_LEADERSHIP, EFFECT_MEMBERSHIP, Effect, MEMBER_LEAVING, MEMBER_VOTER, Member,
+    Membership, MembershipHead, MembershipRow, NO_ROW, VALUE_CHANGE, Value, bit, is_majority, value_new, voters_at,
 )
 
 
@@ -56,7 +56,7 @@ cdef uint32_t electors(const Replica *r) noexcept nogil:
 cdef uint32_t remote_leader(const Replica *r) noexcept nogil:
     cdef uint32_t member_index = membership_index(&r.members, r.leader)
     if r.outsider or r.role == ROLE_LEADER or member_index == r.self or r.down & bit(member_index):
-        return NOWHERE
+        return NO_ROW
     return member_index
 
 
@@ -93,12 +93,12 @@ cdef uint32_t membership_index(const Membership *m, uint32_t node) noexcept nogi
     for i in range(m.count):
         if m.members[i].node == node and node != 0:
             return i
-    return NOWHERE
+    return NO_ROW
 
 
 cdef bint membership_has(const Membership *m, uint32_t node, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
     cdef uint32_t member_index = membership_index(m, node)
-    return member_index != NOWHERE and m.members[member_index].inc_hi == inc_hi and m.members[member_index].inc_lo == inc_lo
+    return member_index != NO_ROW and m.members[member_index].inc_hi == inc_hi and m.members[member_index].inc_lo == inc_lo
 
 
 cdef void membership_derive(Membership *m) noexcept nogil:
@@ -195,7 +195,7 @@ cdef void _replaced(Replica *r, uint32_t index) noexcept nogil:
     r.origins[index].restart_count = 0       # a new incarnation numbers its chunks from 1 again
     r.origins[index].high = 0
     if r.origins[index].bits != NULL:
-        memset(r.origins[index].bits, 0, CHUNK_WINDOW // 8)
+        memset(r.origins[index].bits, 0, WINDOW_CHUNKS // 8)
     if r.joiner == index + 1:
         r.joiner = 0
     if r.prefer == index + 1:
@@ -230,14 +230,14 @@ cdef void _take(Replica *r, const Membership *next) noexcept nogil:
         if (moved | changed) & bit(i):
             _changed(r, i)
     if not moved | changed:
-        _changed(r, NOWHERE)        # the host must be told about the new version
+        _changed(r, NO_ROW)         # the host must be told about the new version
 
 
 cdef void membership_self(Replica *r) noexcept nogil:
     cdef const Member *m
     r.self = membership_index(&r.members, r.options.node)
     m = &r.members.members[r.self]
-    r.outsider = r.self == NOWHERE or m.inc_hi != r.inc_hi or m.inc_lo != r.inc_lo
+    r.outsider = r.self == NO_ROW or m.inc_hi != r.inc_hi or m.inc_lo != r.inc_lo
     r.was_member = r.was_member or not r.outsider
 
 
@@ -292,8 +292,8 @@ cdef void membership_advance(Replica *r) noexcept nogil:
 
 cdef bint membership_left(const Membership *old, const Membership *m, uint32_t node) noexcept nogil:
     cdef uint32_t member_index = membership_index(old, node)
-    return (m.version == old.version and member_index != NOWHERE and old.members[member_index].role == MEMBER_LEAVING
-            and membership_index(m, node) == NOWHERE)
+    return (m.version == old.version and member_index != NO_ROW and old.members[member_index].role == MEMBER_LEAVING
+            and membership_index(m, node) == NO_ROW)
 
 
 cdef void membership_install(Replica *r, const Membership *m) noexcept nogil:

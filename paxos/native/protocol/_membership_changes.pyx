@@ -17,10 +17,10 @@ from paxos.native.protocol._leadership cimport leadership_best, leadership_hand
 from paxos.native.protocol._membership cimport membership_follows, membership_index, membership_remove, membership_settled
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, slack
 from paxos.native.protocol._sleep cimport sleep_end
-from paxos.native.protocol._types cimport MEMBER_LEARNER, MEMBER_VOTER, Member, Membership, NOWHERE, xalloc
+from paxos.native.protocol._types cimport MEMBER_LEARNER, MEMBER_VOTER, Member, Membership, NO_ROW, xalloc
 
 cdef enum:
-    LEVEL = 512                     # a learner becomes a voter only if it lags by at most this many instances
+    MAX_LAG_INSTANCES = 512         # a learner becomes a voter only if it lags by at most this many instances
 
 
 cdef bint _free(const Replica *r) noexcept nogil:
@@ -77,19 +77,19 @@ cdef void changes_tick(Replica *r) noexcept nogil:
         # The election has set `heard` for all members, so only later times prove that a member answers. A learner that
         # still needs a checkpoint has not caught up.
         if (r.members.members[i].node == 0 or r.members.members[i].role != MEMBER_LEARNER or r.heard[i] <= r.elected_at
-                or r.now - r.heard[i] >= r.options.election_min or r.known[i] + LEVEL < r.chosen
+                or r.now - r.heard[i] >= r.options.election_min or r.known[i] + MAX_LAG_INSTANCES < r.chosen
                 or r.known[i] < r.first_instance):
             continue
         if r.admitted != 0 and r.admitted != r.members.members[i].node:
             continue
         k = membership_index(&r.members, r.members.instead[i])
-        if k == r.self and leadership_best(r) != NOWHERE:
+        if k == r.self and leadership_best(r) != NO_ROW:
             leadership_hand(r, leadership_best(r))    # the next leader will propose this change
             return
         next = r.members
         next.members[i].role = MEMBER_VOTER
         next.instead[i] = 0
-        if k != NOWHERE:
+        if k != NO_ROW:
             membership_remove(&next, k)
         changes_ask(r, &next)
         return

@@ -37,10 +37,10 @@ from paxos.native.protocol._replica cimport (
     accept_here, answer_time, disk_time, frame_begin, frame_end, link_to, moving, others, pending_at, pending_take,
     set_leader, slack, slack_of_voters, slot_of, slot_take,
 )
-from paxos.native.protocol._batch_timestamps cimport STAMP_SIZE, stamp_write
+from paxos.native.protocol._batch_timestamps cimport STAMP_BYTES, stamp_write
 from paxos.native.protocol._types cimport (
-    ALPHA, Accept, Accepted, Ballot, CHUNK_WINDOW, ChunkHead, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_FORWARD,
-    FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, Forward, ForwardRefused, Frame, Heartbeat, Membership, NOWHERE, RING,
+    ALPHA, Accept, Accepted, Ballot, WINDOW_CHUNKS, ChunkHead, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_FORWARD,
+    FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, Forward, ForwardRefused, Frame, Heartbeat, Membership, NO_ROW, RING_INSTANCES,
     SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, SETTLE_UNKNOWN, VALUE_BATCH, VALUE_NOOP, Value,
     ballot_compare, bit, incarnation_tag_of, is_quorum, is_quorum_of_all, value_new, value_ref, value_unref, voters_at,
     xalloc, xzalloc,
@@ -48,12 +48,12 @@ from paxos.native.protocol._types cimport (
 
 cdef enum:
     FORWARD_BYTES = 1048576         # one FORWARD contains at most this many bytes, or a single larger chunk
-    EXPIRE_EVERY = 10000000         # minimum ns between two checks of the deadlines of chunks
+    EXPIRE_EVERY_NS = 10000000      # minimum ns between two checks of the deadlines of chunks
     SECOND = 1000000000
-    DOUBLINGS = 3                   # the retransmission interval of a frame doubles at most this many times
-    FORWARD_WAIT = 30               # seconds until a chunk is forwarded again even if the leader is still sending data
-    SLOWER = 4                      # the heartbeat interval of the other groups, as a multiple of that of the first group
-    NOTICE_DELAY = 1000000          # ns after which a HEARTBEAT sends a new watermark if no Accept has sent it. See also
+    MOST_DOUBLINGS = 3              # the retransmission interval of a frame doubles at most this many times
+    FORWARD_WAIT_SECONDS = 30       # seconds until a chunk is forwarded again even if the leader is still sending data
+    HEARTBEAT_FACTOR = 4            # the heartbeat interval of the other groups, as a multiple of that of the first group
+    NOTICE_DELAY_NS = 1000000       # ns after which a HEARTBEAT sends a new watermark if no Accept has sent it. See also
                                     # Replica.notice_wait
 
 
@@ -151,7 +151,7 @@ cdef uint32_t _left_behind(const Replica *r) noexcept nogil:
     for i in range(r.members.count):
         link = link_to(r, i)
         # A member that has almost caught up buffers values that arrive early. It can vote again only if it gets all of them.
-        spare = link.window if r.known[i] + RING > r.chosen else 0
+        spare = link.window if r.known[i] + RING_INSTANCES > r.chosen else 0
         if r.known[i] + ALPHA + r.options.window < r.chosen and link.waiting[0] + link.waiting[1] > spare and link.thin:
             mask |= bit(i)
     return mask
@@ -246,7 +246,7 @@ cdef void _propose_batch(Replica *r, uint64_t most) noexcept nogil:
     if picked == NULL:
         return
     if r.stamp.kind != 0:
-        value = value_new(VALUE_BATCH, <uint32_t>count + 1, <uint32_t>size + STAMP_SIZE)
+        value = value_new(VALUE_BATCH, <uint32_t>count + 1, <uint32_t>size + STAMP_BYTES)
         stamp_write(value, &r.stamp)
     elif picked.next == NULL:
         value = value_ref(picked.bytes)         # a single chunk is already a valid batch, so it is not copied
@@ -303,7 +303,7 @@ cdef void proposer_elected(Replica *r) noexcept nogil:
                 r.takeover_end = i + 1
     for i in range(r.members.count):
         if r.origins[i].bits != NULL:
-            memset(r.origins[i].bits, 0, CHUNK_WINDOW // 8)
+            memset(r.origins[i].bits, 0, WINDOW_CHUNKS // 8)
         r.origins[i].high = 0
         r.heard[i] = r.now                      # each member gets one election timeout to answer
     r.heartbeat_due = r.now
@@ -393,7 +393,7 @@ cdef uint32_t _overdue(Replica *r, Slot *s, uint32_t missing) noexcept nogil:
     """Returns the members in `missing` to which the Accept should be retransmitted now. A member may ignore a frame, for example
     while its disk is full. The delay doubles with each retransmission."""
     cdef uint32_t i, under_way = 0
-    cdef uint32_t doublings = min(s.rounds - 1, <uint32_t>DOUBLINGS)
+    cdef uint32_t doublings = min(s.rounds - 1, <uint32_t>MOST_DOUBLINGS)
     for i in range(r.members.count):
         if missing & bit(i) and link_sending(link_to(r, i), s.sent):
             under_way |= bit(i)
@@ -441,7 +441,7 @@ cdef inline int64_t _every(const Replica *r) noexcept nogil:
     need fewer heartbeats. The interval stays below `election_min`, or members would seem silent."""
     if r.options.group == 0:
         return idle_heartbeat(&r.options) if _rests(r) else r.options.heartbeat
-    return min(r.options.heartbeat * SLOWER, r.options.election_min * 2 // 3)
+    return min(r.options.heartbeat * HEARTBEAT_FACTOR, r.options.election_min * 2 // 3)
 
 
 cdef bint _spared(const Replica *r) noexcept nogil:
@@ -512,7 +512,7 @@ cdef void proposer_step_down(Replica *r) noexcept nogil:
         c = _dequeue(r)
         head = <const ChunkHead *>c.bytes.data
         index = membership_index(&r.members, head.origin)
-        if index != r.self and index != NOWHERE:
+        if index != r.self and index != NO_ROW:
             _refuse(r, index, head.restart_count, head.incarnation_tag, SETTLE_NOT_AVAILABLE, &head.seq, 1)
         _drop(c)
     r.pending_scan = r.pending_first
@@ -535,7 +535,7 @@ cdef void proposer_submit(Replica *r, uint64_t seq, Value *chunk, int64_t deadli
         _enqueue(r, chunk)
         if r.pending_scan == seq:
             r.pending_scan = seq + 1
-    deadline = max(deadline, r.now + EXPIRE_EVERY)
+    deadline = max(deadline, r.now + EXPIRE_EVERY_NS)
     if r.expire_due == 0 or deadline < r.expire_due:
         r.expire_due = deadline
 
@@ -645,19 +645,19 @@ cdef bint _forward_lost(Replica *r) noexcept nogil:
     if link.round_trip != 0 and _came_back(r, oldest):
         return False                # the leader has the chunk, and is waiting for voters with slower links
     # The chunk may be among the data that the leader is sending.
-    return link.backlog_at < r.forward_at or r.now - r.forward_since >= FORWARD_WAIT * <int64_t>SECOND << r.forward_copies
+    return link.backlog_at < r.forward_at or r.now - r.forward_since >= FORWARD_WAIT_SECONDS * <int64_t>SECOND << r.forward_copies
 
 
 cdef void _check_forwarded(Replica *r) noexcept nogil:
     if _forward_lost(r):
         _forward(r, r.pending_first, r.forward_end, CHUNK_FORWARDED, INT64_MAX)
         r.forward_since = r.now
-        r.forward_copies = min(r.forward_copies + 1, <uint32_t>DOUBLINGS)
+        r.forward_copies = min(r.forward_copies + 1, <uint32_t>MOST_DOUBLINGS)
     _plan_forward(r)
 
 
 cdef void proposer_forward_again(Replica *r) noexcept nogil:
-    if remote_leader(r) != NOWHERE:
+    if remote_leader(r) != NO_ROW:
         _forward(r, r.pending_first, r.pending_end, CHUNK_FORWARDED, INT64_MAX)
         r.forward_first = 0
         _plan_forward(r)
@@ -666,12 +666,12 @@ cdef void proposer_forward_again(Replica *r) noexcept nogil:
 cdef void _notice(Replica *r) noexcept nogil:
     """Announces a new watermark, unless an Accept carries it first. Members that wait for a result are notified at once."""
     if r.noticed < r.chosen and r.notice_due == 0:
-        r.notice_due = r.now + NOTICE_DELAY + r.notice_wait
+        r.notice_due = r.now + NOTICE_DELAY_NS + r.notice_wait
     if r.notice_due == 0 or r.now < r.notice_due:
         return
     if r.awaiting and r.notice_wait:
         proposer_heartbeat(r, r.awaiting, False)
-        r.notice_due = r.now + NOTICE_DELAY + r.notice_wait
+        r.notice_due = r.now + NOTICE_DELAY_NS + r.notice_wait
     else:
         proposer_heartbeat(r, others(r), False)
         r.noticed = r.chosen
@@ -701,7 +701,7 @@ cdef void proposer_pump(Replica *r) noexcept nogil:
         if r.hand_to != 0 and not r.handed and r.chosen == r.next_instance and _brief_successor(r):
             leadership_tell(r)
         _notice(r)
-    elif remote_leader(r) != NOWHERE and r.pending_scan < r.pending_end:
+    elif remote_leader(r) != NO_ROW and r.pending_scan < r.pending_end:
         # Chunks are forwarded only while this node is connected to the leader, and the link has room. Until then they
         # are certainly not executed.
         room = _room(r, remote_leader(r))
@@ -727,7 +727,7 @@ cdef void _expire(Replica *r) noexcept nogil:
         elif r.expire_due == 0 or p.deadline < r.expire_due:
             r.expire_due = p.deadline
     if r.expire_due != 0:
-        r.expire_due = max(r.expire_due, r.now + EXPIRE_EVERY)
+        r.expire_due = max(r.expire_due, r.now + EXPIRE_EVERY_NS)
 
 
 cdef void proposer_settle_old(Replica *r, bint wait) noexcept nogil:
@@ -751,7 +751,7 @@ cdef void proposer_settle_old(Replica *r, bint wait) noexcept nogil:
         if p == NULL or p.state == CHUNK_QUEUED or ballot_compare(&p.ballot, &r.leader_ballot) >= 0:
             continue
         old = membership_index(&r.members, p.ballot.node)
-        if p.state == CHUNK_FORWARDED and old != NOWHERE and not r.down & bit(old) and (wait or _still_forwarding(r, old)):
+        if p.state == CHUNK_FORWARDED and old != NO_ROW and not r.down & bit(old) and (wait or _still_forwarding(r, old)):
             r.settle_due = r.now + r.options.election_min + slack_of_voters(r)
         else:
             _settle(r, p, SETTLE_UNKNOWN)
@@ -764,7 +764,7 @@ cdef void proposer_tick(Replica *r) noexcept nogil:
         proposer_settle_old(r, False)
     if r.forward_due != 0 and r.now >= r.forward_due:
         r.forward_due = 0
-        if remote_leader(r) != NOWHERE:
+        if remote_leader(r) != NO_ROW:
             _check_forwarded(r)
     if r.role == ROLE_LEADER and r.now >= r.heartbeat_due:
         proposer_resend(r, others(r), False)
@@ -805,21 +805,21 @@ cdef bint _take(Replica *r, Origin *o, uint64_t seq) noexcept nogil:
     if the chunk is so old that the leader cannot tell."""
     cdef uint64_t i, gap
     if o.bits == NULL:
-        o.bits = <uint64_t *>xzalloc(CHUNK_WINDOW // 8)
+        o.bits = <uint64_t *>xzalloc(WINDOW_CHUNKS // 8)
     if seq > o.high:
         gap = seq - o.high
-        if gap >= CHUNK_WINDOW:
-            memset(o.bits, 0, CHUNK_WINDOW // 8)
+        if gap >= WINDOW_CHUNKS:
+            memset(o.bits, 0, WINDOW_CHUNKS // 8)
         else:
             for i in range(o.high + 1, seq + 1):
-                o.bits[(i % CHUNK_WINDOW) // 64] &= ~(<uint64_t>1 << (i % 64))
+                o.bits[(i % WINDOW_CHUNKS) // 64] &= ~(<uint64_t>1 << (i % 64))
         o.high = seq
-    elif o.high - seq >= CHUNK_WINDOW:
+    elif o.high - seq >= WINDOW_CHUNKS:
         return False
     i = <uint64_t>1 << (seq % 64)
-    if o.bits[(seq % CHUNK_WINDOW) // 64] & i:
+    if o.bits[(seq % WINDOW_CHUNKS) // 64] & i:
         return False
-    o.bits[(seq % CHUNK_WINDOW) // 64] |= i
+    o.bits[(seq % WINDOW_CHUNKS) // 64] |= i
     return True
 
 
@@ -842,7 +842,7 @@ cdef void proposer_forwarded(Replica *r, uint32_t index, const Frame *frame) noe
         o.restart_count = body.restart_count
         o.high = 0
         if o.bits != NULL:
-            memset(o.bits, 0, CHUNK_WINDOW // 8)
+            memset(o.bits, 0, WINDOW_CHUNKS // 8)
     refused = <uint64_t *>xalloc(body.count * <size_t>8)
     while at < end:
         memcpy(&head, data + at, sizeof(ChunkHead))

@@ -34,12 +34,12 @@ from paxos.native.protocol._codec cimport out_effect
 from paxos.native.protocol._membership cimport membership_led, remote_leader
 from paxos.native.protocol._replica cimport Asked, ROLE_LEADER, Replica, frame_begin, frame_end, slack, slack_of_voters
 from paxos.native.protocol._types cimport (
-    EFFECT_READ_INDEX, Effect, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, HeartbeatReply, NOWHERE, ReadIndex,
+    EFFECT_READ_INDEX, Effect, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, HeartbeatReply, NO_ROW, ReadIndex,
     ReadIndexReply, bit, is_quorum_of_all, incarnation_tag_of, xrealloc,
 )
 
 cdef enum:
-    EARLIER_MAX = 16                # the leader keeps this many earlier requests for each member, on average
+    EARLIER_REQUESTS = 16           # the leader keeps this many earlier requests for each member, on average
 
 
 cdef void read_index_ask(Replica *r, uint64_t token) noexcept nogil:
@@ -50,7 +50,7 @@ cdef void read_index_ask(Replica *r, uint64_t token) noexcept nogil:
 cdef Asked *_renew(Replica *r, uint32_t index) noexcept nogil:
     """Returns the entry for a new request of a member. The previous request is kept if its round is in flight."""
     cdef Asked *asked = &r.asked_reads[index]
-    if asked.read.token != 0 and asked.round != 0 and not asked.answered and r.earlier_count < EARLIER_MAX * r.members.count:
+    if asked.read.token != 0 and asked.round != 0 and not asked.answered and r.earlier_count < EARLIER_REQUESTS * r.members.count:
         r.earlier_reads = <Asked *>xrealloc(r.earlier_reads, (r.earlier_count + 1) * sizeof(Asked))
         r.earlier_reads[r.earlier_count] = asked[0]
         r.earlier_count += 1
@@ -206,7 +206,7 @@ cdef void read_index_pump(Replica *r) noexcept nogil:
         if is_quorum_of_all(&r.members, r.chosen, bit(r.self)):
             _answer(r)              # this node alone is a quorum
         return
-    if r.read_token != 0 and r.now >= r.read_due and leader != NOWHERE:
+    if r.read_token != 0 and r.now >= r.read_due and leader != NO_ROW:
         body = <ReadIndex *>frame_begin(r, FRAME_READ_INDEX, bit(leader), 0, sizeof(ReadIndex))
         body.token = r.read_token
         body.restart_count = r.restart_count
@@ -216,6 +216,6 @@ cdef void read_index_pump(Replica *r) noexcept nogil:
 
 
 cdef int64_t read_index_deadline(const Replica *r) noexcept nogil:
-    if r.read_token != 0 and remote_leader(r) != NOWHERE:
+    if r.read_token != 0 and remote_leader(r) != NO_ROW:
         return r.read_due
     return 0x7FFFFFFFFFFFFFFF

@@ -7,7 +7,7 @@ bit i stands for the member in row i.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos.native.protocol._links cimport LinkState, link_slack
-from paxos.native.protocol._types cimport Ballot, Learn, Membership, NOWHERE, Outbox, Prepare, RING, ReadIndex, Stamp, Value
+from paxos.native.protocol._types cimport Ballot, Learn, Membership, NO_ROW, Outbox, Prepare, RING_INSTANCES, ReadIndex, Stamp, Value
 
 cdef enum Role:
     ROLE_FOLLOWER = 0
@@ -69,7 +69,7 @@ cdef struct Pending:                # a chunk of this node; kept until the host 
 cdef struct Origin:                 # remembers which chunks of one node this leader has received (rule 6)
     uint32_t restart_count
     uint64_t high                   # highest sequence number received
-    uint64_t *bits                  # one bit for each of the last CHUNK_WINDOW sequence numbers; 1: received
+    uint64_t *bits                  # one bit for each of the last WINDOW_CHUNKS sequence numbers; 1: received
 
 cdef struct Asked:                  # a request of a member for a read index, as stored by the leader
     ReadIndex read                  # token 0: no read
@@ -91,7 +91,7 @@ cdef struct Replica:
     uint64_t alpha                  # a membership change chosen at instance c is in force from c + alpha on
     const LinkState *links          # the links of the node; see link_to
     const uint32_t *link_indexes    # per member: its index in `links`; NULL: its row
-    uint32_t self                   # row of this node; NOWHERE: it has no row
+    uint32_t self                   # row of this node; NO_ROW: it has no row
     uint32_t restart_count
     uint64_t signature
     uint64_t inc_hi
@@ -132,7 +132,7 @@ cdef struct Replica:
     uint32_t expecting              # bits of the members whose Learn this node cannot answer yet
     bint diverged                   # true after a member sent a different chain checksum for the same watermark
     Slot *slots                     # instance i has slot i % slot_room
-    uint64_t slot_room              # number of slots: a power of two, at most RING
+    uint64_t slot_room              # number of slots: a power of two, at most RING_INSTANCES
     # election
     int role                        # see Role
     uint32_t leader                 # id of the leader; 0: not known
@@ -183,7 +183,7 @@ cdef struct Replica:
     Chunk *queue_tail
     uint64_t queue_bytes
     Pending *pending                # chunks of this node: the chunk with number n is pending[n % pending_room]
-    uint64_t pending_room           # a power of two, at most CHUNK_WINDOW
+    uint64_t pending_room           # a power of two, at most WINDOW_CHUNKS
     uint64_t delivered              # the host has delivered all chosen instances below this one
     uint64_t pending_first          # sequence number of the oldest chunk without an outcome
     uint64_t pending_end            # sequence number of the next new chunk
@@ -256,7 +256,7 @@ cdef inline Pending *pending_at(Replica *r, uint64_t seq) noexcept nogil:
     return p if p.state != CHUNK_FREE and p.seq == seq else NULL
 
 cdef inline bint in_ring(const Replica *r, uint64_t instance) noexcept nogil:
-    return instance >= r.chosen and instance - r.chosen < RING
+    return instance >= r.chosen and instance - r.chosen < RING_INSTANCES
 
 cdef inline int64_t disk_time(uint64_t size) noexcept nogil:
     """Returns the extra time in ns that a message of `size` bytes may need on a disk. The assumed speed is 20
@@ -264,15 +264,15 @@ cdef inline int64_t disk_time(uint64_t size) noexcept nogil:
     return <int64_t>(size >> 16) * 3276800
 
 cdef inline const LinkState *link_to(const Replica *r, uint32_t index) noexcept nogil:
-    return &r.links[index if r.link_indexes == NULL or index == NOWHERE else r.link_indexes[index]]
+    return &r.links[index if r.link_indexes == NULL or index == NO_ROW else r.link_indexes[index]]
 
 cdef inline int64_t slack(const Replica *r, uint32_t index) noexcept nogil:
     """Returns the ns that the network latency to a member adds to a timeout."""
     return link_slack(link_to(r, index))
 
 cdef enum:
-    ROOM = 16                       # initial number of slots and of pending chunks of the first group
-    LITTLE_ROOM = 4                 # the same for all other groups: most of them never need more
+    FIRST_SLOTS = 16                # initial number of slots and of pending chunks of the first group
+    FEW_SLOTS = 4                   # the same for all other groups: most of them never need more
 
 # Returns the slot of an instance. If the instance has no slot yet, it gets an empty one. Then pointers to other slots
 # may become invalid.

@@ -7,10 +7,10 @@ from libc.stdlib cimport free
 from libc.string cimport memset
 
 from paxos.native.protocol._codec cimport crc32c, crc_with_value, out_effect, out_head, value_head
-from paxos.native.protocol._links cimport DELAY_MAX, link_crowded, link_sending
+from paxos.native.protocol._links cimport DELAY_MAX_NS, link_crowded, link_sending
 from paxos.native.protocol._types cimport (
-    Ballot, CHUNK_WINDOW, EFFECT_LOG, EFFECT_LEADER, EFFECT_SEND, Effect, FRAME_LEARN, FRAME_LEARNED,
-    FRAME_LOG_TRUNCATED, FRAME_MAGIC, FRAME_REJECT, Frame, RECORD_ACCEPT, RECORD_PROMISE, RING, RecordAccept,
+    Ballot, WINDOW_CHUNKS, EFFECT_LOG, EFFECT_LEADER, EFFECT_SEND, Effect, FRAME_LEARN, FRAME_LEARNED,
+    FRAME_LOG_TRUNCATED, FRAME_MAGIC, FRAME_REJECT, Frame, RECORD_ACCEPT, RECORD_PROMISE, RING_INSTANCES, RecordAccept,
     RecordPromise, Reject, Value, WIRE_VERSION, ballot_compare, bit, value_ref, value_unref, xzalloc,
 )
 
@@ -19,7 +19,7 @@ cdef Slot *slot_take(Replica *r, uint64_t instance) noexcept nogil:
     cdef Slot *old = r.slots
     cdef Slot *s
     cdef uint64_t i, room = r.slot_room
-    while instance - r.chosen >= r.slot_room and r.slot_room < RING:
+    while instance - r.chosen >= r.slot_room and r.slot_room < RING_INSTANCES:
         r.slot_room *= 2
     if r.slot_room != room:
         r.slots = <Slot *>xzalloc(r.slot_room * sizeof(Slot))
@@ -45,7 +45,7 @@ cdef Pending *pending_take(Replica *r, uint64_t seq) noexcept nogil:
     cdef Pending *old
     cdef Pending *p = &r.pending[seq & (r.pending_room - 1)]
     cdef uint64_t i
-    while (p.state != CHUNK_FREE or p.chosen > r.delivered) and r.pending_room < CHUNK_WINDOW:
+    while (p.state != CHUNK_FREE or p.chosen > r.delivered) and r.pending_room < WINDOW_CHUNKS:
         old = r.pending
         r.pending_room *= 2
         r.pending = <Pending *>xzalloc(r.pending_room * sizeof(Pending))
@@ -95,7 +95,7 @@ cdef bint _delayed(const Replica *r, uint32_t index) noexcept nogil:
 
 cdef bint heard_within(const Replica *r, uint32_t index, int64_t heard, int64_t timeout) noexcept nogil:
     cdef int64_t overdue = r.now - heard - timeout - slack(r, index)
-    return overdue < 0 or (overdue < DELAY_MAX and not r.down & bit(index) and _delayed(r, index))
+    return overdue < 0 or (overdue < DELAY_MAX_NS and not r.down & bit(index) and _delayed(r, index))
 
 
 cdef bint moving(const Replica *r, uint32_t index) noexcept nogil:

@@ -11,8 +11,8 @@ from paxos.native.protocol._types cimport Frame, Membership, Start
 cdef enum:
     MAX_STARTS = 32                # largest number of other nodes in the table
     MAX_OWN_STARTS = 8                    # number of this node's newest runs that it remembers
-    STARTS_MAX = 40                 # largest number of runs in a record or a frame
-    STARTS_FRAME = 1984             # largest size of a STARTS frame in bytes
+    MAX_RUNS = 40                   # largest number of runs in a record or a frame
+    STARTS_FRAME_BYTES = 1984       # largest size of a STARTS frame in bytes
 
 cdef struct Starts:
     Start own[8]                    # the newest runs of this node, oldest first; the last one is the present run
@@ -50,5 +50,5 @@ cdef bint starts_newest(const Starts *s, const Frame *frame) noexcept nogil
 cdef void starts_heard(Starts *s, const Membership *members, const Frame *frame) noexcept nogil
 # Whether `claim`, another node's record of this incarnation, proves that the log of this node is an old copy.
 cdef bint starts_copied(const Starts *s, const Start *claim) noexcept nogil
-# Writes all runs to `out`, which has room for STARTS_MAX. Returns their size in bytes.
+# Writes all runs to `out`, which has room for MAX_RUNS. Returns their size in bytes.
 cdef size_t starts_write(const Starts *s, Start *out) noexcept nogil

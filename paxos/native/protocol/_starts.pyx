@@ -4,11 +4,11 @@ from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy, memmove, memset
 
 from paxos.native.protocol._membership cimport membership_has, membership_index
-from paxos.native.protocol._types cimport BLOCK, NOWHERE
+from paxos.native.protocol._types cimport BLOCK_BYTES, NO_ROW
 
-cdef uint64_t HALF = 0x80000000      # half the range of the field `position` in a frame header
+cdef uint64_t HALF_OF_POSITIONS = 0x80000000  # half the range of the field `position` in a frame header
 
-if STARTS_MAX != MAX_STARTS + MAX_OWN_STARTS or STARTS_FRAME != sizeof(Frame) + STARTS_MAX * sizeof(Start):
+if MAX_RUNS != MAX_STARTS + MAX_OWN_STARTS or STARTS_FRAME_BYTES != sizeof(Frame) + MAX_RUNS * sizeof(Start):
     raise ImportError("paxos: the constants in _starts.pxd do not fit together")
 
 
@@ -38,7 +38,7 @@ cdef uint32_t _row(Starts *s, const Membership *members, uint32_t node) noexcept
         s.count += 1
     else:
         for i in range(s.count):
-            if members != NULL and membership_index(members, s.entries[i].node) == NOWHERE:
+            if members != NULL and membership_index(members, s.entries[i].node) == NO_ROW:
                 at = i
     memset(&s.entries[at], 0, sizeof(Start))
     memset(&s.met[at], 0, sizeof(Start))
@@ -140,12 +140,12 @@ cdef void starts_heard(Starts *s, const Membership *members, const Frame *frame)
         return
     # The header has only the lowest 32 bits of the position in blocks. The log cannot have grown by 8 TiB since the last
     # frame. So choose the high bits that give the position nearest to the last known position.
-    blocks = entry.position // BLOCK
+    blocks = entry.position // BLOCK_BYTES
     heard = blocks >> 32 << 32 | frame.position
-    if heard + HALF < blocks:
-        heard += 2 * HALF
-    if blocks < heard < blocks + HALF:
-        entry.position = heard * BLOCK
+    if heard + HALF_OF_POSITIONS < blocks:
+        heard += 2 * HALF_OF_POSITIONS
+    if blocks < heard < blocks + HALF_OF_POSITIONS:
+        entry.position = heard * BLOCK_BYTES
         s.unlogged = True
         s.untold = True
 

@@ -390,25 +390,25 @@ cdef enum:
     SEGMENT_VERSION = 7             # version of a log segment; it also covers the library's records in values
     FRAME_MAGIC = 0x31465850        # "PXF1"
     SEGMENT_MAGIC = 0x31535850      # "PXS1"
-    BLOCK = 4096                    # every write to the log starts and ends at a multiple of this many bytes
+    BLOCK_BYTES = 4096              # every write to the log starts and ends at a multiple of this many bytes
     ALPHA = 64                      # a change of the voters is in force after this many instances (rule 7)
-    RING = 1024                     # a node stores values for at most this many instances above its watermark
+    RING_INSTANCES = 1024           # a node stores values for at most this many instances above its watermark
     MAX_MEMBERS = 31
-    MEMBER_ROWS = 32                # number of rows in the table of members, including row NOWHERE
-    NOWHERE = 31                    # index of the last row, which always stays free; means "the node has no row"
-    ADDRESS_MAX = 255               # longest HOST:PORT in bytes
+    MEMBER_ROWS = 32                # number of rows in the table of members, including row NO_ROW
+    NO_ROW = 31                     # index of the last row, which always stays free; means "the node has no row"
+    ADDRESS_MAX_BYTES = 255         # longest HOST:PORT in bytes
     # No cluster ever reaches these numbers. If a counter is higher, somebody has forged it, or memory was damaged
     # (rule 32). A counter must never wrap around to 0.
     ROUND_MAX = 281474976710656     # 2**48: highest round of a ballot
     ROUND_LEAP = 4294967296         # 2**32: no node can miss this many elections
     INSTANCE_MAX = 72057594037927936    # 2**56: highest instance
     VERSION_MAX = 2147483648        # 2**31: highest version of the membership
-    GROUP_MAX = 2147483647          # 2**31 - 1: highest id of a group
-    LEASE_MAX = 60000000000         # longest lease in ns; an election may have to wait this long
-    HEARTBEAT_MAX = 60000000000     # longest time between two heartbeats in ns
-    FRAME_WHOLE = 131072            # largest frame in bytes that is sent whole; larger frames are sent in pieces
-    PIECE_MIN = 4096                # a frame of up to this many bytes is sent whole even on a slow link
-    CHUNK_WINDOW = 65536            # largest number of chunks without an outcome on one node; see also Origin.bits
+    GROUP_ID_MAX = 2147483647       # 2**31 - 1: highest id of a group
+    LEASE_MAX_NS = 60000000000      # longest lease in ns; an election may have to wait this long
+    HEARTBEAT_MAX_NS = 60000000000  # longest time between two heartbeats in ns
+    WHOLE_FRAME_BYTES = 131072      # largest frame in bytes that is sent whole; larger frames are sent in pieces
+    PIECE_MIN_BYTES = 4096          # a frame of up to this many bytes is sent whole even on a slow link
+    WINDOW_CHUNKS = 65536           # largest number of chunks without an outcome on one node; see also Origin.bits
 
 cdef enum ValueKind:
     VALUE_NOOP = 0                  # no content
@@ -488,7 +488,7 @@ cdef enum EffectType:
     EFFECT_LEADER = 6               # node `code` is now the leader; the round of its ballot is `instance`
     EFFECT_DIVERGED = 7             # this node and node `code` have different chain checksums at `instance`
     EFFECT_FORMED = 8               # the cluster is formed; only _formation adds this effect
-    EFFECT_MEMBERSHIP = 9           # row `code` of the membership has changed; NOWHERE: only the version has changed
+    EFFECT_MEMBERSHIP = 9           # row `code` of the membership has changed; NO_ROW: only the version has changed
     EFFECT_BEHIND = 10              # node `code` has deleted values below `instance` that this node needs
     EFFECT_INSTALLED = 11           # a checkpoint set the watermark to `instance` and the chain checksum to `after`
     EFFECT_LEADERSHIP = 13          # node `code` took over with leadership version `instance`; leases last `end` ns

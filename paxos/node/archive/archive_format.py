@@ -31,17 +31,17 @@ from paxos.node.archive.stores import ObjectStore, in_parallel, open_store
 T = TypeVar("T")
 
 MAGIC: Final = b"PXARCHIV"
-#: The number of packs in a full volume. Every ``SUMMED``-th pack contains the index of the volume so far.
-PACKS, SUMMED = 512, 32
+#: The number of packs in a full volume. Every ``PACKS_PER_INDEX``-th pack contains the index of the volume so far.
+VOLUME_PACKS, PACKS_PER_INDEX = 512, 32
 #: The maximum size of an object in bytes, compressed or not.
-LARGEST: Final = 1 << 29
+LARGEST_OBJECT_BYTES: Final = 1 << 29
 #: The first request for a head asks for this many bytes.
-USUAL_HEAD: Final = 1 << 16
+USUAL_HEAD_BYTES: Final = 1 << 16
 #: The floor (see ``Notice.floors``) of a group that was dropped before the retention window began.
 GONE: Final = 1 << 62
-_NONCE: Final = 12  # bytes
+_NONCE_BYTES: Final = 12
 # The name of an identity or schemas object starts with this many digits that identify the content. The upload time follows.
-_CONTENT: Final = 24
+_CONTENT_DIGITS: Final = 24
 _HEAD_AT: Final = len(MAGIC) + 2
 
 
@@ -152,7 +152,7 @@ class Volume:
         head.rows = {id_: row for id_, row in head.rows.items() if row != self._index.rows.get(id_)}
         head.reached = {id_: end for id_, end in head.reached.items() if end > self._index.reached.get(id_, 0)}
         self._index.add(head)
-        return pack_name(self._name, self.packs), head if self.packs % SUMMED else self._index
+        return pack_name(self._name, self.packs), head if self.packs % PACKS_PER_INDEX else self._index
 
 
 def pack_name(volume: str, number: int) -> str:
@@ -234,12 +234,12 @@ class _Cipher:
         self._aes, self._invalid = AESGCM(bytes.fromhex(text.decode())), InvalidTag
 
     def encrypt(self, data: bytes, name: str) -> bytes:
-        nonce = os.urandom(_NONCE)
+        nonce = os.urandom(_NONCE_BYTES)
         return nonce + self._aes.encrypt(nonce, data, name.encode())
 
     def decrypt(self, data: bytes, name: str) -> bytes:
         try:
-            return self._aes.decrypt(data[:_NONCE], data[_NONCE:], name.encode())
+            return self._aes.decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], name.encode())
         except self._invalid:
             raise ValueError("it was encrypted with another key, or somebody has changed it") from None
 
@@ -270,15 +270,15 @@ class ClusterArchive:
 
     def head(self, name: str, kind: type[T]) -> T | None:
         """Returns the head of an object, or None if the object does not exist."""
-        data = self.store.get(f"{self.id}/{name}", USUAL_HEAD)
-        if data is not None and len(data) == USUAL_HEAD:
+        data = self.store.get(f"{self.id}/{name}", USUAL_HEAD_BYTES)
+        if data is not None and len(data) == USUAL_HEAD_BYTES:
             size = _HEAD_AT + FRAME.size + FRAME.unpack_from(data, _HEAD_AT)[0]
-            data = self.store.get(f"{self.id}/{name}", min(size, LARGEST)) if size > len(data) else data
+            data = self.store.get(f"{self.id}/{name}", min(size, LARGEST_OBJECT_BYTES)) if size > len(data) else data
         return None if data is None else self._decode(name, data, 0, kind)
 
     def body(self, name: str, kind: type[T]) -> T:
         """Verifies a whole object, and returns its body."""
-        if (data := self.store.get(f"{self.id}/{name}", LARGEST)) is None:
+        if (data := self.store.get(f"{self.id}/{name}", LARGEST_OBJECT_BYTES)) is None:
             raise self.damaged(name, "it is missing")
         return self._decode(name, data, 1, kind)
 
@@ -301,7 +301,7 @@ class ClusterArchive:
         try:
             if self._cipher is not None:
                 record = self._cipher.decrypt(record, f"{full} {number}")
-            if not 0 <= zstandard.frame_content_size(record) <= LARGEST:
+            if not 0 <= zstandard.frame_content_size(record) <= LARGEST_OBJECT_BYTES:
                 raise ValueError("it is too large")
             return msgspec.msgpack.decode(zstandard.ZstdDecompressor().decompress(record), type=kind)
         except (ValueError, RecursionError, zstandard.ZstdError, msgspec.MsgspecError) as error:
@@ -354,7 +354,7 @@ class ClusterArchive:
         A new archive gets the number ``unique``, and the numbers of other nodes that claim it at the same time.
         """
         if not (found := self.identities()):
-            self.put(f"identities/{unique:0{_CONTENT}x}{now.wall:012x}", (signature, unique))
+            self.put(f"identities/{unique:0{_CONTENT_DIGITS}x}{now.wall:012x}", (signature, unique))
             found = self.identities()
         if signature not in found.values():
             raise self.damaged("identities", "it does not name this cluster. Give this cluster a new location")
@@ -362,13 +362,13 @@ class ClusterArchive:
 
     def put_schemas(self, schemas: Schemas, now: Date) -> None:
         order = sum(map(schemas.newest, schemas.bound))
-        content = f"{order:08x}{hashlib.sha256(msgspec.msgpack.encode(schemas)).hexdigest()}"[:_CONTENT]
+        content = f"{order:08x}{hashlib.sha256(msgspec.msgpack.encode(schemas)).hexdigest()}"[:_CONTENT_DIGITS]
         self.put(f"schemas/{content}{now.wall:012x}", schemas)
 
     def renew_descriptions(self, now: Date) -> None:
         """Re-uploads identities and schemas older than the window. Uses the wall clock, as a bucket's lifecycle rules do."""
         for folder in "identities", "schemas":
-            heads, time_at = self._heads(folder, object, []), len(f"{folder}/") + _CONTENT
+            heads, time_at = self._heads(folder, object, []), len(f"{folder}/") + _CONTENT_DIGITS
             for content, copies in groupby(heads, itemgetter(slice(time_at))):
                 ages = {name: (now.wall - int(name[time_at:] or "0", 16)) / 1000 for name in copies}
                 if not any(0 <= age <= self.window for age in ages.values()):
@@ -418,13 +418,13 @@ class ClusterArchive:
         def head(number: int) -> ArchiveIndex | None:
             return self.sound_head(pack_name(volume, number), ArchiveIndex, damage)
 
-        if (index := head(PACKS)) is not None:
+        if (index := head(VOLUME_PACKS)) is not None:
             return index
         numbers, later = [int(name, 16) for name in self.names(f"values/{volume}")], []
         while numbers and index is None:
-            if (number := numbers.pop()) % SUMMED:
+            if (number := numbers.pop()) % PACKS_PER_INDEX:
                 later.append(number)
-            elif number != PACKS:
+            elif number != VOLUME_PACKS:
                 index = head(number)
         index = index or ArchiveIndex()
         for each in filter(None, in_parallel(self.store, head, reversed(later))):

@@ -19,24 +19,24 @@ from paxos.group.system.records import EMPTY
 from paxos.group.tasks.completion import NOBODY
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.native.log._log_tail import LogTail
-from paxos.node.archive.archive_format import PACKS, Run, Volume
+from paxos.node.archive.archive_format import VOLUME_PACKS, Run, Volume
 from paxos.node.archive.backlog import Backlog, Coverage, read_coverage, read_gaps
-from paxos.node.archive.checkpoint_uploads import LATEST, CheckpointUploads, index_of
+from paxos.node.archive.checkpoint_uploads import LATEST_SHARE, CheckpointUploads, index_of
 from paxos.node.archive.pruning import prune
-from paxos.node.archive.store_requests import PAUSES, Requests
+from paxos.node.archive.store_requests import PAUSE_SECONDS, Requests
 from paxos.node.archive.uploaders import Uploaders
 from paxos.node.cluster.groups import Groups
 
 #: The bytes of values that fill a pack, and that fill a volume. A restore may read a whole volume for one value.
 PACK_BYTES, VOLUME_BYTES = 16 << 20, 512 << 20
 #: The ns between two checks of the archive's identity. Somebody may have emptied the location.
-CLAIM_EVERY: Final = 30 * 10**9
+CLAIM_EVERY_NS: Final = 30 * 10**9
 #: The interval between audits, which also prune, as a share of the retention window. The first interval is a tenth as long.
-AUDIT_EVERY: Final = 1 / 28
+AUDIT_SHARE: Final = 1 / 28
 #: Seconds for which a write may wait for the archive without an alarm.
-BEHIND = 120.0
+BEHIND_SECONDS = 120.0
 #: The ns for which a closing node waits for the archive, and the ns between two checks during that wait.
-FLUSH, FLUSH_STEP = 3 * 10**9, 10**8
+FLUSH_NS, FLUSH_STEP_NS = 3 * 10**9, 10**8
 
 
 class Archiver:
@@ -59,7 +59,7 @@ class Archiver:
         self._tail: LogTail | None = None
         self._volumes: dict[bool, Volume] = {}  # keyed by whether their values can expire
         self._claim_at = self._stepped_at = 0
-        self._audit_at = tasks.now() + int(requests.window * AUDIT_EVERY * 1e8)
+        self._audit_at = tasks.now() + int(requests.window * AUDIT_SHARE * 1e8)
         self._noted = 0  # the archive knows the moves up to this revision of the table of groups
         self._behind = self._unreadable = False
         self._unrenewed: list[int] = []  # the groups that keep the alarm archive-unrenewed active
@@ -78,7 +78,7 @@ class Archiver:
         if self._uploaders.archive is not None and self._flush is None:
             self._checkpoints.consider(self.backlog.pending)
             if now >= self._audit_at and (self._auditing is None or self._auditing.done()):
-                self._audit_at = now + int(self._requests.window * AUDIT_EVERY * 1e9)
+                self._audit_at = now + int(self._requests.window * AUDIT_SHARE * 1e9)
                 self._auditing = self._tasks.start(self._audit())
         self._check_age()
         if not any(map(self._checkpoints.is_old, self._unrenewed)):
@@ -94,11 +94,11 @@ class Archiver:
         now = self._tasks.now()
         if self._flush is None:
             self.backlog.look(self.backlog.groups)
-            self._flush = now + FLUSH, {id_: each.chosen() for id_, each in self.backlog.pending.items()}
+            self._flush = now + FLUSH_NS, {id_: each.chosen() for id_, each in self.backlog.pending.items()}
         until, goals = self._flush
         if now >= until or self._requests.failing or all(self.backlog.of(id_).end >= end for id_, end in goals.items()):
             return True
-        if now >= self._stepped_at + FLUSH_STEP:
+        if now >= self._stepped_at + FLUSH_STEP_NS:
             self.step(())
         return False
 
@@ -115,7 +115,7 @@ class Archiver:
                 self._uploaders.decline(id_)
 
     def _check_age(self) -> None:
-        behind = self.backlog.age() > BEHIND
+        behind = self.backlog.age() > BEHIND_SECONDS
         if behind and not self._behind:
             id_, oldest = min(self.backlog.pending.items(), key=lambda each: each[1].waiting[0][1])
             why = next(iter(self._requests.failing.values()), "the uploads are too slow, or they hang")
@@ -124,7 +124,9 @@ class Archiver:
             if self.backlog.is_foreign(oldest):
                 why = "it has instances that this cluster lacks. If the disks were copied or set back, name a new location"
             text = "writes of %s have waited for the archive for more than %.0f s, because %s"
-            self._alarms.sound("archive-behind", text, group_title(oldest.group.name), BEHIND, why, level=logging.ERROR)
+            self._alarms.sound(
+                "archive-behind", text, group_title(oldest.group.name), BEHIND_SECONDS, why, level=logging.ERROR
+            )
         elif not behind:
             self._alarms.end("archive-behind")
         self._behind = behind
@@ -161,7 +163,7 @@ class Archiver:
                 for id_ in own:  # even a node that has declined these groups is a better uploader
                     self._uploaders.decline(id_)
                 self._alarms.log(logging.ERROR, "this node cannot read its files for the archive: %s", error)
-                await self._tasks.sleep(PAUSES[-1])
+                await self._tasks.sleep(PAUSE_SECONDS[-1])
                 return
             if at_end:
                 self._report_gap([id_ for id_ in dropped if id_ in self.backlog.pending], "it was dropped meanwhile")
@@ -215,8 +217,8 @@ class Archiver:
         # Another node may start archiving these groups concurrently, from a different instance. Each node reads the archive after
         # its upload, so the later node sees both. To save requests, a running uploader skips this for newly created groups.
         begun = {run.group for run in runs if not self.backlog.of(run.group).end and (run.first or volume is None)}
-        is_full = volume is None or volume.packs == PACKS or volume.size >= VOLUME_BYTES
-        if volume is None or is_full or date.steady - volume.begun.steady > self._requests.window * LATEST * 1000:
+        is_full = volume is None or volume.packs == VOLUME_PACKS or volume.size >= VOLUME_BYTES
+        if volume is None or is_full or date.steady - volume.begun.steady > self._requests.window * LATEST_SHARE * 1000:
             volume = self._volumes[expires] = Volume(self._requests.unique(), date)
         head = index_of([groups[run.group] for run in runs], date.steady, self._uploaders.windows)
         self._noted = self._groups.table.revision
@@ -267,7 +269,7 @@ class Archiver:
         numbers = await self._requests.make(lambda archive: archive.claim(signature, unique, date), 0)
         # If the number has changed, check again soon: another node may be adding a lower number.
         if numbers[0] == self._uploaders.archive:
-            self._claim_at = self._tasks.now() + CLAIM_EVERY
+            self._claim_at = self._tasks.now() + CLAIM_EVERY_NS
             return
         with suppress(StorageError):  # the audit reports a failure. Renew now: this process may end before an audit
             await self._requests.once(lambda archive: archive.renew_descriptions(date))

@@ -9,10 +9,10 @@ from typing import NamedTuple
 from paxos.group.group import GroupRuntime
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.node.archive.archive_format import GONE, ClusterArchive, Date, Run, Saved, Span
-from paxos.node.cluster.restore_group import CHAIN
+from paxos.node.cluster.restore_group import FIRST_CHAIN_CHECKSUM
 
 #: The replay cost of an instance and a pack, in checkpoint bytes. Higher costs mean faster restores but more checkpoints.
-INSTANCE_COST, PACK_COST = 1 << 10, 12 << 10
+INSTANCE_COST_BYTES, PACK_COST_BYTES = 1 << 10, 12 << 10
 
 
 class Coverage(NamedTuple):
@@ -47,7 +47,7 @@ class Coverage(NamedTuple):
     def with_values(self, values: Run | Span, size: int, packs: int, steady: int) -> Coverage:
         count = values.end - values.first
         new = max(values.end - max(values.first, self.end), 0)
-        cost = self.cost + (size + count * INSTANCE_COST + packs * PACK_COST) * new // max(count, 1)
+        cost = self.cost + (size + count * INSTANCE_COST_BYTES + packs * PACK_COST_BYTES) * new // max(count, 1)
         grown = self.merged(Coverage(values.first, values.end, values.chain))
         return grown._replace(cost=cost, since=self.since if self.cost else steady)
 
@@ -158,7 +158,7 @@ class Backlog:
         if (known := self._coverage.get(id_)) is not None:
             return known
         row = tracked.row if (tracked := self.groups.get(id_)) else None
-        return Coverage(row.start, row.start, CHAIN) if row and row.start else Coverage()
+        return Coverage(row.start, row.start, FIRST_CHAIN_CHECKSUM) if row and row.start else Coverage()
 
     def note(self, id_: int, coverage: Coverage) -> None:
         """Merges new coverage of a group into the known coverage."""

@@ -21,23 +21,23 @@ from paxos.group.tasks.runner import Future, Task, Tasks
 from paxos.node.archive.archive_format import ArchiveIndex, ClusterArchive, Saved
 from paxos.node.archive.backlog import Backlog, Tracked, read_ages
 from paxos.node.archive.store_requests import Requests
-from paxos.node.archive.uploaders import DECLINED, Uploaders
+from paxos.node.archive.uploaders import DECLINED_NS, Uploaders
 
 #: The bytes of a checkpoint in one object.
-PART = 8 << 20
+PART_BYTES = 8 << 20
 #: A checkpoint is due when the cost of the newer values reaches both the size of the last checkpoint and this many bytes.
-LEAST_COST = 64 << 20
+LEAST_COST_BYTES = 64 << 20
 #: The minimum delay before replay cost triggers a new checkpoint, as a share of the retention window (default: an hour).
-SOONEST: Final = 1 / 168
+SOONEST_SHARE: Final = 1 / 168
 #: Values expire only below a checkpoint. So each value gets a checkpoint within this share of the window (default: a day).
-LATEST: Final = 1 / 7
-#: Even an idle group gets a new checkpoint after RENEW_AFTER of the window. The alarm is raised after RENEWED_WITHIN.
+LATEST_SHARE: Final = 1 / 7
+#: Even an idle group gets a new checkpoint after RENEW_SHARE of the window. The alarm is raised after OVERDUE_SHARE.
 #: So every restore point has a checkpoint less than one window before it, and a bucket may delete objects after two windows.
-RENEW_AFTER, RENEWED_WITHIN = 1 / 2, 3 / 4
+RENEW_SHARE, OVERDUE_SHARE = 1 / 2, 3 / 4
 #: The maximum number of concurrent checkpoint uploads. Most of them wait for their checks.
-AT_ONCE: Final = 16
+UPLOADS_AT_ONCE: Final = 16
 #: The timeout in ns for the checks to confirm a checkpoint.
-CONFIRMED_WITHIN: Final = 120 * 10**9
+CONFIRM_NS: Final = 120 * 10**9
 
 
 def index_of(groups: list[Tracked], steady: int, nodes: Iterable[int]) -> ArchiveIndex:
@@ -76,9 +76,9 @@ class CheckpointUploads:
         """Begins the renewals that are due. Returns the groups whose renewal is overdue. Raises StorageError."""
         newest = {id_: self._backlog.of(id_).checkpoint for id_ in self._backlog.groups}
         ages = await self._requests.once(partial(read_ages, ids=set(newest), now=self._uploaders.date()))
-        self._old = {id_: newest[id_] for id_, age in ages.items() if age > RENEW_AFTER * self._requests.window}
+        self._old = {id_: newest[id_] for id_, age in ages.items() if age > RENEW_SHARE * self._requests.window}
         self._queue |= dict.fromkeys(self._old)
-        return [id_ for id_ in self._old if ages[id_] > RENEWED_WITHIN * self._requests.window and self.is_old(id_)]
+        return [id_ for id_ in self._old if ages[id_] > OVERDUE_SHARE * self._requests.window and self.is_old(id_)]
 
     def is_old(self, id_: int) -> bool:
         """Returns whether a group still waits for its renewal."""
@@ -97,7 +97,7 @@ class CheckpointUploads:
                 del self._under_way[id_]
         self._queue |= dict.fromkeys([*ids, *self._demanded])
         for id_ in list(self._queue):
-            if len(self._under_way) >= AT_ONCE or self._requests.failing:
+            if len(self._under_way) >= UPLOADS_AT_ONCE or self._requests.failing:
                 return
             del self._queue[id_]
             if (tracked := self._backlog.groups.get(id_)) is None or tracked.group.closed:
@@ -130,10 +130,10 @@ class CheckpointUploads:
         if group.agreed.in_force > max(has.version, 1):  # the newest state should need only the newest code
             return group.applied + 1
         age = (self._uploaders.date().steady - has.since) / 1000 / self._requests.window
-        costly = has.cost >= max(has.size, LEAST_COST)
+        costly = has.cost >= max(has.size, LEAST_COST_BYTES)
         if costly and 2 * group.checkpoints.newest > has.checkpoint + has.end:
             return group.checkpoints.newest
-        return has.end if age > (SOONEST if costly else LATEST) else 0
+        return has.end if age > (SOONEST_SHARE if costly else LATEST_SHARE) else 0
 
     async def _attempt(self, tracked: Tracked, least: int) -> None:
         group = tracked.group
@@ -154,7 +154,7 @@ class CheckpointUploads:
                 await self._await_checks(group, manifest.instance, ask=busy)
                 await self._upload(tracked, manifest)
         except (PaxosError, OSError) as error:
-            self.obstacles[group.id] = str(error), self._tasks.now() + DECLINED
+            self.obstacles[group.id] = str(error), self._tasks.now() + DECLINED_NS
             self._uploaders.decline(group.id)
         else:
             self.obstacles.pop(group.id, None)
@@ -162,7 +162,7 @@ class CheckpointUploads:
                 self._demanded.pop(group.id, None)
 
     async def _checkpoint(self, group: GroupRuntime, least: int) -> Manifest:
-        async for _ in self._tasks.attempts(self._tasks.now() + DECLINED):
+        async for _ in self._tasks.attempts(self._tasks.now() + DECLINED_NS):
             if group.checkpoints.newest < least <= group.applied + 1:
                 if (why := group.checkpoints.obstacle()) is not None:
                     raise StorageError(why)
@@ -184,12 +184,12 @@ class CheckpointUploads:
                 return False
             return group.checks.confirms(instance) or (False if applier.machines.results.unrecorded else None)
 
-        deadline = self._tasks.now() + CONFIRMED_WITHIN
+        deadline = self._tasks.now() + CONFIRM_NS
         async for _ in self._tasks.attempts(deadline, first=0.1, most=0.5):
             if group.closed or applier.stopped or applier.machines.skips.contains_skipped(instance):
                 break
             if ask:
-                await group.proposals.commit(CheckAgain().encode(), self._tasks.now() + DECLINED)
+                await group.proposals.commit(CheckAgain().encode(), self._tasks.now() + DECLINED_NS)
             answer: Future[bool | None] = Future()
             applier.when_idle(partial(lambda answer: answer.set_result(confirmed()), answer))
             # Wait until the values below the checkpoint are archived. Otherwise the next uploader would skip them.
@@ -211,7 +211,7 @@ class CheckpointUploads:
                 self._requests.unique(),
             )  # fmt: skip
             for count in itertools.count():
-                if len(part := await self._tasks.run(partial(_next_part, stream))) < PART:
+                if len(part := await self._tasks.run(partial(_next_part, stream))) < PART_BYTES:
                     break
                 await self._requests.make(methodcaller("put", f"parts/{saved.name}/{count:04x}", None, part))
         except DamagedCheckpoint as error:
@@ -234,7 +234,7 @@ class CheckpointUploads:
 
 def _next_part(stream: Iterator[bytes]) -> bytes:
     pieces, size = [], 0
-    while size < PART and (piece := next(stream, None)) is not None:
+    while size < PART_BYTES and (piece := next(stream, None)) is not None:
         pieces.append(piece)
         size += len(piece)
     return b"".join(pieces)

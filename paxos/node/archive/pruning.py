@@ -14,13 +14,13 @@ from paxos.group.system.skip_list import SkipList
 from paxos.node.archive.archive_format import GONE, ClusterArchive, Date, Notice, Saved
 
 #: Seconds between a notice and the deletion, unless the window is shorter.
-GRACE: Final = 86400
+GRACE_SECONDS: Final = 86400
 
 
 def prune(archive: ClusterArchive, now: Date, unique: int, was_dropped: Callable[[int], bool]) -> dict[int, str]:
     """Returns the groups with a damaged checkpoint, and the damage. Blocks, and raises StorageError."""
     notices, checkpoints = archive.notices([]), archive.checkpoints()
-    ripe = [name for name, notice in notices.items() if now.since(notice.date) > min(GRACE, archive.window)]
+    ripe = [name for name, notice in notices.items() if now.since(notice.date) > min(GRACE_SECONDS, archive.window)]
     floors = _founded(notices[ripe[-1]], checkpoints) if ripe else {}
     begun = archive.checkpoints("parts")
     skips = {saved.group: SkipList() for saved in checkpoints + begun}  # has all groups of the archive

@@ -24,11 +24,11 @@ T = TypeVar("T")
 RunApart = Callable[[Callable[[], Any], Callable[[Any, BaseException | None], object]], object]
 
 #: The pauses in seconds between the attempts of a request. The last pause repeats, and reaching it raises the alarm.
-PAUSES: Final = 0.5, 1.0, 5.0
-#: Another node takes over if a request needs more than ``TIMEOUT`` seconds, plus one second for each ``SLOW`` bytes.
-TIMEOUT, SLOW = 5.0, 256 << 10
-#: A request counts as hung after this many seconds, plus one per ``SLOW`` bytes. A lower limit would cause gaps on slow stores.
-HANGS: Final = 120.0
+PAUSE_SECONDS: Final = 0.5, 1.0, 5.0
+#: Another node takes over if a request needs more than ``TIMEOUT_SECONDS``, plus its time at ``SLOW_BYTES_PER_SECOND``.
+TIMEOUT_SECONDS, SLOW_BYTES_PER_SECOND = 5.0, 256 << 10
+#: A request counts as hung after this many seconds, plus its time at that rate. A lower limit would cause gaps on slow stores.
+HANG_SECONDS: Final = 120.0
 
 
 class Requests:
@@ -67,9 +67,11 @@ class Requests:
         self._run(lambda: request(archive), ended.settle)
         begun = self._tasks.now()
         try:
-            while size is not None and not await ended.wait(self._tasks.now() + int((TIMEOUT + size / SLOW) * 1e9)):
+            while size is not None and not await ended.wait(
+                self._tasks.now() + int((TIMEOUT_SECONDS + size / SLOW_BYTES_PER_SECOND) * 1e9)
+            ):
                 self._uploaders.step_back()
-                if self._tasks.now() - begun > (HANGS + size / SLOW) * 1e9:
+                if self._tasks.now() - begun > (HANG_SECONDS + size / SLOW_BYTES_PER_SECOND) * 1e9:
                     self._hanging.add(ended)
         finally:
             self._hanging.discard(ended)
@@ -77,13 +79,13 @@ class Requests:
 
     async def make(self, request: Callable[[ClusterArchive], T], size: int | None = None) -> T:
         """Retries :meth:`once` until it succeeds."""
-        pauses = iter(PAUSES)
+        pauses = iter(PAUSE_SECONDS)
         try:
             while True:
                 try:
                     return await self.once(request, size)
                 except StorageError as error:
-                    if (pause := next(pauses, PAUSES[-1])) == PAUSES[-1]:
+                    if (pause := next(pauses, PAUSE_SECONDS[-1])) == PAUSE_SECONDS[-1]:
                         self._note_failure(request, str(error))
                 await self._tasks.sleep(pause)
         finally:

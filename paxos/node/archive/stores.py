@@ -25,9 +25,9 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 #: A FolderStore leaves a quarter of its volume free, up to this many bytes and inodes, because a node may share the volume.
-RESERVE, RESERVED_INODES = 8 << 30, 1 << 18
-#: With ``patient``, a read is retried for ``OUTAGE`` seconds, ``PAUSE`` seconds apart. It warns every ``TELL_EVERY`` seconds.
-OUTAGE, PAUSE, TELL_EVERY = 900.0, 2.0, 30.0
+RESERVE_BYTES, RESERVED_INODES = 8 << 30, 1 << 18
+#: With ``patient``, a read is retried for ``OUTAGE_SECONDS``, ``PAUSE_SECONDS`` apart. It warns every ``WARN_EVERY_SECONDS``.
+OUTAGE_SECONDS, PAUSE_SECONDS, WARN_EVERY_SECONDS = 900.0, 2.0, 30.0
 #: The environment variables that configure the connections to a bucket, without a prefix such as ``AWS_``.
 CLIENT_OPTIONS: Final = (
     "ALLOW_HTTP",
@@ -110,7 +110,7 @@ class FolderStore:
     def _check_room(self, name: str, size: int) -> None:
         volume = os.statvfs(next(filter(Path.exists, (self._path / name).parents)))
         for unit, total, left, most in (
-            ("bytes", volume.f_blocks * volume.f_frsize, volume.f_bavail * volume.f_frsize - size, RESERVE),
+            ("bytes", volume.f_blocks * volume.f_frsize, volume.f_bavail * volume.f_frsize - size, RESERVE_BYTES),
             ("inodes", volume.f_files, volume.f_favail - len(Path(name).parts), RESERVED_INODES),
         ):
             reserve = min(total // 4, most)
@@ -210,10 +210,10 @@ class Bucket:
             raise StorageError(". Then: ".join(dict.fromkeys(refusals)))
 
     def _read(self, request: Callable[[], R]) -> R:
-        deadline = time.monotonic() + OUTAGE
+        deadline = time.monotonic() + OUTAGE_SECONDS
         while True:
             attempt = _in_thread(request)  # Ctrl-C does not interrupt obstore
-            while self._patient and not wait([attempt], TELL_EVERY).done:
+            while self._patient and not wait([attempt], WARN_EVERY_SECONDS).done:
                 self._tell(f"{self.location}: it is slow, or does not answer")
             try:
                 with self._request():
@@ -224,11 +224,11 @@ class Bucket:
                 if not self._patient or time.monotonic() > deadline:
                     raise
                 self._tell(f"{error}. Trying again for {deadline - time.monotonic():.0f} s")
-            time.sleep(PAUSE)
+            time.sleep(PAUSE_SECONDS)
 
     def _tell(self, why: str) -> None:
         if (now := time.monotonic()) >= self._tell_at:
-            self._tell_at = now + TELL_EVERY
+            self._tell_at = now + WARN_EVERY_SECONDS
             logger.warning("waiting for the archive %s", why)
 
     def get(self, name: str, most: int) -> bytes | None:

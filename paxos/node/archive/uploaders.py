@@ -11,18 +11,18 @@ from itertools import chain, islice
 from typing import Final
 
 from paxos.group.group import GroupRuntime
-from paxos.group.tasks.messages import MOST_ARCHIVED, ArchiveNews
+from paxos.group.tasks.messages import MOST_ARCHIVED_GROUPS, ArchiveNews
 from paxos.node.archive.archive_format import Date
 from paxos.node.archive.backlog import Backlog, Coverage, Tracked
 
 #: Seconds after which a silent node leaves the queue.
-SILENT: Final = 3.5
+SILENT_SECONDS: Final = 3.5
 #: After this many ns, a node reports a group as overdue. The others' news may have been lost, or they may lack the values.
-OVERDUE: Final = 4 * 10**9
+OVERDUE_NS: Final = 4 * 10**9
 #: After failing to upload a group, a node leaves that group to the other nodes for this many ns.
-DECLINED: Final = 30 * 10**9
+DECLINED_NS: Final = 30 * 10**9
 #: The highest steady time in ms that a node adopts. The time may come from any object, and must fit into ``ArchiveNews``.
-LONGEST: Final = 1 << 47
+LATEST_TIME_MS: Final = 1 << 47
 
 
 class Uploaders:
@@ -53,7 +53,7 @@ class Uploaders:
         self.step_back()
 
     def _advance(self, steady: int) -> None:
-        self._offset = max(self._offset, min(steady, LONGEST) * 10**6 - self._engine.now())
+        self._offset = max(self._offset, min(steady, LATEST_TIME_MS) * 10**6 - self._engine.now())
 
     def _others(self) -> dict[int, ArchiveNews]:
         return {node: news for node, (news, _) in self._heard.copy().items() if news.archive == self.archive}
@@ -64,7 +64,7 @@ class Uploaders:
 
     def decline(self, id_: int) -> None:
         """Leaves a group to the other nodes for a while, unless they decline it, too."""
-        self._declined[id_] = self._engine.now() + DECLINED
+        self._declined[id_] = self._engine.now() + DECLINED_NS
 
     def accept(self, id_: int) -> None:
         """Takes :meth:`decline` back."""
@@ -95,16 +95,16 @@ class Uploaders:
         self._heard = {node: heard for node, heard in self._heard.items() if now < heard[1] and up.get(node)}
         self._declined = {id_: until for id_, until in self._declined.items() if now < until}
         pending = self._backlog.pending.items()
-        overdue = ((id_, self._awaited(each)) for id_, each in pending if now - each.waiting[0][1] > OVERDUE)
+        overdue = ((id_, self._awaited(each)) for id_, each in pending if now - each.waiting[0][1] > OVERDUE_NS)
         self._lacking = {
             id_: None for id_ in self._lacking if id_ in self._declined and id_ not in self._backlog.pending
         }
         unable = chain(self._lacking, (id_ for id_, each in pending if each.group.state.differs))
-        told = {id_: self._backlog.of(id_) for id_ in islice(self._untold, MOST_ARCHIVED)}
+        told = {id_: self._backlog.of(id_) for id_ in islice(self._untold, MOST_ARCHIVED_GROUPS)}
         self._untold = {id_: None for id_ in self._untold if id_ not in told}
         news = ArchiveNews(
-            self.archive or 0, self._rank, self.date().steady, {**told}, dict(islice(overdue, MOST_ARCHIVED)),
-            frozenset(islice(self._declined, MOST_ARCHIVED)), frozenset(islice(unable, MOST_ARCHIVED)),
+            self.archive or 0, self._rank, self.date().steady, {**told}, dict(islice(overdue, MOST_ARCHIVED_GROUPS)),
+            frozenset(islice(self._declined, MOST_ARCHIVED_GROUPS)), frozenset(islice(unable, MOST_ARCHIVED_GROUPS)),
             self.windows[self._engine.node_id],
         )  # fmt: skip
         self._peers.tell([node for node in up if up[node]], news)
@@ -114,7 +114,7 @@ class Uploaders:
         return tracked.waiting[-1 if self.archive is None or tracked.group.closed else 0][0]
 
     def _hear(self, node: int, news: ArchiveNews) -> None:
-        self._heard[node] = news, self._peers.deadline(SILENT)
+        self._heard[node] = news, self._peers.deadline(SILENT_SECONDS)
         for id_, chosen in [*news.overdue.items(), *((id_, has[1]) for id_, has in news.coverage.items())]:
             self._backlog.note_chosen(id_, chosen)
         if news.archive != self.archive:

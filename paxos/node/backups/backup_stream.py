@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from paxos.config import CATCH_UP
+from paxos.config import CATCH_UP_SECONDS
 from paxos.errors import (
     CheckpointFailed,
     DamagedCheckpoint,
@@ -69,7 +69,7 @@ class BackupStream(PartStream):
         self,
         groups: Groups,
         partial: bool,
-        timeout: float = CATCH_UP,
+        timeout: float = CATCH_UP_SECONDS,
         applying: threading.Thread | None = None,
         wait: Wait = _wait_for_one,
     ) -> None:

@@ -32,8 +32,8 @@ from paxos.group.system.rulings import Ruling
 from paxos.group.system.skip_list import SkipList, ValueId
 from paxos.node.cluster.groups import Groups
 
-#: The thread shares the GIL with the node. So after WORK seconds of processor time, it sleeps REST times as long.
-WORK, REST = 0.001, 9
+#: The thread shares the GIL with the node. So after WORK_SECONDS of processor time, it sleeps REST_FACTOR times as long.
+WORK_SECONDS, REST_FACTOR = 0.001, 9
 
 
 class Head(msgspec.Struct, frozen=True):
@@ -61,8 +61,8 @@ class _Pace:
         self._stop, self._since = stop, time.thread_time()
 
     def __call__(self) -> None:
-        if (used := time.thread_time() - self._since) >= WORK:
-            if futures.wait([self._stop], used * REST).done:
+        if (used := time.thread_time() - self._since) >= WORK_SECONDS:
+            if futures.wait([self._stop], used * REST_FACTOR).done:
                 raise NotAvailable("the excerpt was given up")
             self._since = time.thread_time()
 

@@ -23,7 +23,7 @@ from paxos.errors import (
 )
 from paxos.group.calls._batches import FastSender, Together
 from paxos.group.calls._caller import deliver
-from paxos.group.calls.caller_numbers import LONGEST, MARGIN, MOST_BYTES, MOST_VALUES, Ticket
+from paxos.group.calls.caller_numbers import MARGIN_NS, MAX_EXPIRY_NS, MOST_BYTES, MOST_VALUES, Ticket
 from paxos.group.calls.deadlines import Deadlines
 from paxos.group.group import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
@@ -121,7 +121,7 @@ async def _send_new(
     """Assigns an expiry and a number to a local batch, and sends the batch."""
     call, length = Proposing(node, group, deadline), max(deadline - group.engine.now(), 0)
     # This batch has no keys, so the lifetime of keys does not limit its expiry.
-    expires = (await call.choose_expiry(length)).lifetime_start + min(length + MARGIN, LONGEST)
+    expires = (await call.choose_expiry(length)).lifetime_start + min(length + MARGIN_NS, MAX_EXPIRY_NS)
 
     def new_id() -> bytes:
         unique = f"{group.proposals.unique()} {expires}".encode() + node.salt
@@ -155,7 +155,7 @@ class Sender(FastSender):
         proposals = group.proposals
         self.watch = Deadlines(lambda: group.engine.now() / 1e9, proposals.background.later).watch
         owners = {id_: each.commands_of for id_, each in proposals.machines.items() if not proposals.validates(id_)}
-        super().__init__(group, node.cluster.versions.timestamps.bounds, owners, sizes, MARGIN, LONGEST)
+        super().__init__(group, node.cluster.versions.timestamps.bounds, owners, sizes, MARGIN_NS, MAX_EXPIRY_NS)
 
     def send(self, batch: Together) -> None:
         run_call(self._send(batch, self._group.engine.now() + nanoseconds(batch.timeout)), batch)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError
-from paxos.group.calls.caller_numbers import MARGIN
+from paxos.group.calls.caller_numbers import MARGIN_NS
 from paxos.group.group import GroupRuntime
 from paxos.group.system.answers import Answer
 from paxos.group.system.records import EMPTY
@@ -65,7 +65,7 @@ class Proposing:
             has_time = await self.answer(self.propose([EMPTY]), empty=True) is not None
         now = max(now, seen)  # the clock of this node may be slow
         # Cap the expiry, so that the record of a later abandon() outlives this call.
-        return Expiry(max(now, 1), min(now + max(length, 0) + MARGIN, seen + lifetime))
+        return Expiry(max(now, 1), min(now + max(length, 0) + MARGIN_NS, seen + lifetime))
 
     def propose(self, chunk: list[bytes], machine: int | None = None) -> Future[Answer]:
         """Begins an attempt. ``chunk`` is one record, or a record and its values. ``machine`` applies the values."""

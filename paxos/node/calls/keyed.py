@@ -37,7 +37,7 @@ from paxos.node.calls.expiry import Expiry, Proposing
 from paxos.node.runtime import NodeRuntime
 
 #: The bytes that the record adds to a batch with a single value.
-HEAD: Final = KeyedCalls.LAYOUT.size + KeyedCalls.EACH
+HEAD: Final = KeyedCalls.LAYOUT.size + KeyedCalls.CALL_BYTES
 
 _ERRORS: Final[dict[AnswerCode, tuple[type[PaxosError], str]]] = {
     AnswerCode.OTHER_VALUE: (
@@ -169,8 +169,8 @@ class _KeyedSender(Sender):
 
     def __init__(self, node: NodeRuntime, group: GroupRuntime) -> None:
         (size, count), largest = limits(group), group.proposals.max_value
-        count = min(count, (largest - KeyedCalls.LAYOUT.size) // KeyedCalls.EACH)  # the record is a value, too
-        super().__init__(node, group, (size, count, largest - HEAD, KeyedCalls.EACH))
+        count = min(count, (largest - KeyedCalls.LAYOUT.size) // KeyedCalls.CALL_BYTES)  # the record is a value, too
+        super().__init__(node, group, (size, count, largest - HEAD, KeyedCalls.CALL_BYTES))
 
     def keyed_chunk(self, batch: Together, lifetime_start: int, expiry: int) -> list[bytes]:
         return _chunk(self._group, batch.machine, lifetime_start, expiry, 0, batch.requests, batch.values)

@@ -17,7 +17,7 @@ from paxos.group.members.known_leader import Leader, lease_not_chosen, no_leader
 from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.group.members.placement import GroupMove
 from paxos.group.system.outcome import required_key
-from paxos.group.system.records import EVENT_LIMITS, EventLimit, KeyLimit, Lifetime, Quota, Record, ResetTime, Resume
+from paxos.group.system.records import EVENT_LOG_BYTES, EventLimit, KeyLimit, Lifetime, Quota, Record, ResetTime, Resume
 from paxos.group.system.skip_list import value_id
 from paxos.group.tasks.callbacks import ENDED, NextChange
 from paxos.group.tasks.completion import Completion, Then, ThenEach, complete, complete_with, nanoseconds
@@ -28,7 +28,7 @@ from paxos.node.calls import execute, keyed
 from paxos.node.cluster.lookups import Absent, Reference
 from paxos.node.runtime import NodeRuntime
 
-YEAR: Final = 365 * 86400
+YEAR_SECONDS: Final = 365 * 86400
 MOST_KEYS: Final = 10**9
 _CALLS: Final = (Command, Query)
 
@@ -340,7 +340,7 @@ class LocalGroup:
         self._end_after(done, timeout, lambda: lease_not_chosen(timeout))
 
     def set_event_limit(self, done: Completion, timeout: float, *, size: int) -> None:
-        low, high = EVENT_LIMITS
+        low, high = EVENT_LOG_BYTES
         if type(size) is not int or not low <= size <= high:
             raise ConfigError(f"the limit of events must be a whole number of bytes from {low} to {high}, not {size!r}")
         self._set(done, EventLimit(size), timeout)
@@ -356,8 +356,8 @@ class LocalGroup:
         self._set(done, KeyLimit(keys), timeout)
 
     def set_key_lifetime(self, done: Completion, timeout: float, *, seconds: float) -> None:
-        if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 1 <= seconds <= YEAR:
-            raise ConfigError(f"the lifetime of keys must be from 1 to {YEAR} seconds, not {seconds!r}")
+        if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 1 <= seconds <= YEAR_SECONDS:
+            raise ConfigError(f"the lifetime of keys must be from 1 to {YEAR_SECONDS} seconds, not {seconds!r}")
         self._set(done, Lifetime(int(seconds * 1e9)), timeout)
 
     def _set(self, done: Completion, record: Lifetime | KeyLimit | EventLimit | Quota, timeout: float) -> None:

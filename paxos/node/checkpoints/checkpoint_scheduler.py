@@ -14,19 +14,19 @@ from paxos.node.checkpoints.trial_snapshots import TrialSnapshots
 from paxos.node.upkeep import Upkeep
 
 #: Checkpoints are due if the replay time that they would save exceeds their total cost by this many ns.
-REPLAY: Final = 3_000_000_000
+REPLAY_NS: Final = 3_000_000_000
 #: The largest number of groups that make a checkpoint at the same time.
-AT_ONCE: Final = 4
+GROUPS_AT_ONCE: Final = 4
 #: The largest number of mirrors at a time. Another mirror begins only if all running ones have stalled.
-MIRRORS: Final = 3
+MOST_MIRRORS: Final = 3
 #: A group whose state machine is busy on its own thread keeps its turn for the mirror for this many ns.
-SLOT_HELD: Final = 3_000_000_000
+SLOT_HELD_NS: Final = 3_000_000_000
 #: The ns between two passes that look for groups that pin old log segments. Passes run only while the log is long.
-PASS_EVERY: Final = 200_000_000
+PASS_EVERY_NS: Final = 200_000_000
 #: The largest number of groups that one call checks.
-CHECKED_AT_ONCE: Final = 64
+GROUPS_PER_CHECK: Final = 64
 #: Seconds between two checks for states on disk that have shrunk.
-SHRUNK_EVERY: Final = 10
+SHRINK_CHECK_SECONDS: Final = 10
 
 
 def _follow_shrinking(group: GroupRuntime) -> None:
@@ -83,14 +83,14 @@ class CheckpointScheduler:
         """Queues the checkpoints that may be due although the log is short, and the trials. Call this every second."""
         self._seconds += 1
         self._forget_finished()  # or the state of a dropped group would stay in memory
-        if not self._seconds % SHRUNK_EVERY:
+        if not self._seconds % SHRINK_CHECK_SECONDS:
             self._upkeep.add(_follow_shrinking, [id_ for id_, group in self._running.items() if group.applier.marked])
         self._upkeep.add(self._trials.step, changed)
         if self._running[0].checkpoints.timed:  # all groups have the same policy
             unsaved = [id_ for id_, group in self._running.items() if group.checkpoints.newest <= group.applied]
             self._upkeep.add(_start_if_due, unsaved, urgent=True)  # the upkeep budget must not delay timed checkpoints
         self._upkeep.add(self._note_saving, changed)
-        if sum(self._savings.values()) >= REPLAY:  # a starting node replays all groups, even those that are idle by now
+        if sum(self._savings.values()) >= REPLAY_NS:  # a starting node replays all groups, even those that are idle now
             self._upkeep.add(_shorten_replay, self._savings, urgent=True)
             self._upkeep.add(self._note_saving, self._savings)
             self._savings = {}
@@ -113,7 +113,7 @@ class CheckpointScheduler:
         If one of these checkpoints hangs, the others would probably hang, too. So the limit does not apply then.
         """
         self._forget_finished()
-        return len(self._busy) >= AT_ONCE and not any([group.checkpoints.hangs for group in self._busy])
+        return len(self._busy) >= GROUPS_AT_ONCE and not any([group.checkpoints.hangs for group in self._busy])
 
     def _mirror_is_taken(self, id_: int | None = None) -> bool:
         """Whether a group must wait for a mirror. ``id_`` is the id of this group. None: any group in ``waiting``.
@@ -124,7 +124,7 @@ class CheckpointScheduler:
             return True
         self._forget_finished()
         stalled = [group.checkpoints.stalls for group in self._mirrored.values()]
-        return len(stalled) >= MIRRORS or not all(stalled)
+        return len(stalled) >= MOST_MIRRORS or not all(stalled)
 
     def may_begin(self, id_: int, mirror: bool) -> bool:
         """Returns whether a group may make a checkpoint now. If not, ``start_waiting`` begins the checkpoint later."""
@@ -147,20 +147,20 @@ class CheckpointScheduler:
         """Begins queued checkpoints. Then continues the search for groups that pin old log segments."""
         if not (self.waiting or self._unchecked):
             return
-        for id_ in self._ready(AT_ONCE):
+        for id_ in self._ready(GROUPS_AT_ONCE):
             if self._crowded():
                 return
             # An earlier group may just have taken the mirror. This group must keep its place, or it could wait for ever.
             if not (self.waiting.get(id_) and self._mirror_is_taken()):
                 self._grant_slot(id_)
         begun = 0
-        for _ in range(min(len(self._unchecked), CHECKED_AT_ONCE)):
-            if self._crowded() or begun == AT_ONCE:
+        for _ in range(min(len(self._unchecked), GROUPS_PER_CHECK)):
+            if self._crowded() or begun == GROUPS_AT_ONCE:
                 break
             group = self._running.get(self._unchecked.popleft())
             begun += group is not None and group.checkpoints.start_if_due()
             # A pass over thousands of groups takes time even if it finds nothing. So the pause grows with their number.
-            self._pass_at = self._engine.now() + PASS_EVERY * (1 + len(self._running) // 1000)
+            self._pass_at = self._engine.now() + PASS_EVERY_NS * (1 + len(self._running) // 1000)
         if (self._unchecked or self._ready(1)) and not self._crowded():
             self._engine.group(0).poke()
 
@@ -169,7 +169,7 @@ class CheckpointScheduler:
         if (group := self._running.get(id_)) is None:
             return
         if mirror and group.applier.applying:  # the group begins its checkpoint when the method has returned
-            self._promised = id_, self._engine.now() + SLOT_HELD
+            self._promised = id_, self._engine.now() + SLOT_HELD_NS
         group.checkpoints.start_postponed()
 
     def _ready(self, most: int) -> list[int]:

@@ -36,24 +36,24 @@ from paxos.node.cluster.timestamps import Timestamps
 from paxos.node.platform import Platform
 
 #: The longest wait for the values in flight, and the polling interval, in seconds.
-SETTLE = 2.0
-SETTLE_STEP: Final = 0.002
+SETTLE_SECONDS = 2.0
+SETTLE_STEP_SECONDS: Final = 0.002
 #: Seconds that open database transactions get to finish. Writers at other nodes may wait meanwhile.
-FINISH = 0.25
+FINISH_SECONDS = 0.25
 #: Seconds that a node keeps voting after it sent ``Closes``: a timestamp may be in flight, and stopping drops unsent messages.
-LINGER: Final = 0.02
+LINGER_SECONDS: Final = 0.02
 #: The time limit for the checkpoints of all groups, in seconds.
-WRITE = 5.0
+WRITE_SECONDS = 5.0
 #: A small state has at most this many bytes in a checkpoint, before the compression. Only the time limits a state with tables.
-SMALL = 16 << 20
+SMALL_STATE_BYTES = 16 << 20
 
-_LARGE: Final = f"the state has more than {SMALL >> 20} MiB"
+_LARGE: Final = f"the state has more than {SMALL_STATE_BYTES >> 20} MiB"
 _LATE: Final = "the time for the checkpoints has ended"
 
 
 class _SmallCopy(CopyMonitor):
     def took(self, size: int) -> None:
-        if self.taken + size > SMALL:
+        if self.taken + size > SMALL_STATE_BYTES:
             self.break_off(_LARGE)
         super().took(size)
 
@@ -74,11 +74,11 @@ class Closing:
     def settle(self, first: GroupRuntime, groups: Collection[GroupRuntime], timestamps: Timestamps) -> bool:
         """Refuses new proposals. Returns whether the node may stop applying. Call this on the applying thread."""
         if self._until is None:
-            self._until, self._finish_by = first.peers.deadline(SETTLE), first.peers.deadline(FINISH)
+            self._until, self._finish_by = first.peers.deadline(SETTLE_SECONDS), first.peers.deadline(FINISH_SECONDS)
             if any(group.agreed.due is not None for group in groups):
                 for node in first.engine.node.peers():
                     first.peers.send(node, Closes())
-                    self._earliest = first.peers.deadline(LINGER)
+                    self._earliest = first.peers.deadline(LINGER_SECONDS)
         waits, late = self._now() < self._earliest, self._now() >= self._finish_by
         for group in groups:
             if not group.proposals.closing:
@@ -116,7 +116,7 @@ class Closing:
             except Exception as error:  # the log still has all values
                 left_out[group] = str(error) if isinstance(error, CheckpointFailed) else error_repr(error)
 
-        for some, limit in (copies, min(seconds, WRITE)), (stopped, max(seconds - WRITE, 0)):
+        for some, limit in (copies, min(seconds, WRITE_SECONDS)), (stopped, max(seconds - WRITE_SECONDS, 0)):
             self._workers.run_all([partial(make, *each) for each in some.items()], limit)
             for copy in some.values():
                 copy.break_off(_LATE)
@@ -128,7 +128,7 @@ class Closing:
         end, members, older = applier.applied + 1, engine.membership(), store.list()
         if older and older[0].instance >= end:
             return  # a regular checkpoint has just been completed
-        if older and older[0].raw_size > SMALL and isinstance(copy, _SmallCopy):
+        if older and older[0].raw_size > SMALL_STATE_BYTES and isinstance(copy, _SmallCopy):
             raise CheckpointFailed(_LARGE)
         if true_from(members) > end:
             raise CheckpointFailed("a change of the members is under way")

@@ -16,9 +16,9 @@ from paxos.group.group import GroupRuntime
 from paxos.group.system.group_table import GroupTable
 from paxos.native.engine._node_engine import NodeEngine
 
-#: A log is too long if it has more than this many times its budget for ``GRACE_PERIOD`` ns.
-TOO_LONG: Final = 2
-GRACE_PERIOD: Final = 5_000_000_000
+#: A log is too long if it has more than this many times its budget for ``GRACE_NS``.
+TOO_LONG_FACTOR: Final = 2
+GRACE_NS: Final = 5_000_000_000
 
 STOPPED: Final = (
     "the state machine of this group has stopped, and no other node has a newer checkpoint. Its values held back the deletion "
@@ -96,11 +96,11 @@ class LogBudget:
             self._reported = 0
             for group in self._running.values():
                 group.alarms.end("log-too-long")
-        if used <= TOO_LONG * max(budget, self._reported):
+        if used <= TOO_LONG_FACTOR * max(budget, self._reported):
             self._long_since = None
         elif self._long_since is None:
             self._long_since = now
-        elif now - self._long_since >= GRACE_PERIOD:
+        elif now - self._long_since >= GRACE_NS:
             self._reported = used
             self._report(used)
 

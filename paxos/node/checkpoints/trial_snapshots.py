@@ -12,9 +12,9 @@ from paxos.machine.replicated import begin_snapshot
 from paxos.machine.samples import is_small
 from paxos.machine.statemachine import unwrapped
 
-#: The time between two trials of a group is SPACING times the duration of a trial, but at most LONGEST_PAUSE ns.
-SPACING: Final = 1000
-LONGEST_PAUSE: Final = 10 * 10**9
+#: The time between two trials of a group is SPACING_FACTOR times the duration of a trial, but at most MAX_PAUSE_NS.
+SPACING_FACTOR: Final = 1000
+MAX_PAUSE_NS: Final = 10 * 10**9
 _NOWHERE: Final = types.SimpleNamespace(write=len)
 
 
@@ -33,7 +33,7 @@ class TrialSnapshots:
         applied, due = self._tried.get(group, (-1, begun))
         if applied != group.applied and begun >= due:
             self._try(group)
-            self._tried[group] = group.applied, begun + min(SPACING * (group.engine.now() - begun), LONGEST_PAUSE)
+            self._tried[group] = group.applied, begun + min(SPACING_FACTOR * (group.engine.now() - begun), MAX_PAUSE_NS)
         return applied != group.applied and begun < due
 
     def _try(self, group: GroupRuntime) -> None:

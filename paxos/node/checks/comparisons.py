@@ -13,13 +13,13 @@ from typing import Final
 
 from paxos.group.group import GroupRuntime
 from paxos.group.tasks.messages import MOST_CHECKSUMS, GroupChecksums, LatestChecksums
-from paxos.machine._checksums import REMEMBERED
+from paxos.machine._checksums import REMEMBERED_INSTANCES
 from paxos.node.upkeep import Upkeep
 
 #: The checks of a group stay urgent for this many ns after a difference, or after a request for a sample.
-URGENT: Final = 10 * 10**9
+URGENT_NS: Final = 10 * 10**9
 #: The estimated ns that a node spends on the messages and the record that follow a step.
-ANSWERS: Final = 300_000
+ANSWER_COST_NS: Final = 300_000
 
 
 class Comparisons:
@@ -53,7 +53,7 @@ class Comparisons:
         results = group.checks.step(group.leads(), group.id in self._differing)
         values = group.id != 0 and group.divergence.catch_up(group.applied + 1)
         if results or values:
-            self._upkeep.charge(ANSWERS + (0 if group.applier.own_thread else group.checks.take_cost()))
+            self._upkeep.charge(ANSWER_COST_NS + (0 if group.applier.own_thread else group.checks.take_cost()))
         return results or values
 
     def _check_unless_urgent(self, group: GroupRuntime) -> bool:
@@ -74,7 +74,7 @@ class Comparisons:
             if id_ in self._uncompared and results.has_compared(self._uncompared[id_][1]):
                 del self._uncompared[id_]
             if results.sample_wanted:
-                self._awaited[id_] = now + URGENT
+                self._awaited[id_] = now + URGENT_NS
             if results.unrecorded:
                 self._uncompared.setdefault(id_, (now, end))
                 chain = None if group.applier.applying else group.applier.chain
@@ -91,7 +91,7 @@ class Comparisons:
             if (group := self._running.get(id_)) is None or (applier := group.applier).stopped:
                 continue
             results, ahead = applier.machines.results, applier.applied + 1 - end
-            if abs(ahead) >= REMEMBERED:
+            if abs(ahead) >= REMEMBERED_INSTANCES:
                 fast.append(id_)
             same_end = ahead == 0 and not applier.applying
             same_range = ahead >= 0 and results.first == first and results.revision == message.revision
@@ -104,7 +104,7 @@ class Comparisons:
         self._hurry([*found, *message.differing])
 
     def _hurry(self, groups: Iterable[int]) -> None:
-        until = self._first.engine.now() + URGENT
+        until = self._first.engine.now() + URGENT_NS
         self._differing |= {id_: until for id_ in groups if id_ and id_ in self._running}
 
 

@@ -33,8 +33,8 @@ RECENT: Final = "shutdown_checksums.recent"
 #: After this many ns, a closing node takes no more samples of states. The results of all groups are still covered.
 SAMPLES_NS: Final = 250_000_000
 #: Seconds between two writes of a running node: a fixed part, and a part for each group in the file.
-PAUSE: Final = 0.1
-PAUSE_PER_GROUP: Final = 0.001
+PAUSE_SECONDS: Final = 0.1
+SECONDS_PER_GROUP: Final = 0.001
 
 #: The incarnation of the node, and the checksums by group. Another incarnation may have had different values.
 _Content = tuple[str, dict[int, Check]]
@@ -139,7 +139,9 @@ class ShutdownChecksums:
     def _write_unless_paused(self) -> None:
         if self._unwritten and self._waiting is None:
             self._waiting = []
-            self._write_recent(partial(self._background.later, PAUSE + PAUSE_PER_GROUP * len(self._next), self._resume))
+            self._write_recent(
+                partial(self._background.later, PAUSE_SECONDS + SECONDS_PER_GROUP * len(self._next), self._resume)
+            )
 
     def _resume(self) -> None:
         for group in self._waiting or ():

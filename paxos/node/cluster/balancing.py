@@ -25,16 +25,16 @@ from paxos.node.cluster.leader_scores import Scores, Voters, beats
 from paxos.status import Leader
 
 #: ns for which a node gets no groups after it has handed over all its own.
-SPARED: Final = 60 * 10**9
+SPARED_NS: Final = 60 * 10**9
 #: The back-off in ns before groups are offered again to a node that took none of the last offer.
-GIVE_AGAIN: Final = 10 * 10**9
+GIVE_AGAIN_NS: Final = 10 * 10**9
 #: The largest number of groups that a node hands over at a time, because its view of the leaders may be out of date.
-MOST: Final = 50
+MOST_GROUPS: Final = 50
 #: ``transfer_all`` offers a group to one node this many times, before it tries the next node.
-ATTEMPTS: Final = 10
-#: A group becomes busy with this many instances within PERIOD ns. It stays busy as long as it keeps a quarter of that rate.
-BUSY: Final = 100
-PERIOD: Final = 10 * 10**9
+MOST_ATTEMPTS: Final = 10
+#: A group becomes busy with this many instances within PERIOD_NS. It stays busy as long as it keeps a quarter of that rate.
+BUSY_INSTANCES: Final = 100
+PERIOD_NS: Final = 10 * 10**9
 
 
 class Balancer:
@@ -61,7 +61,7 @@ class Balancer:
         self._busy: set[int] = set()
         self._applied: dict[int, int] = {}
         self._measure_at = 0
-        first.peers.on(SpareMe, lambda node, message: self._spared.update({node: engine.now() + SPARED}))
+        first.peers.on(SpareMe, lambda node, message: self._spared.update({node: engine.now() + SPARED_NS}))
         first.peers.on(Appointed, self._note_appointment)
         first.peers.on(LeadsElsewhere, self._note_counts)
 
@@ -78,7 +78,7 @@ class Balancer:
         """Does one step of upkeep. Runs at most once a second."""
         now, active = self._engine.now(), False
         if now >= self._measure_at:
-            self._measure_at = now + PERIOD
+            self._measure_at = now + PERIOD_NS
             active = self._measure() or bool(self._told or self._heard)
             self._told = {}  # a message may have been lost
         up, declining = self._willing(), self._scores.declining()
@@ -118,7 +118,7 @@ class Balancer:
         now, better = self._engine.now(), self._scores.better
         led = [id_ for id_ in self._groups if self._may_give(id_) and self._voters(id_) in better] if better else []
         self._offers = {id_: self._offers.get(id_, (0, now)) for id_ in led}
-        for id_ in [id_ for id_ in led if now >= self._offers[id_][1]][:MOST]:
+        for id_ in [id_ for id_ in led if now >= self._offers[id_][1]][:MOST_GROUPS]:
             group, voters, offers = self._groups[id_], self._voters(id_), self._offers[id_][0]
             score, to = better[voters][(id_ + offers) % len(better[voters])]
             if not offers:
@@ -153,7 +153,7 @@ class Balancer:
         before, self._applied = self._applied, {id_: group.applied for id_, group in self._groups.items() if id_}
         was, self._busy = self._busy, set()
         for id_, applied in self._applied.items():
-            if applied - before.get(id_, applied) >= (BUSY // 4 if id_ in was else BUSY):
+            if applied - before.get(id_, applied) >= (BUSY_INSTANCES // 4 if id_ in was else BUSY_INSTANCES):
                 self._busy.add(id_)
         return self._busy != was
 
@@ -166,7 +166,7 @@ class Balancer:
         mine = {id_: self._voters(id_) for id_ in counted if (id_ in self._busy) == busy and self._may_give(id_)}
         takers = {(node, voters) for voters in set(mine.values()) for node in voters} - self._scores.declining()
         # Some nodes take no groups, for example because of their priority. Others get the groups meanwhile.
-        vain = {node for node, (had, at) in self._given[busy].items() if led[node] <= had and now < at + GIVE_AGAIN}
+        vain = {node for node, (had, at) in self._given[busy].items() if led[node] <= had and now < at + GIVE_AGAIN_NS}
         nodes = sorted({node for node, _ in takers if node in up} - vain)
         fewest = [node for node in nodes if led[node] == min(led[each] for each in nodes)] or [me]
         to = fewest[me % len(fewest) if self._heard else 0]  # many givers must not all choose the same taker
@@ -179,7 +179,7 @@ class Balancer:
             self._given[busy][to] = led[to], now
             shared = [id_ for id_, voters in mine.items() if (to, voters) in takers]
             # The leaders of the taker's other groups give at the same time, so this node gives only its part.
-            for id_ in shared[: min(math.ceil(surplus * len(shared) / len(mine)), MOST)]:
+            for id_ in shared[: min(math.ceil(surplus * len(shared) / len(mine)), MOST_GROUPS)]:
                 own[id_].engine.transfer(to, False)
         return gives
 
@@ -210,8 +210,8 @@ class Balancer:
                 raise NotAvailable(f"no other voter has taken over {len(led)} groups in time, such as {name}")
             wanted = [to] if to else self._willing()
             # Fewest attempts first, so that groups that no node takes over do not starve the others.
-            for group in sorted(led, key=attempts.__getitem__)[:MOST]:
+            for group in sorted(led, key=attempts.__getitem__)[:MOST_GROUPS]:
                 nodes = [node for node in wanted if node in group.members.now.voters] or [0]
-                group.engine.transfer(nodes[attempts[group] // ATTEMPTS % len(nodes)], True)
+                group.engine.transfer(nodes[attempts[group] // MOST_ATTEMPTS % len(nodes)], True)
                 attempts[group] += 1
-            await self._tasks.sleep(self._first.peers.stretch(0.05, 2 / ATTEMPTS))
+            await self._tasks.sleep(self._first.peers.stretch(0.05, 2 / MOST_ATTEMPTS))

@@ -45,16 +45,16 @@ from paxos.node.cluster.locator import Locator
 from paxos.node.cluster.lost_majorities import LostMajorities
 from paxos.node.cluster.missing_voters import MissingVoters
 from paxos.node.cluster.placing import Placer
-from paxos.node.cluster.restore_group import STRIDE, GroupRestorer
+from paxos.node.cluster.restore_group import STRIDE_INSTANCES, GroupRestorer
 from paxos.status import GroupInfo
 
 #: Seconds between two attempts to report the kinds of this node.
-REPORT_AGAIN: Final = 0.25
+REPORT_AGAIN_SECONDS: Final = 0.25
 #: A refused request for a group is retried only while this many ns, or half its timeout, are left. A later attempt would
 #: run into the deadline, and its error would hide the reason of the refusal.
-LAST_ATTEMPT: Final = 500_000_000
+LAST_ATTEMPT_NS: Final = 500_000_000
 #: The last timestamp of the first group confirms the wall clock of this node if they differ by at most this many ns.
-CLOCKS_AGREE: Final = 250_000_000
+CLOCKS_AGREE_NS: Final = 250_000_000
 
 
 class ClusterRuntime:
@@ -73,7 +73,7 @@ class ClusterRuntime:
         site: Site,
         addresses: Mapping[int, str],
         wall: Callable[[], int],
-        stride: int = STRIDE,
+        stride: int = STRIDE_INSTANCES,
     ) -> None:
         self._groups = groups
         #: A number that changes with the groups, and the callbacks for each change.
@@ -198,7 +198,7 @@ class ClusterRuntime:
     async def _report_kinds(self) -> None:
         while self._must_report_kinds():
             self.steps.propose_once(KnownKinds(self._first.node_id, self._reported, *self.placer.site).encode())
-            await self._tasks.sleep(REPORT_AGAIN)
+            await self._tasks.sleep(REPORT_AGAIN_SECONDS)
 
     # -- calls of the program: any thread
 
@@ -274,7 +274,7 @@ class ClusterRuntime:
         """With ``start``, the group waits for an initial checkpoint, and its epoch is at least ``least``."""
         first, table = self._first, self._table
         make = partial(RestoreGroup, start=start) if start else CreateGroup
-        repeat_until = deadline - min(LAST_ATTEMPT, (deadline - self._tasks.now()) // 2)
+        repeat_until = deadline - min(LAST_ATTEMPT_NS, (deadline - self._tasks.now()) // 2)
         pinned = voters is not None or self.placer.needs_all_nodes(kind)
         with _about_group(name), ExitStack() as reservation:
             obstacle: PaxosError
@@ -342,7 +342,7 @@ class ClusterRuntime:
 
         An epoch never decreases. If a clock far ahead set the epoch, later restores would not get distinct epochs (rule 43).
         """
-        if abs((own := self._wall()) - self._first.agreed.times.wall) <= CLOCKS_AGREE:
+        if abs((own := self._wall()) - self._first.agreed.times.wall) <= CLOCKS_AGREE_NS:
             return own
         await self._first.proposals.commit(EMPTY, deadline)
         return self._first.agreed.times.wall

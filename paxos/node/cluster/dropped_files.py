@@ -13,7 +13,7 @@ from paxos.group.checkpoints.files import FREED, MANIFEST, freed_at, parse_name
 from paxos.group.checkpoints.unapplied import FILE
 from paxos.group.system.group_table import GroupTable, files_of_group, group_of_file
 from paxos.group.system.marks import MarkedMachines
-from paxos.group.tasks.garbage import CLEANUP, collect
+from paxos.group.tasks.garbage import CLEAN_UP_SECONDS, collect
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.kernel import sync_path
 from paxos.logger import logger
@@ -21,8 +21,8 @@ from paxos.native.engine._node_engine import NodeEngine
 from paxos.native.log.freeing import remove_tree
 
 #: Seconds until the files of a dropped group are deleted, and until the next attempt after a failure.
-AFTER: Final = 1.0
-AGAIN: Final = 60.0
+DELETE_AFTER_SECONDS: Final = 1.0
+RETRY_SECONDS: Final = 60.0
 
 
 class DroppedFiles:
@@ -64,21 +64,21 @@ class DroppedFiles:
         self._collecting = self._tasks.start(self._collect())
 
     async def _collect(self) -> None:
-        await self._tasks.sleep(CLEANUP)
+        await self._tasks.sleep(CLEAN_UP_SECONDS)
         collect()
 
     async def _erase_until_none_is_left(self) -> None:
-        pause = AFTER
+        pause = DELETE_AFTER_SECONDS
         while self._requested:
             await self._tasks.sleep(pause)
             self._open = {id_: machines for id_, machines in self._open.items() if not machines.ended}
-            self._requested, pause = bool(self._open), AFTER
+            self._requested, pause = bool(self._open), DELETE_AFTER_SECONDS
             alive = frozenset([*self._table.rows, *self._open])
             freeing = {id_: at for id_, at in self.freeing.items() if id_ not in self._open}
             deleting = self._tasks.submit(partial(self._delete, self._table.newest, alive, freeing))
             if (error := await deleting.error()) is not None:
                 logger.warning("the files of a dropped or moved group could not be removed: %s", error)
-                self._requested, pause = True, AGAIN
+                self._requested, pause = True, RETRY_SECONDS
                 continue
             self._requested |= bool(deleting.result())  # work that was under way may have written more files
             for id_ in sorted(freeing.keys() & self._engine.group_ids()):

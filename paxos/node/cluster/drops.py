@@ -24,8 +24,8 @@ from paxos.logger import logger
 from paxos.node.cluster.groups import Groups
 
 #: The time limit of one attempt to get a record chosen, and the pause between two attempts, in seconds.
-ATTEMPT: Final = 2.0
-PAUSE: Final = 0.1
+ATTEMPT_SECONDS: Final = 2.0
+PAUSE_SECONDS: Final = 0.1
 RISK: Final = (
     "nodes of the group that are cut off may still answer reads, and acknowledge writes that are lost, until they hear of "
     "the drop"
@@ -70,13 +70,13 @@ class Drops:
         """Does the remaining steps. All nodes of the group do them, because any of these nodes may be cut off."""
         try:
             while id_ in self._table.dropping and (group := self._running.get(id_)) is not None:
-                deadline = group.peers.deadline(ATTEMPT, 4)
+                deadline = group.peers.deadline(ATTEMPT_SECONDS, 4)
                 with contextlib.suppress(PaxosError):  # the next attempt follows
                     if not group.state.tombstoned:
                         await _propose_tombstone(group, deadline)
                     if group.state.tombstoned and id_ in self._table.dropping:
                         await self._first.proposals.commit(DropGroup(group.name, id_).encode(), deadline)
-                await self._tasks.sleep(PAUSE)
+                await self._tasks.sleep(PAUSE_SECONDS)
         finally:
             self._finishing.discard(id_)
 

@@ -27,15 +27,15 @@ from paxos.group.tasks.completion import NOBODY
 from paxos.status import GroupInfo
 
 #: Seconds until a record that was not chosen is proposed again.
-ASK_AGAIN: Final = 2
+ASK_AGAIN_SECONDS: Final = 2
 #: The largest number of groups whose members a node changes in one second.
-MOST: Final = 50
+CHANGES_PER_SECOND: Final = 50
 #: The largest number of groups whose members a node checks in one second.
-MOST_CHECKED: Final = 500
+CHECKS_PER_SECOND: Final = 500
 #: The groups get this many ns to remove a leaving node. After that, the first group stops waiting for them.
-GRACE_PERIOD: Final = 5 * 10**9
+GRACE_NS: Final = 5 * 10**9
 #: A group that needs a voter takes another node if its new host has been down for this many ns.
-HOST_DOWN: Final = 10 * 10**9
+HOST_DOWN_NS: Final = 10 * 10**9
 
 
 class MemberSteps:
@@ -99,8 +99,8 @@ class MemberSteps:
         # Forget groups led by other nodes: a new leadership causes an event. Keep groups busy applying, whose events are delayed.
         there = [id_ for id_ in self._unfit if id_ in rows and id_ in groups]
         self._unfit = {id_: None for id_ in there if groups[id_].leads() or groups[id_].applier.applying}
-        for id_ in [id_ for id_ in self._unfit if groups[id_].leads()][:MOST_CHECKED]:
-            if changes == MOST:
+        for id_ in [id_ for id_ in self._unfit if groups[id_].leads()][:CHECKS_PER_SECOND]:
+            if changes == CHANGES_PER_SECOND:
                 break
             row, group = rows[id_], groups[id_]
             del self._unfit[id_]
@@ -160,7 +160,7 @@ class MemberSteps:
         unable = lacking | self._down_since.keys()
         if len(members.voters & staying) < row.wanted:
             now = self._first.engine.now()
-            dead = {node for node, since in self._down_since.items() if now - since >= HOST_DOWN}
+            dead = {node for node, since in self._down_since.items() if now - since >= HOST_DOWN_NS}
             if staying - hosts - unable:
                 keep -= (dead | lacking) - members.voters  # these would never get their votes (rule 83)
         if keep == hosts <= staying and len(hosts) >= min(row.wanted, len(staying)):
@@ -205,12 +205,12 @@ class MemberSteps:
 
     def overdue(self, node: int) -> bool:
         """Whether the first group has waited long enough for the other groups to remove a node."""
-        return node in self._leaves_since and self._first.engine.now() - self._leaves_since[node] >= GRACE_PERIOD
+        return node in self._leaves_since and self._first.engine.now() - self._leaves_since[node] >= GRACE_NS
 
     def propose_once(self, *records: bytes) -> None:
-        """Proposes records in this order, unless the same records were proposed in the last ``ASK_AGAIN`` seconds."""
+        """Proposes records in this order, unless the same records were proposed in the last ``ASK_AGAIN_SECONDS``."""
         now = self._first.engine.now()
-        self._asked = {asked: at for asked, at in self._asked.items() if now - at < ASK_AGAIN * 10**9}
+        self._asked = {asked: at for asked, at in self._asked.items() if now - at < ASK_AGAIN_SECONDS * 10**9}
         if records not in self._asked:
             self._asked[records] = now
             with contextlib.suppress(PaxosError):  # the next call tries again

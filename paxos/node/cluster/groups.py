@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 from paxos.alarm import ends_process
 from paxos.errors import NotAvailable, NotHere, PaxosError, SchemaDiffers, UnknownGroup, error_repr
-from paxos.group.applying.applier import TURN, Applier
+from paxos.group.applying.applier import TURN_NS, Applier
 from paxos.group.group import GroupRuntime
 from paxos.group.life_cycle.state import StateChange, dropped, moved_from
 from paxos.group.members.group_members import staying_voters, wanted_everywhere
@@ -27,7 +27,7 @@ from paxos.node.cluster.moved_groups import MovedGroups
 from paxos.status import GroupInfo
 
 #: The largest number of groups that begin to leave a node, or are freed, in one second.
-MOST_FREED: Final = 100
+MOST_FREED_GROUPS: Final = 100
 
 
 class TableChanges:
@@ -102,7 +102,7 @@ class Groups:
 
     # -- following the table
 
-    def follow_table(self, limit: int = TURN) -> None:
+    def follow_table(self, limit: int = TURN_NS) -> None:
         """Starts and drops groups after the table has changed. The first group must not be applying.
 
         A checkpoint may bring thousands of groups. After ``limit`` ns, leaves the rest of them to the next call.
@@ -268,7 +268,7 @@ class Groups:
                 if row is not None and group is None and not self.has_moved(id_) and id_ not in self.failed:
                     self._start(row)
             elif (
-                steps < MOST_FREED
+                steps < MOST_FREED_GROUPS
                 and self.has_moved(id_)
                 and group.members.now.version >= self.table.versions.get(id_, 0)
             ):

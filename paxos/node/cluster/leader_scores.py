@@ -19,17 +19,17 @@ from paxos.group.tasks.messages import AskDelays, Delays
 Voters: TypeAlias = tuple[int, ...]
 
 #: A score beats another one if it is lower by this factor, and by this many seconds.
-FACTOR, MARGIN = 2, 0.01
+BETTER_FACTOR, MARGIN_SECONDS = 2, 0.01
 #: Seconds between two comparisons, and the number of comparisons in a row that a node must lose before it hands over.
-EVERY, LOSSES = 5, 4
+ROUND_SECONDS, LOST_ROUNDS = 5, 4
 #: ns for which a node declines to lead after it has handed over. It may have been slow only because it was the leader.
-REST: Final = 600 * 10**9
+REST_NS: Final = 600 * 10**9
 #: A rise in round-trip time is ignored while more than this many bytes are queued: any other leader would fill its links, too.
-FULL: Final = 8192
+FULL_QUEUE_BYTES: Final = 8192
 
 
 def beats(score: float, other: float) -> bool:
-    return other > max(FACTOR * score, score + MARGIN)
+    return other > max(BETTER_FACTOR * score, score + MARGIN_SECONDS)
 
 
 def _distance(delays: Delays, voters: Voters) -> float:
@@ -48,7 +48,7 @@ class Scores:
         self._compare_at = 0
         self._trips: dict[int, float] = {}  # by connected node, in seconds
         self._written = 0, 0.0  # the number and the seconds of all log writes
-        self._writes: deque[float] = deque(maxlen=EVERY)  # the mean of each second; infinite without writes
+        self._writes: deque[float] = deque(maxlen=ROUND_SECONDS)  # the mean of each second; infinite without writes
         self._heard: dict[int, tuple[int, Delays]] = {}  # by node: its newest message, and the time of arrival
         self._losses: dict[Voters, list[Delays]] = {}  # this node's delays in the last lost comparisons
         self._rests: dict[Voters, tuple[int, int]] = {}  # the end and the length of the last rest
@@ -70,22 +70,24 @@ class Scores:
         before, self._trips = self._trips, {}
         for node, link in self._engine.links().items():
             if link.connected and (trip := link.round_trip / 1e9):
-                self._trips[node] = min(trip, before.get(node, trip)) if link.queued > FULL else trip
+                self._trips[node] = min(trip, before.get(node, trip)) if link.queued > FULL_QUEUE_BYTES else trip
 
     def compare(self, pools: Collection[Voters], willing: Collection[int]) -> None:
         """Compares this node with the ``willing`` nodes among each set of voters, and asks for their next delays."""
         now, own = self._engine.now(), self._own()
-        self._compare_at = now + EVERY * 10**9
-        self._heard = {node: heard for node, heard in self._heard.items() if now - heard[0] < 3 * EVERY * 10**9}
-        # A score below MARGIN cannot be beaten, so nodes in a LAN exchange no messages.
-        doubtful = [voters for voters in pools if MARGIN < _distance(own, voters) + (own.log_write or 0) < math.inf]
+        self._compare_at = now + ROUND_SECONDS * 10**9
+        self._heard = {node: heard for node, heard in self._heard.items() if now - heard[0] < 3 * ROUND_SECONDS * 10**9}
+        # A score below MARGIN_SECONDS cannot be beaten, so nodes in a LAN exchange no messages.
+        doubtful = [
+            voters for voters in pools if MARGIN_SECONDS < _distance(own, voters) + (own.log_write or 0) < math.inf
+        ]
         lost = {voters: better for voters in doubtful if (better := self._better(own, voters, willing))}
-        self._losses = {voters: [*self._losses.get(voters, ()), own][-LOSSES:] for voters in lost}
-        self.better = {voters: better for voters, better in lost.items() if len(self._losses[voters]) == LOSSES}
+        self._losses = {voters: [*self._losses.get(voters, ()), own][-LOST_ROUNDS:] for voters in lost}
+        self.better = {voters: better for voters, better in lost.items() if len(self._losses[voters]) == LOST_ROUNDS}
         question = self._own(AskDelays)
         for node in sorted(set().union(*doubtful, *question.declines).intersection(own.round_trips)):
             at, last = self._heard.get(node, (0, None))
-            if not isinstance(last, AskDelays) or now - at >= EVERY * 10**9:  # one exchange informs both nodes
+            if not isinstance(last, AskDelays) or now - at >= ROUND_SECONDS * 10**9:  # one exchange informs both nodes
                 self._peers.send(node, question)
 
     def _better(self, own: Delays, voters: Voters, willing: Collection[int]) -> list[tuple[float, int]]:
@@ -122,7 +124,7 @@ class Scores:
         now = self._engine.now()
         end, length = self._rests.get(voters, (now, 0))
         if now >= end:
-            length = 2 * length if now < end + length else REST
+            length = 2 * length if now < end + length else REST_NS
             self._rests[voters] = now + length, length
 
     def _own(self, kind: type[Delays] = Delays) -> Delays:

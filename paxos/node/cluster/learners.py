@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from paxos.group.group import GroupRuntime
-from paxos.group.members.member_table import NO_NODE, true_from
+from paxos.group.members.member_table import NO_NODE_ID, true_from
 from paxos.group.system.group_table import GroupTable
 from paxos.group.tasks.messages import AskPromotion
 from paxos.group.tasks.runner import Task
@@ -35,7 +35,7 @@ class Learners:
 
     def admit(self, group: GroupRuntime) -> None:
         """Call this after a named group has started."""
-        group.engine.promote_only(NO_NODE)
+        group.engine.promote_only(NO_NODE_ID)
         group.members.after_each_read(partial(self._follow_members, group))
         self._follow_members(group)
 
@@ -92,7 +92,7 @@ class Learners:
         ready = sorted(self._ready.pop(group.id).intersection(group.members.now.learners))
         if ready:
             self._ready[group.id] = set(ready)
-        group.engine.promote_only(ready[group.engine.now() // 10**9 % len(ready)] if ready else NO_NODE)
+        group.engine.promote_only(ready[group.engine.now() // 10**9 % len(ready)] if ready else NO_NODE_ID)
 
 
 def _is_broken(group: GroupRuntime) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed, UnknownGroup
-from paxos.group.calls._reads import MAX_WAITING
+from paxos.group.calls._reads import MAX_WAITING_READS
 from paxos.group.group import GroupRuntime
 from paxos.group.members.known_leader import no_leader
 from paxos.group.system.group_names import checked_name
@@ -57,8 +57,8 @@ class Lookups(FastLookups):
         return self._groups.find(name, id_)
 
     def _ask_first_group(self, call: NamedCall) -> None:
-        if len(self._waits) >= MAX_WAITING:
-            call.set_exception(Overloaded(f"{MAX_WAITING} calls are waiting for unknown groups: try again later"))
+        if len(self._waits) >= MAX_WAITING_READS:
+            call.set_exception(Overloaded(f"{MAX_WAITING_READS} calls are waiting for unknown groups: try again later"))
         else:
             run_call(self._wait(call), NOBODY)
 

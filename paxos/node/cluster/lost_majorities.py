@@ -13,9 +13,9 @@ from paxos.group.group import GroupRuntime
 from paxos.group.system.group_table import GroupTable
 
 #: A group raises the alarm after this many ns. The delay is needed because a new host briefly knows only initial members.
-GRACE_PERIOD: Final = 10 * 10**9
+GRACE_NS: Final = 10 * 10**9
 #: The largest number of groups that one call checks again.
-MOST: Final = 200
+MOST_GROUPS: Final = 200
 
 LOST: Final = (
     "The group has lost its majority for good: of its voters {voters}, the nodes {lost} have lost their data directory or have "
@@ -42,7 +42,7 @@ class LostMajorities:
             for id_, group in self._running.items():
                 if id_ and _lost_voters(group, present):
                     self._since.setdefault(id_, now)
-        for id_ in list(self._since)[:MOST]:
+        for id_ in list(self._since)[:MOST_GROUPS]:
             since = self._since.pop(id_)  # moves the group to the end of the queue
             if id_ not in self._running:
                 continue
@@ -51,7 +51,7 @@ class LostMajorities:
                 group.state.note_lost_majority(None)
                 continue
             self._since[id_] = since = since if self._knows_members(group) else now
-            if now - since >= GRACE_PERIOD and group.state.lost_majority is None:
+            if now - since >= GRACE_NS and group.state.lost_majority is None:
                 text = LOST.format(voters=list(group.members.now.voters), lost=lost)
                 group.state.note_lost_majority(text)
                 group.alarms.sound("majority-lost", "%s", text)

@@ -10,11 +10,11 @@ from paxos.group.members.group_members import staying_voters, wanted_everywhere
 from paxos.group.system.group_table import GroupTable
 
 #: A group raises the alarm after it has lacked voters for this many ns, if the cluster has no node for it.
-WITHOUT_NODES: Final = 3 * 10**9
+WITHOUT_NODES_NS: Final = 3 * 10**9
 #: The delay before that alarm if the cluster has enough nodes. A new voter needs some time to catch up.
-WITH_NODES: Final = 60 * 10**9
+WITH_NODES_NS: Final = 60 * 10**9
 #: The largest number of alarms in one second.
-MOST: Final = 50
+MOST_ALARMS: Final = 50
 
 
 class Shortage(NamedTuple):
@@ -42,7 +42,7 @@ class MissingVoters:
         if (state := (self._table.revision, self._first.members.now)) != self._counted:
             self._counted = state
             self._count(now)
-        for id_ in [id_ for id_, since in self._since.items() if now - since >= self._max_wait(id_)][:MOST]:
+        for id_ in [id_ for id_, since in self._since.items() if now - since >= self._max_wait(id_)][:MOST_ALARMS]:
             del self._since[id_]
             present, wanted = self.groups[id_]
             advice = (
@@ -57,7 +57,7 @@ class MissingVoters:
             )  # fmt: skip
 
     def _max_wait(self, group: int) -> int:
-        return WITHOUT_NODES if self._nodes < self.groups[group].wanted else WITH_NODES
+        return WITHOUT_NODES_NS if self._nodes < self.groups[group].wanted else WITH_NODES_NS
 
     def _count(self, now: int) -> None:
         members, leaving = self._first.members.now, self._table.leaving

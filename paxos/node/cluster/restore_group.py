@@ -31,9 +31,9 @@ from paxos.machine.statemachine import unwrapped
 from paxos.node.cluster.groups import Groups
 
 #: The instance of an initial checkpoint is a multiple of this number.
-STRIDE: Final = 10**9
+STRIDE_INSTANCES: Final = 10**9
 #: The chain checksum before that instance. testing/_judge.pyx repeats this number.
-CHAIN: Final = 0x5EED5EED
+FIRST_CHAIN_CHECKSUM: Final = 0x5EED5EED
 
 
 class SeedPlan(msgspec.Struct, frozen=True):
@@ -162,7 +162,7 @@ class GroupRestorer:
             raise StorageError(f"the checkpoint needs {manifest.stored} bytes, but the node has only {free}: make room")
         restore.offered = True
         members = self._table.rows[group.id].first_members(start)
-        initial = Manifest(start, CHAIN, bytes.fromhex(node.signature()), members, manifest.entries)
+        initial = Manifest(start, FIRST_CHAIN_CHECKSUM, bytes.fromhex(node.signature()), members, manifest.entries)
         restore.incoming = await self._tasks.submit(partial(group.checkpoints.store.incoming, initial))
 
     async def put(self, ticket: str, entry: int, piece: int, data: bytes, deadline: int) -> None:

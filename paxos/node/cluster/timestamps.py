@@ -13,32 +13,32 @@ from paxos.errors import how_to_name
 from paxos.group.group import GroupRuntime
 from paxos.group.leader_calls import has_majority, propose_timestamp
 from paxos.group.members.known_leader import Leader
-from paxos.group.system.agreed import PAUSED
+from paxos.group.system.agreed import PAUSED_VERSION
 from paxos.group.tasks.messages import Closes
 from paxos.group.tasks.runner import Tasks
 from paxos.machine.inspection import UNVERSIONED
 
 #: The shortest wait for a timer, in seconds. It limits the rate of instances if a state machine's timer is always due.
-SOON: Final = 0.01
+MIN_WAIT_SECONDS: Final = 0.01
 #: Seconds until a node rechecks whether a due timestamp was chosen.
-AGAIN: Final = 0.25
+CHECK_AGAIN_SECONDS: Final = 0.25
 #: The longest wait for a timer, in seconds. A longer wait is split into several.
-LONGEST: Final = 3600
+MAX_WAIT_SECONDS: Final = 3600
 #: The time since the last timestamp is known only in memory, so a restart loses it. Therefore a leader writes a
-#: timestamp after SHARE of a timer's delay has passed: at least SAVE_AFTER seconds, and at most ``LONGEST``.
-SHARE, SAVE_AFTER = 1 / 20, 60
+#: timestamp after SAVE_SHARE of a timer's delay has passed: at least SAVE_AFTER_SECONDS, and at most ``MAX_WAIT_SECONDS``.
+SAVE_SHARE, SAVE_AFTER_SECONDS = 1 / 20, 60
 #: A close writes no timestamp for a timer that is due within this many ns. The timer might fire after the last checkpoint.
-SHORT: Final = 10**9
+DUE_SOON_NS: Final = 10**9
 #: A node that has begun to close counts as gone until its connection has ended, but at most for this many ns.
-CLOSE: Final = 5 * 10**9
+CLOSING_NS: Final = 5 * 10**9
 #: Seconds between the instances that bring a new version to idle groups.
-APART: Final = 0.002
+APART_SECONDS: Final = 0.002
 #: The engine gets a new offset once the wall clock has drifted by this many ns against the steady clock.
-MOVED: Final = 10**6
+DRIFT_NS: Final = 10**6
 #: An agreed time that is this many seconds ahead of the wall clocks raises an alarm.
-FAR_AHEAD: Final = 60
+FAR_AHEAD_SECONDS: Final = 60
 #: The steady time advances by this share of the measured time; see native/engine/_timeline.pyx.
-RATE: Final = 0.999
+STEADY_SHARE: Final = 0.999
 #: The arguments of the engine's ``set_timestamps`` with which each group begins.
 NO_VERSION: Final = (0, False)
 
@@ -93,7 +93,7 @@ class Timestamps:
         first.peers.on(Closes, self._note_closing)
 
     def _note_closing(self, node: int, message: Closes) -> None:
-        self._closing[node] = self._tasks.now() + CLOSE
+        self._closing[node] = self._tasks.now() + CLOSING_NS
 
     def _forget_closed(self) -> None:
         """Forgets a closing node once it disconnects or times out. Its next connection comes from a new process."""
@@ -116,7 +116,7 @@ class Timestamps:
         self._forget_closed()
         wall = self._wall()
         offset = wall - self._tasks.now()  # in this order, a pause cannot make the wall clock seem later
-        if self._wall_offset is None or abs(offset - self._wall_offset) > MOVED:
+        if self._wall_offset is None or abs(offset - self._wall_offset) > DRIFT_NS:
             self._wall_offset = offset
             self._engine.set_wall_clock(offset)
         for id_ in changed:
@@ -124,9 +124,9 @@ class Timestamps:
                 continue
             # An old stamp does not raise the alarm, and neither does the clock of this node alone.
             ahead = (group.agreed.times.time - max(group.agreed.times.wall, wall)) / 1e9
-            if ahead <= FAR_AHEAD / 2:
+            if ahead <= FAR_AHEAD_SECONDS / 2:
                 self._ahead.pop(id_, None)
-            elif ahead > FAR_AHEAD and id_ not in self._ahead:
+            elif ahead > FAR_AHEAD_SECONDS and id_ not in self._ahead:
                 self._ahead[id_] = None
                 option, owner = how_to_name(group.name)
                 group.alarms.sound(
@@ -157,12 +157,12 @@ class Timestamps:
     def update_all(self) -> None:
         """Call this after the version of a kind has changed."""
         for number, group in enumerate(self._running.values()):
-            self.update(group, SOON + number * APART)
+            self.update(group, MIN_WAIT_SECONDS + number * APART_SECONDS)
 
-    def update(self, group: GroupRuntime, least: float = SOON) -> None:
+    def update(self, group: GroupRuntime, least: float = MIN_WAIT_SECONDS) -> None:
         """Call this after the agreed state of a group has changed. A timer waits at least for ``least`` seconds."""
         agreed, formed = group.agreed, self._versions.formed
-        version = PAUSED if self._pauses(group) else self._versions.wanted(group.kind)
+        version = PAUSED_VERSION if self._pauses(group) else self._versions.wanted(group.kind)
         timestamps = version if version > agreed.goal else 0, agreed.known != UNVERSIONED and not formed
         if timestamps != self._told.get(group.id, NO_VERSION):
             self._told[group.id] = timestamps
@@ -174,12 +174,12 @@ class Timestamps:
         elif (seen := self._seen.get(group.id)) is None or seen.steady != agreed.times.steady:
             self._seen[group.id] = _Seen(agreed.times.steady, self._tasks.now(), group.leadership.now)
         if (left := self._left(group)) is not None:
-            self._set_timer(group, max(min(left, LONGEST), least))
+            self._set_timer(group, max(min(left, MAX_WAIT_SECONDS), least))
 
     def save_time(self, group: GroupRuntime) -> None:
         """Call this when the node begins to close. Logs the elapsed time, which a pending timer could otherwise lose."""
         due, seen = group.agreed.due, self._seen.get(group.id)
-        if due is not None and seen is not None and due - seen.steady - (self._tasks.now() - seen.at) > SHORT:
+        if due is not None and seen is not None and due - seen.steady - (self._tasks.now() - seen.at) > DUE_SOON_NS:
             propose_timestamp(group)
 
     def _loses_majority(self, group: GroupRuntime) -> bool:
@@ -205,9 +205,12 @@ class Timestamps:
             return None
         if group.leads() and group.leadership.now != seen.leader:
             return 0  # a new leader logs the time that it has measured, which a restart would lose
-        wait = (agreed.due - seen.steady) / RATE / 1e9
+        wait = (agreed.due - seen.steady) / STEADY_SHARE / 1e9
         spread = 1 - group.id * 37 % 256 / 1024  # jitter, so that the groups do not all wake at once
-        return min(wait, min(max(wait * SHARE, SAVE_AFTER), LONGEST) * spread) - (self._tasks.now() - seen.at) / 1e9
+        return (
+            min(wait, min(max(wait * SAVE_SHARE, SAVE_AFTER_SECONDS), MAX_WAIT_SECONDS) * spread)
+            - (self._tasks.now() - seen.at) / 1e9
+        )
 
     def _set_timer(self, group: GroupRuntime, seconds: float) -> None:
         at = self._tasks.now() + int(seconds * 1e9)
@@ -225,4 +228,4 @@ class Timestamps:
         if left <= 0 and not self._loses_majority(group):
             # Even a follower proposes the first timestamp: a leader whose live code is in force does not know that it is needed.
             propose_timestamp(group, as_follower=group.agreed.typed.waits and not group.agreed.typed.begun)
-        self.update(group, group.peers.stretch(AGAIN) if left <= 0 else SOON)
+        self.update(group, group.peers.stretch(CHECK_AGAIN_SECONDS) if left <= 0 else MIN_WAIT_SECONDS)

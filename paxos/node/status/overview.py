@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from paxos.alarm import HELP, Help, Limit, kind_of
 from paxos.errors import IF_MAJORITY_LOST, NodeClosed, group_title, listed, no_cluster_advice
 from paxos.group.calls.slow import CAUSES
-from paxos.group.members.group_members import ENOUGH, staying_voters
+from paxos.group.members.group_members import ENOUGH_VOTERS, staying_voters
 from paxos.group.members.member_table import Member, node_names
 from paxos.group.members.placement import Placement
 from paxos.group.members.wait_reasons import waits_for
@@ -27,19 +27,19 @@ from paxos.native.network.obstacles import explain
 from paxos.native.protocol.signatures import age_of, id_of
 from paxos.node.cluster.groups import Groups
 from paxos.node.runtime import NodeRuntime
-from paxos.node.status.survey import FAILED, HANGS, MAX_LAG, NO_VOTE, printable
+from paxos.node.status.survey import FAILED, HANGS, MAX_LAG_INSTANCES, NO_VOTE, printable
 from paxos.status import GroupInfo
 
 #: Seconds to wait for the members that have a connection.
-WAIT: Final = 2.0
+WAIT_SECONDS: Final = 2.0
 #: A member counts as silent if it has answered no request that is younger than this many ns.
-FRESH: Final = 3 * 10**9
+FRESH_NS: Final = 3 * 10**9
 #: Two wall clocks agree if they differ by at most this many ns, as for the alarm ``clock-wrong``.
-CLOCKS_AGREE: Final = 5 * 10**9
+CLOCKS_AGREE_NS: Final = 5 * 10**9
 #: A disk is slow if its mean log write exceeds this many seconds, or a fifth of that if another member is ten times as fast.
-SLOW_DISK: Final = 0.05
+SLOW_DISK_SECONDS: Final = 0.05
 #: A disk has little room below this many free bytes: four segments of the log, at their default size.
-LITTLE_ROOM: Final = 256 << 20
+LITTLE_ROOM_BYTES: Final = 256 << 20
 _CHECK_NETWORK: Final = "Check the network and the firewall between them"
 
 
@@ -122,7 +122,7 @@ class Overview(Struct, frozen=True):
     replicas: int | None = None  #: the number of voters that a new group gets; None: all
 
 
-def take_overview(runtime: NodeRuntime, wait: float = WAIT, *, every_group: bool = False) -> Overview | None:
+def take_overview(runtime: NodeRuntime, wait: float = WAIT_SECONDS, *, every_group: bool = False) -> Overview | None:
     """Asks the other members, and returns the overview. Returns None if the node is closed. May be called on any thread.
 
     Blocks up to ``wait`` seconds for their answers, which the applying thread receives. On that thread, and in the simulator,
@@ -143,7 +143,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool) -> Overview:
     status, members, now = runtime.first.engine.status(), runtime.first.members.now, engine.now()
     mine = runtime.survey.own_facts(now)
     reached = {own, *(node for node, up in status.peers.items() if up and node not in mine.obstacles)}
-    facts = {node: told for node, told in answers.items() if node in reached and now - told.asked < FRESH}
+    facts = {node: told for node, told in answers.items() if node in reached and now - told.asked < FRESH_NS}
     facts = dict(sorted({**facts, own: mine}.items()))
     leader = status.leader_id if status.established and status.leader_id in reached else None
     configured = runtime.cluster.addresses
@@ -214,7 +214,7 @@ def _alarms(facts: dict[int, Facts]) -> Iterator[AlarmView]:
     peer_clocks = {node: told.wall - told.asked for node, told in facts.items()}
     for node, told in facts.items():
         # The engine does not report that a clock was corrected. So end the alarm here if most clocks agree with this one.
-        agreeing = sum(abs(wall - peer_clocks[node]) <= CLOCKS_AGREE for wall in peer_clocks.values())
+        agreeing = sum(abs(wall - peer_clocks[node]) <= CLOCKS_AGREE_NS for wall in peer_clocks.values())
         ended = "clock-wrong" if 2 * agreeing > len(peer_clocks) else None
         for alarm in told.alarms:
             kind = kind_of(alarm.cause)
@@ -281,7 +281,7 @@ def _problems(
             f"the event loop or apply() of node {own} is blocked", "Follow its alarm. Ask another node about the rest"
         )
     writes = [10 * told.log_write for told in facts.values() if told.log_write is not None]
-    slow_disk = max(SLOW_DISK / 5, min([SLOW_DISK, *writes]))
+    slow_disk = max(SLOW_DISK_SECONDS / 5, min([SLOW_DISK_SECONDS, *writes]))
     hindered: defaultdict[tuple[int, int], list[int]] = defaultdict(list)
     for node, its in facts.items():
         for obstacle in its.obstacles.items():
@@ -330,7 +330,7 @@ def _unarchived(rows: Collection[GroupRow], members: list[MemberView]) -> Iterat
 def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk: float) -> Iterator[Problem]:
     if apart := [other for other in facts.unreached if other in answering and other not in facts.obstacles]:
         yield Problem(f"node {node} cannot reach {node_names(apart)}", _CHECK_NETWORK)
-    if facts.disk_free < LITTLE_ROOM and not facts.disk_full:  # a full disk has its own alarm
+    if facts.disk_free < LITTLE_ROOM_BYTES and not facts.disk_full:  # a full disk has its own alarm
         yield Problem(f"the disk of node {node} has only {facts.disk_free >> 20} MiB free", HELP["disk-full"].advice)
     if facts.log_write is not None and facts.log_write > slow_disk:
         yield Problem(
@@ -339,7 +339,7 @@ def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk:
         )
     if (trouble := facts.troubles.get(0)) in (FAILED, HANGS):
         yield Problem(f"the main state machine {trouble} on node {node}", "Follow the alarm of this node")
-    elif facts.lag > MAX_LAG and not {FAILED, HANGS}.intersection(facts.troubles.values()):
+    elif facts.lag > MAX_LAG_INSTANCES and not {FAILED, HANGS}.intersection(facts.troubles.values()):
         yield Problem(
             f"node {node} is {facts.lag} instances behind", "Wait. If the lag grows, check its processor and its disk"
         )
@@ -352,7 +352,7 @@ def _fatal_zones(groups: Groups, facts: dict[int, Facts]) -> Iterator[Problem]:
     placement = Placement(zones, known.never_lead, known.load)
     voters = staying_voters(groups.first.members.now, table.leaving.copy())
     spread = {zones[node] for node in voters if node in zones}
-    if len(spread) >= ENOUGH and (zone := placement.fatal_zone(voters, voters, ENOUGH)):
+    if len(spread) >= ENOUGH_VOTERS and (zone := placement.fatal_zone(voters, voters, ENOUGH_VOTERS)):
         yield Problem(
             f"the loss of zone {printable(zone)} would stop the cluster, because at least half of all voters are there",
             "Add nodes in other zones, or remove nodes of this one; see docs/how-to/grow.md",

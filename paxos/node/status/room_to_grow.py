@@ -10,15 +10,15 @@ from paxos.group.group import GroupRuntime
 from paxos.group.tasks.messages import RoomLeft
 
 #: Bytes for further spare segments of the log, and for the small writes that do not check for room.
-RESERVE: Final = 64 << 20
+RESERVE_BYTES: Final = 64 << 20
 #: The sum over all groups is cached for this many ns per group. So summing stays cheap even with thousands of groups.
-_SUM_LASTS: Final = 500_000
+_SUM_LASTS_NS: Final = 500_000
 
 
 def largest_states(room: int, policy: CheckpointPolicy) -> int:
     """Returns the bytes that all states on disk may have, if they share ``room`` bytes with their checkpoints and the log."""
     # Three copies besides the kept checkpoints: the next checkpoint, the state, and its copy during a large change or long read.
-    copies, shared = policy.kept + 3, room - RESERVE
+    copies, shared = policy.kept + 3, room - RESERVE_BYTES
     # The log needs the space of one more copy, or its budget if that is less.
     return max(shared // (copies + 1), (shared - policy.budget) // copies, 0)
 
@@ -43,7 +43,7 @@ class Room:
             saved = sum([min(stored, self._policy.kept * size) for size, stored in found])
             self._sums = sum([size for size, _ in found]), saved
             self.has_states = bool(self._sums[0])
-            self._summed_until = now + _SUM_LASTS * (len(self._running) - 2)
+            self._summed_until = now + _SUM_LASTS_NS * (len(self._running) - 2)
         return self._sums
 
     def _own(self) -> RoomLeft:

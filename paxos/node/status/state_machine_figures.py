@@ -12,7 +12,7 @@ from paxos.machine.statemachine import StateMachine, unwrapped
 from paxos.node.upkeep import Upkeep
 
 #: Seconds between two calls of ``local_status`` in an idle group, whose files may change even without new values.
-_IDLE: Final = 10
+_IDLE_SECONDS: Final = 10
 
 
 class _Report:
@@ -68,7 +68,7 @@ class Reports:
         """Call this once a second, with the ids of the groups that have applied values."""
         self._checks += 1
         self._upkeep.add(self._renew, changed)
-        if not self._checks % _IDLE:
+        if not self._checks % _IDLE_SECONDS:
             self._upkeep.add(self._renew, sorted(self._reporting))
             self._reporting.clear()
 

@@ -19,24 +19,24 @@ from paxos.group.group import GroupRuntime
 from paxos.group.members.member_table import node_names
 from paxos.group.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts, LinkFact
 from paxos.machine.deploy.schema import CODE
-from paxos.native.network.obstacles import OTHER_CLUSTER
+from paxos.native.network.obstacles import OTHER_CLUSTER_CODE
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
 from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.missing_voters import MissingVoters
-from paxos.node.cluster.timestamps import FAR_AHEAD
+from paxos.node.cluster.timestamps import FAR_AHEAD_SECONDS
 from paxos.node.release import __version__
 from paxos.node.status.limits import fullest
 from paxos.node.status.room_to_grow import Room
 
 #: A group counts as caught up while at most this number of chosen instances is not applied.
-MAX_LAG: Final = 1000
+MAX_LAG_INSTANCES: Final = 1000
 #: The minimum ns between two polls of the members. Callers in between share the answers, so more callers add no load.
-AGAIN: Final = 500_000_000
-#: The time of a log write is averaged over this many seconds with writes. Seconds older than ``MINUTE`` do not count.
+POLL_NS: Final = 500_000_000
+#: The time of a log write is averaged over this many seconds with writes. Seconds older than ``MINUTE_NS`` do not count.
 SECONDS_OF_WRITES: Final = 10
-MINUTE: Final = 60 * 10**9
-#: An alarm about a single event is active for EVENT_LASTS ns. An inactive alarm is shown until it is SHOWN ns old.
-EVENT_LASTS, SHOWN = 10 * MINUTE, 60 * MINUTE
+MINUTE_NS: Final = 60 * 10**9
+#: An alarm about a single event is active for EVENT_LASTS_NS. An inactive alarm is shown until it is ALARM_SHOWN_NS old.
+EVENT_LASTS_NS, ALARM_SHOWN_NS = 10 * MINUTE_NS, 60 * MINUTE_NS
 
 FAILED, HANGS, NO_VOTE = "has failed", "hangs", "has no leader and no vote"
 #: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
@@ -97,7 +97,7 @@ class Survey:
         """Returns the newest answer of each member. Waits up to ``wait`` seconds for new ones from the connected members."""
         connected = [node for node, up in self._engine.peers().items() if up]
         with self._changed:
-            if self._asked is None or self._engine.now() - self._asked >= AGAIN:
+            if self._asked is None or self._engine.now() - self._asked >= POLL_NS:
                 self._asked = self._engine.now()
                 for node in connected:
                     self._first.peers.send(node, AskFacts(self._asked))
@@ -125,7 +125,7 @@ class Survey:
 
     def check_other_clusters(self) -> None:
         """Raises or ends the alarm ``other-cluster``. Call this once a second, on the thread that applies values."""
-        foreign = {node for node, cause in self._obstacles().items() if cause == OTHER_CLUSTER}
+        foreign = {node for node, cause in self._obstacles().items() if cause == OTHER_CLUSTER_CODE}
         if foreign - self._foreign:
             text = "this node has met %s of another cluster. Both sides keep their data, and may take different writes"
             self._first.alarms.sound("other-cluster", text, node_names(sorted(foreign)))
@@ -146,7 +146,7 @@ class Survey:
 
     def _log_write(self) -> float | None:
         now = self._engine.now()
-        before = next((each[1:] for each in self._writes.copy() if now - each[0] < MINUTE), self._written)
+        before = next((each[1:] for each in self._writes.copy() if now - each[0] < MINUTE_NS), self._written)
         count, seconds = self._all_writes()
         return max(seconds - before[1], 0.0) / (count - before[0]) if count > before[0] else None
 
@@ -169,7 +169,7 @@ class Survey:
                 troubles[id_] = HANGS if state.hangs else FAILED
             elif not leadership.settled:
                 troubles[id_] = "has no leader" if id_ or group.engine.status().votes else NO_VOTE
-            elif lag > MAX_LAG or state.needs_checkpoint:
+            elif lag > MAX_LAG_INSTANCES or state.needs_checkpoint:
                 troubles[id_] = "is catching up"
         worst = sorted(troubles, key=lambda id_: (troubles[id_] not in (FAILED, HANGS), id_))[:MOST_FACTS]
         links = sorted(engine.links().items())
@@ -212,7 +212,7 @@ class Survey:
         now, found = self._engine.now(), []
         for alarm in self._first.alarms.raised:
             age, active = max(now - alarm.at, 0), self._is_active(alarm, troubles)
-            if active or age < SHOWN:
+            if active or age < ALARM_SHOWN_NS:
                 found.append((not active, alarm.group is not None, age, alarm))
         return [
             AlarmFact(alarm.cause, alarm.group, printable(alarm.text), age / 1e9, not over)
@@ -243,11 +243,11 @@ class Survey:
             case "other-cluster" if self._foreign:
                 return True
             case "time-ahead":
-                return group.agreed.times.time - self._wall() > FAR_AHEAD / 2 * 1e9
+                return group.agreed.times.time - self._wall() > FAR_AHEAD_SECONDS / 2 * 1e9
             case "majority-lost":
                 return group.state.lost_majority is not None
             case "place-taken" | "removed" | "replaced":
                 return group.state.outside is not None
             case "log-lost":
-                return not self._first.engine.status().votes and self._engine.now() - alarm.at < EVENT_LASTS
-        return alarm.cause in _UNTIL_ENDED or self._engine.now() - alarm.at < EVENT_LASTS
+                return not self._first.engine.status().votes and self._engine.now() - alarm.at < EVENT_LASTS_NS
+        return alarm.cause in _UNTIL_ENDED or self._engine.now() - alarm.at < EVENT_LASTS_NS

@@ -14,22 +14,22 @@ from typing import IO, Final, NamedTuple
 
 from paxos.errors import DamagedBackup
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.system.agreed import PAUSED
+from paxos.group.system.agreed import PAUSED_VERSION
 from paxos.group.system.answers import Runs
 from paxos.group.system.failed_calls import as_verdict, comparisons_in
 from paxos.group.system.group_table import GroupRow
-from paxos.group.system.records import SKIPS, Skip, Tombstone, decode
+from paxos.group.system.records import SKIPS_ID, Skip, Tombstone, decode
 from paxos.group.system.skip_list import record_in
 from paxos.native.log._log_tail import values_of_run
 from paxos.native.log._python_files import Files
 from paxos.node.archive.archive_format import Run, Saved, Span
 from paxos.offline.backups.archive_catalog import ArchivePlace, Catalog
 from paxos.offline.log_records import Value
-from paxos.offline.moments import SHOWN, Moment, require_past, wall_at
+from paxos.offline.moments import PRECISION_NS, Moment, require_past, wall_at
 from paxos.offline.replay import GroupSource, scratch_files
 from paxos.offline.stopped_node import Progress, silent
 
-_SKIPS: Final = SKIPS.to_bytes(4, "little")
+_SKIPS: Final = SKIPS_ID.to_bytes(4, "little")
 
 
 class HistoryLimit(NamedTuple):
@@ -150,8 +150,8 @@ class ArchiveSource(GroupSource):
     def find_end(self) -> None:
         limit, self.end, early = self._limit, self.first, self._last_early()
         for instance, (kind, count, data, chain, time, version) in self._linked():
-            is_late = time >= limit.time and (instance >= early or time < limit.time + SHOWN)
-            if instance >= limit.instance or is_late or limit.version <= version < PAUSED:
+            is_late = time >= limit.time and (instance >= early or time < limit.time + PRECISION_NS)
+            if instance >= limit.instance or is_late or limit.version <= version < PAUSED_VERSION:
                 self.complete, self.next_time = True, time
                 return
             if instance + 1 in self._chains and self._chains[instance + 1] != {chain}:
@@ -164,7 +164,7 @@ class ArchiveSource(GroupSource):
                 return
             if not count and data:
                 self.changes.append(Value(kind, count, data))
-            if 0 < version < PAUSED:
+            if 0 < version < PAUSED_VERSION:
                 self.versions.add(version)
             self.end, self.time, self._after = instance + 1, time or self.time, (instance + 1, chain)
         self.complete = self.end == limit.instance
@@ -185,7 +185,7 @@ class ArchiveSource(GroupSource):
 
     def _is_tombstone(self, instance: int, value: Value) -> bool:
         """Also records skips in ``skips``: the uploader may have archived a skip record before its own node applied it."""
-        records = [data for _, machine, data in value.values() if machine == SKIPS]
+        records = [data for _, machine, data in value.values() if machine == SKIPS_ID]
         for record in filter(None, map(record_in, records)):
             if isinstance(record, Skip) or record.instance >= self.first:
                 self.skips.follow(record, instance)

@@ -22,7 +22,7 @@ from paxos.offline.replay import GroupSource, cluster_state, known_name, rows_by
 from paxos.offline.stopped_node import Progress, silent
 
 #: The maximum size of an excerpt record in bytes.
-_LARGEST: Final = 1 << 28
+_LARGEST_EXCERPT_BYTES: Final = 1 << 28
 _instance: Final = msgspec.msgpack.Decoder(tuple[int, list[tuple[int, list[bytes]]]]).decode
 
 
@@ -70,7 +70,7 @@ class _Copy(GroupSource):
 
 
 def _records(stream: IO[bytes]) -> Iterator[bytes]:
-    while len(frame := stream.read(4)) == 4 and (size := int.from_bytes(frame, "little")) <= _LARGEST:
+    while len(frame := stream.read(4)) == 4 and (size := int.from_bytes(frame, "little")) <= _LARGEST_EXCERPT_BYTES:
         if not size:
             return
         if len(record := stream.read(size)) < size:

@@ -29,7 +29,7 @@ from paxos.group.checkpoints.manifest import Manifest, ManifestEntry
 from paxos.group.checkpoints.snapshot import TABLE_FILE, table_in
 from paxos.group.system.group_names import checked_name
 from paxos.group.system.group_table import MAX_GROUPS, GroupTable
-from paxos.group.system.records import SYSTEM
+from paxos.group.system.records import SYSTEM_ID
 from paxos.native.log._data_dir import DataDir
 from paxos.native.log._python_files import Files
 from paxos.native.protocol.signatures import id_of
@@ -48,8 +48,8 @@ Backup = str | os.PathLike[str] | BinaryIO
 
 #: The numbers in a membership are below these limits; see native/protocol/_types.pxd. They leave headroom for the new cluster.
 _LIMITS: Final = {"instance": 1 << 55, "version": (1 << 31) - 1, "leadership": 1 << 62, "lease_ns": 60 * 10**9 + 1}
-#: The table of groups has at most _TABLE bytes, plus _ROW bytes for each group.
-_TABLE, _ROW = 4 << 20, 4 << 10
+#: The table of groups has at most _TABLE_BYTES, plus _ROW_BYTES for each group.
+_TABLE_BYTES, _ROW_BYTES = 4 << 20, 4 << 10
 
 
 def verify_backup(backup: Backup, progress: Progress = silent) -> BackupInfo:
@@ -218,7 +218,7 @@ def _table_in_section(section: Section, manifest: Manifest) -> GroupTable:
 def _table_index(manifest: Manifest) -> int | None:
     """Returns the index of the entry with the table of groups, or None."""
     names = [(entry.machine, entry.path) for entry in manifest.entries]
-    return names.index((SYSTEM, TABLE_FILE)) if (SYSTEM, TABLE_FILE) in names else None
+    return names.index((SYSTEM_ID, TABLE_FILE)) if (SYSTEM_ID, TABLE_FILE) in names else None
 
 
 class _InMemory(PieceFile):
@@ -252,7 +252,7 @@ def _table(reader: BackupReader, manifest: Manifest, read: Callable[[], GroupTab
     try:
         if (index := _table_index(manifest)) is not None:
             size = max(manifest.entries[index].raw_size, manifest.entries[index].stored)
-            if size > _TABLE + _ROW * count:
+            if size > _TABLE_BYTES + _ROW_BYTES * count:
                 raise ValueError(f"it has {size} bytes for {count} groups")
         table = read()
         if not len(table.rows) == len(table.names) == count or not 0 <= table.newest < (1 << 31) - MAX_GROUPS:

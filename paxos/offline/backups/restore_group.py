@@ -17,7 +17,7 @@ import msgspec
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, PaxosError, Refused, group_title
 from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import Cut, Writing, has_checkpoints
-from paxos.group.system.records import SYSTEM, NewEpoch
+from paxos.group.system.records import SYSTEM_ID, NewEpoch
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.node.cluster.restore_group import SeedPlan
 from paxos.offline.rehearsal import Rehearsal, replayed
@@ -30,7 +30,7 @@ from paxos.remote.rpc.login import Login
 from paxos.remote.rpc.verbs import VERBS
 
 #: The timeout of one call, in seconds.
-CALL_TIMEOUT: Final = 10.0
+CALL_SECONDS: Final = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +88,7 @@ def restore_group(
 
 
 async def _linked(address: str, login: Login) -> ClientLink:
-    return await ClientLink(address, ClusterIdentity(), login, CALL_TIMEOUT).reached(CALL_TIMEOUT)
+    return await ClientLink(address, ClusterIdentity(), login, CALL_SECONDS).reached(CALL_SECONDS)
 
 
 class GroupRestore:
@@ -111,7 +111,7 @@ class GroupRestore:
     async def run(self, factory: StateMachineFactory, revision: int = 0, timeout: float = 3600) -> RestoredGroup:
         """See :func:`restore_group`."""
         source, report = self._source, Rehearsal(self._source.name)
-        plan = msgspec.json.decode(await self._call("PLANRESTORE", CALL_TIMEOUT, **self._target), type=SeedPlan)
+        plan = msgspec.json.decode(await self._call("PLANRESTORE", CALL_SECONDS, **self._target), type=SeedPlan)
         if not has_checkpoints(machines_of(factory)):  # after the plan, because the node may forbid a second object
             raise ConfigError(f"{group_title(source.name)} cannot be brought back: give it snapshot() and restore()")
         with scratch_files() as files, replayed(source, factory, revision, None, report) as copy:
@@ -128,7 +128,7 @@ class GroupRestore:
                     epoch = await self._begin(plan, start, copy.state.agreed.epoch + 1)
                     # The table of groups assigns the epoch. So the system state, which holds the epoch, is written last.
                     copy.state.agreed.begin_again(NewEpoch(epoch, paused=True))
-                    writing.take({SYSTEM: copy.state.system})
+                    writing.take({SYSTEM_ID: copy.state.system})
                     await self._send(store, writing.commit())
                     await self._finish(timeout)
                 except BaseException as error:
@@ -157,7 +157,7 @@ class GroupRestore:
 
     async def _begin(self, plan: SeedPlan, start: int, epoch: int) -> int:
         self._group, epoch, version, code = await self._call(
-            "BEGINRESTORE", CALL_TIMEOUT, ticket=self._ticket, **self._target, start=start, epoch=epoch
+            "BEGINRESTORE", CALL_SECONDS, ticket=self._ticket, **self._target, start=start, epoch=epoch
         )
         planned = plan.schemas.in_force(self._kind).code if self._kind in plan.schemas.bound else ""
         if (version, code) != (plan.version, planned):  # a later upgrade converts this checkpoint, like any other
@@ -165,22 +165,22 @@ class GroupRestore:
         return int(epoch)
 
     async def _send(self, store: CheckpointStore, manifest: Manifest) -> None:
-        await self._call("SEEDMANIFEST", CALL_TIMEOUT, ticket=self._ticket, data=manifest.encode())
+        await self._call("SEEDMANIFEST", CALL_SECONDS, ticket=self._ticket, data=manifest.encode())
         pieces = manifest.pieces()
         for done, (entry, piece) in enumerate(pieces, 1):
             data = store.piece(manifest, entry, piece)
-            await self._call("SEEDPIECE", CALL_TIMEOUT, ticket=self._ticket, entry=entry, piece=piece, data=data)
+            await self._call("SEEDPIECE", CALL_SECONDS, ticket=self._ticket, entry=entry, piece=piece, data=data)
             self._source.progress("sending the checkpoint", done, len(pieces))
 
     async def _finish(self, timeout: float) -> None:
         self._source.progress("waiting for a majority of the nodes", 0, 1)
-        while not await self._call("ENDRESTORE", min(timeout, CALL_TIMEOUT), ticket=self._ticket, group=self._group):
-            if (timeout := timeout - CALL_TIMEOUT) <= 0:
+        while not await self._call("ENDRESTORE", min(timeout, CALL_SECONDS), ticket=self._ticket, group=self._group):
+            if (timeout := timeout - CALL_SECONDS) <= 0:
                 raise NotAvailable("no majority of the nodes has fetched the state in time. `paxos status` says why")
 
     async def _cancel(self, error: BaseException) -> None:
         try:
-            if await self._call("CANCELRESTORE", CALL_TIMEOUT, ticket=self._ticket, group=self._group):
+            if await self._call("CANCELRESTORE", CALL_SECONDS, ticket=self._ticket, group=self._group):
                 return
         except PaxosError as again:
             error.add_note(f"The restore could not be taken back: {again}.")

@@ -29,14 +29,14 @@ import msgspec
 from paxos.config import MAX_ID, MAX_MEMBERS
 from paxos.errors import ConfigError, DirectoryInUse, RecoveryRefused, StorageError
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.checkpoints.manifest import PIECE, UNCOMPRESSED, Manifest, ManifestEntry
+from paxos.group.checkpoints.manifest import PIECE_BYTES, UNCOMPRESSED, Manifest, ManifestEntry
 from paxos.group.checkpoints.snapshot import TABLE_FILE
 from paxos.group.members.member_table import ALPHA, VOTER, MembershipTable, Row
 from paxos.group.system.epochs import epoch_at
 from paxos.group.system.group_table import GroupRow, GroupTable, Site, files_of_group
 from paxos.group.system.records import (
-    SKIPS,
-    SYSTEM,
+    SKIPS_ID,
+    SYSTEM_ID,
     Check,
     CreateGroup,
     DropGroup,
@@ -80,11 +80,11 @@ from paxos.offline.verify import verify
 #: on this file.
 MARKER: Final = "paxos-recover"
 REPORT: Final = "recovered.json"
-FLUSH: Final = 1 << 20
-_SKIPS: Final = SKIPS.to_bytes(4, "little")
+FLUSH_BYTES: Final = 1 << 20
+_SKIPS: Final = SKIPS_ID.to_bytes(4, "little")
 FORMATION, FORMED, PROMISE, LEARN, WATERMARK, BASE, DROPPED = 3, 4, 5, 7, 8, 9, 11
 #: The maximum number of records for the table of groups in one instance.
-RECORDS: Final = 256
+MOST_RECORDS: Final = 256
 NOTHING: Final = Value(0, 0, b"")
 
 Incarnations = dict[int, tuple[int, int]]
@@ -145,9 +145,9 @@ def _unchecked(value: Value) -> Value:
     """Removes the checksums and verdicts from a value. They may refer to values that were not kept (rules 19, 64)."""
 
     def change(machine: int, data: bytes) -> bytes:
-        if machine == SYSTEM and data.startswith(Check.BEGINNING) and isinstance(record := decode(data), Check):
+        if machine == SYSTEM_ID and data.startswith(Check.BEGINNING) and isinstance(record := decode(data), Check):
             return msgspec.structs.replace(record, checksums=[]).encode().ljust(len(data))
-        if machine == SYSTEM and data.startswith(Verdict.BEGINNING):
+        if machine == SYSTEM_ID and data.startswith(Verdict.BEGINNING):
             return Verdict(0, 0).encode().ljust(len(data))
         return data
 
@@ -405,16 +405,16 @@ def renewed_groups(
 
 def group_values(records: list[bytes]) -> list[Value]:
     """Returns values that contain these records for the system state machine."""
-    return [batch_value(SYSTEM, records[at : at + RECORDS]) for at in range(0, len(records), RECORDS)]
+    return [batch_value(SYSTEM_ID, records[at : at + MOST_RECORDS]) for at in range(0, len(records), MOST_RECORDS)]
 
 
 def _table_file(table: GroupTable) -> tuple[ManifestEntry, list[bytes]]:
     """Encodes the table as a checkpoint file. Returns the file's manifest entry and its pieces."""
     table.snapshot(out := io.BytesIO())
     data = out.getvalue()
-    pieces = [data[at : at + PIECE] for at in range(0, len(data), PIECE)]
+    pieces = [data[at : at + PIECE_BYTES] for at in range(0, len(data), PIECE_BYTES)]
     return ManifestEntry(
-        SYSTEM, TABLE_FILE, len(data), len(data), UNCOMPRESSED, checksum(data), tuple(map(checksum, pieces))
+        SYSTEM_ID, TABLE_FILE, len(data), len(data), UNCOMPRESSED, checksum(data), tuple(map(checksum, pieces))
     ), pieces
 
 
@@ -558,7 +558,7 @@ class ClusterMaker:
         for instance, value in values:
             if _SKIPS in value.data:
                 for record in filter(
-                    None, [record_in(data) for _, machine, data in value.values() if machine == SKIPS]
+                    None, [record_in(data) for _, machine, data in value.values() if machine == SKIPS_ID]
                 ):
                     if record.instance >= first:
                         skips.follow(record, instance)
@@ -569,7 +569,7 @@ class ClusterMaker:
                 log.append(LEARN, group, instance, learned)
             chain = value.chained(chain, instance)
             size += len(learned)
-            if size >= FLUSH:
+            if size >= FLUSH_BYTES:
                 size = 0
                 for log in logs:
                     log.flush()
@@ -587,7 +587,7 @@ class ClusterMaker:
         old = source.manifest
         new, pieces = _table_file(table) if table is not None else (None, [])
         entries = tuple(
-            new if new and (each.machine, each.path) == (SYSTEM, TABLE_FILE) else each for each in old.entries
+            new if new and (each.machine, each.path) == (SYSTEM_ID, TABLE_FILE) else each for each in old.entries
         )
         manifest = Manifest(old.instance, old.chain, self.signature, membership, entries)
         read = CheckpointStore(source.files)

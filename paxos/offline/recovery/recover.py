@@ -17,13 +17,13 @@ from paxos.errors import ConfigError, RecoveryRefused, UnknownVersion
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.checkpoints.snapshot import table_in
 from paxos.group.system.group_table import GroupRow, GroupTable
-from paxos.group.system.records import SYSTEM, TableRecord, decode
+from paxos.group.system.records import SYSTEM_ID, TableRecord, decode
 from paxos.offline.log_records import Value
 from paxos.offline.recovery.recoverable_values import Judgement, LostGroup, NoBeginning, RecoveryReport
 from paxos.offline.recovery.survivors import Survivor, survivors_of
 from paxos.offline.stopped_node import Progress, silent
 
-_SYSTEM: Final = SYSTEM.to_bytes(4, "little")
+_SYSTEM: Final = SYSTEM_ID.to_bytes(4, "little")
 
 
 def _table_records(instance: int, value: Value) -> list[TableRecord]:
@@ -31,7 +31,7 @@ def _table_records(instance: int, value: Value) -> list[TableRecord]:
     if _SYSTEM not in value.data:
         return []
     try:
-        records = [decode(data) for _, machine, data in value.values() if machine == SYSTEM]
+        records = [decode(data) for _, machine, data in value.values() if machine == SYSTEM_ID]
     except UnknownVersion as error:
         raise RecoveryRefused(f"instance {instance}: {error}") from error
     return [record for record in records if isinstance(record, TableRecord)]

@@ -72,9 +72,9 @@ from paxos.offline.stopped_node import Progress
 
 #: This number is added to the highest round found. The new cluster uses only rounds above the sum. The lost nodes
 #: cannot have held so many elections.
-LEAP: Final = 1 << 32
+ROUND_LEAP: Final = 1 << 32
 ROUND_MAX: Final = 1 << 48
-RECORD: Final = 72  # bytes that a LEARN record takes in the log, not counting its value
+LEARN_OVERHEAD_BYTES: Final = 72  # bytes that a LEARN record takes in the log, not counting its value
 VOTER, LEAVING = "voter", "leaving"
 
 #: Identifies one incarnation of a node: (node, incarnation).
@@ -509,7 +509,7 @@ class Judgement:
         if at < report.known_chosen:
             report.certainly_lost = at, report.known_chosen
         for first, end, _, run in self._pieces:
-            report.bytes += sum(run.sizes[first - run.first : end - run.first]) + RECORD * (end - first)
+            report.bytes += sum(run.sizes[first - run.first : end - run.first]) + LEARN_OVERHEAD_BYTES * (end - first)
 
     def _keep_accepted(self, report: RecoveryReport, sets: list[_Voters]) -> None:
         """Finds the accepted values for the instances that follow those that are known to be chosen."""
@@ -534,7 +534,7 @@ class Judgement:
                 continue
             self._above.append((acceptor, acceptor.slots[instance].index))
             report.kept += 1
-            report.bytes += size + RECORD
+            report.bytes += size + LEARN_OVERHEAD_BYTES
             # If the logs of a majority have the value under one ballot, the value is chosen, even if no node knew this.
             # Damaged logs count here.
             if report.certain == instance and any(
@@ -575,7 +575,7 @@ class Judgement:
         """
         rounds = [slot.ballot[0] for survivor in self.survivors for slot in survivor.slots.values()]
         rounds += [s.system.promised[0] for s in self.survivors if s.system.promised is not None]
-        return max((round_ for round_ in rounds if round_ <= ROUND_MAX - LEAP), default=0)
+        return max((round_ for round_ in rounds if round_ <= ROUND_MAX - ROUND_LEAP), default=0)
 
 
 def beyond_lost_nodes(highest: int) -> int:
@@ -584,7 +584,7 @@ def beyond_lost_nodes(highest: int) -> int:
     The rounds of ballots and the versions of the leadership must never be used twice. The lost nodes may have used
     higher numbers than those found here. So the new cluster uses only numbers above the result.
     """
-    return highest + LEAP
+    return highest + ROUND_LEAP
 
 
 def _differ(one: ChosenRun, other: ChosenRun) -> str | None:

@@ -23,7 +23,7 @@ from paxos.group.checkpoints.unapplied import FILE
 from paxos.group.system.group_table import group_of_file
 from paxos.native.log._data_dir import segment_number
 from paxos.native.log._python_files import Files
-from paxos.native.log.quarantine_mark import NONE_WRONG, distrusted
+from paxos.native.log.quarantine_mark import NO_WRONG_INSTANCE, distrusted
 from paxos.offline.log_records import Record, Value
 from paxos.offline.stopped_node import Progress, StoppedNode, System, silent
 
@@ -321,7 +321,7 @@ class Survivor:
         store = CheckpointStore(files)
         self.checkpoints = [Checkpoint(self.path, files, manifest) for manifest in store.list()]
         self.bad_checkpoints = [f"{self.path}, checkpoint {instance}: {why}" for instance, why in store.damaged]
-        if (marked := distrusted(files)) is None or marked[0] >= NONE_WRONG:
+        if (marked := distrusted(files)) is None or marked[0] >= NO_WRONG_INSTANCE:
             return  # without wrong values, everything in this log can be used
         first, why = marked
         self.state, self.why = "distrusted", f"from instance {first} on: {why}"

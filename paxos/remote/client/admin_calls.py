@@ -22,9 +22,9 @@ from paxos.status import Leader
 Post = Callable[..., None]
 
 #: Seconds within which a watch must reach a node. After this timeout, the client reports the leader as None.
-_REACH: Final = 1.0
+_REACH_SECONDS: Final = 1.0
 #: Seconds before a watch asks again, after no node could answer.
-_PAUSE: Final = 0.25
+_PAUSE_SECONDS: Final = 0.25
 
 
 def ask(link: ClientLink, done: Completion, group: TargetGroup, name: str, timeout: float, arguments: bytes) -> None:
@@ -83,7 +83,9 @@ class Watch:
         while True:
             reply: Future[Any] = Future()
             done, args = Then(reply, verb.decode), (verb.encode({"known": heard}),)
-            link.begin(call := Call(done, self._group, self._name, _REACH, args, False, hold=verb.hold, watches=True))
+            link.begin(
+                call := Call(done, self._group, self._name, _REACH_SECONDS, args, False, hold=verb.hold, watches=True)
+            )
             try:
                 value, failed = await reply, False
             except PaxosError as error:
@@ -97,7 +99,7 @@ class Watch:
             heard = known if failed else [value]
             if failed:
                 pause: Future[None] = Future()
-                link.later(_PAUSE, partial(complete, pause, None))
+                link.later(_PAUSE_SECONDS, partial(complete, pause, None))
                 await pause
 
     def _taken(self, value: Leader | Members | int | None, moves: int) -> list[object]:

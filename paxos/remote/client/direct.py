@@ -26,18 +26,18 @@ from paxos.kernel import keep_alive
 from paxos.logger import logger
 from paxos.machine.codec.classes import type_name
 from paxos.remote.client import writes
-from paxos.remote.client.link import GRACE, KEEPALIVE, Arg, Call, ClientLink, Sent, TargetGroup, Wire
+from paxos.remote.client.link import GRACE_SECONDS, KEEPALIVE, Arg, Call, ClientLink, Sent, TargetGroup, Wire
 from paxos.remote.client.write_attempts import Attempts
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.replies import VERSION, decode_error
 
 #: A client opens its direct connection after this many calls. Most short programs thus need no second connection.
-WARM: Final = 16
+WARM_UP_CALLS: Final = 16
 #: After two calls have overlapped, all calls use the link for this many seconds, because there they can share a request.
-SHARED: Final = 0.05
-_DIAL: Final = 2.0  # the timeout of each step of connecting, and the pause between attempts, in seconds
-_LOOK: Final = 50  # while a call waits: ms between checks for a closed link or a timeout
+SHARED_SECONDS: Final = 0.05
+_DIAL_SECONDS: Final = 2.0  # the timeout of each step of connecting, and the pause between attempts, in seconds
+_POLL_MS: Final = 50  # while a call waits: ms between checks for a closed link or a timeout
 
 _Form = Callable[[Any], object] | None
 
@@ -63,7 +63,7 @@ class _DirectConnection:
     def connect(self) -> None:
         """Raises OSError or PaxosError unless the node of ``wire`` lets this connection in."""
         endpoint, login = parse_endpoint(self.wire.address), self._link.login
-        self.socket.settimeout(_DIAL)
+        self.socket.settimeout(_DIAL_SECONDS)
         self.socket.connect(endpoint)
         if not isinstance(endpoint, str):
             keep_alive(self.socket, *KEEPALIVE)
@@ -84,7 +84,7 @@ class _DirectConnection:
             raise PaxosError(f"this is another node, or it has many connections: {node}")
 
     def _greet(self, name: str, *args: Arg) -> object:
-        outcome = self.exchange(Call(NOBODY, TargetGroup(), name, _DIAL, args, False))
+        outcome = self.exchange(Call(NOBODY, TargetGroup(), name, _DIAL_SECONDS, args, False))
         if isinstance(outcome, Exception):
             raise PaxosError(f"{name} has failed: {outcome!r}")
         return outcome
@@ -102,7 +102,7 @@ class _DirectConnection:
             if self.socket.send(data) < len(data):
                 return ConnectionError("the socket has not taken the request")
             while True:
-                if self.poller.poll(_LOOK):
+                if self.poller.poll(_POLL_MS):
                     try:
                         if not (size := self.socket.recv_into(self._buffer)):
                             return ConnectionError("the node has closed it")
@@ -119,8 +119,8 @@ class _DirectConnection:
                     received_at = monotonic()
                 if link.closed or link.cluster_identity.moves != self.moves:
                     return ConnectionError("the client was closed, or has gone on in another cluster")
-                if monotonic() >= min(received_at, begun + more) + call.timeout + GRACE + self.wire.round_trip:
-                    return TimeoutError(received_at > begun and monotonic() < received_at + GRACE)
+                if monotonic() >= min(received_at, begun + more) + call.timeout + GRACE_SECONDS + self.wire.round_trip:
+                    return TimeoutError(received_at > begun and monotonic() < received_at + GRACE_SECONDS)
         except (OSError, hiredis.ProtocolError) as error:
             if isinstance(error, OSError) and error.errno is None:
                 raise  # from a signal handler, such as the TimeoutError of an alarm
@@ -184,9 +184,9 @@ class Direct:
     def _missed(self) -> None:
         self._calls += 1
         if self._own_socket():
-            self._shared_until = monotonic() + SHARED
-        elif self._calls >= WARM and monotonic() >= self._dial_at:
-            self._calls, self._dial_at = 0, monotonic() + _DIAL
+            self._shared_until = monotonic() + SHARED_SECONDS
+        elif self._calls >= WARM_UP_CALLS and monotonic() >= self._dial_at:
+            self._calls, self._dial_at = 0, monotonic() + _DIAL_SECONDS
             with suppress(RuntimeError):  # the loop is closed
                 self._link.loop.call_soon_threadsafe(self._dial)
 
@@ -205,7 +205,7 @@ class Direct:
             conn.connect()
         except (OSError, PaxosError) as error:
             conn.socket.close()
-            self._dial_at = monotonic() + 30 * _DIAL
+            self._dial_at = monotonic() + 30 * _DIAL_SECONDS
             logger.debug("a client has no second connection to %s: %s", conn.wire.address, error)
         else:
             self._shared_until = 0.0

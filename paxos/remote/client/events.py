@@ -17,15 +17,15 @@ from paxos.group.tasks.runner import Future, run_call
 from paxos.machine.codec.classes import type_name
 from paxos.machine.events import ClassNames, loaded_class
 from paxos.remote.client.link import Call, ClientLink, TargetGroup
-from paxos.remote.rpc.events import HOLD, MOST_ADDED, Added, FeedNews, News, Request, read_news
+from paxos.remote.rpc.events import HOLD_SECONDS, MOST_NEW_FEEDS, Added, FeedNews, News, Request, read_news
 from paxos.remote.rpc.replies import decode_error
 
 #: Seconds within which a call must reach a node.
-_REACH: Final = 1.0
+_REACH_SECONDS: Final = 1.0
 #: Seconds before a channel restarts after an error.
-_PAUSE: Final = 0.1
+_PAUSE_SECONDS: Final = 0.1
 #: Seconds between two searches for closed feeds.
-_SWEEP: Final = 1.0
+_SWEEP_SECONDS: Final = 1.0
 
 
 def subscribe(link: ClientLink, done: Completion, group: TargetGroup, feed: Feed) -> None:
@@ -118,7 +118,7 @@ class _Channel:
 
     def _send(self) -> None:
         """Sends a call, unless an earlier call is still pending at the node and there is nothing new to ask."""
-        if (now := self._link.loop.time()) >= self._swept_at + _SWEEP:
+        if (now := self._link.loop.time()) >= self._swept_at + _SWEEP_SECONDS:
             self._swept_at = now
             for id_ in [id_ for id_, member in self._members.items() if member.feed.closed]:
                 self._remove(id_)
@@ -128,15 +128,15 @@ class _Channel:
             if self._link.channels.get(self._key) is self:
                 del self._link.channels[self._key]
             return
-        ids = [*itertools.islice(self._added, MOST_ADDED)]
+        ids = [*itertools.islice(self._added, MOST_NEW_FEEDS)]
         request = Request(self._id, not self._begun, [self._members[id_].added(id_) for id_ in ids], self._removed)
         for id_ in ids:
             del self._added[id_]
         self._removed = []
         reply: Future[bytes] = Future()
         call = Call(
-            reply, self._group, "EVENTS", _REACH, (msgspec.msgpack.encode(request),), False, hold=HOLD, watches=True,
-            follows=self._first,
+            reply, self._group, "EVENTS", _REACH_SECONDS, (msgspec.msgpack.encode(request),), False,
+            hold=HOLD_SECONDS, watches=True, follows=self._first,
         )  # fmt: skip
         self._first = self._first or call
         self._calls.add(reply)
@@ -211,7 +211,7 @@ class _Channel:
             self._send()
         elif not self._sending:
             self._sending = True
-            self._link.later(_PAUSE, self._send_due)
+            self._link.later(_PAUSE_SECONDS, self._send_due)
 
 
 def _gave_up(error: BaseException, seconds: float) -> BaseException:

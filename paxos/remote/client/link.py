@@ -48,14 +48,14 @@ from paxos.remote.rpc.tls_contexts import NEEDS_TLS, reason_of
 from paxos.remote.rpc.verbs import VERBS, Place
 
 #: A call waits this many seconds beyond its timeout for the node's answer, because the node knows the outcome best.
-GRACE: Final = 0.5
-_RECEIVED: Final = 1 << 16  # the size of the receive buffer, in bytes
-_CHECK_PERIOD: Final = 0.05  # seconds between two checks for timed-out calls
-_DIAL: Final = 1.0  # the timeout of each step of connecting to a node, in seconds
-_PAUSE: Final = 0.02, 0.5  # shortest and longest time between two attempts to reach any node
+GRACE_SECONDS: Final = 0.5
+_RECEIVE_BYTES: Final = 1 << 16  # the size of the receive buffer, in bytes
+_CHECK_EVERY_SECONDS: Final = 0.05  # seconds between two checks for timed-out calls
+_DIAL_SECONDS: Final = 1.0  # the timeout of each step of connecting to a node, in seconds
+_PAUSE_SECONDS: Final = 0.02, 0.5  # shortest and longest time between two attempts to reach any node
 #: TCP keepalive settings. A call may have no timeout, so TCP must detect a dead machine. This takes 10 + 3 * 5 seconds.
 KEEPALIVE: Final = 10, 5, 3
-_MOST_KNOWN: Final = 10_000  # the maximum number of group names that a link caches
+_MOST_NAMES: Final = 10_000  # the maximum number of group names that a link caches
 _THIN: Final = "has not answered in time, but data was still on its way. A slow network needs a longer timeout="
 _SILENT: Final = "no answer"
 _NO_TLS: Final = "this port needs TLS: give connect() tls_ca="
@@ -143,7 +143,7 @@ class KnownGroups:
         """Returns the target for the writes of new handles. The first reply binds it."""
         target = self._targets.setdefault(name, TargetGroup(name))
         self._targets.move_to_end(name)
-        if len(self._targets) > _MOST_KNOWN:
+        if len(self._targets) > _MOST_NAMES:
             self._targets.popitem(last=False)
         return target
 
@@ -316,9 +316,11 @@ class ClientLink:
 
     async def locate(self, wire: Wire, name: str) -> Place:
         """Asks the node of ``wire``, and no other one, where a group is. A group that the user may not see has no nodes."""
-        verb, reply, until = VERBS["LOCATE"], self.loop.create_future(), self.loop.time() + _DIAL
+        verb, reply, until = VERBS["LOCATE"], self.loop.create_future(), self.loop.time() + _DIAL_SECONDS
         args = (verb.encode({"name": name}),)
-        wire.send(Call(reply, TargetGroup(), "LOCATE", _DIAL, args, False, until, len(self.addresses)), _DIAL)
+        wire.send(
+            Call(reply, TargetGroup(), "LOCATE", _DIAL_SECONDS, args, False, until, len(self.addresses)), _DIAL_SECONDS
+        )
         if not self._checking:
             self._check_soon()
         try:
@@ -329,7 +331,7 @@ class ClientLink:
 
     def _check_soon(self) -> None:
         self._checking = True
-        self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
+        self.loop.call_later(_CHECK_EVERY_SECONDS, self._end_late_calls)
 
     def resume(self, call: Call, sent: Sent) -> None:
         """Takes over a call that was sent on the direct connection, as if this link had sent it."""
@@ -457,10 +459,10 @@ class ClientLink:
         for wire in list(self._wires):
             late = [number for number, call in wire.calls.items() if now > call.until and wire.is_late(call, now)]
             for number in late:
-                self._end_late(wire, wire.calls.pop(number), now < wire.moved_at + GRACE)
+                self._end_late(wire, wire.calls.pop(number), now < wire.moved_at + GRACE_SECONDS)
         self._checking = bool(self._unsent() or any(wire.calls for wire in self._wires))
         if self._checking:
-            self.loop.call_later(_CHECK_PERIOD, self._end_late_calls)
+            self.loop.call_later(_CHECK_EVERY_SECONDS, self._end_late_calls)
 
     def _unsent(self) -> list[Call]:
         return [*self._waiting, *(self.routes.waiting() if self.routes else ())]
@@ -468,7 +470,7 @@ class ClientLink:
     def _end_late(self, wire: Wire, call: Call, thin: bool) -> None:
         kind = OutcomeUnknown if call.changes else NotAvailable
         self._leave(wire)  # the machine may be dead. Leave first, because the completion may retry at once
-        if self.routes and wire.received_at < (since := self.loop.time() - max(call.timeout, _DIAL)):
+        if self.routes and wire.received_at < (since := self.loop.time() - max(call.timeout, _DIAL_SECONDS)):
             # A whole zone may be gone. Connect anew to each silent node, or each of them would cost a call its timeout.
             for other in self.wires().values():
                 if other.received_at < since:
@@ -572,7 +574,7 @@ class ClientLink:
         return self
 
     async def _dial(self) -> None:
-        pause, longest = _PAUSE
+        pause, longest = _PAUSE_SECONDS
         try:
             while self._waiting:
                 for _ in self.addresses:
@@ -602,7 +604,7 @@ class ClientLink:
 
     def _step(self) -> float:
         """Returns the timeout for a step of connecting. Behind a proxy or a tunnel, one step takes two round trips."""
-        return self._step_timeout or _DIAL * (2 if _SILENT in self.failures.reasons.values() else 1)
+        return self._step_timeout or _DIAL_SECONDS * (2 if _SILENT in self.failures.reasons.values() else 1)
 
     async def reach(self, address: str, node: int = 0) -> Wire | None:
         """Returns a connection to a node, or None. A learned address comes with the ``node`` that must answer there."""
@@ -656,7 +658,7 @@ class ClientLink:
         """Makes a call on a new connection. Each call has its own time limit, because the node may be far away."""
         reply: asyncio.Future[object] = self.loop.create_future()
         # `until` stays 0, so the call is not retried at another node. An infinite `hold` exempts it from `_end_late_calls`.
-        wire.send(Call(reply, TargetGroup(), name, _DIAL, args, True, hold=math.inf), _DIAL)
+        wire.send(Call(reply, TargetGroup(), name, _DIAL_SECONDS, args, True, hold=math.inf), _DIAL_SECONDS)
         async with asyncio.timeout(self._step() + wire.round_trip):
             return await reply
 
@@ -671,7 +673,7 @@ class ClientLink:
         if not (self.collected or self._pausing) and all(call.watches or call.completion.done() for call in calls):
             then()
         else:
-            self.loop.call_later(_CHECK_PERIOD, self.when_idle, then)
+            self.loop.call_later(_CHECK_EVERY_SECONDS, self.when_idle, then)
 
     async def close(self) -> None:
         """Like ``end``, and waits until the sockets are closed. Raises RuntimeError in another loop."""
@@ -720,7 +722,7 @@ class Wire(asyncio.BufferedProtocol):
         self._number = 0  # the number of the newest call
         self.transport: Any = None  # an asyncio.Transport after connection_made()
         self._parser: Any = hiredis.Reader(replyError=decode_error)
-        self._buffer = memoryview(bytearray(_RECEIVED))  # the TLS transport writes into slices of it
+        self._buffer = memoryview(bytearray(_RECEIVE_BYTES))  # the TLS transport writes into slices of it
         self._out: list[bytes] = []  # calls that `_flush` will send
         self.left = False  # whether the connection takes no new calls
         self.heard_at = -math.inf  # the time of the last result of a call that follows another one
@@ -758,7 +760,7 @@ class Wire(asyncio.BufferedProtocol):
             until = max(self.moved_at, self.heard_at if call.follows else -math.inf) + call.timeout
         else:
             until = min(self.received_at + call.timeout, call.until + call.more)
-        return now >= max(until, call.until) + call.hold + GRACE + self.round_trip
+        return now >= max(until, call.until) + call.hold + GRACE_SECONDS + self.round_trip
 
     def send(self, call: Call, timeout: float) -> None:
         moves, group = self.link.cluster_identity.moves, call.group

@@ -27,7 +27,7 @@ from paxos.remote.rpc.replies import LARGEST
 from paxos.remote.rpc.verbs import VERBS
 from paxos.status import Leader
 
-_MOST: Final = 90_000  # values in one call
+_MOST_VALUES: Final = 90_000  # values in one call
 _VERB_OF_METHOD: Final = {verb.method: name for name, verb in VERBS.items()}
 
 _Value = bytes | Command[Any]
@@ -95,10 +95,10 @@ def _receiver(machine: int | None, values: Sequence[object]) -> tuple[int | str,
 
 def _sized(values: Sequence[bytes]) -> Sequence[bytes]:
     # Each value after the first one also needs some bytes for its length.
-    if len(values) > _MOST or sum(map(len, values)) + 16 * (len(values) - 1) > LARGEST:
+    if len(values) > _MOST_VALUES or sum(map(len, values)) + 16 * (len(values) - 1) > LARGEST:
         raise ValueTooLarge(
             f"{len(values)} values with {sum(map(len, values))} bytes are too much for one call of another process: the "
-            f"limits are {_MOST} values and {LARGEST} bytes"
+            f"limits are {_MOST_VALUES} values and {LARGEST} bytes"
         )
     return values
 

@@ -16,7 +16,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from paxos.errors import NotAvailable, NotHere, OutcomeUnknown, PaxosError, Refused, ValueTooLarge, error_repr
-from paxos.group.calls.caller_numbers import LONGEST, MARGIN, Ticket
+from paxos.group.calls.caller_numbers import MARGIN_NS, MAX_EXPIRY_NS, Ticket
 from paxos.group.tasks.completion import BatchRefused, Completion
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future
@@ -25,7 +25,7 @@ from paxos.remote.rpc.replies import NAME, Limits
 
 #: The first attempt times out after this many seconds without progress, so a hung node leaves time to try the others. After an
 #: attempt that has taken long, the next attempt gets twice as much time.
-FIRST: Final = 2.0
+FIRST_ATTEMPT_SECONDS: Final = 2.0
 
 _BAD_REPLY: Final = "the client cannot use the reply of the node"
 
@@ -48,7 +48,7 @@ class Attempts:
         self.mixed = False
         self._ticket: Ticket | None = None
         self._renewed = False  # whether the write has discarded its first expiry for a new one
-        self._length = FIRST
+        self._length = FIRST_ATTEMPT_SECONDS
         self._begun = 0.0
         self._made: tuple[Call, Sent] | None = None
 
@@ -89,7 +89,7 @@ class Attempts:
 
     def _set_expiry(self, heard: Heard) -> Limits:
         limits, now = heard.limits, self.link.loop.time()
-        lasts = min(int(max(self.retry.until - now, 0) * 1e9) + MARGIN, LONGEST)
+        lasts = min(int(max(self.retry.until - now, 0) * 1e9) + MARGIN_NS, MAX_EXPIRY_NS)
         expiry = limits.now + int((now - heard.at) * 1e9) + lasts
         self.expiry = min(expiry, limits.key_expiry) if self._keyed else expiry  # so a later abandon() expires later
         self.moves = heard.moves

@@ -39,7 +39,7 @@ from paxos.remote.client.link import Arg, Call, ClientLink, TargetGroup
 from paxos.remote.client.write_attempts import Attempts
 
 #: The bytes that a key adds to a batch in the log.
-_EACH_KEY: Final = 36
+_BYTES_PER_KEY: Final = 36
 #: The maximum number of queries in one request. The node answers them all without yielding.
 _MOST_QUERIES: Final = 256
 _IS_DONE: Final = methodcaller("done")
@@ -243,8 +243,8 @@ async def _prepare(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...])
             _send_batch(attempts.anew(part.group), part, args)
     size, count = limits.size, limits.values
     if callers.keys:
-        count = max(min(count, size // 2 // _EACH_KEY), 1)
-        size -= count * _EACH_KEY
+        count = max(min(count, size // 2 // _BYTES_PER_KEY), 1)
+        size -= count * _BYTES_PER_KEY
     for part in callers.parts(size, count):
         if part is not callers:
             _send_batch(attempts.for_part(), part, args)

@@ -14,7 +14,7 @@ from paxos.errors import ConfigError, DiskFull, NodeClosed, NotAvailable, Outcom
 from paxos.node.runtime import RUNTIMES
 from paxos.node.status.figures import GroupSnapshot, NodeSnapshot, take_snapshot
 from paxos.remote.metrics.catalog import OF_GROUP, OF_NODE, type_of
-from paxos.remote.metrics.health import MAX_LAG, health_in
+from paxos.remote.metrics.health import MAX_LAG_INSTANCES, health_in
 
 if TYPE_CHECKING:
     from paxos.native.engine._meter import Meter, _Histogram
@@ -164,7 +164,7 @@ def _state(group: GroupSnapshot) -> str:
         return "failed"
     if not group.has_leader and not group.outside:  # a group that has moved away needs no leader here
         return "no_leader"
-    if group.lag > MAX_LAG or group.needs_checkpoint:
+    if group.lag > MAX_LAG_INSTANCES or group.needs_checkpoint:
         return "behind"
     return "checkpoint_failed" if group.checkpoint_failed else "ok"
 

@@ -11,13 +11,13 @@ from weakref import WeakKeyDictionary
 from paxos.errors import NodeClosed
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.node.status.figures import GroupSnapshot, NodeSnapshot, take_snapshot
-from paxos.node.status.survey import MAX_LAG
+from paxos.node.status.survey import MAX_LAG_INSTANCES
 from paxos.node.stopping import STOPS
 
-__all__ = ["MAX_LAG", "Health", "health_in", "require_group"]
+__all__ = ["MAX_LAG_INSTANCES", "Health", "health_in", "require_group"]
 
 #: After its start, a node stops waiting for its groups if none of them gets ready for this number of seconds.
-STARTUP_TIMEOUT: Final = 60.0
+STARTUP_SECONDS: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +99,7 @@ class _Start:
             else:
                 self._done.add(id_)
                 self._progress_at = time.monotonic()
-        if waiting and time.monotonic() - self._progress_at < STARTUP_TIMEOUT:
+        if waiting and time.monotonic() - self._progress_at < STARTUP_SECONDS:
             return f"this node has started, and is not ready in {waiting} of its groups yet"
         self.over = True
         return ""
@@ -131,7 +131,7 @@ def _why_not_ready(group: GroupSnapshot) -> str:
     if not status.leader_id or not status.established:
         down = sorted(peer for peer, up in status.peers.items() if not up)
         return "this node knows no leader" + (f", and has no connection to the nodes {down}" if down else "")
-    if group.lag > MAX_LAG or group.needs_checkpoint:
+    if group.lag > MAX_LAG_INSTANCES or group.needs_checkpoint:
         return f"this node is catching up: it is {group.lag} instances behind"
     # A rolling restart stops the next node as soon as this one is ready. The majority then needs the vote of this node.
     own = group.members.get(status.node_id)

@@ -14,13 +14,13 @@ import msgspec
 from paxos.logger import logger
 from paxos.node.runtime import NodeRuntime
 from paxos.node.status.overview import take_overview
-from paxos.remote.metrics.trends import EVERY, Point, Trends
+from paxos.remote.metrics.trends import POINT_EVERY_SECONDS, Point, Trends
 
 #: An answer is cached for this multiple of the processor time that it took. So making answers takes at most 2 % of the GIL,
 #: however often clients ask.
-REUSE: Final = 50
+REUSE_FACTOR: Final = 50
 #: The minimum time between two answers, in seconds. Clients that poll in a tight loop mostly wait, and leave the GIL to the node.
-PACE: Final = 0.02
+PACE_SECONDS: Final = 0.02
 #: The page loads only its own files, and the browser refuses to turn any text into HTML.
 POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; "
@@ -52,17 +52,17 @@ class MetricsPage:
     async def watch(self, runtime: NodeRuntime) -> None:
         """Call this when the node is open."""
         self._node = runtime, Trends(runtime)
-        asyncio.get_running_loop().call_later(EVERY, self._add_point, *self._node)
+        asyncio.get_running_loop().call_later(POINT_EVERY_SECONDS, self._add_point, *self._node)
 
     def _add_point(self, runtime: NodeRuntime, trends: Trends) -> None:
         if not runtime.first.closed:
-            asyncio.get_running_loop().call_later(EVERY, self._add_point, runtime, trends)
+            asyncio.get_running_loop().call_later(POINT_EVERY_SECONDS, self._add_point, runtime, trends)
             trends.add_point()
 
     async def answer(self, path: bytes) -> tuple[HTTPStatus, bytes, str]:
         """Returns the status, the body and the media type for one of ``PATHS``."""
         async with self._lock:
-            await asyncio.sleep(PACE)
+            await asyncio.sleep(PACE_SECONDS)
         if path in _FILES:
             return HTTPStatus.OK, *_FILES[path]
         if self._node is not None and self._maker is None and time.monotonic() >= self._until:
@@ -92,7 +92,7 @@ class MetricsPage:
         assert self._maker is not None
         self._maker.join()  # returns at once: scheduling this call was the thread's last step
         self._maker, self._answer, self._made_at = None, answer, time.monotonic()
-        self._until = self._made_at + max(REUSE * took, EVERY / 2)
+        self._until = self._made_at + max(REUSE_FACTOR * took, POINT_EVERY_SECONDS / 2)
         self._made.set()
 
     async def close(self) -> None:

@@ -23,15 +23,15 @@ from paxos.logger import logger
 from paxos.node.runtime import RUNTIMES
 from paxos.remote.metrics.collector import Collector
 from paxos.remote.metrics.health import Health
-from paxos.remote.metrics.page import PATHS, POLICY, REUSE, MetricsPage
+from paxos.remote.metrics.page import PATHS, POLICY, REUSE_FACTOR, MetricsPage
 from paxos.remote.rpc.addresses import give_up
 from paxos.remote.server.listener import Listener, listen
-from paxos.remote.server.strangers import SECONDS, Stranger, takes_too_many_files
+from paxos.remote.server.strangers import MOST_SECONDS, Stranger, takes_too_many_files
 
 #: The maximum number of answers buffered for slow clients. One more aborts the connection with the oldest answer.
-MAX_UNSENT: Final = 16
+MAX_UNSENT_ANSWERS: Final = 16
 #: Largest size of a request in bytes.
-MAX_REQUEST: Final = 16384
+MAX_REQUEST_BYTES: Final = 16384
 
 #: These paths accept any host name, because a load balancer may send the name of its site. They reveal only the health.
 _PROBES: Final = b"/healthz", b"/readyz"
@@ -51,7 +51,7 @@ class MetricsServer:
         self._socket = listen(parse_address(address), "the node cannot serve metrics at")
         # Linux hands over a connection only after its first bytes. So silent clients cost the node no time, and take no
         # slot in the socket's accept queue.
-        defer_accept(self._socket, int(SECONDS))
+        defer_accept(self._socket, int(MOST_SECONDS))
         self._names = ["localhost", socket.gethostname(), parse_address(address)[0]]
         self._node: object | None = None
         self._registry = CollectorRegistry()
@@ -96,7 +96,7 @@ class MetricsServer:
             if time.monotonic() >= self._metrics_until:
                 begun = time.thread_time()
                 self._metrics = generate_latest(self._registry)
-                self._metrics_until = time.monotonic() + REUSE * (time.thread_time() - begun)
+                self._metrics_until = time.monotonic() + REUSE_FACTOR * (time.thread_time() - begun)
             return HTTPStatus.OK, self._metrics
         if path not in (b"/metrics", *_PROBES):
             return HTTPStatus.NOT_FOUND, b"the pages are /, /metrics, /healthz and /readyz\n"
@@ -155,14 +155,14 @@ class _Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._answering is not None:
             return
-        self._request += data[: MAX_REQUEST - len(self._request)]
+        self._request += data[: MAX_REQUEST_BYTES - len(self._request)]
         words = self._request.partition(b"\n")[0].split()
         if not self._request[:1].isalpha():
             status, body = HTTPStatus.BAD_REQUEST, b"this port speaks HTTP without TLS\n"
         elif b"\n\r\n" not in self._request and b"\n\n" not in self._request:
-            if len(self._request) < MAX_REQUEST:
+            if len(self._request) < MAX_REQUEST_BYTES:
                 return
-            status, body = HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, b"the limit is %d bytes\n" % MAX_REQUEST
+            status, body = HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, b"the limit is %d bytes\n" % MAX_REQUEST_BYTES
         elif len(words) != 3:
             status, body = HTTPStatus.BAD_REQUEST, b"this port speaks HTTP\n"
         elif words[0] not in (b"GET", b"HEAD"):
@@ -188,7 +188,7 @@ class _Connection(asyncio.Protocol):
         self._transport.write(head.encode() + (b"" if self._request.startswith(b"HEAD ") else body))
         if self._transport.get_write_buffer_size():
             unsent = self._server.unsent
-            if len(unsent) == MAX_UNSENT:
+            if len(unsent) == MAX_UNSENT_ANSWERS:
                 del unsent[oldest := next(iter(unsent))]
                 oldest.abort()
             unsent[self._transport] = None

@@ -9,10 +9,10 @@ from typing import Final, NamedTuple
 from paxos.node.runtime import NodeRuntime
 
 #: Seconds between two points, and the number of points that are kept.
-EVERY: Final = 1.0
-RETAINED: Final = 300
+POINT_EVERY_SECONDS: Final = 1.0
+RETAINED_POINTS: Final = 300
 #: Each point samples the lag of this many groups, in rotation. So a point's cost does not grow with the number of groups.
-PER_SAMPLE: Final = 100
+GROUPS_PER_POINT: Final = 100
 
 
 class Point(NamedTuple):
@@ -37,10 +37,10 @@ class Trends:
         self._before = self._counters()
         self._due: list[int] = []  # the groups not yet sampled in this rotation
         self._worst = 0  # the group with the largest lag. Every point samples it until it has caught up
-        self.points: deque[Point] = deque(maxlen=RETAINED)
+        self.points: deque[Point] = deque(maxlen=RETAINED_POINTS)
 
     def add_point(self) -> None:
-        """Call this every ``EVERY`` seconds."""
+        """Call this every ``POINT_EVERY_SECONDS``."""
         now = self._counters()
         seconds, values, proposals, waited = (new - old for new, old in zip(now, self._before, strict=True))
         self._before = now
@@ -53,7 +53,7 @@ class Trends:
     def _lag(self) -> int:
         groups = self._runtime.groups
         due = self._due or list(groups.snapshot())
-        turn, self._due = due[:PER_SAMPLE], due[PER_SAMPLE:]
+        turn, self._due = due[:GROUPS_PER_POINT], due[GROUPS_PER_POINT:]
         lag = 0
         for id_ in {0, self._worst, *turn}:
             if (group := groups.running.get(id_)) is not None and group.state.outside is None:

@@ -1,6 +1,6 @@
 """The messages of the call EVENTS. All subscriptions of a client to one group share a *channel*.
 
-A channel has one long poll in flight, which the node holds until it has news. Every ``HOLD`` seconds, it answers at least one
+A channel has one long poll in flight, which the node holds until it has news. Every ``HOLD_SECONDS``, it answers at least one
 poll per connection. So idle subscriptions cost almost nothing, however many there are. If the client has more to ask, it
 sends a second call, and the node answers the first one at once. All calls of a channel use one connection. After any error, the
 client begins a new channel with the cursors that it has. The bytes of both messages are MessagePack.
@@ -15,9 +15,9 @@ import msgspec
 from paxos.group.events.feeds import Entry
 
 #: The maximum time between two answers on a connection, in seconds. The answers act as heartbeats for the client.
-HOLD: Final = 3.0
+HOLD_SECONDS: Final = 3.0
 #: The maximum number of new feeds in one call.
-MOST_ADDED: Final = 1000
+MOST_NEW_FEEDS: Final = 1000
 
 
 class Added(msgspec.Struct, array_like=True):
@@ -37,7 +37,7 @@ class Request(msgspec.Struct, array_like=True):
     channel: int
     first: bool
     """Whether this call begins the channel. The node answers it at once."""
-    added: Annotated[list[Added], msgspec.Meta(max_length=MOST_ADDED)]
+    added: Annotated[list[Added], msgspec.Meta(max_length=MOST_NEW_FEEDS)]
     removed: list[int]
 
 

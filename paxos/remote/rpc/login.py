@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 from paxos.errors import ConfigError
 from paxos.remote.rpc.tls_contexts import client_context
 
-MAX_PASSWORD: Final = 4096
+MAX_PASSWORD_BYTES: Final = 4096
 File: TypeAlias = str | os.PathLike[str] | None
 
 
@@ -29,9 +29,9 @@ class Login:
         if self.user is not None and not (isinstance(self.user, str) and self.user.isascii() and self.user):
             raise ConfigError("user= must be a name in ASCII")
         if self.password is not None and not (
-            isinstance(self.password, str | bytes) and 1 <= len(self._password()) <= MAX_PASSWORD
+            isinstance(self.password, str | bytes) and 1 <= len(self._password()) <= MAX_PASSWORD_BYTES
         ):
-            raise ConfigError(f"password= must be a str or bytes with 1 to {MAX_PASSWORD} bytes")
+            raise ConfigError(f"password= must be a str or bytes with 1 to {MAX_PASSWORD_BYTES} bytes")
         if self.tls_key is not None and self.tls_cert is None:
             raise ConfigError("tls_key= needs tls_cert=")
         if self.tls_cert is not None and self.tls_ca is None:

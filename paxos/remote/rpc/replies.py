@@ -38,7 +38,7 @@ _WAIT: Final = "expected_wait="
 _LIMITS: Final = struct.Struct("<QQII?")
 _BREAK: Final = "\N{LINE SEPARATOR}"  # stands for a line break in the text of an error
 _BYTES: Final = {bytes}
-_SHORT: Final = 256  # a result of this many bytes takes no more room than an error in its place
+_SHORT_RESULT_BYTES: Final = 256  # a result of this many bytes takes no more room than an error in its place
 
 
 class Limits(NamedTuple):
@@ -140,7 +140,7 @@ class Outcomes(list[object]):
         parts = [b"*%d\r\n" % len(self)]
         for outcome in self:
             try:
-                if (size := size_of(outcome)) > max(room, _SHORT):
+                if (size := size_of(outcome)) > max(room, _SHORT_RESULT_BYTES):
                     outcome = Applied(
                         f"the node has a result of {size} bytes, but does not send it: too many bytes wait for this client. "
                         "Have fewer such calls under way, or let them return less"

@@ -21,7 +21,7 @@ from paxos.remote.rpc.rights import ANY_USER, CREATE, STATUS
 from paxos.status import FailedValue, GroupInfo, Leader, NodeStatus
 
 #: Seconds for which a node holds a long poll for a change. The node then answers anyway, to show that it still works.
-HOLD: Final = 5.0
+HOLD_SECONDS: Final = 5.0
 
 
 class Scope(enum.Enum):
@@ -91,8 +91,8 @@ class Place(msgspec.Struct, frozen=True):
 
 
 def _watch(method: str, scope: Scope, value: Any) -> Verb:
-    """Returns a call that answers as soon as a value is not in the list ``known``, or after ``HOLD`` seconds."""
-    return Verb(method, ANY_USER, scope, VerbEffect.NONE, {"known": list[value]}, value, HOLD)
+    """Returns a call that answers as soon as a value is not in the list ``known``, or after ``HOLD_SECONDS``."""
+    return Verb(method, ANY_USER, scope, VerbEffect.NONE, {"known": list[value]}, value, HOLD_SECONDS)
 
 
 def _restore_step(step: str, result: Any, hold: float = 0.0, /, **arguments: Any) -> Verb:

@@ -16,11 +16,11 @@ from libc.string cimport memchr
 
 cdef enum:
     # A command may exceed the size limit of a value by this number of bytes, for other arguments and for headers.
-    SLACK = 524_288
+    SLACK_BYTES = 524_288
     MAX_ARGS = 99_999
-    MAX_INLINE = 65_536
+    MAX_INLINE_BYTES = 65_536
     # Longest header: the type, 18 digits (which fit into 64 bits) and the line break.
-    MAX_HEADER = 21
+    MAX_HEADER_BYTES = 21
 
 _HEX = re.compile(b"[0-9a-fA-F]{2}")
 _ESCAPES = {ord("n"): ord("\n"), ord("r"): ord("\r"), ord("t"): ord("\t"), ord("b"): ord("\b"), ord("a"): ord("\a")}
@@ -41,7 +41,7 @@ cdef class RequestReader:
     cdef readonly bint more
 
     def __init__(self, Py_ssize_t max_value):
-        self._limit = max_value + SLACK
+        self._limit = max_value + SLACK_BYTES
         self._data = bytearray()
         self._start = self._at = 0
         self._missing = -1
@@ -131,7 +131,7 @@ cdef class RequestReader:
         if data[at] != kind:
             raise ProtocolError(f"Protocol error: expected '{chr(kind)}', got {bytes(self._data[at:at + 1])!r}")
         at += 1
-        while at < size and c"0" <= data[at] <= c"9" and at - self._at < MAX_HEADER - 2:
+        while at < size and c"0" <= data[at] <= c"9" and at - self._at < MAX_HEADER_BYTES - 2:
             value = 10 * value + data[at] - c"0"
             at += 1
         if at == size and value <= most:
@@ -148,7 +148,7 @@ cdef class RequestReader:
         cdef const char* data = PyByteArray_AS_STRING(self._data)
         cdef const char* end = <const char*>memchr(data + self._at, c"\n", size - self._at)
         cdef Py_ssize_t stop = size if end is NULL else <Py_ssize_t>end - <Py_ssize_t>data
-        if stop - self._start > MAX_INLINE:
+        if stop - self._start > MAX_INLINE_BYTES:
             raise ProtocolError("Protocol error: too big inline request")
         self._at = stop
         if end is NULL:

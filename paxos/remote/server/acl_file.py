@@ -11,11 +11,12 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import ConfigError
-from paxos.remote.rpc.login import MAX_PASSWORD
+from paxos.remote.rpc.login import MAX_PASSWORD_BYTES
 from paxos.remote.server.users import CATEGORIES, DEFAULT, Port, User, digest_of
 
-#: The maximum size of a file in bytes. (MAX_PASSWORD must fit into the bytes that a client may send before it authenticates.)
-_MAX_FILE: Final = 1 << 20
+#: The maximum size of a file in bytes. (MAX_PASSWORD_BYTES must fit into the bytes that a client may send before it
+#: authenticates.)
+_MAX_FILE_BYTES: Final = 1 << 20
 #: These rules of Redis concern features that no port has, such as patterns of channels.
 _NO_EFFECT: Final = (b"allchannels", b"resetchannels", b"sanitize-payload", b"skip-sanitize-payload", b"clearselectors")
 
@@ -31,20 +32,20 @@ def _with_unchecked(user: User, port: Port) -> User:
 def _read(path: Path, what: str) -> bytes:
     try:
         with path.open("rb") as file:
-            data = file.read(_MAX_FILE + 1)
+            data = file.read(_MAX_FILE_BYTES + 1)
     except OSError as error:
         raise ConfigError(f"the {what} {path} cannot be read: {error.strerror}") from None
-    if len(data) > _MAX_FILE:
-        raise ConfigError(f"the {what} {path} has more than {_MAX_FILE} bytes. Is it the right file?")
+    if len(data) > _MAX_FILE_BYTES:
+        raise ConfigError(f"the {what} {path} has more than {_MAX_FILE_BYTES} bytes. Is it the right file?")
     return data
 
 
 def read_password(path: Path) -> bytes:
     """Returns the only line of a file. Raises ConfigError."""
     password = _read(path, "password file").rstrip(b"\r\n")
-    if not password.strip() or b"\n" in password or len(password) > MAX_PASSWORD:
+    if not password.strip() or b"\n" in password or len(password) > MAX_PASSWORD_BYTES:
         raise ConfigError(
-            f"the password file {path} must have one line with 1 to {MAX_PASSWORD} bytes. This command prints a good "
+            f"the password file {path} must have one line with 1 to {MAX_PASSWORD_BYTES} bytes. This command prints a good "
             "password: openssl rand -hex 32"
         )
     return password
@@ -114,8 +115,8 @@ def _apply(user: User, rule: bytes, port: Port) -> User:
 
 def _change_password(user: User, sign: bytes, text: bytes) -> User:
     if sign in b"><":
-        if not 1 <= len(text) <= MAX_PASSWORD:
-            raise ValueError(f"a password must have 1 to {MAX_PASSWORD} bytes")
+        if not 1 <= len(text) <= MAX_PASSWORD_BYTES:
+            raise ValueError(f"a password must have 1 to {MAX_PASSWORD_BYTES} bytes")
         digest = digest_of(text)
     elif re.fullmatch(rb"[0-9a-f]{64}", text):
         digest = bytes.fromhex(text.decode())

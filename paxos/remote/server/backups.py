@@ -26,14 +26,14 @@ from paxos.errors import ConfigError, PaxosError
 from paxos.node.backups.backup_stream import BackupStream
 
 #: Bytes in one reply. Other clients wait while the event loop copies them.
-PART: Final = 1 << 18
-#: Each part costs a round trip. So the parts grow up to this size, as long as the client's delay is in the range FAR.
-LARGEST_PART: Final = 1 << 22
-FAR: Final = 0.02, 4.0
+PART_BYTES: Final = 1 << 18
+#: Each part costs a round trip. So the parts grow up to this size, as long as the client's delay is in the range FAR_SECONDS.
+LARGEST_PART_BYTES: Final = 1 << 22
+FAR_SECONDS: Final = 0.02, 4.0
 #: Seconds after a reply within which the client must ask again. A stalled backup would keep an old checkpoint on the disk.
-IDLE: Final = 600.0
+IDLE_SECONDS: Final = 600.0
 #: Seconds between two replies that only show progress.
-TELL_EVERY = 1.0
+PROGRESS_EVERY_SECONDS = 1.0
 
 
 class BackupSender:
@@ -45,7 +45,7 @@ class BackupSender:
         self._under_way: tuple[BackupStream, ThreadPoolExecutor] | None = None
         self._part: asyncio.Future[bytes] | None = None  # the part that the client has not received yet
         self._idle: asyncio.TimerHandle | None = None
-        self._size, self._replied_at = PART, -math.inf
+        self._size, self._replied_at = PART_BYTES, -math.inf
         self._replying = False
         self._stalled = False
         self._closed = False
@@ -61,7 +61,7 @@ class BackupSender:
             self._under_way = self._open(args, timeout), ThreadPoolExecutor(1, "paxos-backup")
         elif self._stalled:
             raise PaxosError(
-                f"the node has ended the backup, because the client asked for no data for {IDLE:g} s. Check the disk or "
+                f"the node has ended the backup, because the client asked for no data for {IDLE_SECONDS:g} s. Check the disk or "
                 "the program that takes the backup, and begin another one"
             )
         elif self._under_way is None:
@@ -73,7 +73,7 @@ class BackupSender:
         finally:
             self._replying = False
             if not self._closed:
-                self._idle = asyncio.get_running_loop().call_later(IDLE, lambda: self._end(stalled=True))
+                self._idle = asyncio.get_running_loop().call_later(IDLE_SECONDS, lambda: self._end(stalled=True))
 
     def _open(self, args: Sequence[bytes], timeout: float) -> BackupStream:
         match args:
@@ -94,11 +94,11 @@ class BackupSender:
     async def _next(self, stream: BackupStream, thread: ThreadPoolExecutor) -> bytes | list[int]:
         now = asyncio.get_running_loop().time
         if (part := self._part) is None:
-            far = FAR[0] < now() - self._replied_at < FAR[1]
-            self._size = min(2 * self._size, LARGEST_PART) if far else max(self._size // 2, PART)
+            far = FAR_SECONDS[0] < now() - self._replied_at < FAR_SECONDS[1]
+            self._size = min(2 * self._size, LARGEST_PART_BYTES) if far else max(self._size // 2, PART_BYTES)
             part = self._part = asyncio.wrap_future(thread.submit(stream.read, self._size))
             part.add_done_callback(asyncio.Future.exception)  # the client may leave before it gets the error
-        while not (await asyncio.wait([part], timeout=TELL_EVERY))[0]:
+        while not (await asyncio.wait([part], timeout=PROGRESS_EVERY_SECONDS))[0]:
             if (progress := stream.progress()) is not None:
                 return list(progress)
         self._part, self._replied_at = None, now()

@@ -28,24 +28,25 @@ from paxos.remote.server.tls_transport import Tunnel
 from paxos.remote.server.users import NOBODY, User
 
 #: The totals of a node. A low limit of open files lowers the number of connections.
-CONNECTIONS: Final = 16_000
-SUBSCRIPTIONS: Final = 1 << 17
+MOST_CONNECTIONS: Final = 16_000
+MOST_SUBSCRIPTIONS: Final = 1 << 17
 BYTES: Final = min(max(available_memory() // 8, 256 << 20), 1 << 30)
 #: A connection that holds at most this many bytes is not paused while its user is tight. So status calls still work.
-SMALL: Final = 1 << 16
+FEW_BYTES: Final = 1 << 16
 #: Seconds for which a user may stay tight (short of bytes). Its largest connections are then closed, as they may have stalled.
-GRACE_PERIOD: Final = 10.0
+GRACE_SECONDS: Final = 10.0
 #: A connection that starts more than this many commands at once must call :meth:`Budgets.begin_rounds`.
-MANY: Final = 32
+MANY_COMMANDS: Final = 32
 #: In seconds: the minimum charge for a command, and the shortest and the longest time slice of a user in a round.
-_COMMAND, _SHORTEST, _LONGEST = 10e-6, 40e-6, 0.01
-#: Seconds charged per byte of a large request or reply, and per new subscription. A step that costs _HEAVY or more is heavy.
-BYTE, SUBSCRIPTION, _HEAVY = 4e-9, 20e-6, 200e-6
-_REST: Final = 6  # after a heavy step, a user pauses for this multiple of the step's cost
+_COMMAND_SECONDS, _MIN_SLICE_SECONDS, _MAX_SLICE_SECONDS = 10e-6, 40e-6, 0.01
+#: Seconds charged per byte of a large request or reply, and per new subscription. A step that costs _HEAVY_SECONDS or more is
+#: heavy.
+SECONDS_PER_BYTE, SUBSCRIPTION_SECONDS, _HEAVY_SECONDS = 4e-9, 20e-6, 200e-6
+_REST_FACTOR: Final = 6  # after a heavy step, a user pauses for this multiple of the step's cost
 #: Seconds for which a user counts as active, and between two checks of a tight user.
-_MOMENT: Final = 0.05
+_ACTIVE_SECONDS: Final = 0.05
 #: After a user's request, other users yield for this many seconds. So a user with a few calls a second barely slows them down.
-_RECENT: Final = 0.005
+_RECENT_SECONDS: Final = 0.005
 
 
 class Share:
@@ -113,7 +114,7 @@ def connections_for(files: int) -> Budget:
 
     Clients get half of the descriptors: 6/16 for this budget, 1/16 for connections that are starting, and 1/16 for the metrics.
     """
-    return Budget("connections", CONNECTIONS if files < 0 else min(CONNECTIONS, files * 6 // 16))
+    return Budget("connections", MOST_CONNECTIONS if files < 0 else min(MOST_CONNECTIONS, files * 6 // 16))
 
 
 class Budgets:
@@ -121,7 +122,7 @@ class Budgets:
 
     def __init__(self) -> None:
         self.connections = connections_for(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
-        self.subscriptions = Budget("subscriptions", SUBSCRIPTIONS)
+        self.subscriptions = Budget("subscriptions", MOST_SUBSCRIPTIONS)
         self.bytes = Budget("bytes of requests, replies and events", BYTES)
         self.strangers: dict[Stranger, None] = {}
         #: The only active user, unless it is short of bytes or sends a lot. Its connections need not ask for a time slice.
@@ -131,7 +132,7 @@ class Budgets:
         self._shares: dict[tuple[str, bytes], Share] = {}
         self._nobody = Share()
         self._active: dict[Share, float] = {}  # the time of each active user's last request
-        self._time_slice = _LONGEST
+        self._time_slice = _MAX_SLICE_SECONDS
         self._in_round = False  # whether `_next_round` will be called
 
     def crowded(self) -> bool:
@@ -144,7 +145,7 @@ class Budgets:
 
     def has_rival(self, share: Share, work: float = 0.0) -> bool:
         """Whether another user waits, or was active just before the last ``work`` seconds. Ignores paused and resting users."""
-        since = asyncio.get_running_loop().time() - work - _RECENT
+        since = asyncio.get_running_loop().time() - work - _RECENT_SECONDS
         return any(
             other.for_time_slice
             or self._active.get(other, since) > since
@@ -161,7 +162,7 @@ class Budgets:
         def look(had_rival: bool) -> None:
             # One check is not enough. After a long step of the loop, a rival may only just have got its last reply.
             if (left := end - loop.time()) > 0 and ((has_rival := self.has_rival(share)) or had_rival):
-                loop.call_later(min(left, _RECENT / 2), look, has_rival)
+                loop.call_later(min(left, _RECENT_SECONDS / 2), look, has_rival)
             else:
                 then()
 
@@ -177,12 +178,14 @@ class Budgets:
 
     def _next_round(self) -> None:
         self._in_round = False
-        since = asyncio.get_running_loop().time() - _MOMENT
+        since = asyncio.get_running_loop().time() - _ACTIVE_SECONDS
         self._active = {share: at for share, at in self._active.items() if at > since or share.for_time_slice}
         active, last = list(self._active), self._time_slice
         # The lightest user sets the length of a time slice, so that it waits little. If all users are busy, batches are large.
         least = min([last, *[share.spent for share in active]])
-        self._time_slice = min(_SHORTEST + least, _LONGEST) if len(active) > 1 else _LONGEST
+        self._time_slice = (
+            min(_MIN_SLICE_SECONDS + least, _MAX_SLICE_SECONDS) if len(active) > 1 else _MAX_SLICE_SECONDS
+        )
         for share in active:
             share.spent = max(share.spent - last, 0)
             while share.for_time_slice and share.spent < self._time_slice and not share.rests:
@@ -206,14 +209,14 @@ class Budgets:
     def _watch(self, share: Share) -> None:
         if not share.watched:
             share.watched = True
-            asyncio.get_running_loop().call_later(_MOMENT, self._look, share)
+            asyncio.get_running_loop().call_later(_ACTIVE_SECONDS, self._look, share)
         self.begin_rounds()
 
     def _look(self, share: Share) -> None:
         """Lets the waiting connections of a user that was short of bytes retry. Other users may also have freed bytes."""
         share.watched, now = False, asyncio.get_running_loop().time()
         self._judge(share)
-        while share.tight and now - (share.tight_since or now) >= GRACE_PERIOD:
+        while share.tight and now - (share.tight_since or now) >= GRACE_SECONDS:
             self._end_largest(share)
         if share.tight:
             share.tight_since = share.tight_since or now
@@ -331,7 +334,7 @@ class Account:
         """Charges a reply's bytes without waiting for the next ``hold``. May be called on any thread."""
         with self._budgets._lock:
             self._count(size, 0, size)
-        self.owe(size * BYTE)
+        self.owe(size * SECONDS_PER_BYTE)
 
     def _count(self, more: int, arriving: int, unread: int) -> None:
         if self not in self._budgets._accounts:
@@ -361,32 +364,36 @@ class Account:
         budgets, share = self._budgets, self.share
         self._begun = budgets._active[share] = self._now()
         budgets.begin_rounds()
-        if share.tight and self.held - self._events > SMALL and not self._may_finish():
+        if share.tight and self.held - self._events > FEW_BYTES and not self._may_finish():
             self.wait_for_room()
         elif (share.spent >= budgets._time_slice or share.rests) and not self.waits:
             self._wait_for_time_slice()
         if self.waits:
             return 0
         # Do not split a short pipeline. Any excess time is deducted from the user's next rounds.
-        return 1 if share.tight else min(most, MANY // 2 + int((budgets._time_slice - share.spent) / _COMMAND))
+        return (
+            1
+            if share.tight
+            else min(most, MANY_COMMANDS // 2 + int((budgets._time_slice - share.spent) / _COMMAND_SECONDS))
+        )
 
     def spend(self, commands: int) -> None:
         """Charges the user for the time since ``time_slice``, and for the work that ``owe`` has recorded."""
         budgets, share, now = self._budgets, self.share, self._now()
-        share.spent += max(commands * _COMMAND, now - self._begun)
+        share.spent += max(commands * _COMMAND_SECONDS, now - self._begun)
         if self.waits:  # charge `_owed` on resuming, so that waiting connections do not all receive in one round
             return
-        if self.heavy and budgets.has_rival(share, work := min(self._owed + now - self._begun, _MOMENT)):
+        if self.heavy and budgets.has_rival(share, work := min(self._owed + now - self._begun, _ACTIVE_SECONDS)):
             share.rests = True
-            budgets.give_way(share, _REST * work, lambda: budgets._wake(share))
+            budgets.give_way(share, _REST_FACTOR * work, lambda: budgets._wake(share))
         else:
-            share.spent += min(self._owed, _MOMENT)
+            share.spent += min(self._owed, _ACTIVE_SECONDS)
         self._owed, self.heavy = 0.0, False
 
     def owe(self, seconds: float) -> None:
         """Records work outside the time slice, for ``spend`` to charge. Any thread may call it: a lost update is harmless."""
         self._owed += seconds
-        self.heavy = self._owed >= _HEAVY
+        self.heavy = self._owed >= _HEAVY_SECONDS
 
     def wait_for_room(self) -> None:
         """Makes the connection wait until its user may have room again."""

@@ -15,24 +15,24 @@ from paxos.group.events.publisher import Arrival
 from paxos.group.group import GroupRuntime
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import Completion, complete, complete_with
-from paxos.machine.events import LONGEST_TOPIC, names_of
-from paxos.remote.rpc.events import HOLD, MOST_ADDED, Added, FeedNews, News, Request, read_request
-from paxos.remote.server.budgets import SUBSCRIPTION, Account, Budget
+from paxos.machine.events import LONGEST_TOPIC_BYTES, names_of
+from paxos.remote.rpc.events import HOLD_SECONDS, MOST_NEW_FEEDS, Added, FeedNews, News, Request, read_request
+from paxos.remote.server.budgets import SUBSCRIPTION_SECONDS, Account, Budget
 
 #: The feeds of one connection accept no more events while they buffer this many bytes.
-MOST_HELD: Final = 32 << 20
+MOST_HELD_BYTES: Final = 32 << 20
 #: Buffered bytes are reported to the connection in steps of this size. If the user is short of bytes, feeds buffer only one step.
-_STEP: Final = 1 << 15
+_STEP_BYTES: Final = 1 << 15
 #: A refused feed is kept until its client fetches the refusal. Beyond this many per user, a refusal ends the whole channel.
-_MOST_REFUSED: Final = 2 * MOST_ADDED
+_MOST_REFUSED_FEEDS: Final = 2 * MOST_NEW_FEEDS
 #: The maximum size of a call's argument, in bytes. It leaves room for the longest prefixes.
-_LONGEST_REQUEST: Final = 2 * MOST_ADDED * LONGEST_TOPIC
+_LONGEST_REQUEST_BYTES: Final = 2 * MOST_NEW_FEEDS * LONGEST_TOPIC_BYTES
 #: Seconds for which a node may be without a leader before its client should try another node. Checks are a second apart.
-_LEADER_TIMEOUT: Final = 0.5
+_LEADERLESS_SECONDS: Final = 0.5
 #: The timeout of the read that starts a feed, in seconds.
-_START: Final = 2.0
+_START_SECONDS: Final = 2.0
 #: Each idle channel gets an answer within this many ticks. Its client then removes the feeds that were closed.
-_PHASES: Final = 20
+_IDLE_TICKS: Final = 20
 #: Once a result has this many bytes, no further feed adds its events.
 _RESULT_BYTES: Final = 4 << 20
 #: The errors that concern only one feed. All others end its channel.
@@ -63,15 +63,15 @@ class Channels:
 
     def call(self, group: GroupRuntime, reply: Completion, data: bytes) -> None:
         """Begins a call. Raises the errors that can be detected immediately."""
-        if len(data) > _LONGEST_REQUEST:
-            raise ConfigError(f"the argument has {len(data):,} bytes, but the limit is {_LONGEST_REQUEST:,}")
+        if len(data) > _LONGEST_REQUEST_BYTES:
+            raise ConfigError(f"the argument has {len(data):,} bytes, but the limit is {_LONGEST_REQUEST_BYTES:,}")
         try:
             request = read_request(data)
         except (msgspec.DecodeError, ValueError) as error:
             raise ConfigError(f"the argument {data!r:.100} is not valid: {error}") from None
         if (refusal := group.state.refusal(None, "subscribe")) is not None:
             raise refusal
-        self.account.owe(len(request.added) * SUBSCRIPTION)
+        self.account.owe(len(request.added) * SUBSCRIPTION_SECONDS)
         self._on_applying_thread(partial(self._take, group, reply, request, group.publisher.arrival()))
 
     def _on_applying_thread(self, call: Callable[[], None]) -> None:
@@ -97,7 +97,7 @@ class Channels:
         self.waiting += size
         self.held += 8 * len(entries) if entries == self._last else size
         self._last = entries
-        if self.held // _STEP > before // _STEP:
+        if self.held // _STEP_BYTES > before // _STEP_BYTES:
             self._grown()
 
     def release(self, size: int) -> None:
@@ -111,13 +111,13 @@ class Channels:
         """Call this when a channel leaves a call waiting for news."""
         if not self._ticking:
             self._ticking = True
-            self.background.later(HOLD, self._tick)
+            self.background.later(HOLD_SECONDS, self._tick)
 
     def _tick(self) -> None:
         """Answers at least one call, to show the client that this node works. Other idle channels wait at almost no cost."""
         self._ticking, self._ticks = False, self._ticks + 1
         waiting = [channel for channel in self.by_id.values() if channel.waits]
-        phases = min(len(waiting), _PHASES)
+        phases = min(len(waiting), _IDLE_TICKS)
         for index, channel in enumerate(waiting):
             channel.answer_if_due((index + self._ticks) % phases == 0)
         if waiting:
@@ -143,13 +143,13 @@ class _RemoteFeed(Feed):
     __slots__ = ("_changed", "_owner", "id")
 
     def __init__(self, added: Added, owner: Channels, changed: Callable[[_RemoteFeed], None]) -> None:
-        super().__init__(added.prefix, added.machine, added.after, _LEADER_TIMEOUT)
+        super().__init__(added.prefix, added.machine, added.after, _LEADERLESS_SECONDS)
         self.id, self._owner, self._changed = added.id, owner, changed
 
     @property
     def full(self) -> bool:
         held = self._owner.held
-        return super().full or held >= MOST_HELD or (held >= _STEP and self._owner.account.share.tight)
+        return super().full or held >= MOST_HELD_BYTES or (held >= _STEP_BYTES and self._owner.account.share.tight)
 
     def put(self, entries: Sequence[Entry], size: int, number: int) -> None:
         super().put(entries, size, number)
@@ -211,19 +211,21 @@ class _Channel:
         self._owner.budget.add(self._share, self._counted - before)
 
     def _add(self, added: Added, arrival: Arrival) -> None:
-        if len(added.prefix) > LONGEST_TOPIC or added.id in self._feeds:
+        if len(added.prefix) > LONGEST_TOPIC_BYTES or added.id in self._feeds:
             raise ConfigError(f"the feed {added.id} has too long a prefix, or its id is in use")
         budget = self._owner.budget
         room = budget.room(self._share)
         refusal = budget.refusal(self._share) if room < _weight(added.prefix) else None
-        if refusal and room <= -_MOST_REFUSED:
+        if refusal and room <= -_MOST_REFUSED_FEEDS:
             raise refusal
         feed = self._feeds[added.id] = _RemoteFeed(added, self._owner, self._note)
         self._count(_weight(added.prefix))
         if refusal:
             feed.detach(refusal)
         else:
-            feed.attach(lambda done, feed: self.group.publisher.attach(feed, done, _START, arrival, added.classes))
+            feed.attach(
+                lambda done, feed: self.group.publisher.attach(feed, done, _START_SECONDS, arrival, added.classes)
+            )
 
     def _forget(self, id_: int) -> None:
         if (feed := self._feeds.pop(id_, None)) is not None:

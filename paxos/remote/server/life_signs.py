@@ -19,8 +19,8 @@ from paxos.group.tasks.completion import Completion
 from paxos.node.runtime import NodeRuntime
 
 #: Seconds between two signs of life.
-EVERY: Final = 0.25
-_MIXED: Final = 2.0  # a mixed batch comes with the timeout 0, and has stalled after this many seconds
+SIGN_EVERY_SECONDS: Final = 0.25
+_MIXED_BATCH_SECONDS: Final = 2.0  # a mixed batch comes with the timeout 0, and has stalled after this many seconds
 
 
 class _Attempt(Struct, gc=False):
@@ -47,15 +47,15 @@ class LifeSigns:
     def arriving(self) -> None:
         """Call this when a part of a request has arrived."""
         if (now := self._loop.time()) >= self._next_at:
-            self._next_at = now + EVERY
+            self._next_at = now + SIGN_EVERY_SECONDS
             self._send(b"0")
 
     def watch(self, reply: Completion, number: bytes, timeout: float, more: float) -> None:
         """Call this when an attempt has arrived."""
         if not self._attempts:
             self._received = None
-            self._loop.call_later(EVERY, self._tick)
-        self._attempts[reply] = _Attempt(number, timeout or _MIXED, more, self._loop.time())
+            self._loop.call_later(SIGN_EVERY_SECONDS, self._tick)
+        self._attempts[reply] = _Attempt(number, timeout or _MIXED_BATCH_SECONDS, more, self._loop.time())
 
     def begin(self, reply: Completion, group: GroupRuntime) -> float:
         """Records the group of an attempt, on any thread. Returns the seconds by which the attempt may exceed its timeout."""
@@ -72,10 +72,10 @@ class LifeSigns:
         now = self._loop.time()
         self._attempts = {reply: attempt for reply, attempt in self._attempts.items() if not reply.done()}
         for reply, attempt in list(self._attempts.items()):
-            if now > attempt.advanced_at + attempt.timeout + EVERY:  # lets a refusal at the time limit go out first
+            if now > attempt.advanced_at + attempt.timeout + SIGN_EVERY_SECONDS:  # a refusal at the limit goes first
                 self._send(self._attempts.pop(reply).number)
         if self._attempts:
-            self._loop.call_later(EVERY, self._tick)
+            self._loop.call_later(SIGN_EVERY_SECONDS, self._tick)
             self._node.tasks.background.soon(partial(self._look, list(self._attempts.values()), now))
 
     def _look(self, attempts: list[_Attempt], now: float) -> None:

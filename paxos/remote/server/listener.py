@@ -19,16 +19,16 @@ from paxos.kernel import keep_alive
 from paxos.logger import logger
 
 #: Number of clients that may wait until they are accepted. The system may lower this number (net.core.somaxconn).
-_BACKLOG: Final = 4096
+_BACKLOG_CLIENTS: Final = 4096
 #: Number of clients that are accepted before the event loop can run other tasks.
-_AT_ONCE: Final = 64
+_CLIENTS_AT_ONCE: Final = 64
 #: Seconds to stop accepting clients after accept() has failed.
-_PAUSE: Final = 1.0
+_PAUSE_SECONDS: Final = 1.0
 #: If a client is silent for this number of seconds, the system sends TCP keepalive probes.
 #: Without answers, the connection ends. So clients that have disappeared do not keep their descriptors.
-_SILENT: Final = 300
-_ASK_EVERY: Final = 60
-_ASK_TIMES: Final = 3
+_SILENT_SECONDS: Final = 300
+_PROBE_EVERY_SECONDS: Final = 60
+_MOST_PROBES: Final = 3
 
 
 def listen(address: tuple[str, int], purpose: str) -> socket.socket:
@@ -71,7 +71,7 @@ class Listener:
         self._starting: dict[asyncio.Task[object], socket.socket] = {}
         self._pause: asyncio.TimerHandle | None = None
         sock.setblocking(False)
-        sock.listen(_BACKLOG)
+        sock.listen(_BACKLOG_CLIENTS)
         self._resume()
 
     @property
@@ -92,7 +92,7 @@ class Listener:
         self._loop.add_reader(self._sock, self._accept)
 
     def _accept(self) -> None:
-        for _ in range(_AT_ONCE):
+        for _ in range(_CLIENTS_AT_ONCE):
             try:
                 client, _address = self._sock.accept()
             except (BlockingIOError, InterruptedError):
@@ -102,7 +102,7 @@ class Listener:
             except OSError as error:
                 self._warn(f"clients cannot connect now, because the system refuses it: {error.strerror}")
                 self._loop.remove_reader(self._sock)
-                self._pause = self._loop.call_later(_PAUSE, self._resume)
+                self._pause = self._loop.call_later(_PAUSE_SECONDS, self._resume)
                 return
             self._start(client)
 
@@ -117,7 +117,7 @@ class Listener:
             try:
                 # asyncio sets this option only on sockets that it has made. Without it, a second reply may wait for 40 ms.
                 client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                keep_alive(client, _SILENT, _ASK_EVERY, _ASK_TIMES)
+                keep_alive(client, _SILENT_SECONDS, _PROBE_EVERY_SECONDS, _MOST_PROBES)
             except OSError as error:  # macOS refuses options if the client has reset the connection already
                 logger.debug("the connection of a client did not start: %r", error)
                 client.close()

@@ -12,8 +12,9 @@ from paxos.group.tasks.completion import Completion, complete, complete_with
 from paxos.node.runtime import NodeRuntime
 from paxos.remote.server.budgets import Share, budgets_of
 
-#: After creating a group, a user yields to others for _PAUSE times the call's duration, but at most _LONGEST_PAUSE seconds.
-_PAUSE, _LONGEST_PAUSE = 3, 0.1
+#: After creating a group, a user yields to others for _PAUSE_FACTOR times the call's duration, but at most
+#: _LONGEST_PAUSE_SECONDS.
+_PAUSE_FACTOR, _LONGEST_PAUSE_SECONDS = 3, 0.1
 
 
 class NewGroups:
@@ -53,11 +54,11 @@ class NewGroups:
             self._runtime.cluster.create_group(step := Future(), name, kind, voters, left, owner)
             made = asyncio.wrap_future(step)
             while not (made.done() or done.done()):  # the creation may wait for ever for a node that lacks the kind
-                await asyncio.wait([made], timeout=_LONGEST_PAUSE)
+                await asyncio.wait([made], timeout=_LONGEST_PAUSE_SECONDS)
             if not made.cancel():
                 complete(done, b"%d" % made.result().id)
         except Exception as error:
             complete_with(done, error)
         finally:
-            pause = min(_PAUSE * (loop.time() - began), _LONGEST_PAUSE) if new else 0
+            pause = min(_PAUSE_FACTOR * (loop.time() - began), _LONGEST_PAUSE_SECONDS) if new else 0
             budgets_of(self._runtime).give_way(share, pause, lock.release)

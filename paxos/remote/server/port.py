@@ -21,7 +21,7 @@ from paxos.remote.server.listener import Listener
 from paxos.remote.server.tls_transport import Handshakes, Tunnel
 from paxos.remote.server.users import NOBODY, User
 
-_WARN_PERIOD: Final = 60.0  # seconds
+_WARN_EVERY_SECONDS: Final = 60.0
 _C = TypeVar("_C", bound="PortConnection")
 
 
@@ -66,8 +66,8 @@ class PortClients(Generic[_C]):
     def warn(self, text: str) -> None:
         """Logs a warning about a client, at most one a minute. So clients cannot fill the log."""
         if self._now() >= self._warn_at:
-            self._warn_at = self._now() + _WARN_PERIOD
-            logger.warning("%s. Further warnings about clients are suppressed for %d s", text, _WARN_PERIOD)
+            self._warn_at = self._now() + _WARN_EVERY_SECONDS
+            logger.warning("%s. Further warnings about clients are suppressed for %d s", text, _WARN_EVERY_SECONDS)
 
 
 class PortConnection(asyncio.BaseProtocol, ABC):

@@ -10,11 +10,11 @@ from collections.abc import Sequence
 from typing import Final
 
 from paxos.errors import InvalidValue, NotAvailable, PartialOutcome, PaxosError, VersionRefused
-from paxos.group.calls.caller_numbers import LONGEST, MOST_BYTES, MOST_VALUES
+from paxos.group.calls.caller_numbers import MAX_EXPIRY_NS, MOST_BYTES, MOST_VALUES
 from paxos.group.group import GroupRuntime
 from paxos.group.system.callers import client_name
 from paxos.group.system.records import KeyedCalls
-from paxos.group.tasks.completion import FOREVER
+from paxos.group.tasks.completion import FOREVER_NS
 from paxos.machine.replicated import misfits
 from paxos.node.calls.execute import HEAD, checked, send_batch
 from paxos.node.calls.expiry import Expiry, Proposing
@@ -24,13 +24,13 @@ from paxos.remote.server.users import User
 
 #: A node refuses an expiry that is more than this many ns away. Otherwise a client could pin memory on all nodes for ever.
 #: The limit is higher than any client asks for, because the nodes and the client only estimate the steady time.
-FURTHEST: Final = 2 * LONGEST
-_HEAD: Final = 128  # an upper bound for the size of a batch's record, in bytes
+FURTHEST_EXPIRY_NS: Final = 2 * MAX_EXPIRY_NS
+_HEAD_BYTES: Final = 128  # an upper bound for the size of a batch's record, in bytes
 
 
 async def limits(call: Proposing) -> Outcomes:
     """Replies with the limits, and executes nothing."""
-    return _reply(call.group, await call.choose_expiry(FOREVER), Outcomes())
+    return _reply(call.group, await call.choose_expiry(FOREVER_NS), Outcomes())
 
 
 async def batch(
@@ -40,7 +40,7 @@ async def batch(
     if len(name) != NAME.size or not 0 < len(values) <= MOST_VALUES:
         raise PaxosError(f"a batch needs a name of {NAME.size} bytes, and 1 to {MOST_VALUES} values")
     accepted, refusals = _checked(call.group, list(values), machine)
-    latest = await call.choose_expiry(FOREVER)
+    latest = await call.choose_expiry(FOREVER_NS)
     expiry = _allowed(expires, latest)
     if refusals:
         return _reply(call.group, latest, Outcomes(map(refusals.get, range(len(values)))), refused=True)
@@ -58,7 +58,7 @@ async def keyed(call: Proposing, user: User, expires: int, machine: int, args: S
     count, odd = divmod(len(args), 2)
     if odd or not 0 < count <= MOST_VALUES:
         raise PaxosError(f"a batch needs 1 to {MOST_VALUES} keys, and as many values")
-    latest = await call.choose_expiry(FOREVER)
+    latest = await call.choose_expiry(FOREVER_NS)
     try:
         results = await send_keyed(call, args[:count], args[count:], machine, _allowed(expires, latest), _share(user))
     except PartialOutcome as error:
@@ -68,7 +68,7 @@ async def keyed(call: Proposing, user: User, expires: int, machine: int, args: S
 
 async def abandon(call: Proposing, user: User, expires: int, key: bytes) -> Outcomes:
     """Abandons a key. The reply says whether the key's value was applied."""
-    latest = await call.choose_expiry(FOREVER)
+    latest = await call.choose_expiry(FOREVER_NS)
     outcome = await send_abandon(call, key, _allowed(expires, latest), _share(user))
     return _reply(call.group, latest, Outcomes([outcome.applied]))
 
@@ -81,8 +81,8 @@ def _share(user: User) -> int:
 def _allowed(expires: int, latest: Expiry) -> Expiry:
     """Returns the expiry that a client has chosen, or refuses it."""
     # Shortening the expiry instead would be unsafe, because all attempts must have the same expiry (rule 39).
-    if not 0 <= expires <= latest.lifetime_start + FURTHEST:
-        raise NotAvailable(f"the call must expire within {FURTHEST // 10**9} s, so it was not executed")
+    if not 0 <= expires <= latest.lifetime_start + FURTHEST_EXPIRY_NS:
+        raise NotAvailable(f"the call must expire within {FURTHEST_EXPIRY_NS // 10**9} s, so it was not executed")
     return Expiry(latest.lifetime_start, expires)
 
 
@@ -110,7 +110,7 @@ def _checked(group: GroupRuntime, values: list[bytes], machine: int) -> tuple[li
 def _reply(group: GroupRuntime, latest: Expiry, outcomes: Outcomes, *, refused: bool = False) -> Outcomes:
     """Puts the limits before the outcomes. ``latest`` is the expiry of a call with a key and without a time limit."""
     size, count = group.proposals.chunk_limits
-    keys = (group.proposals.max_value - _HEAD) // KeyedCalls.EACH  # the record is a value, too
-    size, count = max(min(size - _HEAD, MOST_BYTES), 0), max(min(count - 1, MOST_VALUES, keys), 1)
+    keys = (group.proposals.max_value - _HEAD_BYTES) // KeyedCalls.CALL_BYTES  # the record is a value, too
+    size, count = max(min(size - _HEAD_BYTES, MOST_BYTES), 0), max(min(count - 1, MOST_VALUES, keys), 1)
     outcomes.insert(0, Limits(*latest, size, count, refused).encode())
     return outcomes

@@ -64,7 +64,7 @@ from paxos.remote.server import repeated_writes
 from paxos.remote.server._resp_parser import ProtocolError
 from paxos.remote.server.access import Gate
 from paxos.remote.server.backups import BackupSender
-from paxos.remote.server.budgets import BYTE, MANY, Share
+from paxos.remote.server.budgets import MANY_COMMANDS, SECONDS_PER_BYTE, Share
 from paxos.remote.server.endpoint import Endpoint, ShareGate
 from paxos.remote.server.events import Channels
 from paxos.remote.server.life_signs import LifeSigns
@@ -73,18 +73,18 @@ from paxos.remote.server.permits import error_without_data, hidden, lacking_grou
 from paxos.remote.server.port import PortClients, PortConnection
 from paxos.remote.server.users import DEFAULT, NOBODY, digest_of
 from paxos.remote.server.verb_handlers import serve_verb
-from paxos.remote.server.waves import FEW, WAVE, pause_after
+from paxos.remote.server.waves import FEW_GROUPS, WAVE_GROUPS, pause_after
 
 _FEW_BYTES: Final = 1 << 14  # up to this size, a connection's bytes are not charged to its user
-_RECEIVED: Final = 1 << 18  # bytes that a connection receives at once
-_AT_ONCE: Final = 1024  # the most calls that one connection starts before it yields to the event loop
+_RECEIVE_BYTES: Final = 1 << 18  # bytes that a connection receives at once
+_CALLS_AT_ONCE: Final = 1024  # the most calls that one connection starts before it yields to the event loop
 #: The budgets of one connection, in bytes: for its calls under way, and for replies that wait for the client.
 _CALL_BYTES: Final = 64 << 20
 _REPLY_BYTES: Final = 4 << 20
 #: The most bytes in one reply, and in all waiting results of the writes of one connection.
 _RESULT_BYTES: Final = 2 * LARGEST
 #: The bytes charged for each call in addition to its arguments. They cover the call's objects and a short reply.
-_EACH_CALL: Final = 1024
+_CALL_OVERHEAD_BYTES: Final = 1024
 
 
 class Server(PortClients["_Connection"]):
@@ -100,7 +100,7 @@ class Server(PortClients["_Connection"]):
         self.here = here
         self.new_groups = NewGroups(self.runtime)
         # All connections receive into one buffer. A new buffer for each call would take longer than the call itself.
-        self.buffer = memoryview(bytearray(_RECEIVED))
+        self.buffer = memoryview(bytearray(_RECEIVE_BYTES))
         self._endpoints = endpoints
 
     async def start(self) -> None:
@@ -118,7 +118,7 @@ class Server(PortClients["_Connection"]):
         """Begins a user's next wave of writes. The user may first have to pause, so that other users get their turn."""
         writes = [ended for ended in share.wave.values() if not ended()]
         share.wave.clear()
-        if len(writes) > FEW and share.paused is None and self.budgets.has_rival(share):
+        if len(writes) > FEW_GROUPS and share.paused is None and self.budgets.has_rival(share):
             share.pause()
             wave = self.spawn(pause_after(writes, self.runtime.tasks.background.soon))
             wave.add_done_callback(
@@ -203,7 +203,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         known = self.account.stranger is None
         if known and nbytes > _FEW_BYTES:
-            self.account.owe(nbytes * BYTE)
+            self.account.owe(nbytes * SECONDS_PER_BYTE)
         if known and self._tunnel is None:  # this fast path saves a copy and two calls
             self._reader.feed(self.server.buffer[:nbytes])
             self._take()
@@ -305,7 +305,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         self._taking = True
         arrived: list[list[bytes]] = []
         paced = (self.server.budgets.alone is not account.share or account.heavy) and account.stranger is None
-        most = account.time_slice(_AT_ONCE) if paced else _AT_ONCE
+        most = account.time_slice(_CALLS_AT_ONCE) if paced else _CALLS_AT_ONCE
         partial = self._reader.held if todo or not most else 0
         try:
             if len(todo) < most:
@@ -319,7 +319,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         # The calls in `todo` are already in memory, so they wait only for a time slice, not for the user's byte budget.
         count = len(todo) if most or account not in account.share.for_time_slice else 0
         light = not account.heavy  # a long pipeline is already heavy here, so the loop does not split it
-        for _ in range(count if count < _AT_ONCE else _AT_ONCE):
+        for _ in range(count if count < _CALLS_AT_ONCE else _CALLS_AT_ONCE):
             if closing() or not self._has_room() or (light and account.heavy and most):
                 break
             self._run(todo.popleft())
@@ -328,7 +328,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             self._limit_stranger(self.user, len(arrived))
         if paced:
             account.spend(len(arrived))
-        elif count > MANY:
+        elif count > MANY_COMMANDS:
             self.server.budgets.begin_rounds()
         if account.held or todo or partial + self._asked > _FEW_BYTES:
             self._count()
@@ -387,7 +387,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         if len(args) < 5 or args[0] != b"CALL" or args[3] not in _CALLS or not args[1].isdigit():
             self._start_command(args)
             return
-        cost = sum(map(len, args)) + 64 * len(args) + _EACH_CALL
+        cost = sum(map(len, args)) + 64 * len(args) + _CALL_OVERHEAD_BYTES
         call = _CALLS[args[3]]
         kind = _Ordinary if call.right in (WRITE, ANY_USER, CREATE) else _Reply
         reply = _Read(self, args, cost) if args[3] == b"READ" else kind(self, args[1], cost)
@@ -414,7 +414,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
                 share = self.account.share
                 # A share outlasts its connections. It must not hold a huge name, or a reply, which keeps the node alive.
                 share.wave[args[2][:300]] = partial(_has_ended, ref(reply))
-                if len(share.wave) >= WAVE:
+                if len(share.wave) >= WAVE_GROUPS:
                     self.server.end_wave(share)
             if args[2] and call.right != EVERYBODY:  # a stranger must not learn which groups exist
                 self._call_named(reply, args)
@@ -481,7 +481,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         with self._lock:
             self._asked -= cost
             self.held += len(data)
-            if self.held > _FEW_BYTES and len(data) > _EACH_CALL:  # throttles other connections' reads too
+            if self.held > _FEW_BYTES and len(data) > _CALL_OVERHEAD_BYTES:  # throttles other connections' reads too
                 self.account.add_reply(len(data))
             self._out.append(data)
             # A flush counts all calls that wait. One for each reply to a pipeline would take quadratic time.
@@ -562,7 +562,7 @@ class _Reply:
             result = final(result)
         try:
             size = size_of(result)
-            if size > _EACH_CALL and size + self._connection.held > _RESULT_BYTES:
+            if size > _CALL_OVERHEAD_BYTES and size + self._connection.held > _RESULT_BYTES:
                 result = self._too_large(size)
             data = encode(result)
         except (Applied, RecursionError) as error:

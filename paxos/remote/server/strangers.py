@@ -11,11 +11,11 @@ from collections.abc import Callable
 from typing import Final
 
 #: The limits for a stranger. The bytes suffice for a handshake with a chain of certificates, and one full TLS record.
-SECONDS: Final = 10.0
-BYTES: Final = 32 * 1024
-COMMANDS: Final = 32
+MOST_SECONDS: Final = 10.0
+MOST_BYTES: Final = 32 * 1024
+MOST_COMMANDS: Final = 32
 #: Largest number of strangers at the same time.
-MOST: Final = 1000
+MOST_STRANGERS: Final = 1000
 
 
 def takes_too_many_files(crowd: dict[Stranger, None]) -> bool:
@@ -32,16 +32,16 @@ class Stranger:
     """
 
     def __init__(self, crowd: dict[Stranger, None], full: bool, drop: Callable[[str], None]) -> None:
-        if crowd and (full or len(crowd) >= MOST):
+        if crowd and (full or len(crowd) >= MOST_STRANGERS):
             next(iter(crowd))._drop("too many clients have not authenticated, and this one has waited longest")
         crowd[self] = None
         self._crowd = crowd
         self._drop: Callable[[str], None] = drop
         self._timer = asyncio.get_running_loop().call_later(
-            SECONDS, drop, f"a client must authenticate within {SECONDS:g} s"
+            MOST_SECONDS, drop, f"a client must authenticate within {MOST_SECONDS:g} s"
         )
-        self.bytes_left = BYTES
-        self.commands_left = COMMANDS
+        self.bytes_left = MOST_BYTES
+        self.commands_left = MOST_COMMANDS
 
     def count_bytes(self, count: int) -> None:
         """Counts bytes that the client has sent."""
@@ -51,7 +51,7 @@ class Stranger:
         """Counts commands that the client has sent. Disconnects the client if it has no bytes or commands left."""
         self.commands_left -= count
         if not (self.bytes_left and self.commands_left):
-            self._drop(f"a client must authenticate within its first {COMMANDS} commands and {BYTES} bytes")
+            self._drop(f"a client must authenticate within its first {MOST_COMMANDS} commands and {MOST_BYTES} bytes")
 
     def leave(self) -> None:
         """Lifts the limits, because the client has authenticated or disconnected."""

@@ -19,17 +19,17 @@ from typing import Final
 
 from paxos.errors import ConfigError
 from paxos.logger import logger
-from paxos.native.network.credentials import CLIENTS, Credentials, read_for_clients
+from paxos.native.network.credentials import CLIENTS_ID, Credentials, read_for_clients
 from paxos.node import certificate_expiry_and_renewal as renewal
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.remote.rpc.tls_contexts import NEEDS_TLS, load_authority, load_identity, reason_of
 
 #: The most bytes in a TLS record. The buffers of ``ssl`` never shrink, so they get only this many bytes at a time.
-_RECORD: Final = 16384
+_RECORD_BYTES: Final = 16384
 #: The most bytes that a client may send in a handshake. OpenSSL decodes all certificates before it checks any of them.
 _HANDSHAKE_BYTES: Final = 8 * 1024
 #: The first byte that a TLS client sends.
-_HANDSHAKE: Final = 0x16
+_HANDSHAKE_CODE: Final = 0x16
 
 
 class Certificates(renewal.Renewal):
@@ -37,7 +37,7 @@ class Certificates(renewal.Renewal):
 
     def __init__(self, directory: Path, client_ca: Path | None, clients: str) -> None:
         self._read = partial(read_for_clients, directory.absolute(), client_ca and client_ca.absolute())
-        super().__init__(self._read(), CLIENTS, clients)
+        super().__init__(self._read(), CLIENTS_ID, clients)
         self._take(self._used)
 
     def _take(self, found: Credentials) -> None:
@@ -63,7 +63,7 @@ class Certificates(renewal.Renewal):
                 await asyncio.to_thread(self.step, self._read)
                 if runtime is not None:
                     runtime.tasks.background.soon(runtime.survey.certificates.check)
-                await asyncio.sleep(renewal.PERIOD)
+                await asyncio.sleep(renewal.READ_EVERY_SECONDS)
         finally:
             ports.remove(self)
             if runtime is not None:
@@ -152,7 +152,7 @@ class Tunnel:
 
     def shake(self, data: bytes) -> None:
         """Does a step of the handshake, which may take seconds. Uses neither the transport nor the loop."""
-        if not self._shaken and data[0] != _HANDSHAKE:
+        if not self._shaken and data[0] != _HANDSHAKE_CODE:
             self._out.write(f"-{NEEDS_TLS}\r\n".encode())
             self._step = "the client does not use TLS"
             return
@@ -181,11 +181,11 @@ class Tunnel:
                 if isinstance(self._step, str):
                     raise ConnectionError(self._step)
                 used, self.open = self._step
-            for at in range(used, len(data), _RECORD):
-                self._in.write(data[at : at + _RECORD])
+            for at in range(used, len(data), _RECORD_BYTES):
+                self._in.write(data[at : at + _RECORD_BYTES])
                 try:  # suppress() would cost each request three calls
                     while self._in.pending and not self.ended:
-                        cleartext.append(self._ssl.read(_RECORD))
+                        cleartext.append(self._ssl.read(_RECORD_BYTES))
                         self.ended = not cleartext[-1]
                 except ssl.SSLWantReadError:  # the rest of a record has not arrived
                     continue
@@ -201,8 +201,8 @@ class Tunnel:
         """Encrypts and sends bytes. Does nothing unless the tunnel is open."""
         if self.open:
             out = bytearray()
-            for at in range(0, len(data), _RECORD):
-                self._ssl.write(data[at : at + _RECORD])
+            for at in range(0, len(data), _RECORD_BYTES):
+                self._ssl.write(data[at : at + _RECORD_BYTES])
                 out += self._out.read()
             self._transport.write(out)
 

@@ -18,7 +18,7 @@ from paxos.group.tasks.completion import Completion, Then, complete, complete_ra
 from paxos.node.calls.local import LocalGroup, LocalNode
 from paxos.node.runtime import RUNTIMES
 from paxos.node.status.overview import Problem, take_overview
-from paxos.remote.rpc.verbs import HOLD, Place, Scope, Verb
+from paxos.remote.rpc.verbs import HOLD_SECONDS, Place, Scope, Verb
 from paxos.remote.server.permits import shown_to
 from paxos.remote.server.users import User
 
@@ -66,7 +66,7 @@ def _watch(method: str, calls: LocalGroup, done: Completion, known: list[object]
             complete(done, first.result())
 
     if not first.done():
-        calls.runtime.tasks.background.later(HOLD, partial(complete, first, last))
+        calls.runtime.tasks.background.later(HOLD_SECONDS, partial(complete, first, last))
     first.add_done_callback(answer)
 
 

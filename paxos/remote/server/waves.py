@@ -14,11 +14,11 @@ from typing import Final
 
 from paxos.group.tasks.completion import complete
 
-#: A wave has this many groups. No pause follows if at most ``FEW`` of them still have a write under way.
-WAVE, FEW = 16, 4
-_PAUSE: Final = 3  # the pause is this multiple of the duration of the wave
+#: A wave has this many groups. No pause follows if at most ``FEW_GROUPS`` of them still have a write under way.
+WAVE_GROUPS, FEW_GROUPS = 16, 4
+_PAUSE_FACTOR: Final = 3  # the pause is this multiple of the duration of the wave
 #: In seconds: the polling interval, the idle time that ends a wave, and the longest wave or pause.
-_LOOK, _IDLE, _LONGEST = 0.002, 0.01, 1.0
+_POLL_SECONDS, _IDLE_SECONDS, _LONGEST_WAVE_SECONDS = 0.002, 0.01, 1.0
 
 
 async def pause_after(writes: list[Callable[[], bool]], soon: Callable[[Callable[[], None]], None]) -> float:
@@ -29,15 +29,15 @@ async def pause_after(writes: list[Callable[[], bool]], soon: Callable[[Callable
     now = asyncio.get_running_loop().time
     began = worked = now()
     try:
-        async with asyncio.timeout(_LONGEST):
-            while writes and (looked := now()) < worked + _IDLE:
-                await asyncio.sleep(_LOOK)
+        async with asyncio.timeout(_LONGEST_WAVE_SECONDS):
+            while writes and (looked := now()) < worked + _IDLE_SECONDS:
+                await asyncio.sleep(_POLL_SECONDS)
                 reached: Future[None] = Future()
                 soon(partial(complete, reached, None))
                 await asyncio.wrap_future(reached)
                 before, writes = len(writes), [ended for ended in writes if not ended()]
-                if len(writes) < before or now() > looked + _IDLE:
+                if len(writes) < before or now() > looked + _IDLE_SECONDS:
                     worked = now()
     except TimeoutError:
         worked = now()
-    return min(_PAUSE * (worked - began), _LONGEST)
+    return min(_PAUSE_FACTOR * (worked - began), _LONGEST_WAVE_SECONDS)

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 import paxos
-from failing import BUDGET, LARGE, POISON, Bug, Failing, Fussy, Sum, copied, fill
+from failing import BUDGET_BYTES, LARGE, POISON, Bug, Failing, Fussy, Sum, copied, fill
 from nodes import merged
-from paxos.group.checkpoints.progress import STALLS
+from paxos.group.checkpoints.progress import STALL_SECONDS
 from paxos.testing.simbackground import hang_while
 
 #: The methods that hang now, each with the class of its state machine.
@@ -128,7 +128,7 @@ def test_a_node_that_hangs_alone_takes_the_checkpoints_of_others(method: str) ->
         await hang(sim, "shop", method, Lonely, (3,))
         call = sim.at(3, "shop").propose(b"1", timeout=200)
         await fill(sim, "shop", 2.5)
-        assert copied(sim, 3) < BUDGET
+        assert copied(sim, 3) < BUDGET_BYTES
         HANGING.clear()
         with pytest.raises(paxos.OutcomeUnknown):  # a checkpoint has no results
             await asyncio.wait_for(call, 10)
@@ -145,7 +145,7 @@ def test_a_group_that_hangs_stays_within_its_share(name: str) -> None:
         await hang(sim, name, "apply")
         with pytest.raises(paxos.DiskFull, match=r"has not returned.*share"):
             await write_without_answers(sim, name)
-        assert BUDGET < copied(sim, 1) < 2.5 * BUDGET
+        assert BUDGET_BYTES < copied(sim, 1) < 2.5 * BUDGET_BYTES
         HANGING.clear()
         await sim.until(lambda: not copied(sim, 1))
         await asyncio.sleep(2)
@@ -218,7 +218,7 @@ def test_a_group_that_differs_keeps_its_values_within_its_share(name: str) -> No
         group.divergence._stop(group.applied, paxos.Diverged("other results"))
         await asyncio.sleep(2)
         await fill(sim, name, 4)
-        assert BUDGET < copied(sim, 3) < 2.8 * BUDGET
+        assert BUDGET_BYTES < copied(sim, 3) < 2.8 * BUDGET_BYTES
         assert [alarm.group or "" for alarm in sim.alarms if "neither votes nor learns" in alarm.text] == [name]
         assert group.checkpoints.installed == 0
         assert group.checkpoints.unapplied.values(0)
@@ -235,7 +235,7 @@ def test_values_do_not_wait_for_a_snapshot_that_hangs() -> None:
     async def story(sim: Failing) -> None:
         await sim.make("shop", busy=True)
         await hang(sim, "shop", "snapshot")
-        await sim.sleep(STALLS + 3)
+        await sim.sleep(STALL_SECONDS + 3)
         for group in sides(sim, "shop"):
             assert group.checkpoints.stalls
 

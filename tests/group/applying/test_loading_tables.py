@@ -51,8 +51,8 @@ def gate(monkeypatch: pytest.MonkeyPatch) -> Iterator[Gate]:
         real(store, manifest, progress, without)
 
     made, real = Gate(), CheckpointStore.verify_data
-    monkeypatch.setattr("paxos.group.applying.own_thread.SMALL_TABLES", 0)
-    monkeypatch.setattr("paxos.group.checkpoints.retention.READ_AT_ONCE", 0)
+    monkeypatch.setattr("paxos.group.applying.own_thread.SMALL_TABLES_BYTES", 0)
+    monkeypatch.setattr("paxos.group.checkpoints.retention.READ_AT_ONCE_BYTES", 0)
     monkeypatch.setattr("paxos.machine.replicated.read_tables", made.read_tables)
     monkeypatch.setattr(CheckpointStore, "verify_data", verify)
     yield made
@@ -100,7 +100,7 @@ def test_a_close_during_the_load_ends_the_calls_and_loses_nothing(
         await stop_with_a_row(c)
         await c.start()
         await until(gate.reached.is_set, "the load begins")
-        monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints.SETTLE", 0)
+        monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints.SETTLE_SECONDS", 0)
         read = c.nodes[1].group("a").read(Shop.count(), timeout=DEADLINE)
         reading = c.nodes[1]._runtime.groups.get("a").checkpoints.store.reading
         closing = asyncio.create_task(c.stop())

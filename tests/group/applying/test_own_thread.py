@@ -138,7 +138,7 @@ def test_a_slow_snapshot_delays_only_its_own_group(tmp_path: Path) -> None:
 @pytest.mark.proof
 def test_methods_of_one_group_never_run_at_the_same_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Values, reads and checkpoints of a busy group take turns."""
-    monkeypatch.setattr(_reads, "ANSWERED_AT_ONCE", 1)  # so that reads often wait for their turn
+    monkeypatch.setattr(_reads, "READS_AT_ONCE", 1)  # so that reads often wait for their turn
 
     class Careful(Plain):
         own_thread = True
@@ -384,8 +384,8 @@ def test_the_closing_thread_does_the_last_work_only_if_no_thread_starts(monkeypa
 
 
 def test_methods_that_hang_keep_no_other_method_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(own_thread, "MOST", 2)
-    monkeypatch.setattr(own_thread, "LONG", 0.01)
+    monkeypatch.setattr(own_thread, "MOST_THREADS", 2)
+    monkeypatch.setattr(own_thread, "LONG_SECONDS", 0.01)
     gate, woken, results = Gate(), threading.Event(), list[object]()
     background = Threads(woken.set)
     workers = own_thread.WorkerThreads(background)

@@ -25,7 +25,7 @@ from support.alarm_causes import causes
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node that found no checkpoint asks again sooner."""
-    monkeypatch.setattr("paxos.group.applying.fetcher.FETCH_AGAIN", 0.1)
+    monkeypatch.setattr("paxos.group.applying.fetcher.FETCH_AGAIN_SECONDS", 0.1)
 
 
 @pytest.mark.proof
@@ -55,7 +55,7 @@ def test_a_node_that_missed_deleted_log_installs_a_checkpoint(
     tmp_path: Path, part: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The manifest of the checkpoint takes one message or several."""
-    monkeypatch.setattr("paxos.group.checkpoints.transfer.PART", part)
+    monkeypatch.setattr("paxos.group.checkpoints.transfer.PART_BYTES", part)
 
     async def story(c: Cluster) -> None:
         await c.write(100)
@@ -203,7 +203,7 @@ def test_a_damaged_checkpoint_is_not_used(tmp_path: Path, how: str, caplog: pyte
 def test_a_new_checkpoint_replaces_a_damaged_one_of_the_same_instance(
     tmp_path: Path, suffix: str, found: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.group.checkpoints.manager.READ_AGAIN", 0.1)
+    monkeypatch.setattr("paxos.group.checkpoints.manager.READ_AGAIN_SECONDS", 0.1)
 
     async def story(c: Cluster) -> None:
         await c.write(10)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos.group.system.records import SKIPS, Skip
+from paxos.group.system.records import SKIPS_ID, Skip
 from support.alarm_causes import causes
 from support.failing import Failing, Fussy, Sum, ThreadFussy, knowing, no_machine
 
@@ -40,7 +40,7 @@ def test_a_second_record_does_not_stop_a_node_whose_checkpoint_has_the_first() -
         assert await sim.total(3, "") == 101
         group = sim.cluster.replicas[0].group
         assert group is not None
-        group.engine.submit(SKIPS, (Skip(*value).encode(),), group.engine.now() + 10**10)
+        group.engine.submit(SKIPS_ID, (Skip(*value).encode(),), group.engine.now() + 10**10)
         await sim.node(1).execute(b"1")
         assert await sim.total(3, "") == 102
         assert "diverged" not in (await sim.node(3).status()).alarms

@@ -22,11 +22,11 @@ from paxos.group.calls.large_values import LargeValueBudget, LargeValues
 from paxos.group.group import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.machines import Machines
-from paxos.group.system.parts import LIFETIME, PartTable
-from paxos.group.system.records import SYSTEM, JoinParts, KeyedCalls, ValuePart
+from paxos.group.system.parts import LIFETIME_INSTANCES, PartTable
+from paxos.group.system.records import SYSTEM_ID, JoinParts, KeyedCalls, ValuePart
 from paxos.group.system.skip_list import SkipList, ValueId
 from paxos.group.system.system_machine import SystemMachine
-from paxos.native.engine.engine_events import UNKNOWN, Chosen, ChunkFailed
+from paxos.native.engine.engine_events import UNKNOWN_CODE, Chosen, ChunkFailed
 from scripted_engine import Script, drain, group
 
 LONG = bytes(range(65, 91)) * 4
@@ -84,7 +84,7 @@ def test_a_value_without_all_its_parts_is_refused() -> None:
     g.proposals.submit(second, LONG[::-1], 1.0, 0)
     script.choose(g)
     seq, _, _ = script.given.pop(0)
-    script.events.append([ChunkFailed(0, seq, UNKNOWN)])
+    script.events.append([ChunkFailed(0, seq, UNKNOWN_CODE)])
     drain(g)
     with pytest.raises(
         paxos.NotAvailable, match="not all parts of the value were chosen in time, so it was not executed"
@@ -99,13 +99,13 @@ def test_a_late_part_of_a_failed_value_is_not_mixed_into_the_next_one() -> None:
     script, g, journal = made()
     g.proposals.submit(future(), LONG, 1.0, 0)
     seq, _, late = script.given.pop(0)
-    script.events.append([ChunkFailed(0, seq, UNKNOWN)])
+    script.events.append([ChunkFailed(0, seq, UNKNOWN_CODE)])
     drain(g)
     while script.given:
         script.choose(g)
     g.proposals.submit(done := future(), LONG[::-1], 1.0, 0)
     script.choose(g)
-    script.events.append([Chosen(0, script.instance, 1, [(SYSTEM, list(late))], [])])
+    script.events.append([Chosen(0, script.instance, 1, [(SYSTEM_ID, list(late))], [])])
     script.instance += 1
     drain(g)
     while not done.done():
@@ -128,7 +128,7 @@ def test_a_refused_large_value_ends_the_values_behind_it() -> None:
     done = future()
     g.proposals.submit_many(done, [b"a", LONG, b"b"], 1.0, 0)
     script.choose(g)
-    script.events.append([ChunkFailed(0, script.given[0][0], UNKNOWN)])
+    script.events.append([ChunkFailed(0, script.given[0][0], UNKNOWN_CODE)])
     drain(g)
     with pytest.raises(paxos.PartialOutcome) as caught:
         done.result(0)
@@ -206,10 +206,10 @@ def test_abandoned_parts_are_removed() -> None:
     done = future()
     g.proposals.submit(done, LONG, 1.0, 0)
     script.choose(g)
-    script.events.append([ChunkFailed(0, script.given.pop(0)[0], UNKNOWN)])
+    script.events.append([ChunkFailed(0, script.given.pop(0)[0], UNKNOWN_CODE)])
     drain(g)
     assert done.exception(0)
-    table: Any = g.applier.by_id[SYSTEM]
+    table: Any = g.applier.by_id[SYSTEM_ID]
     assert len(table.parts) == 1
     while script.given:
         script.choose(g)
@@ -218,10 +218,10 @@ def test_abandoned_parts_are_removed() -> None:
 
 def test_parts_of_a_node_that_failed_expire() -> None:
     table = SystemMachine({}, {})
-    table.unwrap(10, [(SYSTEM, [ValuePart(1, 5, 0, memoryview(b"x")).encode()])])
-    table.unwrap(10 + LIFETIME, [(SYSTEM, [b""])])
+    table.unwrap(10, [(SYSTEM_ID, [ValuePart(1, 5, 0, memoryview(b"x")).encode()])])
+    table.unwrap(10 + LIFETIME_INSTANCES, [(SYSTEM_ID, [b""])])
     assert len(table.parts) == 1
-    table.unwrap(11 + LIFETIME, [(SYSTEM, [b""])])
+    table.unwrap(11 + LIFETIME_INSTANCES, [(SYSTEM_ID, [b""])])
     assert len(table.parts) == 0
 
 
@@ -244,7 +244,7 @@ def test_an_interrupt_does_not_stop_later_large_values() -> None:
 
 
 def one(table: SystemMachine, record: bytes) -> object:
-    step = table.unwrap(1, [(SYSTEM, [record])])
+    step = table.unwrap(1, [(SYSTEM_ID, [record])])
     results = [[b"result"] * len(values) for _, values in step.runs]
     return step.wrap(results, {0: Journal()})[0][0]
 
@@ -255,7 +255,9 @@ def test_parts_of_an_earlier_process_are_not_mixed_in() -> None:
     assert one(table, JoinParts(1, 78, 1, 0, memoryview(b"new")).encode()) == Answer(AnswerCode.LOST)
     one(table, ValuePart(1, 78, 0, memoryview(b"er")).encode())
     one(table, ValuePart(2, 78, 1, memoryview(b"of another node")).encode())
-    assert table.unwrap(1, [(SYSTEM, [JoinParts(1, 78, 1, 0, memoryview(b"new")).encode()])]).runs == [(0, [b"newer"])]
+    assert table.unwrap(1, [(SYSTEM_ID, [JoinParts(1, 78, 1, 0, memoryview(b"new")).encode()])]).runs == [
+        (0, [b"newer"])
+    ]
 
 
 def test_waiting_parts_are_in_checkpoints() -> None:
@@ -265,16 +267,16 @@ def test_waiting_parts_are_in_checkpoints() -> None:
     table.snapshot(file)
     file.seek(0)
     copy.restore(file)
-    assert copy.unwrap(1, [(SYSTEM, [JoinParts(1, 5, 1, 0, memoryview(b"a ")).encode()])]).runs == [(0, [b"a part"])]
+    assert copy.unwrap(1, [(SYSTEM_ID, [JoinParts(1, 5, 1, 0, memoryview(b"a ")).encode()])]).runs == [(0, [b"a part"])]
 
 
 def test_a_skipped_large_value_fences_its_key() -> None:
     machines = Machines({0: paxos.StateMachine()}, {}, SkipList())
     machines.skips.add(ValueId(1, 0, "00000000"), 3)
     record = memoryview(KeyedCalls(0, 0, 0, 0, 3, 4, 0, b"k" * 32 + LONG).encode())
-    machines.apply(0, [(SYSTEM, [ValuePart(1, 5, 0, record[80:]).encode()])])
-    for instance, last in (1, JoinParts(1, 5, 1, SYSTEM, record[:80]).encode()), (2, bytes(record)):
-        assert machines.apply(instance, [(SYSTEM, [last])]) == [[Answer(AnswerCode.NOT_KEPT, [AnswerCode.FENCED])]]
+    machines.apply(0, [(SYSTEM_ID, [ValuePart(1, 5, 0, record[80:]).encode()])])
+    for instance, last in (1, JoinParts(1, 5, 1, SYSTEM_ID, record[:80]).encode()), (2, bytes(record)):
+        assert machines.apply(instance, [(SYSTEM_ID, [last])]) == [[Answer(AnswerCode.NOT_KEPT, [AnswerCode.FENCED])]]
 
 
 def test_nodes_take_large_values_with_and_without_keys(tmp_path: Path) -> None:
@@ -294,7 +296,7 @@ def test_a_node_with_groups_proposes_one_part_at_a_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, names: list[str], at_once: int
 ) -> None:
     """The values of other groups wait for the log write of these parts."""
-    monkeypatch.setattr("paxos.group.calls.large_values.SLOW", 10**18)
+    monkeypatch.setattr("paxos.group.calls.large_values.SLOW_PART_NS", 10**18)
     monkeypatch.setattr("paxos.group.calls.large_values._Large.may_miss", lambda *_: False)
     under_way = []
     propose = LargeValues._propose

@@ -14,7 +14,7 @@ import pytest
 import paxos
 from campaign.workload import Registers
 from paxos.errors import PaxosError
-from paxos.group.calls._reads import ANSWERED_AT_ONCE, MAX_WAITING
+from paxos.group.calls._reads import MAX_WAITING_READS, READS_AT_ONCE
 from paxos.group.calls.reads import Reads
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.group import GroupRuntime
@@ -469,8 +469,8 @@ def test_cancelled_reads_are_not_executed() -> None:
 
 
 def test_too_many_waiting_reads_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert MAX_WAITING >= 10_000
-    monkeypatch.setattr("paxos.group.calls._reads.MAX_WAITING", 3)
+    assert MAX_WAITING_READS >= 10_000
+    monkeypatch.setattr("paxos.group.calls._reads.MAX_WAITING_READS", 3)
     world = World()
     calls = [world.read("a"), world.read("b", timeout=1), world.read("c", consistency="stale")]
     for consistency in ("linearizable", "stale"):
@@ -640,11 +640,11 @@ def test_a_burst_is_answered_in_parts_and_each_part_wakes_its_tasks_in_order() -
                 assert await future == (number, 0)
             woken.append(number)
 
-        tasks = [asyncio.create_task(read(number)) for number in range(ANSWERED_AT_ONCE + 10)]
+        tasks = [asyncio.create_task(read(number)) for number in range(READS_AT_ONCE + 10)]
         await asyncio.sleep(0)
         world.readable(0)
         world.readable(0)
-        assert (world.reads.answered, world.engine.pokes) == (1 + ANSWERED_AT_ONCE, 1)
+        assert (world.reads.answered, world.engine.pokes) == (1 + READS_AT_ONCE, 1)
         world.reads.answer()
         await asyncio.gather(*tasks)
         assert woken == list(range(len(tasks))), "also the task of a failed read keeps its place"

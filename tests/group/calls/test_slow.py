@@ -25,7 +25,7 @@ STALL: list[Callable[[object], None]] = []  # paxos: allow
 
 @pytest.fixture(autouse=True)
 def short_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.group.calls.slow.RECENT", 6 * 10**9)
+    monkeypatch.setattr("paxos.group.calls.slow.RECENT_NS", 6 * 10**9)
 
 
 class Bank(paxos.Replicated):

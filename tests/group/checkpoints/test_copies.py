@@ -20,7 +20,7 @@ from typing_extensions import override
 
 import paxos
 from disk_machines import Table
-from failing import BUDGET, LARGE, Failing, Sum
+from failing import BUDGET_BYTES, LARGE, Failing, Sum
 from nodes import DEADLINE, Cluster, book, merged, run, until
 from paxos.cli import main
 from paxos.errors import CheckpointFailed
@@ -187,7 +187,7 @@ def test_a_requested_checkpoint_has_all_values_although_another_is_under_way(
 def test_a_repeated_checkpoint_comes_after_those_of_waiting_groups(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.node.checkpoints.checkpoint_scheduler.AT_ONCE", 1)
+    monkeypatch.setattr("paxos.node.checkpoints.checkpoint_scheduler.GROUPS_AT_ONCE", 1)
     gates = {"a": Gate(), "b": Gate()}
 
     async def story(c: Cluster) -> None:
@@ -319,7 +319,7 @@ def test_a_drop_ends_the_copy(tmp_path: Path) -> None:
 def test_a_drop_closes_the_files_only_after_the_function(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Rule 61. It deletes them only afterwards, too."""
     gate = Gate()
-    monkeypatch.setattr(dropped_files, "AFTER", 0.01)
+    monkeypatch.setattr(dropped_files, "DELETE_AFTER_SECONDS", 0.01)
 
     class Pinned(Table):
         def snapshot(self, writer: paxos.SnapshotWriter) -> Any:
@@ -414,7 +414,7 @@ def test_the_command_for_backups_hears_of_the_progress(tmp_path: Path, monkeypat
         gate.open.set()
         assert await command == 0
 
-    monkeypatch.setattr("paxos.remote.server.backups.TELL_EVERY", 0.01)
+    monkeypatch.setattr("paxos.remote.server.backups.PROGRESS_EVERY_SECONDS", 0.01)
     monkeypatch.setattr("paxos.cli.backup.showing_progress", bars)
     monkeypatch.setattr("paxos.cli.backup.exit_on_sigterm", contextlib.nullcontext)  # only the main thread has signals
     play(tmp_path, story, Endless, serve=at)
@@ -424,7 +424,7 @@ def test_a_function_that_hangs_is_given_up(tmp_path: Path, monkeypatch: pytest.M
     async def story(c: Cluster, gate: Gate) -> None:
         making = await begin(c.nodes[1], gate)
         with monkeypatch.context() as patch:
-            patch.setattr(manager, "HANGS", 0)
+            patch.setattr(manager, "HANG_SECONDS", 0)
             with pytest.raises(CheckpointFailed, match="no progress"):
                 await making
         assert await c.nodes[1].propose(b"x") == 2
@@ -433,7 +433,7 @@ def test_a_function_that_hangs_is_given_up(tmp_path: Path, monkeypatch: pytest.M
         assert not list(tmp_path.glob("1/checkpoints/0*"))
         await c.nodes[1].admin.checkpoint()
 
-    monkeypatch.setattr(progress, "EVERY", 0.05)
+    monkeypatch.setattr(progress, "MEASURE_EVERY_SECONDS", 0.05)
     play(tmp_path, story, Pinning)
 
 
@@ -443,7 +443,7 @@ def test_a_function_that_hangs_is_given_up(tmp_path: Path, monkeypatch: pytest.M
 class Stored(Sum):
     """Has a large state, and says that it stores it."""
 
-    size = 2 * BUDGET
+    size = 2 * BUDGET_BYTES
 
     def __init__(self) -> None:
         super().__init__()
@@ -630,7 +630,7 @@ def test_the_log_grows_by_the_size_of_a_state_on_disk_before_the_next_checkpoint
         while group.checkpoints.newest == first:
             await node.propose(LARGE)
             await asyncio.sleep(0.1)
-        assert Stored.size < group.engine.node.log_written() - begun < Stored.size + BUDGET
+        assert Stored.size < group.engine.node.log_written() - begun < Stored.size + BUDGET_BYTES
         assert not sim.alarms
 
     simulated(story, Stored, nodes=1, first=1)
@@ -696,7 +696,7 @@ def test_no_log_is_deleted_below_a_checkpoint_that_the_start_has_not_read(monkey
         await making
         await sim.until(lambda: group.engine.first_instance() >= instance)
 
-    monkeypatch.setattr(retention, "READ_AT_ONCE", 0)
+    monkeypatch.setattr(retention, "READ_AT_ONCE_BYTES", 0)
     monkeypatch.setattr(retention.Retention, "verify_rest", later)
     simulated(story, Table, tuning=paxos.Tuning(log_hold=1000))
 
@@ -778,7 +778,7 @@ def test_a_start_leaves_large_checkpoints_to_the_background(tmp_path: Path, monk
         assert [alarm.cause for alarm in heard] == ["checkpoint-damaged"]
         assert not gate.notes
 
-    monkeypatch.setattr(retention, "READ_AT_ONCE", 0)
+    monkeypatch.setattr(retention, "READ_AT_ONCE_BYTES", 0)
     with_shop(tmp_path, story, on_alarm=heard.append)
 
 
@@ -799,5 +799,5 @@ def test_a_checkpoint_that_the_start_has_not_read_is_verified_before_its_restore
                 await shop.read(None, timeout=DEADLINE)
             assert len(list(tmp_path.glob("1/checkpoints/g*.manifest"))) == 2, "the last copy stays"
 
-    monkeypatch.setattr(retention, "READ_AT_ONCE", 0)
+    monkeypatch.setattr(retention, "READ_AT_ONCE_BYTES", 0)
     with_shop(tmp_path, story, tuning=paxos.Tuning(log_hold=1000 if has_log else 0))

@@ -16,7 +16,7 @@ from nodes import DEADLINE, SMALL, Cluster, book, run, until
 from paxos.alarm import Alarms
 from paxos.errors import CheckpointFailed
 from paxos.group.checkpoints import manager
-from paxos.group.checkpoints.progress import HANGS, FailureAlarms, Progress
+from paxos.group.checkpoints.progress import HANG_SECONDS, FailureAlarms, Progress
 
 
 class Unwilling(machines.Journal):
@@ -27,7 +27,7 @@ class Unwilling(machines.Journal):
 
 
 def test_a_snapshot_that_raises_causes_one_alarm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(manager, "MAKE_AGAIN", 0.1)
+    monkeypatch.setattr(manager, "MAKE_AGAIN_SECONDS", 0.1)
     heard: list[paxos.Alarm] = []
 
     async def story(c: Cluster) -> None:
@@ -45,7 +45,7 @@ def test_a_snapshot_that_raises_causes_one_alarm(tmp_path: Path, monkeypatch: py
 
 def test_a_snapshot_that_blocks_the_node_causes_an_alarm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The node uses no child process, so the snapshot blocks the thread that would otherwise raise the alarm."""
-    monkeypatch.setattr(manager, "HANGS", 0.2)
+    monkeypatch.setattr(manager, "HANG_SECONDS", 0.2)
     heard = threading.Event()
 
     class Slow(machines.Journal):
@@ -84,12 +84,12 @@ def test_only_time_without_any_work_counts_as_a_hang() -> None:
         assert progress.still == 0, "it reads or writes"
     for second in range(100, 200):
         progress.measure(second, (99, second))
-    assert 0 < progress.still < HANGS, "it computes"
+    assert 0 < progress.still < HANG_SECONDS, "it computes"
     progress.measure(10_000, (99, 199))
-    assert progress.still < HANGS, "this whole process was stopped, so the child could not do anything"
+    assert progress.still < HANG_SECONDS, "this whole process was stopped, so the child could not do anything"
     for second in range(10_001, 10_040):
         progress.measure(second, (99, 199))
-    assert progress.still > HANGS
+    assert progress.still > HANG_SECONDS
 
 
 def stuck(tmp_path: Path) -> functools.partial[machines.Stuck]:
@@ -103,7 +103,7 @@ def test_the_leadership_moves_while_the_leaders_checkpoint_hangs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The disk has no room beyond the budget, so at first new values have to wait. Later the child is killed."""
-    monkeypatch.setattr(manager, "STALLS", 1.0)
+    monkeypatch.setattr(manager, "STALL_SECONDS", 1.0)
     heard: list[paxos.Alarm] = []
 
     async def story(c: Cluster) -> None:
@@ -117,7 +117,7 @@ def test_the_leadership_moves_while_the_leaders_checkpoint_hangs(
         begun = asyncio.create_task(c.nodes[1].admin.checkpoint())
         await until((tmp_path / "stuck").exists, "the child is at work")
         monkeypatch.setattr(
-            manager, "HANGS", 6.0
+            manager, "HANG_SECONDS", 6.0
         )  # only now, because a busy machine may hold up the start of the child
         await asyncio.wait_for(c.write(20_000), DEADLINE)  # more than twice the budget
         await until(lambda: c.leader() in (2, 3), "another node leads")
@@ -142,7 +142,7 @@ def test_the_leadership_moves_while_the_leaders_checkpoint_hangs(
 def test_the_log_exceeds_its_budget_rather_than_stop_the_only_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, room: int, stalls: float
 ) -> None:
-    monkeypatch.setattr(manager, "STALLS", stalls)
+    monkeypatch.setattr(manager, "STALL_SECONDS", stalls)
 
     async def story(c: Cluster) -> None:
         c.nodes[1]._calls.group.checkpoints._free = lambda: room

@@ -19,7 +19,7 @@ from typing_extensions import override
 
 import paxos
 from paxos.group.checkpoints import maker as maker_module
-from paxos.group.checkpoints.maker import SMALL_IN_MEMORY, Maker
+from paxos.group.checkpoints.maker import SMALL_IN_MEMORY_BYTES, Maker
 from paxos.group.checkpoints.snapshot import HeldSnapshots
 from ports import free_ports
 from support.failing import Sum
@@ -62,11 +62,11 @@ SHAPES: dict[str, Callable[[str], object]] = {
 
 @pytest.mark.parametrize("shape", SHAPES)
 def test_only_a_large_state_needs_a_mirror(shape: str) -> None:
-    for size in (100, SMALL_IN_MEMORY + 1):
+    for size in (100, SMALL_IN_MEMORY_BYTES + 1):
         machine = Sum()
         vars(machine)["state"] = SHAPES[shape]("x" * size)
         maker = Maker(Mock(first_instance=lambda: 0), Mock(), Mock(), Mock(), Mock(by_id={0: machine}), Path(), Sum)
-        assert maker.needs_mirror(None) == (size > SMALL_IN_MEMORY)
+        assert maker.needs_mirror(None) == (size > SMALL_IN_MEMORY_BYTES)
 
 
 # ---- a copy in memory in place of the mirror ----
@@ -121,8 +121,8 @@ def makers(monkeypatch: pytest.MonkeyPatch) -> list[str]:
             return TRIES_MEMORY(self, newest)
 
     monkeypatch.setattr(Maker, "_tries_memory", tries_memory)
-    monkeypatch.setattr(maker_module, "LONG_LOG", 0)
-    monkeypatch.setattr(maker_module, "PAUSE", math.inf)
+    monkeypatch.setattr(maker_module, "LONG_LOG_BYTES", 0)
+    monkeypatch.setattr(maker_module, "LONGEST_SNAPSHOT_SECONDS", math.inf)
     monkeypatch.setattr(HeldSnapshots, "take", noted)
     monkeypatch.setattr(Maker, "_make_in_mirror", mirror)
     return found
@@ -160,8 +160,8 @@ class WithTable(paxos.Replicated):
 
 
 def test_tables_of_any_size_need_no_mirror(tmp_path: Path, makers: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(maker_module, "LONG_LOG", 1 << 30)
-    monkeypatch.setattr(maker_module, "MOST_HELD", 1 << 20)
+    monkeypatch.setattr(maker_module, "LONG_LOG_BYTES", 1 << 30)
+    monkeypatch.setattr(maker_module, "MOST_HELD_BYTES", 1 << 20)
     checkpoints(tmp_path, [9 << 20, 100], WithTable)
     assert makers == ["memory", "memory"]
 
@@ -174,7 +174,7 @@ def test_a_long_log_needs_no_mirror_if_the_snapshot_is_quick(
     assert makers == ["memory", "memory"]
 
 
-@pytest.mark.parametrize(("limit", "value"), [("PAUSE", -1.0), ("MOST_HELD", 1 << 20)])
+@pytest.mark.parametrize(("limit", "value"), [("LONGEST_SNAPSHOT_SECONDS", -1.0), ("MOST_HELD_BYTES", 1 << 20)])
 def test_a_slow_or_large_snapshot_is_left_to_the_mirror_and_not_tried_again(
     tmp_path: Path, makers: list[str], monkeypatch: pytest.MonkeyPatch, limit: str, value: float
 ) -> None:
@@ -188,7 +188,7 @@ def test_some_snapshots_are_never_taken_into_memory(
     tmp_path: Path, makers: list[str], monkeypatch: pytest.MonkeyPatch, why: str
 ) -> None:
     if why == "short log":
-        monkeypatch.setattr(maker_module, "LONG_LOG", 1 << 30)
+        monkeypatch.setattr(maker_module, "LONG_LOG_BYTES", 1 << 30)
     if why == "alone":
         monkeypatch.setattr(Maker, "_tries_memory", TRIES_MEMORY)
     checkpoints(

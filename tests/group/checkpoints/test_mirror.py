@@ -34,7 +34,7 @@ from paxos.group.checkpoints.mirror import Mirror, MirrorJob, obstacle
 from paxos.group.checkpoints.snapshot import Cut, Writing, has_checkpoints, restore_machines
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import SYSTEM
+from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.skip_list import SkipList
 from paxos.kernel import PORTABLE
 from paxos.machine.statemachine import make_machines
@@ -83,7 +83,7 @@ class Checkpoints:
 
     def restored(self, manifest: Manifest, factory: Any) -> Any:
         made = make_machines(factory)
-        there = any(entry.machine == SYSTEM for entry in manifest.entries)  # a node made the checkpoint
+        there = any(entry.machine == SYSTEM_ID for entry in manifest.entries)  # a node made the checkpoint
         machines = Machines(made, {}, SkipList(), table=GroupTable()).machines if there else made
         restore_machines(self.store, manifest, machines)
         return made
@@ -163,7 +163,7 @@ def test_a_mirror_makes_a_checkpoint_of_the_nodes_state(tmp_path: Path, part: sl
                 )  # fmt: skip
                 with Checkpoints(path) as checkpoints:
                     assert checkpoints.store.list() == [manifest]
-                    assert {entry.machine for entry in manifest.entries} == {0, SYSTEM}
+                    assert {entry.machine for entry in manifest.entries} == {0, SYSTEM_ID}
                     copy = checkpoints.restored(manifest, machines.Journal)[0]
                     assert copy.values == values
                     assert copy.applied_before == first.cut.instance
@@ -184,8 +184,8 @@ def test_a_mirror_makes_a_checkpoint_of_the_nodes_state(tmp_path: Path, part: sl
 @pytest.mark.proof
 def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a mirror, a checkpoint of a large group would stop all groups of the node."""
-    monkeypatch.setattr("paxos.group.checkpoints.maker.SMALL_IN_MEMORY", 0)
-    monkeypatch.setattr("paxos.group.checkpoints.manager.STALLS", math.inf)  # also on a slow machine
+    monkeypatch.setattr("paxos.group.checkpoints.maker.SMALL_IN_MEMORY_BYTES", 0)
+    monkeypatch.setattr("paxos.group.checkpoints.manager.STALL_SECONDS", math.inf)  # also on a slow machine
     jobs: list[int] = []
     running: list[int] = []
 
@@ -224,7 +224,7 @@ def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pyt
                 assert copy[0].values == [b"%d" % number for number in range(20)]
             folder.close()
             await groups[1].propose(b"more")
-            monkeypatch.setattr("paxos.group.checkpoints.maker.SMALL_IN_MEMORY", 1 << 20)
+            monkeypatch.setattr("paxos.group.checkpoints.maker.SMALL_IN_MEMORY_BYTES", 1 << 20)
             await groups[1].propose_many([b""] * 2000)
             await groups[1].admin.checkpoint()
             assert jobs == [1, 2, 0], "its state is small, although it had many values"
@@ -241,8 +241,8 @@ def test_a_mirror_that_has_stalled_continues_although_its_log_is_deleted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The node has copied the values of the group meanwhile, and another group has had its own mirror."""
-    monkeypatch.setattr("paxos.group.checkpoints.manager.STALLS", 0.5)
-    monkeypatch.setattr("paxos.group.checkpoints.manager.HANGS", 10 * DEADLINE)
+    monkeypatch.setattr("paxos.group.checkpoints.manager.STALL_SECONDS", 0.5)
+    monkeypatch.setattr("paxos.group.checkpoints.manager.HANG_SECONDS", 10 * DEADLINE)
     os.mkfifo(pipe := tmp_path / "pipe")
     kinds: Any = {"paused": functools.partial(machines.Paused, str(pipe), os.getpid()), "journal": machines.Journal}
     values = [bytes([number]) * 60_000 for number in range(6)]
@@ -346,7 +346,7 @@ def test_a_mirror_ignores_the_values_of_other_groups(tmp_path: Path) -> None:
             with Checkpoints(tmp_path / "1") as checkpoints:
                 copy = checkpoints.restored(manifest, machines.Journal)[0]
                 assert copy.values == machine_of(nodes[1]).values == [b"%d" % number for number in range(20)]
-                with checkpoints.store.open_stream(manifest, SYSTEM, "groups") as stream:
+                with checkpoints.store.open_stream(manifest, SYSTEM_ID, "groups") as stream:
                     assert b'"other"' in stream.read()
 
     run(story())
@@ -508,7 +508,7 @@ def test_cancelling_ends_the_child_process_and_leaves_nothing(
     tmp_path: Path, where: str, monkeypatch: pytest.MonkeyPatch, mirror_niceness: int
 ) -> None:
     """The child ends at once, at any moment of its work. A mirror that is cancelled before it runs starts no child."""
-    monkeypatch.setattr("paxos.group.checkpoints.mirror.NICE", mirror_niceness)
+    monkeypatch.setattr("paxos.group.checkpoints.mirror.NICE_LEVEL", mirror_niceness)
     file = tmp_path / "stuck"
     factory = {5: machines.Journal, 0: functools.partial(machines.Stuck, str(file), os.getpid(), where)}
 
@@ -648,7 +648,7 @@ def test_a_script_that_ends_or_hangs_on_import_fails_the_checkpoint(
         ("import time; time.sleep(3600)", "within 1 s.*if __name__"),
     ]:
         if "sleep" in text:  # on a busy machine, the other scripts may need longer
-            monkeypatch.setattr("paxos.group.checkpoints.mirror.BEGIN_LIMIT", 1.0)
+            monkeypatch.setattr("paxos.group.checkpoints.mirror.IMPORT_SECONDS", 1.0)
         file.write_text(text)
         with pytest.raises(CheckpointFailed, match=message):
             make_checkpoint(MirrorJob(str(tmp_path / "data"), 1, "0" * 32, cut, main.__dict__["Mine"]))
@@ -727,7 +727,7 @@ def test_a_mirror_gives_up_if_the_log_does_not_grow(tmp_path: Path, monkeypatch:
         async with cluster(tmp_path, 1, machine=machines.Journal) as nodes:
             await written(nodes, 5)
             job = job_of(nodes[1], tmp_path / "1", machines.Journal)
-            monkeypatch.setattr(chosen, "LOG_LIMIT", 0.2)
+            monkeypatch.setattr(chosen, "LOG_WAIT_SECONDS", 0.2)
             with (
                 LogReader(
                     job.directory, 1, job.incarnation, first=0, chain=0, end=job.cut.instance + 5, end_chain=0

@@ -25,7 +25,7 @@ import os, shutil, sys, paxos
 sys.path.insert(0, os.path.abspath("current"))
 from rules import Bank
 from paxos.group.checkpoints import maker
-maker.SMALL_IN_MEMORY = 0
+maker.SMALL_IN_MEMORY_BYTES = 0
 {before}
 options = dict(node_id=1, cluster={cluster}, state_machine=Bank)
 with paxos.SyncNode.open("data", **options) as node:

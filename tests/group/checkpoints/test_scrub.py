@@ -28,7 +28,7 @@ from paxos.native.log._segments import LogStore
 from paxos.testing._simdisk import SimDataDir
 from paxos.testing.cluster import Cluster, SimReplica
 from proof._sim_access import log_bytes
-from recycled import SIZE, Recycled
+from recycled import SEGMENT_BYTES, Recycled
 from virtual_time import VirtualTime
 
 ACCEPT = 6
@@ -39,7 +39,7 @@ class Log:
 
     def __init__(self, sizes: list[int]) -> None:
         self.disk = MemoryDisk(1)
-        with LogStore(self.disk.folder(), 7, segment_size=SIZE) as log:
+        with LogStore(self.disk.folder(), 7, segment_size=SEGMENT_BYTES) as log:
             self.incarnation = log.incarnation_hi, log.incarnation_lo
             for number, size in enumerate(sizes):
                 log.append(ACCEPT, 0, number, bytes([number % 251]) * size)
@@ -57,7 +57,7 @@ class Log:
     def writes(self, number: int) -> list[tuple[int, int]]:
         """(offset, length) of every write in a segment."""
         data, found, at = self.bytes_of(number), [], 4096
-        while at < SIZE and (length := struct.unpack_from("<I", data, at + 44)[0]):
+        while at < SEGMENT_BYTES and (length := struct.unpack_from("<I", data, at + 44)[0]):
             found.append((at, length))
             at += length
         return found
@@ -75,7 +75,7 @@ def test_an_intact_segment_verifies_in_pieces_of_any_size(size: int) -> None:
     log = Log([5000, 100, 30_000, 20_000, 60_000, 200, 9])
     assert log.segment == 2
     first = log.scrub(1)
-    read(first, SIZE, size)
+    read(first, SEGMENT_BYTES, size)
     assert first.ended, "up to the write that ends the segment"
     assert first.offset == sum(log.writes(1)[-1])
     current = log.scrub(2)
@@ -92,15 +92,15 @@ def test_a_flipped_bit_is_reported_with_the_offset_of_its_write() -> None:
             for at in (begin, begin + 4, begin + 44, begin + 60, begin + length // 2, begin + length - 1):
                 assert log.disk.flip(number, at, 3)
                 with pytest.raises(DamagedLog, match=f"{number:016x}.seg, offset {begin}:"):
-                    read(log.scrub(number), SIZE if number == 1 else log.offset, 1 << 14)
+                    read(log.scrub(number), SEGMENT_BYTES if number == 1 else log.offset, 1 << 14)
                 assert log.disk.flip(number, at, 3)
                 tried += 1
         assert log.disk.flip(number, 40, 0)
         with pytest.raises(DamagedLog, match="offset 0: the segment's header"):
-            log.scrub(number).step(SIZE, 1 << 14)
+            log.scrub(number).step(SEGMENT_BYTES, 1 << 14)
         assert log.disk.flip(number, 40, 0)
     assert tried > 40
-    read(log.scrub(1), SIZE, 1 << 14)
+    read(log.scrub(1), SEGMENT_BYTES, 1 << 14)
 
 
 def test_the_scrub_ignores_writes_that_are_not_durable_yet() -> None:
@@ -116,10 +116,10 @@ def test_the_scrub_ignores_writes_that_are_not_durable_yet() -> None:
 def test_a_missing_or_unreadable_segment_is_damage() -> None:
     log = Log([100])
     with pytest.raises(DamagedLog, match="the file is missing"):
-        log.scrub(9).step(SIZE, 4096)
+        log.scrub(9).step(SEGMENT_BYTES, 4096)
     log.disk.fail(read=True)
     with pytest.raises(DamagedLog, match="the disk cannot read it"):
-        log.scrub(1).step(SIZE, 4096)
+        log.scrub(1).step(SEGMENT_BYTES, 4096)
 
 
 @pytest.mark.parametrize("oldest", [1, 2])

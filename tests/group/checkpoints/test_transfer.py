@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from msgspec.structs import replace as changed
 
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.checkpoints.manifest import MAX_MANIFEST, PIECE, UNCOMPRESSED, Manifest, ManifestEntry
+from paxos.group.checkpoints.manifest import MAX_MANIFEST_BYTES, PIECE_BYTES, UNCOMPRESSED, Manifest, ManifestEntry
 from paxos.group.checkpoints.transfer import CheckpointSender, Fetch
 from paxos.group.tasks.messages import (
     AskManifestPart,
@@ -201,7 +201,7 @@ def test_a_late_offer_counts(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("queued", "seconds", "kept"), [(0, 19, [70]), (0, 21, []), (PIECE, 99, [70]), (PIECE, 301, [])]
+    ("queued", "seconds", "kept"), [(0, 19, [70]), (0, 21, []), (PIECE_BYTES, 99, [70]), (PIECE_BYTES, 301, [])]
 )
 def test_a_source_keeps_a_checkpoint_while_its_pieces_wait(
     tmp_path: Path, queued: int, seconds: int, kept: list[int]
@@ -253,7 +253,7 @@ def test_a_fetch_keeps_its_rate(tmp_path: Path) -> None:
         return None
 
     net.lie = slow
-    net.start(rate=PIECE / 10)
+    net.start(rate=PIECE_BYTES / 10)
     manifest = net.end()
     assert manifest is not None
     pieces = sum(len(entry.pieces) for entry in manifest.entries)
@@ -349,7 +349,7 @@ def ask_part(net: Net) -> None:
 @pytest.fixture
 def parts(monkeypatch: pytest.MonkeyPatch) -> int:
     """Makes parts 16 bytes long. Returns the number of parts of the manifest that ``make`` writes."""
-    monkeypatch.setattr("paxos.group.checkpoints.transfer.PART", 16)
+    monkeypatch.setattr("paxos.group.checkpoints.transfer.PART_BYTES", 16)
     return 7
 
 
@@ -475,7 +475,10 @@ def test_a_manifest_that_changes_while_it_is_encoded_is_not_sent(tmp_path: Path)
 @pytest.mark.parametrize(
     ("what", "why"),
     [
-        ("too large", f"a manifest of {MAX_MANIFEST + 1} bytes; the limit is {MAX_MANIFEST} (MAX_MANIFEST)"),
+        (
+            "too large",
+            f"a manifest of {MAX_MANIFEST_BYTES + 1} bytes; the limit is {MAX_MANIFEST_BYTES} (MAX_MANIFEST_BYTES)",
+        ),
         ("more", "it sends 11 bytes for part 6 of a manifest of 207"),
         ("growing", "it has another manifest than before"),
         ("less", "it sends 16 bytes for part 0 of a manifest of 9"),
@@ -493,7 +496,7 @@ def test_a_fetch_leaves_a_source_that_gives_wrong_sizes(
         if source != 1 or not isinstance(message, ManifestPart):
             return message
         number, total, data = message.question.part, message.total, message.data
-        lies = {"too large": MAX_MANIFEST + 1, "more": total + 100, "growing": total + number, "less": 9}
+        lies = {"too large": MAX_MANIFEST_BYTES + 1, "more": total + 100, "growing": total + number, "less": 9}
         if number == 3:
             data = {"short": data[:1], "none": b"", "long": data + b"\0"}.get(what, data)
         return changed(message, total=lies.get(what, total), data=data)

@@ -71,7 +71,7 @@ def kept(engine: Any, files: Files, damage: Callable[[], object] = lambda: None)
 
 
 def test_values_are_read_in_pieces(files: Files, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.group.checkpoints.unapplied.PIECE", 60)
+    monkeypatch.setattr("paxos.group.checkpoints.unapplied.PIECE_BYTES", 60)
     unapplied = kept(Engine(), files)
     pieces = [unapplied.values(first) for first in (4, 6, 8, 9, 5)]
     assert pieces == [VALUES[:2], VALUES[2:4], VALUES[4:], [], VALUES[1:3]]

@@ -22,7 +22,7 @@ from marks import proofs
 from mirror_machines import Rounding
 from nodes import DEADLINE, Cluster, book
 from paxos.group.checkpoints import maker
-from paxos.group.system.records import SYSTEM, Check, CheckAgain, Checksums
+from paxos.group.system.records import SYSTEM_ID, Check, CheckAgain, Checksums
 from paxos.group.system.results import NO_SAMPLE, Results
 from paxos.group.tasks.messages import LatestChecksums
 from paxos.group.tasks.runner import Future
@@ -442,7 +442,7 @@ def test_a_recovery_keeps_only_the_checksums_of_values_that_were_certainly_chose
     tmp_path: Path, certain: bool
 ) -> None:
     old = Leftovers(tmp_path / "old", 3)
-    record = batch_value(SYSTEM, [Check(0, 0, [], [Checksums(0, 2, NO_SAMPLE, 12345, None)]).encode()])
+    record = batch_value(SYSTEM_ID, [Check(0, 0, [], [Checksums(0, 2, NO_SAMPLE, 12345, None)]).encode()])
     old.chosen |= {0: value("10"), 1: value("7"), 2: (record.number, record.count, record.data)}
     for instance, data in old.chosen.items():
         old[3].accept(instance, (1 + instance // 2, 1), data)
@@ -545,7 +545,7 @@ def test_the_checkpoint_of_a_mirror_that_differs_is_discarded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hidden: bool
 ) -> None:
     monkeypatch.setattr(Rounding, "step", 2)
-    monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
+    monkeypatch.setattr(maker, "SMALL_IN_MEMORY_BYTES", 0)
     alarms: list[paxos.Alarm] = []
 
     async def main() -> None:

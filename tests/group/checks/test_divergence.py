@@ -18,7 +18,7 @@ from nodes import other_than, run, until
 from paxos.errors import Diverged
 from paxos.group.checks.divergence import Agreement, decide
 from paxos.group.checks.voters import Voters
-from paxos.native.log.quarantine_mark import NONE_WRONG, distrusted, mark, set_aside
+from paxos.native.log.quarantine_mark import NO_WRONG_INSTANCE, distrusted, mark, set_aside
 from paxos.testing.cluster import Cluster
 from proof.wrongwriter import substitute
 from virtual_time import raise_it
@@ -194,7 +194,7 @@ def test_a_wrong_group_keeps_the_checkpoints_of_other_groups() -> None:
     for name in (f"{9:016x}.manifest", f"g7-{9:016x}.manifest", f"g7-{5:016x}.manifest"):
         files.create(name).close()
     mark(files.part("g7-"), 6, "group 7 is wrong")
-    mark(files, NONE_WRONG, "one of its groups is wrong")
+    mark(files, NO_WRONG_INSTANCE, "one of its groups is wrong")
     set_aside(files)
     assert sorted(files.names()) == sorted(
         [f"{9:016x}.manifest", f"g7-distrusted-{9:016x}.manifest", f"g7-{5:016x}.manifest"]

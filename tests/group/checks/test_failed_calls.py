@@ -27,7 +27,7 @@ from nodes import Cluster
 from paxos.group.checkpoints import maker
 from paxos.group.checks.failed_call_vote import Verdicts
 from paxos.group.system.failed_calls import as_verdict, comparisons_in
-from paxos.group.system.records import SYSTEM, Failure, Verdict
+from paxos.group.system.records import SYSTEM_ID, Failure, Verdict
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.offline.recovery import new_cluster
 from paxos.recipes import Dict
@@ -203,7 +203,7 @@ def test_a_node_with_a_new_disk_reports_only_new_failures(options: dict[str, Any
 @pytest.mark.parametrize("name", ["", "shop"])
 @pytest.mark.parametrize("way", ["voter", "promoted", "wiped"])  # the last two begin as observers
 def test_a_new_member_reports_only_new_failures(way: str, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.group.checks.failed_call_vote.QUIET", 5 * 10**9)
+    monkeypatch.setattr("paxos.group.checks.failed_call_vote.QUIET_NS", 5 * 10**9)
     sim = Banks(*ALL, first=2, name=name)
 
     async def reporters() -> list[int]:
@@ -399,10 +399,10 @@ def test_only_the_first_verdict_on_an_instance_counts() -> None:
 
 def test_a_recovery_drops_a_verdict_that_may_be_about_other_values() -> None:
     data = Verdict(5, 9, [Failure(5, 1, "Bank.transfer")]).encode()
-    value: Any = SimpleNamespace(overwritten=lambda change: change(SYSTEM, data))
+    value: Any = SimpleNamespace(overwritten=lambda change: change(SYSTEM_ID, data))
     kept: Any = new_cluster._unchecked(value)
     assert len(kept) == len(data)
-    assert [as_verdict(each, 0) for each in comparisons_in([(SYSTEM, [kept])])] == [None]
+    assert [as_verdict(each, 0) for each in comparisons_in([(SYSTEM_ID, [kept])])] == [None]
 
 
 @KINDS
@@ -508,7 +508,7 @@ def test_a_timer_that_raises_pauses_and_those_of_recipes_go_on(bug: str) -> None
 def test_a_mirror_must_have_the_failed_calls_of_its_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, without: tuple[str, ...], kind: str
 ) -> None:
-    monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
+    monkeypatch.setattr(maker, "SMALL_IN_MEMORY_BYTES", 0)
     alarms: list[paxos.Alarm] = []
 
     async def main() -> None:

@@ -103,7 +103,7 @@ def run(path: Path, story: Any, count: int = 3) -> None:
 @pytest.fixture(autouse=True)
 def operator_comes_first(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise failed nodes could take the checkpoint of a node that has applied the value, before it is skipped."""
-    monkeypatch.setattr("paxos.group.applying.fetcher.FIRST_PAUSE", 1e6)
+    monkeypatch.setattr("paxos.group.applying.fetcher.FIRST_PAUSE_SECONDS", 1e6)
 
 
 @pytest.mark.usefixtures("all_nodes_fail")

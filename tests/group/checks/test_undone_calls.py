@@ -13,7 +13,7 @@ import pytest
 
 import paxos
 from failing import Failing
-from paxos.group.checks.skip_vote import PATIENCE
+from paxos.group.checks.skip_vote import PATIENCE_SECONDS
 
 
 class Shop(paxos.Replicated):
@@ -179,7 +179,7 @@ def test_a_node_that_fails_again_stops_alone_until_its_restart() -> None:
     async def story() -> None:
         sim.failing = {3}
         await sim[1].execute(Shop.add("bad"))
-        await sim.sleep(2 * PATIENCE)
+        await sim.sleep(2 * PATIENCE_SECONDS)
         assert sim.failed(3, "")
         assert sim.runs[3, "bad"] == 2
         sim.failing.clear()
@@ -226,7 +226,7 @@ def test_a_late_failure_counts_only_without_a_restart(options: dict[str, Any], r
         await sim.stop_at_bad_call(1, 2)
         await sim.restart(*[3] * restarted)
         sim.heal()
-        await sim.sleep(2 * PATIENCE)
+        await sim.sleep(2 * PATIENCE_SECONDS)
         assert [sim.failed(node, sim.name) for node in (1, 2, 3)] == [restarted] * 3
 
     sim.play(story)
@@ -239,7 +239,7 @@ def test_a_node_does_not_wait_for_a_decision_that_cannot_come() -> None:
         await sim.crash(3)
         await sim.stop_at_bad_call(1, 2)
         await sim.start(3)
-        await sim.until(lambda: sim.failed(3, ""), PATIENCE / 2)
+        await sim.until(lambda: sim.failed(3, ""), PATIENCE_SECONDS / 2)
         assert "Nodes [3] report no failure at their first attempt" in sim.alarms[-1].text
 
     sim.play(story)
@@ -286,7 +286,7 @@ def test_a_failure_in_the_replay_of_all_nodes_loses_nothing() -> None:
         await sim.sleep(1)
         for sim.failing in ({1, 2, 3}, set()):
             await sim.restart(1, 2, 3)
-            await sim.sleep(2 * PATIENCE)
+            await sim.sleep(2 * PATIENCE_SECONDS)
             assert [sim.failed(node, "") for node in (1, 2, 3)] == [bool(sim.failing)] * 3
         await sim.agree(1, 2, 3, a=2, bad=1)
 

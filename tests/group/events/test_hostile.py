@@ -83,8 +83,8 @@ def test_any_calls_get_answers_and_harm_nobody(steps: list[tuple[Any, str, bool]
 
 
 def test_the_feeds_of_one_user_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(budgets, "SUBSCRIPTIONS", 4)
-    monkeypatch.setattr(publishing, "_MOST_REFUSED", 3)
+    monkeypatch.setattr(budgets, "MOST_SUBSCRIPTIONS", 4)
+    monkeypatch.setattr(publishing, "_MOST_REFUSED_FEEDS", 3)
 
     async def story(sim: SimCluster) -> None:
         client = await sim.connect()
@@ -118,7 +118,7 @@ def test_a_client_that_asks_no_more_costs_bounded_memory() -> None:
 
 
 def test_the_feeds_of_one_connection_share_a_budget(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(publishing, "MOST_HELD", 2500)
+    monkeypatch.setattr(publishing, "MOST_HELD_BYTES", 2500)
 
     async def story(sim: SimCluster) -> None:
         node, client = sim.node(1), await sim.connect()

@@ -18,7 +18,7 @@ from emitting import MIB, Board, Said
 from paxos.group.events import event_log
 from paxos.group.events.cursors import cursor_text, origin_of, parse_cursor
 from paxos.group.events.event_log import EventLog
-from paxos.group.events.feeds import ROOM, Entry, Feed, size_of
+from paxos.group.events.feeds import FEED_BYTES, Entry, Feed, size_of
 from paxos.machine._checksums import Tally
 from paxos.machine.declarations import rules_of
 from paxos.machine.events import Unfit, encoded
@@ -29,7 +29,7 @@ ORIGIN = origin_of("g", 1)
 
 def saved(log: EventLog) -> bytes:
     stream = io.BytesIO()
-    with patch.object(event_log, "_PIECE", 500):
+    with patch.object(event_log, "_PIECE_BYTES", 500):
         log.snapshot(stream.write)
     return stream.getvalue()
 
@@ -112,7 +112,7 @@ class FeedModel(RuleBasedStateMachine):
         self.wanted: list[Entry] = []
         self.taken = 0
 
-    @rule(size=st.sampled_from([0, 0, 1, ROOM // 2]))
+    @rule(size=st.sampled_from([0, 0, 1, FEED_BYTES // 2]))
     def emit(self, size: int) -> None:
         entry = self.source.number + 1, 0, 0, b"", bytes(size)
         if size:
@@ -146,7 +146,7 @@ class FeedModel(RuleBasedStateMachine):
     def the_cursor_is_before_the_next_event(self) -> None:
         _, number = parse_cursor(self.feed.cursor())
         assert sum(entry[0] <= number for entry in self.wanted) == self.taken
-        assert self.feed.full == (size_of([*self.feed.entries]) >= ROOM)
+        assert self.feed.full == (size_of([*self.feed.entries]) >= FEED_BYTES)
         if self.feed._source is not None and not self.feed.entries:
             assert number == self.source.number
 

@@ -416,7 +416,7 @@ def test_the_limits_of_a_connection_are_exact(group: Group) -> None:
         with pytest.raises(ConfigError, match=text):
             group.channels.call(group, Future(), b"x" * size)
     group.channels.budget.add(group.channels.account.share, 47)
-    group.channels.held = group.channels.waiting = publishing.MOST_HELD - 1
+    group.channels.held = group.channels.waiting = publishing.MOST_HELD_BYTES - 1
     group.open(1, 2, 3)
     assert (group.channels.budget.used, len(group.publisher.feeds)) == (49, 2)
     group.emit(b"1", b"2")

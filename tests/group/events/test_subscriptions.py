@@ -29,7 +29,7 @@ from emitting import (
 )
 from marks import proofs
 from nodes import until
-from paxos.group.events.feeds import ROOM, Feed, size_of
+from paxos.group.events.feeds import FEED_BYTES, Feed, size_of
 from paxos.group.events.publisher import Publisher
 from paxos.testing import SimCluster
 
@@ -240,7 +240,7 @@ def test_a_slow_subscriber_costs_bounded_memory_and_delays_nobody(where: str) ->
             for mebibytes in range(8):
                 await flood(writer, 1)
                 assert len(await numbers(fast, 8)) == 8
-                assert size_of([*late._feed.entries]) < 2 * ROOM
+                assert size_of([*late._feed.entries]) < 2 * FEED_BYTES
                 if mebibytes % 3 == 2:  # it gets the rest from the kept events
                     got += await numbers(slow, 24)
             assert got + await numbers(slow, 16) == [*range(1, 65)]
@@ -270,7 +270,7 @@ def test_an_event_costs_nothing_for_the_subscribers_of_other_topics(where: str, 
 
 @everywhere
 def test_many_late_subscribers_take_turns_with_the_writes(where: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.group.events.publisher._SLICE", 1)
+    monkeypatch.setattr("paxos.group.events.publisher._SLICE_EVENTS", 1)
 
     async def story(sim: SimCluster) -> None:
         writer, group = await handles(sim, where)

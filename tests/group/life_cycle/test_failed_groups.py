@@ -165,7 +165,7 @@ def test_a_new_node_joins_a_group_that_has_failed_everywhere_after_its_log_was_c
     name: str, code: Any, wiped: bool, checkpoint: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Rules 17 and 26. The new node gets all values: with corrected code, it serves the group alone."""
-    monkeypatch.setattr("paxos.group.checkpoints.unapplied_transfer.PART", 50)
+    monkeypatch.setattr("paxos.group.checkpoints.unapplied_transfer.PART_BYTES", 50)
     new = 3 if wiped else 4
 
     async def story() -> None:

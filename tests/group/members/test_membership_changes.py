@@ -12,7 +12,7 @@ import paxos
 from nodes import table
 from paxos.group.checkpoints.manifest import ZSTD, Manifest, ManifestEntry
 from paxos.group.members import change_requests
-from paxos.group.members.change_requests import MOST
+from paxos.group.members.change_requests import MAX_CHANGES
 from paxos.group.members.known_leader import lease_not_chosen
 from paxos.group.members.member_table import ChangeKind, MembershipChange
 from paxos.group.tasks.messages import ChangeDenied, ChangeDone, RequestChange, encode
@@ -52,21 +52,21 @@ def test_requests_that_arrive_together_are_judged_once(monkeypatch: pytest.Monke
     g.leadership.heard(1, True)
     judged: list[MembershipChange] = []
     monkeypatch.setattr(change_requests, "judge", lambda table, change, situation: judged.append(change) or table)
-    engine.events = [[carried(number) for number in range(MOST + 10)]]
+    engine.events = [[carried(number) for number in range(MAX_CHANGES + 10)]]
     drain(g)
-    assert len(judged) == MOST, "each request once, and no more than are kept"
+    assert len(judged) == MAX_CHANGES, "each request once, and no more than are kept"
     engine.events = [[carried(5)]]
     drain(g)
-    assert len(judged) == 2 * MOST, "a repeated request is kept"
+    assert len(judged) == 2 * MAX_CHANGES, "a repeated request is kept"
 
 
 @pytest.mark.proof
 def test_requests_above_the_limit_are_refused() -> None:
     engine = OutsiderEngine(table(*MEMBERS), False)
     g = group(engine)
-    waiting = [request(g) for _ in range(MOST // 2)]
+    waiting = [request(g) for _ in range(MAX_CHANGES // 2)]
     deliver_an_event(g, engine)
-    waiting += [request(g) for _ in range(MOST // 2)]
+    waiting += [request(g) for _ in range(MAX_CHANGES // 2)]
     with pytest.raises(paxos.Overloaded, match="1024 changes of the members"):
         request(g)
     waiting[0].cancel()

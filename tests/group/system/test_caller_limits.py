@@ -29,7 +29,7 @@ APPLIED = "applied"
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(callers, "MOST_CALLERS", 64)
     monkeypatch.setattr(callers, "MOST_BATCHES", 128)
-    monkeypatch.setattr(callers, "BUDGET", 10_000)
+    monkeypatch.setattr(callers, "RESULT_BUDGET_BYTES", 10_000)
 
 
 def send(
@@ -72,7 +72,7 @@ def test_many_small_callers_do_not_displace_the_results_of_another_user() -> Non
     send(table, "a", 101, 1, 1)  # this caller is no longer large
     for id_ in range(50):
         send(table, "a", id_, result=bytes(500))
-    assert table.size <= callers.BUDGET
+    assert table.size <= callers.RESULT_BUDGET_BYTES
     kept = [send(table, "b", 100), send(table, "a", 101, 1, 1), send(table, "a", 49), send(table, "a", 0)]
     assert [each.code for each in kept] == [AnswerCode.DONE] * 3 + [AnswerCode.NOT_KEPT]
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from paxos.errors import ConfigError
-from paxos.group.members.member_table import MAX_NAME, MembershipTable
+from paxos.group.members.member_table import MAX_NAME_BYTES, MembershipTable
 from paxos.group.system.group_names import checked_name
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.records import (
@@ -95,7 +95,7 @@ def test_the_first_members_are_voters_with_their_incarnations() -> None:
 
 def test_names_are_printable_and_short() -> None:
     assert checked_name("group", "Bücher 7") == "Bücher 7"
-    for name in ("", "a\nb", 7, "x" * (MAX_NAME + 1)):
+    for name in ("", "a\nb", 7, "x" * (MAX_NAME_BYTES + 1)):
         with pytest.raises(ConfigError):
             checked_name("group", name)
 
@@ -202,7 +202,7 @@ def test_each_user_leaves_groups_to_the_others_and_to_operators(monkeypatch: pyt
             table.change(9, CreateGroup(f"g{number}", "ledger", MEMBERS, True, creator=creator, owner=owner))
         return table.newest - before
 
-    for name, value in {"MAX_GROUPS": 30, "USER_GROUPS": 16, "RESERVED": 4}.items():
+    for name, value in {"MAX_GROUPS": 30, "USER_GROUPS": 16, "RESERVED_GROUPS": 4}.items():
         monkeypatch.setattr(f"paxos.group.system.group_table.{name}", value)
     table = table_with("ledger")
     assert table.limits() == [("groups", 0, 30), ("user-groups", 0, 12)]

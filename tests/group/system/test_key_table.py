@@ -224,7 +224,7 @@ class Model:
 @pytest.mark.parametrize("budget", [0, 1 << 20])
 def test_the_table_follows_its_model(monkeypatch: pytest.MonkeyPatch, budget: int) -> None:
     """A batch has the effect of its calls, one after the other. The budget for results changes no decision."""
-    monkeypatch.setattr(keys, "RESULT_BUDGET", budget)
+    monkeypatch.setattr(keys, "RESULT_BUDGET_BYTES", budget)
     dice, table, model, time = random.Random(1), KeyTable(), Model(), 0
     table.lifetime, table.limit = 30, 12
     names = [key_checksum(b"%d" % number) for number in range(20)]
@@ -269,7 +269,7 @@ def test_an_abandoned_key_outlasts_calls_under_an_earlier_lifetime() -> None:
 
 
 def test_an_instance_forgets_few_keys_and_an_old_key_counts_as_new(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(keys, "AT_ONCE", 2)
+    monkeypatch.setattr(keys, "KEYS_AT_ONCE", 2)
     table = KeyTable()
     table.lifetime = 8
     names = sorted(key_checksum(b"%d" % number) for number in range(5))

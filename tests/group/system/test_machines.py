@@ -9,7 +9,7 @@ import pytest
 
 import paxos
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import SYSTEM, KeyedCalls
+from paxos.group.system.records import SYSTEM_ID, KeyedCalls
 from paxos.group.system.skip_list import SkipList, ValueId
 from paxos.native.protocol._codec import checksum
 
@@ -55,7 +55,7 @@ def test_the_failing_value_is_found_among_others_in_its_instance() -> None:
 
 def test_the_failing_value_is_found_among_values_with_keys() -> None:
     taken, bad = (KeyedCalls(0, 0, 0, 0, 1, 9, 0, key * 32 + v).encode() for key, v in ((b"a", b"a"), (b"b", POISON)))
-    runs = [(0, [b"a"]), (SYSTEM, [taken, b"?", taken, bad]), (0, [b"b"])]
+    runs = [(0, [b"a"]), (SYSTEM_ID, [taken, b"?", taken, bad]), (0, [b"b"])]
     assert failure(One(), runs) == ValueId(7, 4, f"{checksum(bad):08x}")
 
 

@@ -180,7 +180,7 @@ class WithoutMarks(paxos.StateMachine):
 
 @pytest.mark.parametrize("machine", [Table, WithoutMarks])
 def test_an_empty_stored_state_gets_no_mirror(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, machine: Any) -> None:
-    monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
+    monkeypatch.setattr(maker, "SMALL_IN_MEMORY_BYTES", 0)
     monkeypatch.setattr(maker, "Mirror", None)
     with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=machine) as node:
         node.execute(b"x", timeout=DEADLINE)
@@ -259,7 +259,7 @@ def test_marks_may_be_buffers_in_any_order(tmp_path: Path, monkeypatch: pytest.M
         def marks(self) -> Any:
             return [(instance, memoryview(mark)) for instance, mark in super().marks()][::-1]
 
-    monkeypatch.setattr(marks, "WHOLE_AFTER", 4000)
+    monkeypatch.setattr(marks, "WHOLE_AFTER_BYTES", 4000)
     for row in (1, 2, 3):
         with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Loose) as node:
             assert node.execute(b"a", timeout=DEADLINE) == row
@@ -533,8 +533,8 @@ def test_a_state_with_a_skipped_value_is_built_again() -> None:
 def test_results_and_events_survive_a_restart(
     monkeypatch: pytest.MonkeyPatch, machine: Any, name: str, base: str
 ) -> None:
-    monkeypatch.setattr(cluster, "WHOLE_AFTER", [4000 if base in ("mark", "too large") else 1 << 30])
-    monkeypatch.setattr(marks, "LARGEST_WHOLE", 100 if base == "too large" else 1 << 20)
+    monkeypatch.setattr(cluster, "WHOLE_AFTER_BYTES", [4000 if base in ("mark", "too large") else 1 << 30])
+    monkeypatch.setattr(marks, "LARGEST_WHOLE_BYTES", 100 if base == "too large" else 1 << 20)
 
     async def story(sim: SimCluster) -> None:
         await sim.node(1).create_group("g", kind="notes", timeout=WAIT)
@@ -645,7 +645,7 @@ def test_the_checksums_of_results_survive_a_restart() -> None:
 
 @pytest.mark.parametrize("seed", [0, *proofs(1, 2, 3, 4, 5)])
 def test_several_state_machines_lose_different_instances(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
-    monkeypatch.setattr(cluster, "WHOLE_AFTER", [4000])
+    monkeypatch.setattr(cluster, "WHOLE_AFTER_BYTES", [4000])
 
     async def story(sim: SimCluster) -> None:
         node = sim.node(1)
@@ -785,7 +785,7 @@ def test_damage_during_the_restore_of_a_fetched_checkpoint(machine: Any, name: s
                 await node.admin.checkpoint()
         sim.machine(3, group=name).left = times
         sim.heal()
-        if times > marks.REPAIRS:
+        if times > marks.MOST_REPAIRS:
             sim.cluster.may_raise = (paxos.DamagedState,)
             await until(sim, lambda: "state-damaged" in alarms(sim, 3))
             late = await sim.deploy(3)
@@ -816,7 +816,7 @@ def test_damage_ends_the_replay_of_unapplied_values() -> None:
 
 
 def test_the_fast_path_leaves_whole_marks_and_repairs_to_the_general_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cluster, "WHOLE_AFTER", [10 * marks.EACH_INSTANCE])
+    monkeypatch.setattr(cluster, "WHOLE_AFTER_BYTES", [10 * marks.INSTANCE_COST_BYTES])
 
     async def story(sim: SimCluster) -> None:
         node, general = sim.node(1), []
@@ -982,7 +982,7 @@ def test_a_failed_commit_stops_the_group_and_loses_nothing() -> None:
 def test_a_state_goes_on_when_a_full_disk_has_room(
     monkeypatch: pytest.MonkeyPatch, machine: Any, method: str, nodes: int, checkpoint: bool, whole_after: int
 ) -> None:
-    monkeypatch.setattr(cluster, "WHOLE_AFTER", [whole_after])
+    monkeypatch.setattr(cluster, "WHOLE_AFTER_BYTES", [whole_after])
     full: set[tuple[Path, str]] = set()
     room: list[bool] = []
     monkeypatch.setattr(Folders, "has_room", lambda *_: bool(room))
@@ -1167,7 +1167,7 @@ def test_a_cluster_that_is_founded_on_a_full_disk_gets_its_schema(
 
 
 def test_the_checkpoints_of_a_state_that_has_shrunk_give_their_room_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(retention, "WORTH_FREEING", 20_000)
+    monkeypatch.setattr(retention, "WORTH_FREEING_BYTES", 20_000)
 
     class Shrinks(Table):
         size = 0

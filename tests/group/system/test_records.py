@@ -85,7 +85,7 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
 
 
 def answer(system: SystemMachine, data: bytes) -> Any:
-    return system.unwrap(1, [(r.SYSTEM, [data])]).wrap([], {})[0][0]
+    return system.unwrap(1, [(r.SYSTEM_ID, [data])]).wrap([], {})[0][0]
 
 
 def state(system: SystemMachine) -> bytes:
@@ -100,7 +100,7 @@ def test_the_bytes_of_all_records_have_not_changed() -> None:
     for record, data in WRITTEN:
         assert record.encode() == data
         assert r.decode(data) == record
-    assert (r.SYSTEM, r.SKIPS) == (0xFFFFFFFC, 0xFFFFFFFE)
+    assert (r.SYSTEM_ID, r.SKIPS_ID) == (0xFFFFFFFC, 0xFFFFFFFE)
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ import pytest
 
 from failing import Sum
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import SYSTEM, Check
+from paxos.group.system.records import SYSTEM_ID, Check
 from paxos.group.system.results import OtherResults, Results
 from paxos.group.system.skip_list import SkipList, ValueId
 from paxos.machine._checksums import Tally, checksum_of
@@ -89,7 +89,7 @@ def copy(machine: Sum, revision: int | None = 0, skips: SkipList | None = None, 
 
 def run(machines: Machines, first: int, *values: bytes | Check) -> None:
     for instance, value in enumerate(values, first):
-        machines.apply(instance, [(SYSTEM, [value.encode()]) if isinstance(value, Check) else (0, [value])])
+        machines.apply(instance, [(SYSTEM_ID, [value.encode()]) if isinstance(value, Check) else (0, [value])])
 
 
 def recorded(*values: bytes) -> Check:

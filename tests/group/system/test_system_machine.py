@@ -15,9 +15,9 @@ import paxos
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines
 from paxos.group.system.answers import Answer, AnswerCode
-from paxos.group.system.records import SYSTEM, AbandonKey, Calls, KeyedCalls, KeyLimit
+from paxos.group.system.records import SYSTEM_ID, AbandonKey, Calls, KeyedCalls, KeyLimit
 from paxos.group.system.system_machine import SystemMachine
-from paxos.machine.statemachine import RESERVED, make_machines
+from paxos.machine.statemachine import FIRST_RESERVED_ID, make_machines
 from paxos.native.log._data_dir import DataDir
 
 FOREVER = 1 << 40
@@ -63,7 +63,7 @@ class Group:
         return step.wrap([results[id_][start : start + count] for id_, start, count in places], self.machines)
 
     def one(self, record: bytes, at: int | None = None) -> Answer:
-        answer = self.apply([(SYSTEM, [record])], at)[0][0]
+        answer = self.apply([(SYSTEM_ID, [record])], at)[0][0]
         assert isinstance(answer, Answer)
         return answer
 
@@ -104,7 +104,7 @@ def test_a_repeated_key_is_applied_once_and_answered_equally() -> None:
     assert (first.code, first.result) == (AnswerCode.DONE, [b"0 a"])
     # The same within one instance: the second copy waits for the result of the first.
     other = keyed(1, b"b")
-    answers = group.apply([(SYSTEM, [other, record, other])])[0]
+    answers = group.apply([(SYSTEM_ID, [other, record, other])])[0]
     assert [answer.result for answer in answers] == [[b"1 b"], [b"0 a"], [b"1 b"]]  # type: ignore[attr-defined]
     assert group.one(other).result == [b"1 b"]
     assert group.values == [b"a", b"b"]
@@ -115,11 +115,11 @@ def test_values_with_and_without_keys_keep_their_order() -> None:
     results = group.apply(
         [
             (0, [b"a", b"b"]),
-            (SYSTEM, [keyed(0, b"c"), keyed(1, b"x", 5), b"?",
+            (SYSTEM_ID, [keyed(0, b"c"), keyed(1, b"x", 5), b"?",
                         keyed(2, b"d")]),
             (5, [b"y"]),
             (0, [b"e"]),
-            (SYSTEM, [keyed(3, b"f"), keyed(4, b"g")]),
+            (SYSTEM_ID, [keyed(3, b"f"), keyed(4, b"g")]),
         ]
     )  # fmt: skip
     assert group.values == [b"a", b"b", b"c", b"d", b"e", b"f", b"g"]
@@ -181,7 +181,7 @@ def test_any_record_gets_the_same_answer_on_every_node(records: list[bytes]) -> 
     [
         b"", b"\x01", b"\x01\x12\x00", b"\x02" + keyed(0, b"x")[1:], b"\x01\x05\0\0short", keyed(0, b"")[:-1],
         b"\x01\x11\x01\x00" + KeyLimit(1).encode()[4:], KeyLimit(1).encode()[:-1], KeyLimit(1).encode() + b"x",
-        keyed(0, b"x", SYSTEM), keyed(0, b"x", RESERVED),
+        keyed(0, b"x", SYSTEM_ID), keyed(0, b"x", FIRST_RESERVED_ID),
     ],
 )  # fmt: skip
 def test_malformed_records_are_refused(record: bytes) -> None:
@@ -293,25 +293,25 @@ def test_a_checkpoint_shows_whether_it_has_a_system_state(tmp_path: Path) -> Non
     folder = DataDir(str(tmp_path))
     store = CheckpointStore(folder.files())
     for instance, table in ((5, filled()), (9, system()), (12, None)):
-        machines = {0: Saved()} if table is None else {0: Saved(), SYSTEM: table}
+        machines = {0: Saved()} if table is None else {0: Saved(), SYSTEM_ID: table}
         with Writing(store, Cut(instance, 1, bytes(16), b"")) as writing:
             writing.take(machines)
             writing.commit()
     without, empty, full = store.list()
-    assert [entry.machine for entry in full.entries] == [0, SYSTEM]
-    assert [entry.machine for entry in empty.entries] == [0, SYSTEM]
+    assert [entry.machine for entry in full.entries] == [0, SYSTEM_ID]
+    assert [entry.machine for entry in empty.entries] == [0, SYSTEM_ID]
     table = system()
-    restore_machines(store, full, {0: Saved(), SYSTEM: table})
+    restore_machines(store, full, {0: Saved(), SYSTEM_ID: table})
     assert state(table) == state(filled())
-    restore_machines(store, empty, {0: Saved(), SYSTEM: table})
+    restore_machines(store, empty, {0: Saved(), SYSTEM_ID: table})
     assert state(table) == state(system())
-    restore_machines(store, full, {0: Saved(), SYSTEM: table})
+    restore_machines(store, full, {0: Saved(), SYSTEM_ID: table})
     with pytest.raises(paxos.ConfigError, match="has no state of SystemMachine"):
-        restore_machines(store, without, {0: Saved(), SYSTEM: table})
+        restore_machines(store, without, {0: Saved(), SYSTEM_ID: table})
     folder.close()
 
 
-@pytest.mark.parametrize("id_", [RESERVED, SYSTEM])
+@pytest.mark.parametrize("id_", [FIRST_RESERVED_ID, SYSTEM_ID])
 def test_state_machine_ids_of_the_library_are_reserved(id_: int) -> None:
     with pytest.raises(paxos.ConfigError, match=f"has the id {id_}; ids from 4294967040 on belong to the library"):
         make_machines({0: Machine, id_: Machine})

@@ -19,7 +19,7 @@ from nodes import DEADLINE, Cluster, run
 from paxos.group.system.machines import Machines
 from paxos.recipes import Counter, Lock
 from paxos.testing import SimCluster, simulate
-from paxos.testing.cluster import EPOCH
+from paxos.testing.cluster import EPOCH_NS
 from support.alarm_causes import causes
 
 
@@ -61,7 +61,7 @@ class Now(paxos.StateMachine):
 
 async def error_at(world: SimCluster, node: int) -> float:
     """Returns how far the agreed time is ahead of the right time."""
-    return await world.node(node).execute(Timer.note()) - (EPOCH + world.cluster.now) / 1e9
+    return await world.node(node).execute(Timer.note()) - (EPOCH_NS + world.cluster.now) / 1e9
 
 
 async def lead(world: SimCluster, node: int) -> None:
@@ -204,7 +204,7 @@ def test_a_group_takes_its_time_from_its_own_voters_only(sim_cluster: Any) -> No
         await world.sleep(20)
         await world.start(3)
         await world.sleep(5)
-        assert await world.node(3).group("small").execute(Timer.note()) > EPOCH / 1e9 + 365 * 86400
+        assert await world.node(3).group("small").execute(Timer.note()) > EPOCH_NS / 1e9 + 365 * 86400
         await world.start(1)
         await world.start(2)
         await lead(world, 3)

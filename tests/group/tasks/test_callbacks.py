@@ -17,7 +17,7 @@ import pytest
 import paxos
 from handles import submit
 from nodes import DEADLINE, Journal, book, cluster, merged
-from paxos.group.calls.proposals import LATE
+from paxos.group.calls.proposals import LATE_NS
 from scripted_engine import Script, drain, group
 
 SMALL: dict[str, Any] = {"tuning": paxos.Tuning(segment_bytes=5 << 18), "max_value": 1 << 20}
@@ -203,7 +203,7 @@ def test_a_proposal_ends_although_the_engine_reports_nothing() -> None:
     script.at = 3 * 10**9
     drain(g)
     assert not one.done()
-    script.at += 2 * LATE
+    script.at += 2 * LATE_NS
     drain(g)
     assert isinstance(one.exception(timeout=0), paxos.OutcomeUnknown)
 

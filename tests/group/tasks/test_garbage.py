@@ -33,8 +33,8 @@ def collector(monkeypatch: pytest.MonkeyPatch) -> Mock:
 
 @pytest.fixture
 def freezing(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.setattr(garbage, "SLOW", 0)
-    monkeypatch.setattr(garbage, "SCARCE", 1)
+    monkeypatch.setattr(garbage, "SLOW_GC_SECONDS", 0)
+    monkeypatch.setattr(garbage, "SCARCE_MEMORY_SHARE", 1)
     monkeypatch.setattr(garbage, "_freezes_at", 0)
     frozen = gc.get_freeze_count()
     gc.callbacks.append(garbage.freeze_if_slow)
@@ -51,7 +51,7 @@ def test_a_frozen_cycle_is_freed_when_the_objects_have_doubled(monkeypatch: pyte
     gc.collect()
     left = weakref.ref(cycles.pop())
     for scarce, blocks, freed in (1, 1, False), (0, 1 << 40, False), (0, 1, True):
-        monkeypatch.setattr(garbage, "SCARCE", scarce)
+        monkeypatch.setattr(garbage, "SCARCE_MEMORY_SHARE", scarce)
         monkeypatch.setattr(garbage, "_blocks", blocks)
         gc.collect()
         assert (left() is None) == freed
@@ -75,13 +75,13 @@ def test_a_dropped_group_is_freed_despite_a_checkpoint_and_an_early_collection(m
         gc.collect()
         assert left() is None
 
-    monkeypatch.setattr(garbage, "CLEANUP", 1e9)
+    monkeypatch.setattr(garbage, "CLEAN_UP_SECONDS", 1e9)
     with SimCluster(Counter, kinds={"k": Counter}, seed=1) as sim:
         sim.run(story())
 
 
 def test_scarce_memory_costs_one_scan_for_each_doubling(collector: Mock, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("SLOW", "SCARCE", "_blocks", "_freezes_at"):
+    for name in ("SLOW_GC_SECONDS", "SCARCE_MEMORY_SHARE", "_blocks", "_freezes_at"):
         monkeypatch.setattr(garbage, name, 0)
     for blocks, scans in (100, 1), (199, 1), (200, 2), (399, 2):
         monkeypatch.setattr("sys.getallocatedblocks", Mock(return_value=blocks))

@@ -14,7 +14,7 @@ import pytest
 
 from paxos.errors import NodeClosed, NotAvailable, OutcomeUnknown
 from paxos.group.tasks.background import Shared, Threads
-from paxos.group.tasks.completion import FOREVER, NOBODY, ThreadFuture, complete, complete_raised
+from paxos.group.tasks.completion import FOREVER_NS, NOBODY, ThreadFuture, complete, complete_raised
 from paxos.group.tasks.runner import Future, Signal, Tasks, run_call
 from virtual_time import SECOND, VirtualTime, raise_it
 
@@ -116,7 +116,7 @@ def test_a_deadline_is_on_the_clock_of_the_node(rig: Rig) -> None:
 
 
 def test_a_wait_without_an_end_sets_no_timer(rig: Rig) -> None:
-    rig.tasks.start(Signal().wait(rig.time.now + FOREVER))
+    rig.tasks.start(Signal().wait(rig.time.now + FOREVER_NS))
     rig.time.deliver()
     assert not rig.time.due
 

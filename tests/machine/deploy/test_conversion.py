@@ -379,7 +379,7 @@ def test_a_mirror_converts_the_state_as_its_node_does(
     with opened(tmp_path, OldVenue) as node:
         node.execute(OldVenue.book("1A", "ada"))
         node.admin.checkpoint()
-    monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
+    monkeypatch.setattr(maker, "SMALL_IN_MEMORY_BYTES", 0)
     with opened(tmp_path, Venue) as node, monkeypatch.context() as here:
         here.setattr(Venue, "snapshot", lambda *_: pytest.fail("the node has made the checkpoint itself"))
         node.admin.upgrade(timeout=DEADLINE)

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from paxos.native.engine.engine_events import LeaderChanged, ReadAnswer
-from paxos.node.runtime import CHECK_EVERY
+from paxos.node.runtime import CHECK_EVERY_NS
 from scripted_engine import Script, chosen, node
 
 
@@ -105,7 +105,7 @@ def test_a_failure_after_some_values_does_the_other_work() -> None:
 def test_a_stream_of_values_does_not_prevent_checkpoints() -> None:
     f = First()
     check: Any = f.first.checkpoints.start_if_due
-    for step, checks in ((0, 1), (CHECK_EVERY - 1, 1), (1, 2)):
+    for step, checks in ((0, 1), (CHECK_EVERY_NS - 1, 1), (1, 2)):
         f.at += step
         f.runtime.drain()
         assert check.call_count == checks

@@ -11,13 +11,13 @@ from unittest.mock import Mock, patch
 import pytest
 
 import paxos
-from engines import HOUR, Engines, MakeEngines
+from engines import HOUR_NS, Engines, MakeEngines
 from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms
 from paxos.group.group import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.group_table import GroupRow
-from paxos.group.system.records import CALLS, SKIPS, SYSTEM, Calls
+from paxos.group.system.records import CALLS_ID, SKIPS_ID, SYSTEM_ID, Calls
 from paxos.native.engine.engine_events import Chosen, LeaderChanged
 from paxos.native.protocol._codec import checksum
 from scripted_engine import node
@@ -42,7 +42,7 @@ def group_of(engine: Any, id_: int, alarms: Alarms | None = None) -> GroupRuntim
     runtime = node(engine, Machine, alarms, {"machine": Machine}, tuning=paxos.Tuning(batch_values=20))
     row = GroupRow(id_, str(id_), "machine", 0, (), True, (), ())
     # The group may have chosen an instance already. That looks like a restart, after which the fast path is off for a while.
-    with patch("paxos.group.system.results.NEAR_RESTART", 0):
+    with patch("paxos.group.system.results.NEAR_RESTART_INSTANCES", 0):
         return runtime.groups._builder.named(row) if id_ else runtime.first
 
 
@@ -50,7 +50,7 @@ class Sides:
     """A node with the groups 1 and 2, and their Python sides. Both groups have applied a value."""
 
     def __init__(self, make: MakeEngines) -> None:
-        self.engines: Engines = make(1, gather_ns=HOUR)
+        self.engines: Engines = make(1, gather_ns=HOUR_NS)
         self.engines.start()
         self.engine = self.engines.running[1]
         self.engines.until(lambda: self.engine.group(0).status().formed)
@@ -68,7 +68,7 @@ class Sides:
 
     def propose(self, id_: int, *values: bytes) -> concurrent.futures.Future[Any]:
         future: concurrent.futures.Future[Any] = concurrent.futures.Future()
-        self.groups[id_].proposals.submit_many(future, values, HOUR / 1e9, 0)
+        self.groups[id_].proposals.submit_many(future, values, HOUR_NS / 1e9, 0)
         return future
 
     def wait(self, *ids: int) -> None:
@@ -143,8 +143,8 @@ Chunk = tuple[int, list[bytes]]
 
 def batch(number: int, watermark: int, *values: bytes, machine: int = 0) -> Chunk:
     count = len(values) if len(values) > 1 else 0
-    record = Calls(0, machine, count, bytes(16), number, watermark, HOUR, b"" if count else values[0]).encode()
-    return (CALLS, [record, *values]) if count else (SYSTEM, [record])
+    record = Calls(0, machine, count, bytes(16), number, watermark, HOUR_NS, b"" if count else values[0]).encode()
+    return (CALLS_ID, [record, *values]) if count else (SYSTEM_ID, [record])
 
 
 def in_one_instance(s: Sides, id_: int, *chunks: Chunk) -> list[Mock]:
@@ -153,7 +153,7 @@ def in_one_instance(s: Sides, id_: int, *chunks: Chunk) -> list[Mock]:
     s.engine.gather(True)
     for caller, (into, values) in zip(callers, chunks, strict=True):
         caller.done.return_value = False
-        side.proposals.hand_over(caller, values, s.engine.now() + HOUR, into)
+        side.proposals.hand_over(caller, values, s.engine.now() + HOUR_NS, into)
     s.engine.gather(False)
     s.wait(id_)
     assert side.engine.status().chosen == side.applied + 2
@@ -182,17 +182,17 @@ def test_batches_have_the_same_effect_on_both_paths(make_engines: MakeEngines) -
                     else caller.set_result.call_args[0][0]
                 )
         assert answers == [a, bc, a, 4, bc, bc, e, Answer(AnswerCode.ACKNOWLEDGED), Answer(AnswerCode.MALFORMED), 6]
-        assert side.applier.machines.system.callers.decided() == [(bytes(16), HOUR, 1, [1, 2])]
+        assert side.applier.machines.system.callers.decided() == [(bytes(16), HOUR_NS, 1, [1, 2])]
 
 
 def test_unusual_batches_take_the_general_path(make_engines: MakeEngines) -> None:
     s = Sides(make_engines)
     record, *values = batch(0, 0, b"a", b"b")[1]
     short = [
-        (CALLS, [record, b"a"]),
-        (CALLS, [record[:-1], *values]),
-        (SYSTEM, [record]),
-        (CALLS, batch(0, 0, b"a")[1]),
+        (CALLS_ID, [record, b"a"]),
+        (CALLS_ID, [record[:-1], *values]),
+        (SYSTEM_ID, [record]),
+        (CALLS_ID, batch(0, 0, b"a")[1]),
     ]
     for chunk in (*short, batch(1, 0, b"a", machine=1)):
         in_one_instance(s, 1, chunk)
@@ -244,7 +244,7 @@ def test_another_thread_may_propose_during_the_search_for_late_proposals(
 
 
 @pytest.mark.parametrize("id_", [0, 1])
-@pytest.mark.parametrize(("machine", "left"), [(0, 0), (SKIPS, 2)])
+@pytest.mark.parametrize(("machine", "left"), [(0, 0), (SKIPS_ID, 2)])
 def test_a_group_applies_nothing_ahead_of_a_skip(make_engines: MakeEngines, machine: int, left: int, id_: int) -> None:
     if id_:
         s = Sides(make_engines)
@@ -256,9 +256,9 @@ def test_a_group_applies_nothing_ahead_of_a_skip(make_engines: MakeEngines, mach
         side = group_of(c.running[1], 0)
         side.applier.applied, side.applier.fast_path = c.last(1), True
     engine, before = side.engine, side.applied
-    engine.submit(0, [b"a"], engine.now() + HOUR)
+    engine.submit(0, [b"a"], engine.now() + HOUR_NS)
     c.until(lambda: engine.status().delivered == before + 2, [1])
-    engine.submit(machine, [b"b"], engine.now() + HOUR)
+    engine.submit(machine, [b"b"], engine.now() + HOUR_NS)
     c.until(lambda: engine.status().delivered == before + 3, [1])
     parts: dict[int, list[Any]] = {}
     c.running[1].drain_groups(1000, parts, {id_: side.applier}, {}, 1 << 62)

@@ -27,7 +27,7 @@ from paxos.group.members.members_copy import keep_copy
 from paxos.native.engine._replay import voters_in
 from paxos.native.engine.known_members import Others, copy_in, decide, keep, newest, others_of, save
 from paxos.native.log._data_dir import DataDir
-from paxos.native.log.quarantine_mark import NONE_WRONG
+from paxos.native.log.quarantine_mark import NO_WRONG_INSTANCE
 from paxos.testing.cluster import Cluster, quiet
 from support.alarm_causes import causes
 from virtual_time import VirtualTime
@@ -441,7 +441,7 @@ def test_a_copy_from_before_the_cluster_was_formed_joins_anew(tmp_path: Path, cr
             c.log(3).rename(c.path / "3/quarantine/001")
             c.log(3).mkdir()
             (c.path / "3/checkpoints").mkdir(exist_ok=True)
-            (c.path / "3/checkpoints/distrust").write_text(f"{NONE_WRONG}\nan old copy\n")
+            (c.path / "3/checkpoints/distrust").write_text(f"{NO_WRONG_INSTANCE}\nan old copy\n")
         await c.open(3, [1, 2, 3])
         await c.votes(3)
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from log_layout import BLOCK, Layout
+from log_layout import BLOCK_BYTES, Layout
 from paxos.errors import StorageError
 from paxos.native.log._segments import LogStore
 
@@ -16,7 +16,7 @@ SIZE = 1 << 16
 
 def begin(path: Path, segment: int, restart_count: int) -> None:
     """Writes a log that begins with this segment. A node with this restart count has written it."""
-    layout = Layout(SIZE, restart_count=restart_count, oldest=segment, position=(segment, BLOCK))
+    layout = Layout(SIZE, restart_count=restart_count, oldest=segment, position=(segment, BLOCK_BYTES))
     data = layout.header(segment) + layout.close_write(empty=True)[1]
     (path / "log").mkdir()
     (path / "log" / f"{segment:016x}.seg").write_bytes(data.ljust(SIZE, b"\0"))

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import paxos
-from engines import HOUR, Engines
+from engines import HOUR_NS, Engines
 from frames import membership, row
 from leftovers import BASE, Leftovers, add_system_state
 from nodes import DEADLINE, Cluster, run
@@ -73,7 +73,7 @@ def test_a_node_takes_more_than_65536_proposals(tmp_path: Path) -> None:
             return len(answered) == tokens[-1]
 
         for _ in range(14):
-            tokens = [engine.group(0).submit(0, [b"v"], engine.now() + HOUR) for _ in range(5000)]
+            tokens = [engine.group(0).submit(0, [b"v"], engine.now() + HOUR_NS) for _ in range(5000)]
             c.until(all_answered)
         assert answered == list(range(1, 70_001))
         assert engine.group(0).status().commits == len(answered)

@@ -13,9 +13,9 @@ import pytest
 from nodes import cluster
 from paxos.group.checkpoints.files import erase
 from paxos.native.log._segments import LogStore
-from paxos.native.log.freeing import STEP
+from paxos.native.log.freeing import STEP_BYTES
 
-DATA = b"d" * 3 * STEP
+DATA = b"d" * 3 * STEP_BYTES
 Old = tuple[Path, Callable[[], object]]
 
 
@@ -35,7 +35,7 @@ def old(tmp_path: Path) -> Iterator[Old]:
 def test_a_large_file_is_shortened_in_steps(old: Old) -> None:
     with mock.patch("os.ftruncate", wraps=os.ftruncate) as truncate:
         old[1]()
-    assert [call.args[1] for call in truncate.call_args_list] == [2 * STEP, STEP]
+    assert [call.args[1] for call in truncate.call_args_list] == [2 * STEP_BYTES, STEP_BYTES]
     open_file = os.path.realpath(f"/proc/self/fd/{truncate.call_args.args[0]}")
     assert old[0].name not in open_file, "an open file would keep the rest of its space"
 

@@ -17,13 +17,13 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from descriptors import no_free_descriptors
-from engines import PATIENCE, Engines
+from engines import PATIENCE_SECONDS, Engines
 from paxos.native.engine.engine_events import LogMessage
 from paxos.native.protocol._codec import checksum
 from proof._bare_core import check_frame
 from raw_peer import (
     ACCEPT,
-    ANSWER,
+    ANSWER_BYTES,
     FORM,
     HEARTBEAT,
     HELLO,
@@ -149,8 +149,8 @@ def test_a_peer_of_a_later_release_learns_the_common_version(cluster: Engines) -
     cluster.stop(2)  # otherwise it connects again, which ends the connection of this test
     with connect(cluster) as s:
         s.sendall(greeting + b"".join(beats))
-        answer = s.recv(ANSWER, socket.MSG_WAITALL)
-        assert check_frame(answer) == (0, ANSWER)
+        answer = s.recv(ANSWER_BYTES, socket.MSG_WAITALL)
+        assert check_frame(answer) == (0, ANSWER_BYTES)
         assert answer[13] == HELLO
         assert struct.unpack("<I", answer[80:84]) == (2,), "the answer is meant for node 2"
         assert struct.unpack("<II", answer[96:104]) == (7, 7)
@@ -264,12 +264,12 @@ def test_a_dialled_node_answers_with_one_hello_and_perhaps_a_refusal(tmp_path: P
     refusal = frame(REFUSE, struct.pack("<II", 6, len(text)) + text + b", and more of a later release", version=8)
     with Engines(tmp_path) as c:
         with socket.create_server(c.addresses[2]) as listening:
-            listening.settimeout(PATIENCE)
+            listening.settimeout(PATIENCE_SECONDS)
             c.start(1)
             for said, reason in ((answer + refusal, ""), (answer + answer, "direction"), (answer, "")):
                 s, _ = listening.accept()
                 with s:
-                    greeting = s.recv(ANSWER, socket.MSG_WAITALL)
+                    greeting = s.recv(ANSWER_BYTES, socket.MSG_WAITALL)
                     assert struct.unpack("<II", greeting[96:104]) == (7, 7)
                     s.sendall(said)
                     if said != answer:
@@ -286,11 +286,11 @@ def test_a_node_that_receives_its_own_hello_as_the_answer_ends_the_connection(tm
     """While a peer on the same machine is down, the kernel may connect the dialling socket to itself."""
     with Engines(tmp_path) as c:
         with socket.create_server(c.addresses[2]) as listening:
-            listening.settimeout(PATIENCE)
+            listening.settimeout(PATIENCE_SECONDS)
             c.start(1)
             s, _ = listening.accept()
         with s:
-            s.settimeout(PATIENCE)
+            s.settimeout(PATIENCE_SECONDS)
             while data := s.recv(65536):
                 s.sendall(data)
         c.until(lambda: refused(c, "direction") == 1)
@@ -303,12 +303,12 @@ def test_a_refusal_right_after_the_hello_is_logged_even_if_the_peer_sends_nothin
     refusal = frame(REFUSE, struct.pack("<II", 3, len(text)) + text)
     with Engines(tmp_path) as c:
         with socket.create_server(c.addresses[2]) as listening:
-            listening.settimeout(PATIENCE)
+            listening.settimeout(PATIENCE_SECONDS)
             c.start(1)
             s, _ = listening.accept()
         with s:
-            s.settimeout(PATIENCE)
-            s.recv(ANSWER, socket.MSG_WAITALL)
+            s.settimeout(PATIENCE_SECONDS)
+            s.recv(ANSWER_BYTES, socket.MSG_WAITALL)
             # With MSG_MORE, the kernel waits for the shutdown, and sends both frames and the end in one packet.
             s.send(answer + refusal, socket.MSG_MORE)
             s.shutdown(socket.SHUT_WR)
@@ -324,7 +324,7 @@ def test_a_node_accepts_connections_without_free_descriptors(tmp_path: Path) -> 
             os.close(taken.pop())  # for the socket of this test
             with connect(c) as s:
                 s.sendall(hello(c))
-                assert s.recv(ANSWER, socket.MSG_WAITALL)[13] == HELLO
+                assert s.recv(ANSWER_BYTES, socket.MSG_WAITALL)[13] == HELLO
         still_works(c)
 
 

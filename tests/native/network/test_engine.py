@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from engines import HOUR, MakeEngines
+from engines import HOUR_NS, MakeEngines
 from paxos.errors import ConfigError, DirectoryInUse, NodeClosed, Overloaded, ValueTooLarge, WrongDirectory
 from paxos.native.engine.engine_events import Chosen, ClusterFormed
 from paxos.native.network._engine import Engine
@@ -57,9 +57,9 @@ def test_adjacent_chunks_of_one_state_machine_are_merged(make_engines: MakeEngin
     c.wait_leader()
     engine = c.running[1]
     blocker = b"x" * 120_000  # during this write the others wait, and are packed together
-    seqs = [engine.group(0).submit(9, [blocker], engine.now() + HOUR)]
+    seqs = [engine.group(0).submit(9, [blocker], engine.now() + HOUR_NS)]
     seqs += [
-        engine.group(0).submit(m, [b"%d" % i, bytearray(b"b"), memoryview(b"c")], engine.now() + HOUR)
+        engine.group(0).submit(m, [b"%d" % i, bytearray(b"b"), memoryview(b"c")], engine.now() + HOUR_NS)
         for i, m in enumerate([1, 1, 2, 2, 1])
     ]
     assert seqs == list(range(1, 7))
@@ -161,7 +161,7 @@ def test_slow_python_code_gets_all_values_from_the_log(make_engines: MakeEngines
     payload = os.urandom(1 << 20)[4:]
     engine = c.running[leader]
     for _ in range(10):
-        seqs = [engine.group(0).submit(0, [payload], engine.now() + HOUR) for _ in range(10)]
+        seqs = [engine.group(0).submit(0, [payload], engine.now() + HOUR_NS) for _ in range(10)]
         c.until(lambda seqs=seqs: set(seqs) <= set(c.settled(leader)), [slow])  # type: ignore[misc]
     c.until(lambda: c.running[slow].group(0).status().chosen == c.running[leader].group(0).status().chosen, [slow])
     state = c.running[slow].group(0).status()
@@ -180,7 +180,9 @@ def test_a_node_that_missed_many_values_catches_up(make_engines: MakeEngines) ->
     c.wait_leader()
     engine = c.running[1]
     for _ in range(50):
-        seqs = [engine.group(0).submit(0, [b"%d" % i * 100 for i in range(20)], engine.now() + HOUR) for _ in range(40)]
+        seqs = [
+            engine.group(0).submit(0, [b"%d" % i * 100 for i in range(20)], engine.now() + HOUR_NS) for _ in range(40)
+        ]
         c.until(lambda seqs=seqs: set(seqs) <= set(c.settled(1)))  # type: ignore[misc]
     c.wait_level()
     c.start(3)
@@ -192,7 +194,7 @@ def test_a_node_that_missed_many_values_catches_up(make_engines: MakeEngines) ->
 def test_proposals_above_a_limit_are_refused_at_once(make_engines: MakeEngines) -> None:
     c = make_engines(max_pending=4, max_value=1000, batch_bytes=1000)
     engine = c.open(1)  # not started: nothing can be settled
-    late = engine.now() + HOUR
+    late = engine.now() + HOUR_NS
     with pytest.raises(ValueTooLarge, match="1001 bytes"):
         engine.group(0).submit(0, [b"x" * 1001], late)
     with pytest.raises(ValueTooLarge, match="several"):
@@ -214,7 +216,7 @@ def test_proposals_above_a_limit_are_refused_at_once(make_engines: MakeEngines) 
 def test_after_an_overload_proposals_are_refused_until_there_is_room(make_engines: MakeEngines) -> None:
     c = make_engines(1, max_pending_bytes=2000, max_value=1000, batch_bytes=1000)
     engine = c.open(1)  # not started: nothing can be settled
-    late = engine.now() + HOUR
+    late = engine.now() + HOUR_NS
     taken = [engine.group(0).submit(0, [b"x" * 996], late), engine.group(0).submit(0, [b"x" * 396], late)]
     with pytest.raises(Overloaded, match="1400 bytes"):
         engine.group(0).submit(0, [b"x" * 996], late)
@@ -245,7 +247,7 @@ def test_without_a_cluster_a_proposal_ends_at_its_deadline(make_engines: MakeEng
     c.start(1)
     engine = c.running[1]
     soon = engine.group(0).submit(0, [b"lost"], engine.now() + 20_000_000)
-    later = engine.group(0).submit(0, [b"kept"], engine.now() + HOUR)
+    later = engine.group(0).submit(0, [b"kept"], engine.now() + HOUR_NS)
     c.until(lambda: soon in c.settled(1))
     assert c.settled(1)[soon] == 1  # certainly not executed
     c.start(2, 3)
@@ -285,7 +287,7 @@ def test_the_descriptor_is_readable_when_events_wait(make_engines: MakeEngines) 
     engine.start(-1)
     c.wait_leader()
     for i in range(3):
-        engine.group(0).submit(0, [b"%d" % i], engine.now() + HOUR)
+        engine.group(0).submit(0, [b"%d" % i], engine.now() + HOUR_NS)
     got: list[bytes] = []
     while len(got) < 3:
         assert readable(engine, 30.0)
@@ -310,7 +312,7 @@ def test_proposals_of_many_threads_are_all_settled(make_engines: MakeEngines) ->
     def submit(k: int) -> None:
         engine = c.running[k % 3 + 1]
         for i in range(200):
-            seqs[k].append(engine.group(0).submit(0, [b"%d %d" % (k, i)], engine.now() + HOUR))
+            seqs[k].append(engine.group(0).submit(0, [b"%d %d" % (k, i)], engine.now() + HOUR_NS))
 
     threads = [threading.Thread(target=submit, args=(k,)) for k in range(4)]
     for t in threads:
@@ -424,7 +426,7 @@ def test_stop_is_final_and_may_be_called_twice(make_engines: MakeEngines) -> Non
     engine.stop()
     engine.stop()
     with pytest.raises(NodeClosed):
-        engine.group(0).submit(0, [b"v"], engine.now() + HOUR)
+        engine.group(0).submit(0, [b"v"], engine.now() + HOUR_NS)
     with pytest.raises(NodeClosed):
         engine.start(-1)
     with pytest.raises(NodeClosed):

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from engines import HOUR, Engines, MakeEngines
+from engines import HOUR_NS, Engines, MakeEngines
 from nodes import flip
 from paxos.errors import ConfigError, DamagedLog, NodeClosed, NotAvailable
 from paxos.group.members.member_table import LEAVING, MembershipTable
@@ -89,7 +89,7 @@ def test_a_dropped_group_never_returns(make_engines: MakeEngines) -> None:
         engine.drop_group(1)
         assert engine.group_ids() == [2]
     with pytest.raises(NodeClosed, match="group 1 has been dropped"):
-        views[1].submit(0, [b"late"], c.running[1].now() + HOUR)
+        views[1].submit(0, [b"late"], c.running[1].now() + HOUR_NS)
     with pytest.raises(ConfigError, match="no group 1"):
         c.running[1].group(1)
     c.propose(2, b"more", group=2)
@@ -100,7 +100,7 @@ def test_a_dropped_group_never_returns(make_engines: MakeEngines) -> None:
         c.make_groups(1, 2)  # as after a restart from a checkpoint that is older than the drop
         c.propose(2, b"still", group=2)
         assert all(engine.group(1).status().chosen == 0 for engine in c.running.values())
-        seq = c.running[1].group(1).submit(0, [b"nobody takes it"], c.running[1].now() + HOUR)
+        seq = c.running[1].group(1).submit(0, [b"nobody takes it"], c.running[1].now() + HOUR_NS)
         c.until(lambda seq=seq: seq in c.settled(1, 1))  # type: ignore[misc]
         assert c.settled(1, 1)[seq] == 1
     c.wait_level(group=2)
@@ -274,7 +274,7 @@ def test_accepted_values_outlive_the_segment_that_held_them(make_engines: MakeEn
         c.propose(1, value, group=1)
     c.stop(2, 3)
     for group in (0, 2):
-        node.group(group).submit(0, [b"accepted"], node.now() + HOUR)
+        node.group(group).submit(0, [b"accepted"], node.now() + HOUR_NS)
     for value in large[4:]:
         c.propose(1, value, group=1)
     last = {group: c.last(1, group) for group in range(3)}
@@ -298,7 +298,7 @@ def test_the_checkpoint_of_a_dropped_group_holds_up_no_other_group(make_engines:
     node.group(1).report_checkpoint(True, False)
     for making in (True, False):
         node.group(2).report_checkpoint(making, False)  # its checkpoint says nothing about the one of group 1
-    node.group(2).submit(0, [b"waits"], node.now() + HOUR)
+    node.group(2).submit(0, [b"waits"], node.now() + HOUR_NS)
     c.until(lambda: node.group(2).status().pending_chunks == 1)
     assert c.values(1, 2) == []
     node.drop_group(1)
@@ -349,7 +349,7 @@ def test_a_change_of_voters_concerns_only_its_group(make_engines: MakeEngines) -
     remove(c, 3, group=1)
     c.wait_level(1, 2, group=1)
     c.stop(2)
-    c.running[1].group(1).submit(0, [b"needs node 2"], c.running[1].now() + HOUR)
+    c.running[1].group(1).submit(0, [b"needs node 2"], c.running[1].now() + HOUR_NS)
     for group in (0, 2):
         c.propose(1, b"nodes 1 and 3 are enough", group=group)
     c.until(lambda: not c.running[1].group(1).status().established)

@@ -19,7 +19,7 @@ import pytest
 
 import frames
 import paxos
-from engines import HOUR, Engines, MakeEngines
+from engines import HOUR_NS, Engines, MakeEngines
 from nodes import DEADLINE, Journal, book, cluster
 from paxos.group.checks.checksum_vote import Checks
 from paxos.group.tasks.messages import AskResults, ResultChecksums
@@ -43,13 +43,13 @@ def wakes_for_a_value(c: Engines, at: int, node: int, within: float = 0.1) -> bo
     engine = c.running[node]
     engine.drain(1000)
     before = engine.group(0).status().delivered
-    c.running[at].group(0).submit(0, [b"v"], engine.now() + HOUR)
+    c.running[at].group(0).submit(0, [b"v"], engine.now() + HOUR_NS)
     c.until(lambda: engine.group(0).status().delivered > before, silent=[node])
     return bool(select.select([engine], [], [], within)[0])
 
 
 def test_only_awaited_values_wake_python_at_once(make_engines: MakeEngines) -> None:
-    c, leader = started(make_engines, 3, wake_every_ns=HOUR)
+    c, leader = started(make_engines, 3, wake_every_ns=HOUR_NS)
     other = leader % 3 + 1
     # The engine also wakes Python after a second without a drain(), so a single attempt could go either way.
     c.until(lambda: not wakes_for_a_value(c, leader, other))
@@ -58,14 +58,14 @@ def test_only_awaited_values_wake_python_at_once(make_engines: MakeEngines) -> N
 
 
 def test_all_values_wake_python_at_once_under_a_lease(make_engines: MakeEngines) -> None:
-    c, leader = started(make_engines, 3, wake_every_ns=HOUR)
+    c, leader = started(make_engines, 3, wake_every_ns=HOUR_NS)
     c.running[leader].group(0).set_lease(10**9)
     c.until(lambda: all(wakes_for_a_value(c, leader % 3 + 1, leader) for _ in range(4)))
 
 
 def test_values_below_a_read_index_wake_python_at_once(make_engines: MakeEngines) -> None:
     """The test plays node 2, so that the read index arrives before its values."""
-    c, _ = started(make_engines, 2, wake_every_ns=HOUR)
+    c, _ = started(make_engines, 2, wake_every_ns=HOUR_NS)
     engine, greeting = c.running[1], hello(c)
     frame = partial(frames.frame, sender=2, signature=signature(c) % 2**64, inc=incarnation(c, 2))
     engine.group(0).allow_leading(False)
@@ -114,35 +114,35 @@ def test_a_patient_follower_wakes_later_but_not_for_its_own_values(make_engines:
 
 
 def test_the_proposals_of_a_burst_share_an_instance(make_engines: MakeEngines) -> None:
-    c, _ = started(make_engines, 1, gather_ns=HOUR)
+    c, _ = started(make_engines, 1, gather_ns=HOUR_NS)
     engine = c.running[1]
     engine.gather(True)
     for value in (b"a", b"b", b"c"):
-        engine.group(0).submit(0, [value], engine.now() + HOUR)
+        engine.group(0).submit(0, [value], engine.now() + HOUR_NS)
         c.pump()  # the engine has time to take the value
     engine.gather(False)
     c.until(lambda: b"c" in c.values(1))
     assert c.chosen(1)[-1][1] == [(0, [b"a", b"b", b"c"])]
 
 
-@pytest.mark.parametrize(("gather_ns", "size"), [(1_000_000, 1), (HOUR, 70_000)], ids=["time", "bytes"])
+@pytest.mark.parametrize(("gather_ns", "size"), [(1_000_000, 1), (HOUR_NS, 70_000)], ids=["time", "bytes"])
 def test_a_task_that_blocks_does_not_hold_back_proposals(make_engines: MakeEngines, gather_ns: int, size: int) -> None:
     c, _ = started(make_engines, 1, gather_ns=gather_ns)
     engine = c.running[1]
     engine.gather(True)
-    engine.group(0).submit(0, [bytes(size)], engine.now() + HOUR)
+    engine.group(0).submit(0, [bytes(size)], engine.now() + HOUR_NS)
     c.propose(1, bytes(size))
 
 
-@pytest.mark.parametrize("gather_ns", [20_000_000, HOUR], ids=["timer", "end"])
+@pytest.mark.parametrize("gather_ns", [20_000_000, HOUR_NS], ids=["timer", "end"])
 def test_a_burst_waits_for_no_other_timer(make_engines: MakeEngines, gather_ns: int) -> None:
     c, _ = started(make_engines, 1, gather_ns=gather_ns, heartbeat_ns=700_000_000)
     engine = c.running[1]
 
     def late() -> bool:
         engine.gather(True)
-        seq = engine.group(0).submit(0, [b"v"], engine.now() + HOUR)
-        if gather_ns == HOUR:
+        seq = engine.group(0).submit(0, [b"v"], engine.now() + HOUR_NS)
+        if gather_ns == HOUR_NS:
             c.pump(0.002)  # the engine has time to fall asleep
             engine.gather(False)
         begun = time.monotonic()
@@ -153,10 +153,10 @@ def test_a_burst_waits_for_no_other_timer(make_engines: MakeEngines, gather_ns: 
 
 
 def test_an_order_does_not_overtake_a_burst(make_engines: MakeEngines) -> None:
-    c, _ = started(make_engines, 1, gather_ns=HOUR)
+    c, _ = started(make_engines, 1, gather_ns=HOUR_NS)
     engine = c.running[1]
     engine.gather(True)
-    engine.group(0).submit(0, [b"a"], engine.now() + HOUR)
+    engine.group(0).submit(0, [b"a"], engine.now() + HOUR_NS)
     engine.group(0).ask_chain(0)
     c.until(lambda: b"a" in c.values(1))
 
@@ -166,7 +166,7 @@ def messages(c: Engines, node: int) -> list[bytes]:
 
 
 def test_the_messages_of_a_burst_leave_together(make_engines: MakeEngines) -> None:
-    c, _ = started(make_engines, 2, gather_ns=HOUR)
+    c, _ = started(make_engines, 2, gather_ns=HOUR_NS)
     engine = c.running[1]
     engine.gather(True)
     for data in (b"a", b"b"):
@@ -177,7 +177,7 @@ def test_the_messages_of_a_burst_leave_together(make_engines: MakeEngines) -> No
     c.until(lambda: messages(c, 2) == [b"a", b"b"])
 
 
-@pytest.mark.parametrize(("gather_ns", "size"), [(1_000_000, 1), (HOUR, 140_000)], ids=["time", "bytes"])
+@pytest.mark.parametrize(("gather_ns", "size"), [(1_000_000, 1), (HOUR_NS, 140_000)], ids=["time", "bytes"])
 def test_a_method_that_blocks_does_not_hold_back_messages(make_engines: MakeEngines, gather_ns: int, size: int) -> None:
     c, _ = started(make_engines, 2, gather_ns=gather_ns)
     c.running[1].gather(True)
@@ -186,7 +186,7 @@ def test_a_method_that_blocks_does_not_hold_back_messages(make_engines: MakeEngi
 
 
 def test_a_spinning_engine_polls_and_keeps_its_timers(make_engines: MakeEngines) -> None:
-    c, _ = started(make_engines, 1, spin_ns=HOUR)
+    c, _ = started(make_engines, 1, spin_ns=HOUR_NS)
     c.running[1].gather(True)  # only a timer ends this burst
     c.propose(1, b"a")
     # A polling thread yields, so it gets no processor time on a busy machine. But it is always ready to run.
@@ -296,10 +296,10 @@ def test_a_child_that_was_forked_in_a_burst_leaves_the_queues_alone(make_engines
             own = [e.name for e in entries if "eventfd" in str(Path(e).resolve()) and int(e.name) != engine.fileno()]
         return sum(int(Path("/proc/self/fdinfo", fd).read_text().split("count:")[1].split()[0], 16) for fd in own)
 
-    c, _ = started(make_engines, 1, gather_ns=HOUR)
+    c, _ = started(make_engines, 1, gather_ns=HOUR_NS)
     engine = c.running[1]
     engine.gather(True)
-    engine.group(0).submit(0, [b"a"], engine.now() + HOUR)
+    engine.group(0).submit(0, [b"a"], engine.now() + HOUR_NS)
     c.pump()  # the engine has time to fall asleep
     before = signals()
     if (child := os.fork()) == 0:
@@ -310,12 +310,12 @@ def test_a_child_that_was_forked_in_a_burst_leaves_the_queues_alone(make_engines
 
 
 def test_bursts_that_overlap_are_one_burst(make_engines: MakeEngines) -> None:
-    c, _ = started(make_engines, 1, gather_ns=HOUR)
+    c, _ = started(make_engines, 1, gather_ns=HOUR_NS)
     engine = c.running[1]
     engine.gather(True)
     for value in (b"a", b"b"):
         engine.gather(True)
-        engine.group(0).submit(0, [value], engine.now() + HOUR)
+        engine.group(0).submit(0, [value], engine.now() + HOUR_NS)
         engine.gather(False)
         c.pump()  # the engine has time to take the value
     engine.gather(False)

@@ -15,7 +15,7 @@ import pytest
 
 import frames
 import paxos
-from engines import HOUR, PATIENCE, Engines
+from engines import HOUR_NS, PATIENCE_SECONDS, Engines
 from frames import ACCEPT, FORWARD, HEARTBEAT, HEARTBEAT_REPLY, HELLO, PIECE, PROBE, STARTS
 from nodes import Journal, book, cluster, leader_of, until
 from paxos.errors import ValueTooLarge
@@ -47,9 +47,9 @@ class Slow:
         self.listening.listen()
         self.out = connect(c)
         self.out.sendall(hello(c, **self.told))
-        self.listening.settimeout(PATIENCE)
+        self.listening.settimeout(PATIENCE_SECONDS)
         self.conn, _ = self.listening.accept()
-        self.conn.settimeout(PATIENCE)
+        self.conn.settimeout(PATIENCE_SECONDS)
         self.conn.sendall(hello(c, **self.told))  # node 1 has dialled, and waits for this answer (rule 29)
         self.stream = b""
         self.bytes = 0
@@ -124,7 +124,7 @@ def test_heartbeats_pass_between_the_pieces_and_a_value_is_sent_once(tmp_path: P
     try:
         with Slow(c) as peer:
             value = os.urandom(SIZE)
-            seq = c.running[1].group(0).submit(0, [value], c.running[1].now() + HOUR)
+            seq = c.running[1].group(0).submit(0, [value], c.running[1].now() + HOUR_NS)
             while not peer.of(ACCEPT):
                 # Before each read the leader has sent two more heartbeats, one every 10 ms. So the transfer takes more
                 # than a second, although an Accept of this size may be sent again after 230 ms.
@@ -169,7 +169,7 @@ def test_a_value_still_in_transfer_is_not_requested_again(tmp_path: Path) -> Non
     try:
         with Slow(c) as peer:
             value = os.urandom(SIZE)
-            seq = c.running[1].group(0).submit(0, [value], c.running[1].now() + HOUR)
+            seq = c.running[1].group(0).submit(0, [value], c.running[1].now() + HOUR_NS)
             while not peer.of(ACCEPT):
                 peer.read()
             (accept,) = peer.of(ACCEPT)
@@ -220,7 +220,7 @@ def test_a_new_leader_takes_over_a_large_value(tmp_path: Path) -> None:
         value = os.urandom(SIZE)
         with Slow(c):
             records = c.running[1].group(0).status().log_records
-            c.running[1].group(0).submit(0, [value], c.running[1].now() + HOUR)
+            c.running[1].group(0).submit(0, [value], c.running[1].now() + HOUR_NS)
             c.until(lambda: c.running[1].group(0).status().log_records > records)
             c.running[1].group(0).allow_leading(False)
         sent = c.running[1].group(0).status().bytes_sent

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 import paxos
-from engines import PATIENCE, SMALL, Engines
+from engines import PATIENCE_SECONDS, SMALL, Engines
 from frames import MEMBERS, membership, row
 from nodes import Journal, until
 from paxos.errors import ConfigError
@@ -25,7 +25,7 @@ from paxos.native.engine.engine_events import LogMessage
 from paxos.native.network._engine import Engine
 from ports import free_ports
 from proof._names import use_python
-from raw_peer import ANSWER, HELLO, REFUSE, answering, connect, frame, hello, incarnation
+from raw_peer import ANSWER_BYTES, HELLO, REFUSE, answering, connect, frame, hello, incarnation
 
 LEARNER, OBSERVER, LEAVING = 1, 2, 3
 UNKNOWN = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
@@ -45,7 +45,7 @@ class Names:
         self.asked.append(host)
         answer = self.book[host]
         if isinstance(answer, threading.Event):
-            assert answer.wait(2 * PATIENCE)
+            assert answer.wait(2 * PATIENCE_SECONDS)
             answer = ["127.0.0.1"]
         if isinstance(answer, OSError):
             raise answer
@@ -207,7 +207,7 @@ def test_a_lookup_leaves_no_descriptor_behind(c: Engines, names: Names) -> None:
         c.until(lambda: connected(c))
         c.stop()
     assert len(names.asked) >= 6
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + PATIENCE_SECONDS
     while len(os.listdir("/proc/self/fd")) != before:
         assert time.monotonic() < end
         threading.Event().wait(0.01)
@@ -294,7 +294,7 @@ def test_a_copy_that_names_its_own_address_is_not_dialled(c: Engines) -> None:
         elsewhere.setblocking(False)
         claimed = f"127.0.0.1:{elsewhere.getsockname()[1]}"
         s.sendall(hello(c, inc=own, address=claimed.encode()))
-        assert s.recv(ANSWER, socket.MSG_WAITALL)[13] == HELLO
+        assert s.recv(ANSWER_BYTES, socket.MSG_WAITALL)[13] == HELLO
         c.until(lambda: f"node 2 at 127.0.0.1:{c.addresses[2][1]} cannot be reached" in c.logs(1))
         assert f"If you have moved the node there: paxos member move 2 {claimed}" in c.logs(1)
         with pytest.raises(BlockingIOError):
@@ -311,11 +311,11 @@ def test_only_a_hello_is_sent_before_the_right_answer(c: Engines, stranger: str)
     c.wait_leader([1, 3])
     c.until(lambda: not c.running[1].group(0).status().peers[2])  # the connection below may be that of node 3
     with socket.create_server(c.addresses[2]) as listening:
-        listening.settimeout(PATIENCE)
+        listening.settimeout(PATIENCE_SECONDS)
         s, _ = listening.accept()
         with s:
-            s.settimeout(PATIENCE)
-            got = s.recv(ANSWER, socket.MSG_WAITALL)
+            s.settimeout(PATIENCE_SECONDS)
+            got = s.recv(ANSWER_BYTES, socket.MSG_WAITALL)
             to = int.from_bytes(got[20:24], "little")
             if stranger == "of another cluster":
                 s.sendall(answering(to=to, sig=signature + 1, state=2))
@@ -395,12 +395,12 @@ def test_refusals_by_strangers_do_not_prove_a_removal(c: Engines) -> None:
     text = b"node 3 is not a member of\x1b[2J\nthis cluster"
     for node in (1, 2):
         with socket.create_server(c.addresses[node]) as listening:
-            listening.settimeout(PATIENCE)
+            listening.settimeout(PATIENCE_SECONDS)
             s, _ = listening.accept()
             with s:
-                s.recv(ANSWER, socket.MSG_WAITALL)
+                s.recv(ANSWER_BYTES, socket.MSG_WAITALL)
                 s.sendall(frame(REFUSE, struct.pack("<II", 3, len(text)) + text, sender=node))
-                s.settimeout(PATIENCE)
+                s.settimeout(PATIENCE_SECONDS)
                 assert s.recv(1) == b""
         told = f"node {node} refused this node: node 3 is not a member of?[2J?this cluster"
         c.until(lambda told=told: told in c.logs(3))  # type: ignore[misc]
@@ -419,12 +419,12 @@ def test_only_a_newer_table_of_members_proves_a_removal(c: Engines, newer: int) 
     form = struct.pack("<QQII", signature >> 64, signature & (2**64 - 1), 64, 0)
     answer = answering(to=3, sig=signature, state=2) + frame(MEMBERS, form + table) + frame(REFUSE, bytes(8))
     with socket.create_server(c.addresses[2]) as listening:
-        listening.settimeout(PATIENCE)
+        listening.settimeout(PATIENCE_SECONDS)
         for _ in range(4):  # node 3 believes the table after it has heard from no majority for an election timeout
             s, _ = listening.accept()
             with s:
-                s.settimeout(PATIENCE)
-                s.recv(ANSWER, socket.MSG_WAITALL)
+                s.settimeout(PATIENCE_SECONDS)
+                s.recv(ANSWER_BYTES, socket.MSG_WAITALL)
                 s.sendall(answer)
                 while s.recv(65536):
                     pass
@@ -485,7 +485,7 @@ def test_the_listening_address_may_be_a_name_that_resolves(tmp_path: Path, names
     names.book["nowhere.test"] = UNKNOWN
     address = {1: ("10.99.99.99", port), 2: ("nowhere.test", 7)}
     engine = Engine(str(tmp_path / "1"), 1, address, bind=("here.test", port), **SMALL)
-    socket.create_connection(("127.0.0.2", port), PATIENCE).close()
+    socket.create_connection(("127.0.0.2", port), PATIENCE_SECONDS).close()
     engine.stop()
     with pytest.raises(
         ConfigError, match=r"bind=: the name 'nowhere.test' does not resolve .Name or service not known"
@@ -513,7 +513,7 @@ def test_a_node_waits_until_its_own_name_resolves(
         )
         names.book["db1.test"] = ["127.0.0.1"]
         async with await opening as node:
-            await node.wait_ready(PATIENCE)
+            await node.wait_ready(PATIENCE_SECONDS)
 
     asyncio.run(main())
 
@@ -527,11 +527,11 @@ def test_a_node_opens_although_names_of_others_do_not_resolve(tmp_path: Path, na
         async with await paxos.Node.open(
             tmp_path / "1", node_id=1, cluster=cluster, bind=f"127.0.0.1:{first}", state_machine=Journal, insecure=True
         ) as node:
-            socket.create_connection(("127.0.0.1", first), PATIENCE).close()
+            socket.create_connection(("127.0.0.1", first), PATIENCE_SECONDS).close()
             assert not (await node.status()).leader_id
 
     asyncio.run(main())
     with paxos.SyncNode.open(
         tmp_path / "2", node_id=1, cluster=cluster, bind=f"127.0.0.1:{second}", state_machine=Journal, insecure=True
     ):
-        socket.create_connection(("127.0.0.1", second), PATIENCE).close()
+        socket.create_connection(("127.0.0.1", second), PATIENCE_SECONDS).close()

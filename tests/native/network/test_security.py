@@ -24,7 +24,7 @@ from ports import free_port
 @pytest.fixture(autouse=True)
 def _in_a_new_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(renewal, "PERIOD", 0.02)
+    monkeypatch.setattr(renewal, "READ_EVERY_SECONDS", 0.02)
 
 
 def certs(words: str) -> int:

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from engines import HOUR, PATIENCE, Engines
+from engines import HOUR_NS, PATIENCE_SECONDS, Engines
 from marks import proofs
 from paxos import Options
 from paxos.group.members.member_table import HEAD, ROW, VOTER
@@ -111,7 +111,7 @@ def test_a_node_tells_nothing_to_a_stranger_at_the_address_of_a_member(
     folder = authority.issue(2 if secret else 9, 1)
     context.load_cert_chain(folder / "tls.crt", folder / "tls.key")
     with socket.create_server(c.addresses[2]) as listening:
-        listening.settimeout(PATIENCE)
+        listening.settimeout(PATIENCE_SECONDS)
         c.start(1, credentials=Credentials((OLD,)) if secret else certified(authority.issue(1, 1)))
         for _ in range(3):
             with listening.accept()[0] as s:
@@ -172,7 +172,7 @@ def test_credentials_change_without_a_restart_and_the_old_ones_stop_working(
 
 def test_an_insecure_node_gives_up_tls_only_if_the_peer_says_that_it_has_none(c: Engines) -> None:
     with socket.create_server(c.addresses[2]) as listening:
-        listening.settimeout(PATIENCE)
+        listening.settimeout(PATIENCE_SECONDS)
         c.start(1, credentials=Credentials((OLD,)), insecure=True)
         for first, said in ((b"\x16", b""), (b"\x16", b"PXF1"), (b"P", b""), (b"\x16", b"")):
             with listening.accept()[0] as s:
@@ -215,7 +215,7 @@ def test_many_large_values_pass_a_slow_link_encrypted(c: Engines) -> None:
         dice = random.Random(1)
         values = [b"private" + dice.randbytes(dice.choice([10, 16384, (1 << 21) - 7])) for _ in range(110)]
         for value in values:
-            c.running[1].group(0).submit(0, [value], c.running[1].now() + HOUR)
+            c.running[1].group(0).submit(0, [value], c.running[1].now() + HOUR_NS)
         c.until(lambda: len(c.values(2)) == len(values))  # the relay takes no second connection
         c.stop()
         thread.join()
@@ -244,7 +244,10 @@ def test_strangers_use_up_only_their_own_budget(c: Engines, authority: Authority
         """The handshakes come at once. On a busy machine, one after the other would not use up the budget."""
         answered = [False] * len(sources)
         with contextlib.ExitStack() as stack:
-            ends = [stack.enter_context(socket.create_connection(c.addresses[1], PATIENCE, (at, 0))) for at in sources]
+            ends = [
+                stack.enter_context(socket.create_connection(c.addresses[1], PATIENCE_SECONDS, (at, 0)))
+                for at in sources
+            ]
             for s in ends:
                 with contextlib.suppress(ConnectionError):
                     s.sendall(costly)
@@ -271,7 +274,7 @@ def test_silent_strangers_do_not_push_out_a_far_member(c: Engines, authority: Au
     c.stop(2)
     with connect(c) as member, contextlib.ExitStack() as stack:
         for _ in range(100):
-            stack.enter_context(socket.create_connection(c.addresses[1], PATIENCE, ("127.0.0.2", 0)))
+            stack.enter_context(socket.create_connection(c.addresses[1], PATIENCE_SECONDS, ("127.0.0.2", 0)))
         c.until(lambda: refused(c, "too_many") > 30)
         member.sendall(said)
         assert member.recv(1)

@@ -283,7 +283,7 @@ def test_valid_member_tables_are_accepted() -> None:
     full = [row(node, address=b"y" * 255) for node in range(1, 32)]
     assert changed(table(full, 0xFFFFFFFF)) == OK
     assert welcomed(full) == OK
-    assert len(membership(full)) == 9201, "the largest possible membership: MEMBERSHIP_MAX"
+    assert len(membership(full)) == 9201, "the largest possible membership: MEMBERSHIP_MAX_BYTES"
 
 
 @pytest.mark.parametrize(

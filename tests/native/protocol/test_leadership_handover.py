@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 
 from frames import HEARTBEAT, PREPARE, PREVOTE_REPLY, TRANSFER, ballot, chain, chunk, frame, short
-from leading import ELECTION, END, HEART, LEASE, VALUES, beat, bound, choose, leased, reply, told
+from leading import ELECTION_NS, GRANT_END_NS, HEARTBEAT_NS, LEASE_NS, VALUES, beat, bound, choose, leased, reply, told
 from proof._bare_core import Core
 from steps import MS, T, kinds, leader, node
 
@@ -21,8 +21,8 @@ def fit(core: Core, now: int, priority: int = 1) -> Core:
 
 
 def test_a_transfer_waits_for_the_instances_in_flight() -> None:
-    core = fit(leader(), T + HEART)
-    now = T + HEART
+    core = fit(leader(), T + HEARTBEAT_NS)
+    now = T + HEARTBEAT_NS
     core.submit(now, 1, [b"a"], T + 5000 * MS)
     assert kinds(core.pump(now)) == ["accept", "log"]
     assert core.transfer(now, 2) == (True, [])
@@ -45,35 +45,35 @@ def test_a_transfer_waits_for_the_instances_in_flight() -> None:
 
 
 def test_a_leader_continues_if_its_successor_does_not_take_over() -> None:
-    core = fit(leader(), T + HEART)
-    assert core.transfer(T + HEART, 2) == (True, [])
-    assert kinds(core.pump(T + HEART)) == ["transfer"]
-    core.submit(T + HEART, 1, [b"a"], T + 5000 * MS)
-    assert core.pump(T + HEART) == []
-    assert "leader" not in kinds(core.tick(T + HEART + 300 * MS))
-    assert kinds(core.pump(T + HEART + 300 * MS)) == ["accept", "log"]
+    core = fit(leader(), T + HEARTBEAT_NS)
+    assert core.transfer(T + HEARTBEAT_NS, 2) == (True, [])
+    assert kinds(core.pump(T + HEARTBEAT_NS)) == ["transfer"]
+    core.submit(T + HEARTBEAT_NS, 1, [b"a"], T + 5000 * MS)
+    assert core.pump(T + HEARTBEAT_NS) == []
+    assert "leader" not in kinds(core.tick(T + HEARTBEAT_NS + 300 * MS))
+    assert kinds(core.pump(T + HEARTBEAT_NS + 300 * MS)) == ["accept", "log"]
     # Now leases are switched on. This ballot has given up its lease for good, so the leader needs a new one.
-    core.lease(T + HEART + 300 * MS, LEASE)
-    core.pump(T + HEART + 300 * MS)
-    choose(core, T + HEART + 300 * MS)
-    assert kinds(core.tick(T + HEART + 301 * MS)) == ["leader", "prevote"]
+    core.lease(T + HEARTBEAT_NS + 300 * MS, LEASE_NS)
+    core.pump(T + HEARTBEAT_NS + 300 * MS)
+    choose(core, T + HEARTBEAT_NS + 300 * MS)
+    assert kinds(core.tick(T + HEARTBEAT_NS + 301 * MS)) == ["leader", "prevote"]
 
 
 def test_after_a_failed_transfer_with_leases_the_leader_takes_a_new_ballot() -> None:
-    core = fit(leased(), T + HEART)
+    core = fit(leased(), T + HEARTBEAT_NS)
     assert core.state()["lease_until"] > T
-    assert core.transfer(T + HEART, 2) == (True, [])
+    assert core.transfer(T + HEARTBEAT_NS, 2) == (True, [])
     assert core.state()["lease_until"] == 0  # before any node is told
-    assert kinds(core.pump(T + HEART)) == ["transfer"]
-    assert short(core.tick(T + HEART + 300 * MS)) == [
+    assert kinds(core.pump(T + HEARTBEAT_NS)) == ["transfer"]
+    assert short(core.tick(T + HEARTBEAT_NS + 300 * MS)) == [
         ("leader", 0, 0, False),
         ("send", "prevote", [2, 3], 0, {"ballot": (2, 1), "n": 2}, b""),
     ]
 
 
 def test_a_lease_is_resumed_if_no_successor_was_told() -> None:
-    core = fit(leased(), T + HEART)
-    now = T + HEART
+    core = fit(leased(), T + HEARTBEAT_NS)
+    now = T + HEARTBEAT_NS
     until = core.state()["lease_until"]
     core.submit(now, 1, [b"a"], T + 5000 * MS)
     core.pump(now)
@@ -88,9 +88,9 @@ def test_a_lease_is_resumed_if_no_successor_was_told() -> None:
     assert core.transfer(now, 2)[0]
     assert kinds(core.pump(now)) == ["transfer"]
     core.submit(now, 1, [b"a"], T + 5000 * MS)
-    reply(core, now, 3, beat(core, now + HEART), LEASE)
+    reply(core, now, 3, beat(core, now + HEARTBEAT_NS), LEASE_NS)
     assert core.transfer(now, 3)[0]
-    assert "leader" in kinds(core.tick(now + HEART + 300 * MS))
+    assert "leader" in kinds(core.tick(now + HEARTBEAT_NS + 300 * MS))
 
 
 def test_an_appointed_successor_stands_at_once_and_names_the_released_ballot() -> None:
@@ -101,7 +101,7 @@ def test_an_appointed_successor_stands_at_once_and_names_the_released_ballot() -
         ("send", "prepare", [2, 3], 4, {"ballot": (2, 1), "released": (1, 2), "first": 2, "attempt": 1, "n": 2}, b""),
     ]
     # The election fails. Next time the node stands by itself, and no ballot was released for that.
-    later = END + 2 * ELECTION
+    later = GRANT_END_NS + 2 * ELECTION_NS
     core.tick(later)
     core.receive(later, frame(PREVOTE_REPLY, 3, ballot=ballot(3, 1), granted=1))
     core.durable(later, core.state()["logged"])
@@ -127,38 +127,38 @@ def test_a_node_that_may_not_lead_ignores_a_transfer() -> None:
 
 
 def test_a_leader_hands_over_only_to_a_suitable_node() -> None:
-    core = fit(leader(), T + HEART)
-    assert core.transfer(T + HEART, 3) == (False, [])  # nothing was heard from node 3 yet
-    assert core.transfer(T + HEART, 1) == (False, [])
-    assert core.transfer(T + HEART, 9) == (False, [])
-    core.peer(T + HEART, 1, False)
-    assert core.transfer(T + HEART, 2) == (False, [])
-    core.peer(T + HEART, 1, True)
-    assert core.transfer(T + HEART + 300 * MS, 2) == (False, [])  # not heard for an election timeout
+    core = fit(leader(), T + HEARTBEAT_NS)
+    assert core.transfer(T + HEARTBEAT_NS, 3) == (False, [])  # nothing was heard from node 3 yet
+    assert core.transfer(T + HEARTBEAT_NS, 1) == (False, [])
+    assert core.transfer(T + HEARTBEAT_NS, 9) == (False, [])
+    core.peer(T + HEARTBEAT_NS, 1, False)
+    assert core.transfer(T + HEARTBEAT_NS, 2) == (False, [])
+    core.peer(T + HEARTBEAT_NS, 1, True)
+    assert core.transfer(T + HEARTBEAT_NS + 300 * MS, 2) == (False, [])  # not heard for an election timeout
     assert told().transfer(T, 2) == (False, [])
-    assert fit(leader(), T + HEART, priority=0).transfer(T + HEART, 2) == (False, [])
+    assert fit(leader(), T + HEARTBEAT_NS, priority=0).transfer(T + HEARTBEAT_NS, 2) == (False, [])
 
 
 def test_a_resigning_leader_appoints_the_best_node_at_once() -> None:
     core = leader(5)
-    asked = beat(core, T + HEART)
+    asked = beat(core, T + HEARTBEAT_NS)
     for peer, priority, chosen in ((2, 1, 1), (3, 2, 1), (4, 2, 0), (5, 0, 1)):
         known = {} if chosen else {"chosen": 0, "chain": 0}
-        reply(core, T + HEART, peer, asked, priority=priority, **known)
-    core.submit(T + HEART, 1, [b"a"], T + 5000 * MS)
-    core.pump(T + HEART)
-    assert short(core.resign(T + HEART, False)) == [
+        reply(core, T + HEARTBEAT_NS, peer, asked, priority=priority, **known)
+    core.submit(T + HEARTBEAT_NS, 1, [b"a"], T + 5000 * MS)
+    core.pump(T + HEARTBEAT_NS)
+    assert short(core.resign(T + HEARTBEAT_NS, False)) == [
         ("send", "transfer", [3], 1, {"ballot": (1, 1), "n": 1}, b""),
         ("leader", 0, 0, False),
     ]
-    assert core.transfer(T + HEART) == (False, [])
+    assert core.transfer(T + HEARTBEAT_NS) == (False, [])
     assert core.state()["role"] == "follower"
 
 
 def test_a_transfer_without_a_target_goes_to_the_best_node() -> None:
-    core = fit(leader(), T + HEART)
-    assert core.transfer(T + HEART) == (True, [])
-    assert short(core.pump(T + HEART)) == [("send", "transfer", [2], 1, {"ballot": (1, 1), "n": 1}, b"")]
+    core = fit(leader(), T + HEARTBEAT_NS)
+    assert core.transfer(T + HEARTBEAT_NS) == (True, [])
+    assert short(core.pump(T + HEARTBEAT_NS)) == [("send", "transfer", [2], 1, {"ballot": (1, 1), "n": 1}, b"")]
 
 
 # ---- priorities ----
@@ -173,11 +173,11 @@ def tick_and_hear(core: Core, now: int, priority: int) -> None:
 def test_a_leader_hands_over_to_a_caught_up_node_of_higher_priority() -> None:
     core = leader()
     now = T
-    while now < T + HEART + 2 * ELECTION:
-        now += HEART
+    while now < T + HEARTBEAT_NS + 2 * ELECTION_NS:
+        now += HEARTBEAT_NS
         reply(core, now, 2, beat(core, now), priority=2)
         assert core.pump(now) == [], now - T
-    now += HEART
+    now += HEARTBEAT_NS
     beat(core, now)
     assert short(core.pump(now)) == [("send", "transfer", [2], 1, {"ballot": (1, 1), "n": 1}, b"")]
 
@@ -187,30 +187,30 @@ def test_each_further_transfer_by_priority_waits_twice_as_long() -> None:
     core = leader()
     now, told = T, []
     while len(told) < 4:
-        now += HEART
+        now += HEARTBEAT_NS
         tick_and_hear(core, now, 2)
         if "transfer" in kinds(core.pump(now)):
             told.append(now)
     waits = [later - earlier for earlier, later in pairwise(told)]
     # Each wait begins when the previous transfer has been given up.
-    assert [round((wait - ELECTION // 2) / (2 * ELECTION)) for wait in waits] == [2, 4, 8]
+    assert [round((wait - ELECTION_NS // 2) / (2 * ELECTION_NS)) for wait in waits] == [2, 4, 8]
 
 
 def test_the_wait_restarts_when_the_higher_priority_was_interrupted() -> None:
     core = leader()
     now, turn = T, 0
     while True:
-        now, turn = now + HEART, turn + 1
+        now, turn = now + HEARTBEAT_NS, turn + 1
         tick_and_hear(core, now, 1 if turn == 10 else 2)
         if core.pump(now):
             break
     # The leader compares priorities at each heartbeat, before the answers arrive.
-    assert (turn - 12) * HEART == 2 * ELECTION
+    assert (turn - 12) * HEARTBEAT_NS == 2 * ELECTION_NS
 
 
 def test_an_equal_priority_causes_no_transfer() -> None:
     core = leader()
-    for now in range(T + HEART, T + 5 * ELECTION, HEART):
+    for now in range(T + HEARTBEAT_NS, T + 5 * ELECTION_NS, HEARTBEAT_NS):
         tick_and_hear(core, now, 1)
         assert core.pump(now) == []
 

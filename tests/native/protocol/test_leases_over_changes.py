@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from calls import leader_of
 from campaign.callback import Callback
-from campaign.leases import DRIFT
+from campaign.leases import DRIFT_PPM
 from campaign.workload import Registers
 from paxos.errors import PaxosError
 from paxos.group.leader_calls import hand_over, set_lease
@@ -39,7 +39,7 @@ class Reign:
         assert self.first.id < self.other.id
         self.spare = cluster.replicas[3]
         for replica in cluster.replicas:
-            cluster.world.clock(replica.index, ppm=-DRIFT if replica is self.first else DRIFT)
+            cluster.world.clock(replica.index, ppm=-DRIFT_PPM if replica is self.first else DRIFT_PPM)
         self.granted = True
         self._write()
 

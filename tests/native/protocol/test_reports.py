@@ -33,7 +33,7 @@ from frames import (
     short,
     takeover,
 )
-from leading import HEART, LEASE, SHARE, beat, leased, reply
+from leading import HEARTBEAT_NS, LEASE_MARGIN_NS, LEASE_NS, beat, leased, reply
 from proof._bare_core import Core, KnownStarts
 from steps import MS, Effects, T, kinds, leader, learned, node, noops, proposed
 
@@ -166,7 +166,7 @@ def test_a_read_needs_a_majority_that_answers_its_round(voters: Voters) -> None:
     """Rule 20: answers to an earlier round do not count, and new voters count only after their change is in force."""
     for answered in product(range(3), repeat=len(voters.others)):
         core = voters.leader()
-        now = T + 2 * HEART
+        now = T + 2 * HEARTBEAT_NS
         rounds = [0, beat(core, now), 0]
         core.read(now, 7)
         core.pump(now)
@@ -185,11 +185,11 @@ def test_a_lease_ends_when_the_grants_of_a_majority_end() -> None:
     core = leased(5)
     now, ends = T, dict.fromkeys((2, 3, 4, 5), 0)
     for granted in product(range(4), repeat=4):
-        asked = [beat(core, now := now + HEART) for _ in range(3)]
+        asked = [beat(core, now := now + HEARTBEAT_NS) for _ in range(3)]
         for peer, which in zip(ends, granted, strict=True):
-            reply(core, now, peer, asked[which - 1], LEASE if which else 0)
+            reply(core, now, peer, asked[which - 1], LEASE_NS if which else 0)
             if which:
-                ends[peer] = asked[which - 1] + LEASE - SHARE
+                ends[peer] = asked[which - 1] + LEASE_NS - LEASE_MARGIN_NS
         assert core.state()["lease_until"] == sorted(ends.values())[-2], granted
 
 
@@ -197,7 +197,7 @@ def test_a_lease_ends_when_the_grants_of_a_majority_end() -> None:
 def test_a_leader_refuses_proposals_if_too_many_disks_are_full(voters: Voters) -> None:
     for full in subsets(voters.others):
         core = voters.leader()
-        now = T + 2 * HEART
+        now = T + 2 * HEARTBEAT_NS
         asked = beat(core, now)
         for peer in voters.others:
             reply(core, now, peer, asked, full=int(peer in full))
@@ -258,7 +258,7 @@ def test_a_leader_hands_over_to_the_best_of_all_nodes() -> None:
     """The highest priority decides, then the highest watermark, then the place. Nodes with priority 0 never lead."""
     for told in product(product((0, 1, 2), (0, 1)), repeat=3):
         core = leader(5)
-        now = T + HEART
+        now = T + HEARTBEAT_NS
         asked = beat(core, now)
         for peer, (priority, chosen) in enumerate(told, 3):
             known = {} if chosen else {"chosen": 0, "chain": 0}

@@ -118,7 +118,7 @@ def test_missing_credentials_are_called_so_at_once(url: str, monkeypatch: pytest
 def test_a_reader_waits_for_a_bucket_that_is_away(
     url: str, proxy: Proxy, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, fault: int | str
 ) -> None:
-    monkeypatch.setattr(stores, "PAUSE", 0)
+    monkeypatch.setattr(stores, "PAUSE_SECONDS", 0)
     Bucket(url).put("a", data := os.urandom(1000))
     proxy.fault = lambda method: None if "waiting for the archive" in caplog.text else fault
     assert Bucket(url, patient=True).get("a", 9999) == data
@@ -189,7 +189,7 @@ def test_a_wrong_setup_is_named_and_stops_no_write(
     if proxy.port:  # the node takes too long for `make test`
         run(tmp_path, story, machine=Notes, count=1, archive="s3://missing", on_alarm=alarms.append)
     if message == "ConnectionRefused":  # a reader waits for none of the others
-        monkeypatch.setattr(stores, "OUTAGE", 0)
+        monkeypatch.setattr(stores, "OUTAGE_SECONDS", 0)
     with pytest.raises(StorageError, match=message):
         list_archive("s3://missing")
 

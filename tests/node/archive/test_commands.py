@@ -83,7 +83,7 @@ def tool(
 
 
 def test_the_list_has_each_group(tool: Tool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.node.archive.archive_format.USUAL_HEAD", 40)  # so a head needs a second read
+    monkeypatch.setattr("paxos.node.archive.archive_format.USUAL_HEAD_BYTES", 40)  # so a head needs a second read
     (cluster,) = json.loads(tool("backup list --json"))["clusters"]
     assert [group["name"] for group in cluster["groups"]] == ["", "acme"]
     groups = "  the main state machine: 20...\n  group 'acme': 20..."
@@ -146,7 +146,7 @@ def refuse(*_: object) -> None:
 def test_verify_fails_while_the_archive_lacks_chosen_writes(
     tool: Tool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, group: str
 ) -> None:
-    monkeypatch.setattr(backup_list, "ARRIVES_WITHIN", 60)
+    monkeypatch.setattr(backup_list, "ARRIVAL_SECONDS", 60)
     cluster = {id_: f"127.0.0.1:{free_port()}" for id_ in (1, 2)}
     with opened(tmp_path, "new", cluster=cluster) as node, opened(tmp_path, "new", 2, cluster) as other:
         node.wait_ready()
@@ -158,7 +158,7 @@ def test_verify_fails_while_the_archive_lacks_chosen_writes(
         assert "has all that the node knew" in tool.err
         with monkeypatch.context() as outage:
             outage.setattr(FolderStore, "put", refuse)
-            outage.setattr(backup_list, "ARRIVES_WITHIN", 3)
+            outage.setattr(backup_list, "ARRIVAL_SECONDS", 3)
             writer.execute(Notes.add(2))
             tool("inspect verify --trial", 1)
             assert group_title(group) in tool.err.partition("not known to have")[2]
@@ -178,7 +178,7 @@ def test_verify_needs_the_id_to_look_for_its_node(tool: Tool) -> None:
 
 
 def test_verify_fails_beside_a_node_that_hangs(tool: Tool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(target, "STEP_TIMEOUT", 0.02)
+    monkeypatch.setattr(target, "STEP_SECONDS", 0.02)
     with socket.create_server("node.sock", family=socket.AF_UNIX):
         tool("inspect verify archive", 1)
     assert "cannot say what is chosen" in tool.err
@@ -188,7 +188,7 @@ def test_an_archive_of_an_older_cluster_fails_to_verify_but_gives_groups(
     tool: Tool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (old,) = list_archive("archive")
-    monkeypatch.setattr(backup_list, "ARRIVES_WITHIN", 0)
+    monkeypatch.setattr(backup_list, "ARRIVAL_SECONDS", 0)
     with opened(tmp_path, "new", archive=None) as node:
         node.execute(Notes.add(1))
         assert "has nothing of the running cluster" in tool.refusal("inspect verify archive", 1)

@@ -102,7 +102,7 @@ async def test_a_dropped_group_stays_for_a_window_after_its_drop(sim: Archiving)
 async def test_a_checkpoint_whose_last_request_arrives_late_has_its_parts(
     sim: Archiving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(checkpoint_uploads, "PART", 100)
+    monkeypatch.setattr(checkpoint_uploads, "PART_BYTES", 100)
     await sim.add(1)
     await sim.until(lambda: sim.names("checkpoints"))
     late, parts = {name: sim.objects.pop(name) for name in sim.names("checkpoints")}, sim.names("parts")
@@ -118,7 +118,7 @@ async def test_a_checkpoint_whose_last_request_arrives_late_has_its_parts(
 
 @scene(window=WINDOW, nodes=1)
 async def test_an_upload_that_has_lost_a_part_begins_again(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(checkpoint_uploads, "PART", 100)
+    monkeypatch.setattr(checkpoint_uploads, "PART_BYTES", 100)
     sim.stores[1].fails = lambda method: len(sim.names("parts")) > 1
     await sim.add(1)
     await sim.until(lambda: "archive-failed" in sim.causes())

@@ -254,7 +254,7 @@ async def test_locked_objects_stop_no_audit(sim: Archiving, monkeypatch: pytest.
             raise StorageError("it is locked")
         unlocked(names)
 
-    monkeypatch.setattr(checkpoint_uploads, "PART", 100)
+    monkeypatch.setattr(checkpoint_uploads, "PART_BYTES", 100)
     unlocked, sim.stores[1].delete = sim.stores[1].delete, delete
     await sim.add(1, 2, 3, pause=13)
     assert sim.causes() - {"archive-unrenewed"} == {"archive-unpruned"}  # the window is too short for a renewal

@@ -113,7 +113,7 @@ async def test_nodes_with_separate_folders_each_keep_a_whole_archive(sim: Archiv
 
 @scene(**SMALL_LOG)
 async def test_the_log_waits_for_an_archive_that_is_away(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(archiver, "BEHIND", 10)
+    monkeypatch.setattr(archiver, "BEHIND_SECONDS", 10)
     await sim.uploader()
     sim.cut_off(1, 2, 3)
     await sim.add(*range(1, 30), ballast=16_000, pause=0.5)
@@ -227,7 +227,7 @@ async def test_a_closing_node_uploads_its_last_write(sim: Archiving) -> None:
 
 @scene(window=70)
 async def test_no_damage_goes_unnoticed(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(checkpoint_uploads, "PART", 300)
+    monkeypatch.setattr(checkpoint_uploads, "PART_BYTES", 300)
     await sim.add(1, 2, pause=9)
     await sim.add(3, pause=1.5)
     assert sim.names("parts")
@@ -269,7 +269,7 @@ class Digested(Notes):
 async def test_a_state_whose_sample_fails_only_on_its_node_is_not_uploaded(
     sim: Archiving, busy: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.node.archive.checkpoint_uploads.CONFIRMED_WITHIN", 30 * 10**9)
+    monkeypatch.setattr("paxos.node.archive.checkpoint_uploads.CONFIRM_NS", 30 * 10**9)
     sim.cluster.compare = lambda *anything: None
     sim.machine(await sim.uploader()).items[0] = None
     while not sim.names("checkpoints"):
@@ -426,7 +426,7 @@ async def test_a_state_that_has_no_more_samples_is_uploaded(sim: Archiving, monk
 async def test_a_group_whose_max_value_has_no_room_for_checks_is_uploaded(
     sim: Archiving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.group.checks.checksum_vote.OVERHEAD", 1 << 30)
+    monkeypatch.setattr("paxos.group.checks.checksum_vote.OVERHEAD_BYTES", 1 << 30)
     assert await _write_until_a_checkpoint(sim)
 
 

@@ -24,7 +24,7 @@ from paxos.group.calls.caller_numbers import Numbers
 from paxos.group.system import callers
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import CALLS, SYSTEM, Calls, Stamp
+from paxos.group.system.records import CALLS_ID, SYSTEM_ID, Calls, Stamp
 from paxos.group.system.skip_list import SkipList
 from paxos.remote.rpc.replies import encode
 from paxos.testing import SimCluster, simulate
@@ -57,7 +57,7 @@ class Table:
         assert self.callers.size in (size, 0)
         self.instance += 1
         stamp = Stamp(clock=1, reading=seconds * SECOND).encode()
-        answers = self.applier.apply(self.instance, [(CALLS, run), (SYSTEM, [stamp])])[0]
+        answers = self.applier.apply(self.instance, [(CALLS_ID, run), (SYSTEM_ID, [stamp])])[0]
         return [answer for answer in answers if answer is not None]
 
 
@@ -102,7 +102,7 @@ def test_a_running_table_decides_like_a_restored_one(seed: int) -> None:
 def test_values_in_a_batch_are_never_taken_for_records() -> None:
     table, values = Table(), [Stamp(version=9).encode(), batch(7, 7, 50, b"x")[0], b""]
     assert table.take(0, batch(0, 0, 50, *values)) == [done(0, 1, 2)]
-    for bad in (batch(1, 2, 50, b"x"), batch(callers.WINDOW, 0, 50, b"x"), batch(1, 0, 50, b"x")[:1], [b"x"]):
+    for bad in (batch(1, 2, 50, b"x"), batch(callers.WINDOW_BATCHES, 0, 50, b"x"), batch(1, 0, 50, b"x")[:1], [b"x"]):
         assert table.take(0, bad) == [Answer(AnswerCode.MALFORMED)]
     assert len(table.journal.values) == 3
 
@@ -126,7 +126,7 @@ class Echo(paxos.StateMachine):
 
 
 def test_kept_results_are_copies_and_have_a_budget(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(callers, "BUDGET", 3000)
+    monkeypatch.setattr(callers, "RESULT_BUDGET_BYTES", 3000)
     table, odd = Table(machine=Echo()), batch(0, 0, 50, b"tuple", bytes(5000), b"none", b"true", b"state")
     table.take(0, odd)
     seen = table.journal.values.copy()
@@ -140,9 +140,9 @@ def test_kept_results_are_copies_and_have_a_budget(monkeypatch: pytest.MonkeyPat
 def test_a_straggler_holds_the_watermark_but_no_other_batch() -> None:
     numbers, ids = Numbers(), iter([b"a", b"b"])
     straggler = numbers.open(ids.__next__)
-    for number in range(1, callers.WINDOW + 2):
+    for number in range(1, callers.WINDOW_BATCHES + 2):
         ticket = numbers.open(ids.__next__)
-        later = number - callers.WINDOW
+        later = number - callers.WINDOW_BATCHES
         assert numbers.name(ticket) == ((b"a", number, 0) if later < 0 else (b"b", later, later))
         numbers.close(ticket)
     assert numbers.name(straggler) == (b"a", 0, 0)
@@ -280,7 +280,7 @@ def test_a_skip_leaves_out_only_its_value_of_a_batch() -> None:
         table = Table(machine=Echo())
         table.applier.skips = skips
         try:
-            answers = table.applier.apply(0, [(0, [b"first"]), (CALLS, run)])
+            answers = table.applier.apply(0, [(0, [b"first"]), (CALLS_ID, run)])
         except AssertionError:
             assert table.applier.failed is not None
             assert table.applier.failed.index == place

@@ -14,8 +14,8 @@ import paxos
 from nodes import DEADLINE, book, cluster, leader_of, until
 from paxos.errors import ValueTooLarge
 from paxos.group.system.answers import AnswerCode
-from paxos.group.system.records import SYSTEM, KeyLimit
-from paxos.machine.statemachine import RESERVED
+from paxos.group.system.records import SYSTEM_ID, KeyLimit
+from paxos.machine.statemachine import FIRST_RESERVED_ID
 from paxos.node.calls.keyed import HEAD
 from paxos.testing import SimCluster
 
@@ -242,12 +242,12 @@ def test_a_state_machine_ahead_of_the_cluster_fails_with_keys_too(tmp_path: Path
 
 def test_invalid_calls_raise_an_error(tmp_path: Path) -> None:
     with pytest.raises(paxos.ConfigError, match="belong to the library"):
-        paxos.SyncNode.open(tmp_path / "x", node_id=1, cluster=book(1), state_machine={0: Numbers, SYSTEM: Numbers})
+        paxos.SyncNode.open(tmp_path / "x", node_id=1, cluster=book(1), state_machine={0: Numbers, SYSTEM_ID: Numbers})
 
     async def main() -> None:
         async with cluster(tmp_path, 1, machine=Numbers, max_value=1000) as nodes:
             node = nodes[1]
-            for id_ in (SYSTEM, RESERVED, 1):
+            for id_ in (SYSTEM_ID, FIRST_RESERVED_ID, 1):
                 with pytest.raises(paxos.ConfigError, match=f"no state machine {id_} in this group"):
                     node.propose(b"x", machine=id_)
                 with pytest.raises(paxos.ConfigError, match=f"no state machine {id_} in this group"):

@@ -18,7 +18,7 @@ from nodes import book
 from paxos.errors import ValueTooLarge
 from paxos.group.system.answers import AnswerCode
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import CALLS, KeyedCalls
+from paxos.group.system.records import CALLS_ID, KeyedCalls
 from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.runner import run_call
 from paxos.node.calls.expiry import Proposing
@@ -212,11 +212,11 @@ def test_a_skip_fences_only_its_key_of_a_batch() -> None:
     run = [KeyedCalls(0, 0, 6, 0, 1, 9, 0, digests).encode(), b"a", b"b", b"a", b"poison", b"b", b"d"]
     failing = Machines({0: Journal()}, {0: -1}, SkipList())
     with pytest.raises(AssertionError):
-        failing.apply(0, [(CALLS, run)])
+        failing.apply(0, [(CALLS_ID, run)])
     assert failing.failed is not None
     assert failing.failed.index == 4
     (skips := SkipList()).add(failing.failed, 1)
     machines = Machines({0: Journal()}, {0: -1}, skips)
     for instance in (0, 1):
-        answer: Any = machines.apply(instance, [(CALLS, run)])[0][0]
+        answer: Any = machines.apply(instance, [(CALLS_ID, run)])[0][0]
         assert answer.result == [1, 2, 1, AnswerCode.FENCED, 2, 3]

@@ -16,9 +16,9 @@ from marks import first_seeds
 from nodes import DEADLINE, Cluster, Journal, book, run, until
 from paxos.group.system.answers import AnswerCode
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import SYSTEM, KeyedCalls, Stamp
+from paxos.group.system.records import SYSTEM_ID, KeyedCalls, Stamp
 from paxos.group.system.skip_list import SkipList
-from paxos.group.tasks.completion import FOREVER
+from paxos.group.tasks.completion import FOREVER_NS
 from paxos.group.tasks.runner import run_call
 from paxos.node.calls.expiry import Expiry, Proposing
 from paxos.testing import SimCluster, simulate
@@ -132,7 +132,7 @@ async def test_no_call_expires_later_than_a_lifetime_after_the_present_time(worl
     for quiet in (20, 100):
         await world.sleep(quiet)
         future: asyncio.Future[Expiry] = asyncio.get_running_loop().create_future()
-        run_call(Proposing(node._runtime, node._calls.group, FOREVER).choose_expiry(600 * 10**9), future)
+        run_call(Proposing(node._runtime, node._calls.group, FOREVER_NS).choose_expiry(600 * 10**9), future)
         chosen = await future
         assert chosen.lifetime_start + 30 * 10**9 <= chosen.expiry <= node._calls.group.agreed.times.steady + 60 * 10**9
 
@@ -179,7 +179,7 @@ class Table:
         self.reading += passed + (passed > 0)
         record = KeyedCalls(0, 0, 0, 0, 1, expiry, 0, key * 32 + b"x")
         records = [record.encode(), Stamp(clock=1, reading=self.reading).encode()]
-        return self.applier.apply(self.instance, [(SYSTEM, records)])[0][0].result[0]  # type: ignore[attr-defined]
+        return self.applier.apply(self.instance, [(SYSTEM_ID, records)])[0][0].result[0]  # type: ignore[attr-defined]
 
 
 def test_a_late_copy_does_not_look_like_a_new_key() -> None:

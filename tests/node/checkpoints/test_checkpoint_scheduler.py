@@ -6,7 +6,7 @@ import random
 from types import SimpleNamespace
 from typing import Any
 
-from paxos.node.checkpoints.checkpoint_scheduler import AT_ONCE, CheckpointScheduler
+from paxos.node.checkpoints.checkpoint_scheduler import GROUPS_AT_ONCE, CheckpointScheduler
 
 
 class Checkpoints:
@@ -53,7 +53,7 @@ def play(dice: random.Random) -> None:
         mirrors = sum(each.large for each in working)
         assert mirrors <= 1
         for each in groups.values():
-            assert not each.postponed or (each.large and mirrors) or (len(working) >= AT_ONCE and not hanging)
+            assert not each.postponed or (each.large and mirrors) or (len(working) >= GROUPS_AT_ONCE and not hanging)
 
 
 def test_a_checkpoint_waits_only_for_checkpoints_that_work() -> None:

@@ -181,7 +181,7 @@ def test_the_close_says_why_it_makes_no_checkpoint(
     async def story(c: Failing) -> None:
         await c.node(1).execute(Till.add(1))
         if why == "more than":
-            monkeypatch.setattr(last_checkpoints, "SMALL", 10)
+            monkeypatch.setattr(last_checkpoints, "SMALL_STATE_BYTES", 10)
         elif why == "No space":
             c.cluster.world.disk(0, full=True)
         elif why == "has failed":
@@ -189,7 +189,7 @@ def test_the_close_says_why_it_makes_no_checkpoint(
         else:
             monkeypatch.setattr(type(side(c).applier), "unproven", lambda self: True)
         with caplog.at_level(logging.INFO, "paxos"):
-            await asyncio.wait_for(c.node(1).close(), last_checkpoints.SETTLE + 1)
+            await asyncio.wait_for(c.node(1).close(), last_checkpoints.SETTLE_SECONDS + 1)
         monkeypatch.undo()
         c.cluster.world.disk(0, full=False)
         await c.start(1)
@@ -203,7 +203,7 @@ def test_a_snapshot_that_hangs_does_not_hold_up_the_close(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     closed = threading.Event()
-    monkeypatch.setattr(last_checkpoints, "WRITE", 0.05)
+    monkeypatch.setattr(last_checkpoints, "WRITE_SECONDS", 0.05)
     with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Till) as node:
         node.execute(Till.add(1), timeout=DEADLINE)
         monkeypatch.setattr(Till, "snapshot", lambda self, writer: closed.wait())
@@ -233,5 +233,5 @@ def test_only_the_time_limits_the_rows_of_tables(name: str, monkeypatch: pytest.
             await c.sleep(1)
             assert side(c, 1, name).checkpoints.newest > before
 
-    monkeypatch.setattr(last_checkpoints, "SMALL", small := 20_000)
+    monkeypatch.setattr(last_checkpoints, "SMALL_STATE_BYTES", small := 20_000)
     play(story, Notes)

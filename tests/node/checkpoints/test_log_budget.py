@@ -12,13 +12,13 @@ from unittest.mock import Mock
 import pytest
 
 import paxos
-from failing import BUDGET, LARGE, Bug, Failing, Sum, copied, fill, longest
+from failing import BUDGET_BYTES, LARGE, Bug, Failing, Sum, copied, fill, longest
 from marks import nightly, proofs
 from nodes import merged
 from paxos.errors import CheckpointFailed
 from paxos.group.checkpoints.maker import Maker
-from paxos.group.checkpoints.progress import HANGS, STALLS
-from paxos.node.checkpoints.checkpoint_scheduler import MIRRORS
+from paxos.group.checkpoints.progress import HANG_SECONDS, STALL_SECONDS
+from paxos.node.checkpoints.checkpoint_scheduler import MOST_MIRRORS
 from paxos.node.checkpoints.log_budget import LogBudget
 from paxos.testing.simbackground import SimMaker, hang_while
 
@@ -105,7 +105,7 @@ def test_a_failing_snapshot_costs_only_its_group(name: str, code: Any) -> None:
         assert await sim.at(1, name).propose(b"2") == 103, "the group is within its share"
         with pytest.raises(paxos.DiskFull, match=r"odd.*share.*drop.*checkpoint\(\)"):
             await fill(sim, name, 3)
-        assert BUDGET < copied(sim, 1) < 2.5 * BUDGET
+        assert BUDGET_BYTES < copied(sim, 1) < 2.5 * BUDGET_BYTES
         for node in (1, 2, 3):
             await sim.crash(node, power=True)
         await sim.restart(1, 2, 3)
@@ -133,7 +133,7 @@ def test_groups_whose_snapshots_fail_share_one_budget() -> None:
             await sim.make(name)
             await sim.at(1, name).propose(b"1")
         await fill(sim, "", 1.5)  # both groups have files afterwards
-        with pytest.raises(paxos.DiskFull, match=rf"its share of the disk \({BUDGET // 2} bytes\)"):
+        with pytest.raises(paxos.DiskFull, match=rf"its share of the disk \({BUDGET_BYTES // 2} bytes\)"):
             await fill(sim, "a", 3)
         assert await sim.at(1, "b").propose(b"2") == 103, "the other group is within its share"
 
@@ -168,7 +168,7 @@ def test_a_node_whose_snapshot_fails_takes_the_checkpoints_of_others() -> None:
         await sim.deploy(3, kinds={"shop": Never, "sum": Sum})
         await sim.total(3, "shop")
         await fill(sim, "shop", 4)
-        assert copied(sim, 3) < BUDGET
+        assert copied(sim, 3) < BUDGET_BYTES
         assert await sim.at(3, "shop").propose(b"1") == 101
 
     play(story)
@@ -205,7 +205,7 @@ def test_a_long_log_is_an_alarm_that_names_the_group(monkeypatch: pytest.MonkeyP
             assert alarm.group == "shop"
             assert "group 'shop' needs it: odd" in alarm.text
             await sim.restart(1)
-        await sim.until(lambda: longest(sim) <= BUDGET)  # although nobody writes
+        await sim.until(lambda: longest(sim) <= BUDGET_BYTES)  # although nobody writes
 
     play(story, Unsavable, nodes=1, first=1)
 
@@ -329,7 +329,7 @@ def test_the_log_of_many_large_groups_stays_within_one_round_of_mirrors() -> Non
         for _ in range(60):
             await asyncio.gather(*(sim.at(1, name).propose(b"1 " + b"x" * 5000, timeout=60) for name in names))
             await asyncio.sleep(1)
-            assert longest(sim) < 2 * BUDGET
+            assert longest(sim) < 2 * BUDGET_BYTES
 
     play(story, nodes=1, first=1)
 
@@ -345,7 +345,7 @@ def test_a_mirror_that_hangs_costs_only_its_group(hanging: int) -> None:
         for name in list(makers)[:hanging]:
             makers[name].hang()
             calls.append(asyncio.ensure_future(sim.at(1, name).admin.checkpoint()))
-        await asyncio.sleep(hanging * (STALLS + 1))
+        await asyncio.sleep(hanging * (STALL_SECONDS + 1))
         await fill(sim, healthy, 4)
         assert not any(call.done() for call in calls)
         for call in calls:
@@ -359,12 +359,12 @@ def test_a_mirror_that_hangs_costs_only_its_group(hanging: int) -> None:
 
 def test_mirrors_that_hang_are_few() -> None:
     async def story(sim: Failing) -> None:
-        makers = await large_groups(sim, MIRRORS + 2, 0.2)
+        makers = await large_groups(sim, MOST_MIRRORS + 2, 0.2)
         for maker in makers.values():
             maker.hang()
         calls = asyncio.gather(*(sim.at(1, name).admin.checkpoint() for name in makers), return_exceptions=True)
-        await asyncio.sleep(HANGS - 2)
-        assert sum(maker.hanging for maker in makers.values()) == MIRRORS
+        await asyncio.sleep(HANG_SECONDS - 2)
+        assert sum(maker.hanging for maker in makers.values()) == MOST_MIRRORS
         assert all(isinstance(error, CheckpointFailed) for error in await calls)
 
     play(story, nodes=1, first=1)
@@ -383,5 +383,5 @@ def test_many_groups_under_writes_keep_the_log_within_twice_its_budget(groups: i
             await asyncio.sleep(0.25)
             assert longest(sim) <= 2 * budget
 
-    budget = BUDGET * groups // 100
+    budget = BUDGET_BYTES * groups // 100
     play(story, nodes=1, first=1, log_budget=budget, tuning=paxos.Tuning(log_hold=1000))

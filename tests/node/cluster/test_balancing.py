@@ -44,7 +44,13 @@ CASES = [
 
 @pytest.mark.parametrize(("leaders", "case", "expected"), CASES)
 def test_the_offers_of_each_second(leaders: str, case: Any, expected: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, value in {"MOST": 3, "BUSY": 8, "PERIOD": 2 * S, "GIVE_AGAIN": 3 * S, "SPARED": 5 * S}.items():
+    for name, value in {
+        "MOST_GROUPS": 3,
+        "BUSY_INSTANCES": 8,
+        "PERIOD_NS": 2 * S,
+        "GIVE_AGAIN_NS": 3 * S,
+        "SPARED_NS": 5 * S,
+    }.items():
         monkeypatch.setattr(balancing, name, value)
 
     def group(name: str, leader: int) -> Any:

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.records import CreateGroup, DropGroup, KnownKinds
 from paxos.native.log._data_dir import DataDir
-from paxos.node.cluster.dropped_files import AFTER, AGAIN, DroppedFiles
+from paxos.node.cluster.dropped_files import DELETE_AFTER_SECONDS, RETRY_SECONDS, DroppedFiles
 from virtual_time import VirtualTime
 
 
@@ -28,9 +28,9 @@ def test_only_the_files_of_dropped_groups_go_also_after_errors_and_late_writes(t
             (tmp_path / f"group-{id_}").mkdir()
         engine.group(0).files.side_effect = [OSError("the disk fails once"), files, files, files]
         DroppedFiles(engine, table, time.tasks(), tmp_path).erase()
-        time.until(lambda: "g1-data" not in files.names(), 2 * AFTER + AGAIN)
+        time.until(lambda: "g1-data" not in files.names(), 2 * DELETE_AFTER_SECONDS + RETRY_SECONDS)
         files.create("g1-late").close()  # a checkpoint was under way
-        time.advance(10 * AFTER)
+        time.advance(10 * DELETE_AFTER_SECONDS)
         assert sorted(files.names()) == kept
     assert sorted(path.name for path in tmp_path.glob("group-*")) == ["group-2", "group-3"]
     assert not time.due, "the search has ended"

@@ -12,7 +12,7 @@ import pytest
 import paxos
 from failing import Failing, Fussy, Sum, knowing, no_machine
 from paxos.group.applying.fetcher import Fetcher
-from paxos.group.members.member_table import HEAD, NO_NODE
+from paxos.group.members.member_table import HEAD, NO_NODE_ID
 from paxos.group.tasks.messages import AskPromotion
 from paxos.node.cluster.learners import Learners
 from virtual_time import VirtualTime
@@ -123,7 +123,7 @@ def test_learners_take_turns_and_a_permission_ends_with_the_promotion() -> None:
     learners._grant(2, AskPromotion(1, False, False))
     group.members.now.learners = (2,)
     group.members.after_each_read.call_args.args[0]()
-    group.engine.promote_only.assert_called_with(NO_NODE)
+    group.engine.promote_only.assert_called_with(NO_NODE_ID)
 
 
 def test_a_request_for_an_absent_group_or_from_a_stranger_is_ignored() -> None:
@@ -131,4 +131,4 @@ def test_a_request_for_an_absent_group_or_from_a_stranger_is_ignored() -> None:
     learners._grant(2, AskPromotion(9, True, False))
     group.members.now.get.return_value = None
     learners._grant(2, AskPromotion(1, True, False))
-    group.engine.promote_only.assert_called_once_with(NO_NODE)
+    group.engine.promote_only.assert_called_once_with(NO_NODE_ID)

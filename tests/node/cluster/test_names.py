@@ -266,7 +266,7 @@ def test_calls_that_wait_at_a_lagging_node_keep_their_order_and_their_groups(mon
         assert [type(end) for end in ends if end is not None] == [paxos.UnknownGroup, paxos.Overloaded]
         assert begun == [(0, 3), (2, 3), (3, 3)]
 
-    monkeypatch.setattr("paxos.node.cluster.lookups.MAX_WAITING", 4)
+    monkeypatch.setattr("paxos.node.cluster.lookups.MAX_WAITING_READS", 4)
     simulate(story)
 
 

@@ -53,7 +53,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     begin = link.ClientLink.begin
     monkeypatch.setattr(link.ClientLink, "begin", lambda self, call: (names.append(call.name), begin(self, call)))
     monkeypatch.setattr(
-        "paxos.remote.client.write_attempts.FIRST", DEADLINE
+        "paxos.remote.client.write_attempts.FIRST_ATTEMPT_SECONDS", DEADLINE
     )  # so a slow machine causes no further attempts
     return names
 
@@ -213,7 +213,7 @@ def test_a_client_remembers_only_the_last_names_and_no_unknown_one(monkeypatch: 
                 await client.group(name).execute(Witness.write())
         assert list(client._link.known._targets) == [*"ad"]
 
-    monkeypatch.setattr(link, "_MOST_KNOWN", 3)
+    monkeypatch.setattr(link, "_MOST_NAMES", 3)
     simulate(story)
 
 

@@ -16,7 +16,7 @@ import paxos
 import paxos.sql
 from paxos.config import NodeOptions
 from paxos.group.calls.proposals import Proposals
-from paxos.group.members.placement import AT_ONCE
+from paxos.group.members.placement import MOVES_AT_ONCE
 from paxos.group.system.group_table import GroupTable
 from paxos.kv.machine import KvStateMachine
 from paxos.node.cluster.kinds import Kinds
@@ -172,7 +172,7 @@ async def test_a_rebalancing_stops_with_its_caller_and_can_be_repeated(sim: Zone
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(sim.admin.rebalance(), 0.5)
     await asyncio.sleep(12)
-    assert sum(voters != (1, 2, 3) for voters in sim.places().values()) == AT_ONCE
+    assert sum(voters != (1, 2, 3) for voters in sim.places().values()) == MOVES_AT_ONCE
     assert await sim.admin.rebalance()
     assert (sim.spreads(), sim.loads()) == ({"abc"}, [6] * 6)
     for name, voters in sim.places().items():
@@ -243,13 +243,13 @@ async def test_a_rebalancing_without_moves_still_unpins_and_sets_the_replicas(si
 
 @zoned("abcd")
 async def test_a_rebalancing_undoes_no_choice_of_an_operator(sim: Zoned) -> None:
-    await sim.make(AT_ONCE + 2)
+    await sim.make(MOVES_AT_ONCE + 2)
     await sim.admin.set_replicas(3)
     rebalancing = asyncio.ensure_future(sim.admin.rebalance())
     await asyncio.sleep(0.2)
-    pin = sim.admin.set_voters(f"t{AT_ONCE + 1}", None)
-    await asyncio.gather(pin, sim.node(1).drop_group(f"t{AT_ONCE}"))
-    with pytest.raises(paxos.ChangeRefused, match=f"'t{AT_ONCE + 1}': it was given other voters"):
+    pin = sim.admin.set_voters(f"t{MOVES_AT_ONCE + 1}", None)
+    await asyncio.gather(pin, sim.node(1).drop_group(f"t{MOVES_AT_ONCE}"))
+    with pytest.raises(paxos.ChangeRefused, match=f"'t{MOVES_AT_ONCE + 1}': it was given other voters"):
         await rebalancing
 
 

@@ -14,7 +14,7 @@ import pytest
 from nodes import Journal, table
 from paxos.alarm import Alarms
 from paxos.errors import ConfigError, NotAvailable
-from paxos.group.applying.applier import TURN
+from paxos.group.applying.applier import TURN_NS
 from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.policy import CheckpointPolicy, StoredSizes
 from paxos.group.members.member_table import MembershipTable
@@ -154,7 +154,7 @@ def test_the_events_of_many_groups_are_handled_in_slices() -> None:
 
     def work(id_: int) -> None:
         nonlocal at
-        at += TURN // 2
+        at += TURN_NS // 2
         handled.append(id_)
 
     def slow(row: GroupRow) -> Any:
@@ -188,7 +188,7 @@ def test_the_events_of_many_groups_are_handled_in_slices() -> None:
         engine.poke.reset_mock()
     assert handled == [*named(runtime), 1]
     assert drains == 16
-    assert max(after - before for before, after in itertools.pairwise(seen)) <= TURN // 2
+    assert max(after - before for before, after in itertools.pairwise(seen)) <= TURN_NS // 2
 
 
 def test_a_node_starts_before_its_groups_are_made() -> None:
@@ -197,7 +197,7 @@ def test_a_node_starts_before_its_groups_are_made() -> None:
 
     def slow(row: GroupRow) -> Any:
         nonlocal at
-        at += TURN // 2
+        at += TURN_NS // 2
         return mock_group(row)
 
     runtime = node_of(engine, slow)

@@ -58,7 +58,7 @@ def test_the_alarm_of_the_fullest_group_lasts_as_long_as_its_cause() -> None:
         await sim.crash(1)
         await sim.start(1)
         await sim.sleep(5)
-        with patch("paxos.node.status.survey.EVENT_LASTS", 0):
+        with patch("paxos.node.status.survey.EVENT_LASTS_NS", 0):
             assert await shown(sim, "quota-bytes") == ("b", 90, 100, True)
         await groups[1].admin.set_quota(0)
         assert await shown(sim, "quota-bytes") == ("a", 500, 1000, False)

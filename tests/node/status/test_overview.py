@@ -188,8 +188,8 @@ async def test_a_node_whose_disks_hang_does_not_say_that_the_cluster_takes_write
 
 
 def test_an_alarm_about_one_event_ends_after_some_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(survey, "EVENT_LASTS", 3 * 10**9)
-    monkeypatch.setattr(survey, "SHOWN", 8 * 10**9)
+    monkeypatch.setattr(survey, "EVENT_LASTS_NS", 3 * 10**9)
+    monkeypatch.setattr(survey, "ALARM_SHOWN_NS", 8 * 10**9)
 
     @simulated
     async def story(sim: SimCluster) -> None:

@@ -19,7 +19,7 @@ from nodes import Journal, book
 from paxos.errors import DamagedBackup, RecoveryRefused
 from paxos.group.backups.backup_file import save_backup
 from paxos.group.backups.backup_format import MAGIC, BackupReader, GroupHead
-from paxos.group.system.records import SYSTEM
+from paxos.group.system.records import SYSTEM_ID
 from paxos.native.protocol._codec import checksum
 from paxos.offline import restore, verify_backup
 from paxos.offline.backups.backup_reader import groups_in_backup
@@ -63,7 +63,7 @@ TABLE = (
     b'\4{"next_id":1,"left":-1,"kinds":{},"leaving":{},"versions":{},"joining":{},"rows":[],"dropping":[],"dropped_epoch":0,'
     b'"removed":[],"replicas":0,"sites":{}}'
 )
-IN_TABLE: dict[str, Any] = {"machine": SYSTEM, "path": "groups"}
+IN_TABLE: dict[str, Any] = {"machine": SYSTEM_ID, "path": "groups"}
 HOSTILE = {
     "announces 4294967295 bytes": MAGIC + b"\xff" * 8,
     "bytes after the last record": GOOD + GOOD,
@@ -101,7 +101,7 @@ def test_a_hostile_backup_is_refused_and_leaves_nothing(tmp_path: Path, why: str
 
 def test_a_forged_system_state_raises_a_typed_error() -> None:
     with pytest.raises(paxos.StorageError, match="checkpoint 5 has a system state that this release cannot read"):
-        next(groups_in_backup(io.BytesIO(framed(bodies(machine=SYSTEM))), [""]))
+        next(groups_in_backup(io.BytesIO(framed(bodies(machine=SYSTEM_ID))), [""]))
 
 
 def test_a_restore_touches_no_data_and_mixes_no_clusters(tmp_path: Path) -> None:

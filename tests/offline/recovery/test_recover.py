@@ -15,7 +15,7 @@ from frames import CHANGE, lasting, row, table, takeover
 from leftovers import (
     ALPHA,
     NOOP,
-    SEGMENT,
+    SEGMENT_BYTES,
     Data,
     Leftovers,
     OldLog,
@@ -32,7 +32,7 @@ from paxos import ConfigError, StorageError
 from paxos.cli import main
 from paxos.errors import DamagedLog, DirectoryInUse, RecoveryRefused
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.system.records import SYSTEM, NewEpoch
+from paxos.group.system.records import SYSTEM_ID, NewEpoch
 from paxos.native.log._data_dir import DataDir, damage
 from paxos.native.log._segments import LogStore
 from paxos.native.log.quarantine_mark import mark
@@ -51,7 +51,7 @@ def kept(*directories: Path, **options: Any) -> dict[int, Data]:
 def offset_of(path: Path, instance: int, kind: str = "accept") -> int:
     """Where a record stands in the first segment."""
     with StoppedNode(path) as node:
-        return next(r.position for r in node.records() if r.type == kind and r.instance == instance) - SEGMENT
+        return next(r.position for r in node.records() if r.type == kind and r.instance == instance) - SEGMENT_BYTES
 
 
 # -- what is kept
@@ -199,7 +199,7 @@ def quarantined(tmp_path: Path) -> tuple[Leftovers, Path]:
     folder.open()
     place = Path(folder.quarantine("a bad sector"))
     folder.close()
-    LogStore(tmp_path / "2", 2, segment_size=SEGMENT, direct=False).close()
+    LogStore(tmp_path / "2", 2, segment_size=SEGMENT_BYTES, direct=False).close()
     return old, place
 
 
@@ -427,7 +427,7 @@ def test_two_values_under_one_ballot_are_refused(tmp_path: Path) -> None:
 def test_directories_that_never_belonged_to_a_cluster_are_refused(tmp_path: Path) -> None:
     refused("there is no log/ in it", tmp_path, error=ConfigError)
     assert list(tmp_path.iterdir()) == []
-    LogStore(tmp_path / "1", 1, segment_size=SEGMENT, direct=False).close()
+    LogStore(tmp_path / "1", 1, segment_size=SEGMENT_BYTES, direct=False).close()
     refused("none of these directories was ever part of a cluster", tmp_path / "1")
     (tmp_path / "2" / "log").mkdir(parents=True)
     refused("none of these directories was ever part of a cluster", tmp_path / "2")
@@ -482,7 +482,7 @@ def test_new_logs_belong_to_a_new_cluster_and_hold_all_values(
         report = recovery.report
     assert sorted(path.name for path in (tmp_path / "new").iterdir()) == sorted(["recovered.json", *map(str, nodes)])
     last = {10: (3, 0, takeover(0, above=1 << 32)), 11: (3, 0, lasting(0, 0))}
-    epoch = batch_value(SYSTEM, [NewEpoch(77, report.signature, cluster=made.signature).encode()])
+    epoch = batch_value(SYSTEM_ID, [NewEpoch(77, report.signature, cluster=made.signature).encode()])
     assert made.chain == epoch.chained(chain_behind({**old.chosen, **last}, 12), 12)
     assert made.directories == {node: str(tmp_path / "new" / str(node)) for node in nodes}
     told = json.loads((tmp_path / "new" / "recovered.json").read_text())

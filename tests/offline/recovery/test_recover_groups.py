@@ -18,7 +18,7 @@ from nodes import DEADLINE, Cluster, book, merged, run, until
 from paxos.cli import main
 from paxos.errors import RecoveryRefused
 from paxos.group.system.group_table import GroupRow
-from paxos.group.system.records import SYSTEM, CreateGroup, KnownKinds
+from paxos.group.system.records import SYSTEM_ID, CreateGroup, KnownKinds
 from paxos.node.cluster.groups import Groups
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.offline.log_records import ballot_bytes, base_bytes, batch_value, incarnation_text, learn_bytes
@@ -223,7 +223,7 @@ def test_problems_of_a_group_are_reported_with_its_name(tmp_path: Path) -> None:
     members = [(node, incarnation_text(*log.incarnation)) for node, log in old.logs.items()]
     records = [KnownKinds(node, ["kind"]).encode() for node in old.logs]
     records += [CreateGroup(name, "kind", members, True).encode() for name in ("cut", "split")]
-    named = batch_value(SYSTEM, records)
+    named = batch_value(SYSTEM_ID, records)
     old.chosen[0] = named.number, named.count, named.data
     for log in old.logs.values():
         log.learn()

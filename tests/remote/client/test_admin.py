@@ -55,7 +55,7 @@ AT_ONE_NODE: list[Callable[[paxos.Client], Any]] = [
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admin_calls, "_PAUSE", 0.01)
+    monkeypatch.setattr(admin_calls, "_PAUSE_SECONDS", 0.01)
 
 
 def says(reply: object) -> Answer:
@@ -136,8 +136,8 @@ async def test_a_group_that_is_made_after_a_move_works_there(tmp_path: Path) -> 
 async def test_a_checkpoint_may_take_any_time_but_needs_a_node_soon(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.api.admin.FIND_GROUP", 0.01)
-    monkeypatch.setattr("paxos.remote.client.link.GRACE", 0.0)
+    monkeypatch.setattr("paxos.api.admin.FIND_GROUP_SECONDS", 0.01)
+    monkeypatch.setattr("paxos.remote.client.link.GRACE_SECONDS", 0.0)
     async with Fake(tmp_path / "1", lambda words: None) as node:
         client = await paxos.connect(node.address)
         making = asyncio.ensure_future(client.admin.checkpoint())
@@ -152,7 +152,7 @@ async def test_a_checkpoint_may_take_any_time_but_needs_a_node_soon(
 
 
 def test_watches_follow_the_client_and_never_go_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admin_calls, "_REACH", 0.05)
+    monkeypatch.setattr(admin_calls, "_REACH_SECONDS", 0.05)
     old, first, new = paxos.Leader(3, 4), paxos.Leader(1, 5), paxos.Leader(2, 6)
 
     def knowing(leader: paxos.Leader, version: int) -> Answer:
@@ -184,8 +184,8 @@ def test_watches_follow_the_client_and_never_go_back(tmp_path: Path, monkeypatch
 
 @story
 async def test_a_watch_leaves_a_node_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admin_calls, "_REACH", 0.05)
-    monkeypatch.setattr("paxos.remote.client.link.GRACE", 0.0)
+    monkeypatch.setattr(admin_calls, "_REACH_SECONDS", 0.05)
+    monkeypatch.setattr("paxos.remote.client.link.GRACE_SECONDS", 0.0)
     monkeypatch.setitem(verbs.VERBS, "NEXTLEADER", replace(verbs.VERBS["NEXTLEADER"], hold=0.0))
     async with (
         Fake(tmp_path / "1", lambda words: None) as one,
@@ -235,7 +235,7 @@ def test_a_watch_outlasts_its_node_and_its_errors_but_not_its_client(
 def test_a_node_answers_a_watch_without_news_and_refuses_forged_arguments(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.remote.server.verb_handlers.HOLD", 0.01)
+    monkeypatch.setattr("paxos.remote.server.verb_handlers.HOLD_SECONDS", 0.01)
     with opened(tmp_path) as node, socket.socket(socket.AF_UNIX) as sock:
         node.create_group("a", kind="counter", timeout=DEADLINE)
         sock.settimeout(DEADLINE)

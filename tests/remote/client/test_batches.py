@@ -88,7 +88,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[link.Call]:
         send(wire, call, timeout)
 
     monkeypatch.setattr(link.Wire, "send", noted)
-    monkeypatch.setattr(executing, "FIRST", DEADLINE)  # so a slow machine causes no further attempts
+    monkeypatch.setattr(executing, "FIRST_ATTEMPT_SECONDS", DEADLINE)  # so a slow machine causes no further attempts
     return calls
 
 
@@ -226,7 +226,7 @@ def test_a_cancelled_call_or_another_timeout_leaves_the_others_alone(
             assert not any(b"never" in args for args in requests)
 
     requests: list[list[bytes]] = []
-    monkeypatch.setattr(link, "GRACE", 0.05)
+    monkeypatch.setattr(link, "GRACE_SECONDS", 0.05)
     asyncio.run(body())
 
 
@@ -320,7 +320,7 @@ def test_a_write_between_two_attempts_keeps_its_client_busy_and_its_doubt(
             with pytest.raises(paxos.OutcomeUnknown, match="this client was closed"):
                 await call
 
-    monkeypatch.setattr("paxos.group.tasks.retry.FIRST_PAUSE", 10 * DEADLINE)
+    monkeypatch.setattr("paxos.group.tasks.retry.FIRST_PAUSE_SECONDS", 10 * DEADLINE)
     asyncio.run(body())
 
 
@@ -419,8 +419,8 @@ def test_the_next_attempt_leaves_a_silent_node(tmp_path: Path, monkeypatch: pyte
             assert await client.execute(b"a", timeout=DEADLINE) == b"a"
             assert b"BATCH BATCH" not in b" ".join(silent.calls)
 
-    monkeypatch.setattr(executing, "FIRST", 0.05)
-    monkeypatch.setattr(link, "GRACE", 0.05)
+    monkeypatch.setattr(executing, "FIRST_ATTEMPT_SECONDS", 0.05)
+    monkeypatch.setattr(link, "GRACE_SECONDS", 0.05)
     asyncio.run(body())
 
 

@@ -462,7 +462,7 @@ def test_a_wrong_address_is_named_in_the_error(address: Any, error: type[Excepti
 
 def test_a_client_reaches_a_node_that_is_far_away(monkeypatch: pytest.MonkeyPatch) -> None:
     """On the clock of the loop, each answer of the login takes more than half of the time that one step may take."""
-    monkeypatch.setattr("paxos.remote.client.link._DIAL", 100)
+    monkeypatch.setattr("paxos.remote.client.link._DIAL_SECONDS", 100)
     asked: list[bytes] = []
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -491,7 +491,7 @@ def test_a_client_reaches_a_node_that_is_far_away(monkeypatch: pytest.MonkeyPatc
 async def test_a_refused_greeting_is_not_kept_for_another_connection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.remote.client.link._DIAL", 2 * DEADLINE)
+    monkeypatch.setattr("paxos.remote.client.link._DIAL_SECONDS", 2 * DEADLINE)
     refusal = encode([1, paxos.NodeClosed("this node stops")])
     async with (
         Fake(tmp_path / "1", done, refusal) as closed,

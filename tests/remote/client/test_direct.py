@@ -108,8 +108,8 @@ def test_usual_calls_need_no_other_thread(tmp_path: Path, secure: bool) -> None:
 def test_the_link_repeats_the_same_write(
     pair: Pair, fault: bytes | None, key: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(write_attempts, "FIRST", 0.05)
-    monkeypatch.setattr(direct, "GRACE", 0.0)
+    monkeypatch.setattr(write_attempts, "FIRST_ATTEMPT_SECONDS", 0.05)
+    monkeypatch.setattr(direct, "GRACE_SECONDS", 0.0)
     pair.script = [fault]
     assert pair.client.execute(b"w", key=key) == b"w"
     assert pair.nodes[1].calls
@@ -170,7 +170,7 @@ def test_other_threads_use_the_link_and_close_leaves_doubt(pair: Pair) -> None:
     with ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(pair.client.execute, b"w")
         wait_for(lambda: not pair.script)
-        assert all(pair.client.execute(b"x") == b"x" for _ in range(2 * direct.WARM))
+        assert all(pair.client.execute(b"x") == b"x" for _ in range(2 * direct.WARM_UP_CALLS))
         assert len(pair.nodes[0].transports) == 2
         pair.client.close()
         assert isinstance(waiting.exception(DEADLINE), paxos.OutcomeUnknown)

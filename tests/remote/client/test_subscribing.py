@@ -12,7 +12,7 @@ import paxos
 from emitting import Board
 from paxos.errors import NodeClosed, NotAvailable
 from paxos.group.events.cursors import cursor_text, origin_of
-from paxos.group.events.feeds import ROOM, Feed
+from paxos.group.events.feeds import FEED_BYTES, Feed
 from paxos.remote.client import events as subscribing
 from paxos.remote.client.link import TargetGroup
 from paxos.remote.rpc.events import Added, FeedNews, News, Request, read_request
@@ -117,7 +117,7 @@ def test_each_feed_bears_a_fault_for_its_own_time(net: Net) -> None:
 def test_the_node_hears_once_of_each_feed_that_it_must_remove(net: Net) -> None:
     net.connect()
     _, closed, refused, quiet, last = feeds = [subscribe(net) for _ in range(5)]
-    net.request().answer(news(0, value=bytes(ROOM)))
+    net.request().answer(news(0, value=bytes(FEED_BYTES)))
     closed.close()
     quiet.close()
     refusal = msgspec.msgpack.encode(News(feeds=[FeedNews(2, [], "", 0, 0, False, "EventsLost late")]))

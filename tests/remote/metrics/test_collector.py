@@ -17,7 +17,7 @@ from nodes import DEADLINE, book, cluster, leader_of, story, until
 from paxos.metrics import Collector, Health
 from paxos.remote.metrics.catalog import OF_GROUP, OF_NODE
 from paxos.remote.metrics.collector import _state
-from paxos.remote.metrics.health import MAX_LAG, _is_awaited, _why_not_ready
+from paxos.remote.metrics.health import MAX_LAG_INSTANCES, _is_awaited, _why_not_ready
 from process_cluster import wait_until
 from scraping import figure
 
@@ -192,7 +192,7 @@ async def test_only_the_oldest_groups_and_some_in_trouble_have_series(tmp_path: 
 
 @story
 async def test_a_node_is_not_ready_while_it_lags(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.remote.metrics.health.MAX_LAG", 0)
+    monkeypatch.setattr("paxos.remote.metrics.health.MAX_LAG_INSTANCES", 0)
     async with alone(tmp_path) as node:
         await until(lambda: Health.of(node).ready, "the node is ready")
         answer = node.propose(b"0", timeout=DEADLINE)
@@ -231,7 +231,7 @@ async def test_a_node_waits_once_for_its_groups(
         if recovers:
             await lead(True)
         else:
-            monkeypatch.setattr("paxos.remote.metrics.health.STARTUP_TIMEOUT", 0)
+            monkeypatch.setattr("paxos.remote.metrics.health.STARTUP_SECONDS", 0)
         await until(lambda: Health.of(node).ready, "the node is ready")
         await lead(False)
         assert Health.of(node).ready
@@ -249,7 +249,7 @@ async def test_a_node_waits_once_for_its_groups(
         ({"has_leader": False}, "no_leader", True, ""),
         ({"leader_id": 0, "peers": {2: True}}, "ok", True, "this node knows no leader"),
         ({"established": False, "peers": {2: True, 3: False}}, "ok", True, "... no connection to the nodes [3]"),
-        ({"lag": MAX_LAG + 1}, "behind", True, f"... it is {MAX_LAG + 1} instances behind"),
+        ({"lag": MAX_LAG_INSTANCES + 1}, "behind", True, f"... it is {MAX_LAG_INSTANCES + 1} instances behind"),
         ({"needs_checkpoint": True}, "behind", True, "this node is catching up: ..."),
         ({"checkpoint_failed": True}, "checkpoint_failed", False, ""),
         ({"votes": False, "members": {}}, "ok", True, "this node has no vote yet"),
@@ -257,6 +257,6 @@ async def test_a_node_waits_once_for_its_groups(
 )
 def test_each_trouble_of_a_group_has_its_verdicts(change: Any, state: str, awaited: bool, reason: str) -> None:
     fine = dict.fromkeys(["failed", "disk_full", "outside", "needs_checkpoint", "checkpoint_failed"], False)
-    group = Mock(**fine | {"lag": MAX_LAG} | change, engine_status=lambda: group)
+    group = Mock(**fine | {"lag": MAX_LAG_INSTANCES} | change, engine_status=lambda: group)
     assert (_state(group), _is_awaited(group)) == (state, awaited)
     shows(_why_not_ready(group), reason)

@@ -35,7 +35,7 @@ class Quoting(paxos.StateMachine):
 
 @pytest.fixture(autouse=True)
 def patient_port(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.remote.server.strangers.SECONDS", 1000)
+    monkeypatch.setattr("paxos.remote.server.strangers.MOST_SECONDS", 1000)
 
 
 def facts(at: str) -> Any:
@@ -55,7 +55,7 @@ def fail_a_group(node: paxos.SyncNode, name: str) -> None:
 
 
 def test_the_page_has_a_past_and_no_values(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(page, "EVERY", 0.05)
+    monkeypatch.setattr(page, "POINT_EVERY_SECONDS", 0.05)
     at = book(1)[1]
     with alone(tmp_path, metrics=at) as node:
         node.propose(b"private", timeout=DEADLINE)
@@ -84,7 +84,7 @@ def test_all_clients_share_one_overview_and_no_health_check_waits_for_it(
 ) -> None:
     at, calls, go, take = book(1)[1], [], threading.Event(), page.take_overview
     monkeypatch.setattr(page, "take_overview", lambda runtime: calls.append(1) or (go.wait() and take(runtime)))
-    monkeypatch.setattr(page, "REUSE", 10**9)
+    monkeypatch.setattr(page, "REUSE_FACTOR", 10**9)
     with alone(tmp_path, metrics=at, stuck_limit=600), socket.create_connection(parse_address(at), DEADLINE) as first:
         try:
             first.sendall(b"GET /status.json HTTP/1.1\r\n\r\n")
@@ -110,11 +110,11 @@ def test_answers_are_paced() -> None:
         await asyncio.gather(*[served.answer(b"/") for _ in range(5)])
         return asyncio.get_running_loop().time() - begun
 
-    assert asyncio.run(main()) > 4 * page.PACE  # a busy machine only makes it longer
+    assert asyncio.run(main()) > 4 * page.PACE_SECONDS  # a busy machine only makes it longer
 
 
 def test_a_point_looks_at_few_groups_and_keeps_the_worst_in_view(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(trends, "PER_SAMPLE", 2)
+    monkeypatch.setattr(trends, "GROUPS_PER_POINT", 2)
     groups = {id_: SimpleNamespace(applied=9, engine=Mock(**{"backlog.return_value": (10, 0, 0)})) for id_ in range(8)}
     for group in groups.values():
         group.state = SimpleNamespace(outside=None)

@@ -23,7 +23,7 @@ import shim
 from nodes import DEADLINE, Journal, book, until
 from paxos.config import parse_address
 from paxos.kernel import PORTABLE
-from paxos.remote.metrics.server import MAX_REQUEST, MetricsServer
+from paxos.remote.metrics.server import MAX_REQUEST_BYTES, MetricsServer
 from process_cluster import wait_until
 from scraping import figure, get
 
@@ -91,8 +91,8 @@ def test_an_open_that_fails_leaves_nothing(tmp_path: Path, at: str) -> None:
 @pytest.fixture
 def server(at: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[MetricsServer]:
     """A port whose limits of time do not run out."""
-    monkeypatch.setattr("paxos.remote.metrics.server.SECONDS", 1000)
-    monkeypatch.setattr("paxos.remote.server.strangers.SECONDS", 1000)
+    monkeypatch.setattr("paxos.remote.metrics.server.MOST_SECONDS", 1000)
+    monkeypatch.setattr("paxos.remote.server.strangers.MOST_SECONDS", 1000)
     with closing(MetricsServer(at, 1)) as server:
         yield server
 
@@ -139,7 +139,7 @@ def test_few_answers_wait_for_clients_that_do_not_read(
     server: MetricsServer, connect: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked = []
-    monkeypatch.setattr("paxos.remote.metrics.server.MAX_UNSENT", 2)
+    monkeypatch.setattr("paxos.remote.metrics.server.MAX_UNSENT_ANSWERS", 2)
     monkeypatch.setattr(server, "answer", lambda path: asked.append(path) or (HTTPStatus.OK, bytes(16 << 20)))
     for _ in range(4):
         connect(b"GET /metrics HTTP/1.1\r\n\r\n")
@@ -147,14 +147,14 @@ def test_few_answers_wait_for_clients_that_do_not_read(
 
 
 def test_bad_and_frequent_requests_take_little(tmp_path: Path, at: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.remote.metrics.server.REUSE", 10**9)
+    monkeypatch.setattr("paxos.remote.metrics.server.REUSE_FACTOR", 10**9)
     with ExitStack() as stack, paxos.SyncNode.open(tmp_path, **arguments(at)) as node:
 
         def connect() -> socket.socket:
             return stack.enter_context(socket.create_connection(parse_address(at), DEADLINE))
 
         for request, status in {
-            b"G" * MAX_REQUEST: b"431", b"\x16\x03\x01": b"400", b"PING\r\n\r\n": b"400", b"GET /\xff HTTP/1.0\n\n": b"404",
+            b"G" * MAX_REQUEST_BYTES: b"431", b"\x16\x03\x01": b"400", b"PING\r\n\r\n": b"400", b"GET /\xff HTTP/1.0\n\n": b"404",
             b"POST /metrics HTTP/1.1\r\n\r\n": b"405", b"HEAD /healthz HTTP/1.1\r\n\r\n": b"200",
         }.items():  # fmt: skip
             (sock := connect()).sendall(request)

@@ -168,7 +168,7 @@ def with_ports(path: Path, body: Any) -> None:
 
 
 def test_connections_leave_room_for_others_and_for_operators(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(budgets, "CONNECTIONS", 24)
+    monkeypatch.setattr(budgets, "MOST_CONNECTIONS", 24)
 
     async def body(ports: Ports) -> None:
         first = [await ports.bare("redis", "a") for _ in range(19)]
@@ -193,7 +193,7 @@ def test_connections_leave_room_for_others_and_for_operators(tmp_path: Path, mon
 @pytest.mark.parametrize("stalls", [False, True])
 def test_halves_of_requests_wait(port: str, stalls: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(budgets, "BYTES", 16 << 20)
-    monkeypatch.setattr(budgets, "GRACE_PERIOD", DEADLINE)
+    monkeypatch.setattr(budgets, "GRACE_SECONDS", DEADLINE)
 
     async def body(ports: Ports) -> None:
         wires = [await ports.bare(port, "a") for _ in range(8)]
@@ -203,7 +203,7 @@ def test_halves_of_requests_wait(port: str, stalls: bool, tmp_path: Path, monkey
         assert await (await ports.client("b")).read(bytes(300_000)) == bytes(300_000)
         assert (await (await ports.client("a")).status()).node_id == 1
         if stalls:
-            monkeypatch.setattr(budgets, "GRACE_PERIOD", 0.01)
+            monkeypatch.setattr(budgets, "GRACE_SECONDS", 0.01)
             await until(lambda: ports.budgets.connections.used < 10)
             return
         for _, writer in wires:
@@ -216,7 +216,7 @@ def test_halves_of_requests_wait(port: str, stalls: bool, tmp_path: Path, monkey
 
 def test_unread_replies_put_off_the_reads_of_only_their_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(budgets, "BYTES", 3 << 20)
-    monkeypatch.setattr(budgets, "GRACE_PERIOD", DEADLINE)
+    monkeypatch.setattr(budgets, "GRACE_SECONDS", DEADLINE)
 
     async def body(ports: Ports) -> None:
         await ports.bare("serve", "a")
@@ -241,12 +241,12 @@ def test_unread_replies_put_off_the_reads_of_only_their_user(tmp_path: Path, mon
 @pytest.mark.parametrize("port", ["serve", "redis"])
 def test_a_flood_shares_the_time_with_another_user(port: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def spend(account: budgets.Account, commands: int) -> None:  # so no clock decides
-        account.share.spent += commands * budgets._COMMAND
+        account.share.spent += commands * budgets._COMMAND_SECONDS
         taken.extend(account.share.name * commands)
 
     taken: list[str] = []
     monkeypatch.setattr(budgets.Account, "spend", spend)
-    monkeypatch.setattr(budgets, "_MOMENT", DEADLINE)
+    monkeypatch.setattr(budgets, "_ACTIVE_SECONDS", DEADLINE)
 
     async def body(ports: Ports) -> None:
         wires = [await ports.bare(port, "a") for _ in range(8)]
@@ -272,7 +272,7 @@ def test_writes_to_many_groups_pause_only_for_another_user(tmp_path: Path, monke
 
     monkeypatch.setattr(server._Connection, "_call_named", lambda _, reply, words: begun.append(reply))
     monkeypatch.setattr(server, "pause_after", pause_after)
-    monkeypatch.setattr(budgets, "_MOMENT", 0)
+    monkeypatch.setattr(budgets, "_ACTIVE_SECONDS", 0)
 
     def writes(groups: int) -> bytes:
         return b"".join(b'CALL 1 g%d PROPOSE 60 0 "" x\r\n' % group for group in range(groups))
@@ -327,8 +327,8 @@ def test_a_wave_pays_for_work_but_not_for_waiting(
 def test_a_user_rests_after_a_heavy_step_only_for_another_user(
     step: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(budgets, "_MOMENT", DEADLINE)
-    monkeypatch.setattr(budgets, "_REST", 1e9)
+    monkeypatch.setattr(budgets, "_ACTIVE_SECONDS", DEADLINE)
+    monkeypatch.setattr(budgets, "_REST_FACTOR", 1e9)
     added = [Added(id_, b"", None, None, ()) for id_ in range(100)]
     words: Any = {
         "request": ("READ", DEADLINE, LARGE),  # it is malformed, so its reply is short
@@ -426,7 +426,7 @@ def test_a_refused_retry_has_an_unknown_outcome(tmp_path: Path, monkeypatch: pyt
 async def test_without_users_redis_clients_leave_room_at_the_socket(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(budgets, "CONNECTIONS", 48)
+    monkeypatch.setattr(budgets, "MOST_CONNECTIONS", 48)
     at = f"unix:{tmp_path}/s"
     async with asyncio.timeout(DEADLINE), AsyncExitStack() as stack:
         node = await paxos.Node.open(tmp_path / "1", node_id=1, cluster=book(1), state_machine=Large, serve=at)

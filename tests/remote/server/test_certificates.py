@@ -265,7 +265,7 @@ def test_an_intermediate_may_be_the_only_authority(tmp_path: Path) -> None:
 def test_the_expiry_at_each_port_is_an_alarm_and_in_the_status(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, soon: str
 ) -> None:
-    monkeypatch.setattr(renewal, "PERIOD", 0.02)
+    monkeypatch.setattr(renewal, "READ_EVERY_SECONDS", 0.02)
     root = make("root")
     for name in ("tls", "serve", "redis"):
         put(tmp_path / name, [make("node", root, (-300, 25 if name == soon else 100))], [root])

@@ -59,7 +59,8 @@ def site(tmp_path: Path) -> Iterator[Site]:
 
 
 def test_calls_count_until_the_node_lets_go_of_them(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.remote.server.life_signs.EVERY", 0.0001)  # its look at a call lets go of nothing
+    # Its look at a call lets go of nothing.
+    monkeypatch.setattr("paxos.remote.server.life_signs.SIGN_EVERY_SECONDS", 0.0001)
     site.budgets.bytes.resize(8 << 20)
     read = "", "READ", "", "", "linearizable", "", 1
     for call in (read, ("unknown", "PROPOSE", "", ""), ("unknown", "EVENTS")):

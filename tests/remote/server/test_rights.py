@@ -296,13 +296,16 @@ def test_new_users_end_the_connections_that_have_lost_a_right() -> None:
 
 
 def test_strangers_have_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(budgets, "CONNECTIONS", 12)
+    monkeypatch.setattr(budgets, "MOST_CONNECTIONS", 12)
     with serving(access=paxos.Access(acl_file="acl")) as port, ExitStack() as stack:
 
         def dial() -> socket.socket:
             return stack.enter_context(socket.create_connection(("127.0.0.1", port), DEADLINE))
 
-        for data in (b"*1\r\n$999999\r\n".ljust(strangers.BYTES), b"AUTH app guess\n" * 32 + b"AUTH app hunter2-app\n"):
+        for data in (
+            b"*1\r\n$999999\r\n".ljust(strangers.MOST_BYTES),
+            b"AUTH app guess\n" * 32 + b"AUTH app hunter2-app\n",
+        ):
             (sock := dial()).sendall(data)
             assert b"+OK" not in until_closed(sock)
         (sock := dial()).sendall(b"AUTH app hunter2-app\n" + hiredis.pack_command(("PING", bytes(100_000))))  # type: ignore[arg-type]
@@ -313,7 +316,7 @@ def test_strangers_have_limits(monkeypatch: pytest.MonkeyPatch) -> None:
             (sock := dial()).sendall(b"PING\n")
             assert sock.recv(100).startswith(b"-NOAUTH")
         assert b"has waited longest" in until_closed(oldest)
-        monkeypatch.setattr(strangers, "SECONDS", 0.01)
+        monkeypatch.setattr(strangers, "MOST_SECONDS", 0.01)
         assert b"must authenticate within" in until_closed(dial())
 
 

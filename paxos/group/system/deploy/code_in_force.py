@@ -54,7 +54,7 @@ from paxos.native.engine._running import CONVERSION, RunningCall
 from paxos.native.protocol._codec import checksum
 
 #: A trial belongs to no instance. Its deaths are counted under this number.
-_TRIAL: Final = -2
+_TRIAL_INSTANCE: Final = -2
 
 
 @dataclass(slots=True)
@@ -429,7 +429,7 @@ class CodeInForce:
 
     def try_upgrade(self, goal: Goal) -> Counts:
         """Converts the states in memory, and drops the result. Raises each error of the conversion."""
-        return self.running.run(_TRIAL, self._try_upgrade, (goal,))
+        return self.running.run(_TRIAL_INSTANCE, self._try_upgrade, (goal,))
 
     def _try_upgrade(self, goal: Goal) -> Counts:
         self.running.begin(CONVERSION, checksum(self._code.name.encode()))  # corrected code gets a new trial

@@ -43,8 +43,8 @@ from paxos.native.protocol._codec import checksum
 
 #: The kind of the first group.
 FIRST: Final = ""
-#: The cluster keeps the schemas of the last RETAINED versions of a kind, and of older versions whose code a member still has.
-RETAINED: Final = 32
+#: The cluster keeps the schemas of the last KEPT_VERSIONS of a kind, and of older versions whose code a member still has.
+KEPT_VERSIONS: Final = 32
 #: The file beside the checkpoints with a copy of the bound schemas; see :mod:`paxos.node.cluster.deploy.schema_guard`.
 FILE: Final = "schemas"
 GUIDE: Final = "docs/how-to/change-your-code.md"
@@ -294,7 +294,7 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         kept = {
             old: each
             for old, each in self.bound.get(kind, {}).items()
-            if old > number - RETAINED or all(schema[CODE] in copies for schema in self.schema(kind, old).values())
+            if old > number - KEPT_VERSIONS or all(schema[CODE] in copies for schema in self.schema(kind, old).values())
         }
         drops = self.drops | {kind: self.drops.get(kind, {}) | {number: drop}} if drop else self.drops
         withdrawn = {each: code for each, code in self.withdrawn.items() if each != kind}

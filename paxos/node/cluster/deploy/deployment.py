@@ -22,15 +22,15 @@ from paxos.group.system.records import Raise
 from paxos.group.tasks.completion import NOBODY
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.logger import logger
-from paxos.node.cluster.deploy.versions import AGAIN, MAX_WAIT, Versions
+from paxos.node.cluster.deploy.versions import MAX_WAIT_NS, RETRY_SECONDS, Versions
 from paxos.node.cluster.groups import Groups
 
 #: ``open`` waits this many ns for connections to the other members. A node that is alone waits longer, for its own upgrade.
-CONNECTING, ALONE = 10**9, 60 * 10**9
+CONNECTING_NS, ALONE_NS = 10**9, 60 * 10**9
 #: Deployed code that is not in force after this many ns raises an alarm.
-OVERDUE: Final = 3600 * 10**9
+OVERDUE_NS: Final = 3600 * 10**9
 #: The maximum number of post-upgrade checkpoints that begin per second.
-CHECKPOINTS: Final = 20
+CHECKPOINTS_PER_SECOND: Final = 20
 
 
 class Deployment:
@@ -94,12 +94,12 @@ class Deployment:
         try:
             while versions.starting or versions.lacking() or (self.opening and self._converts()):
                 versions.ask()
-                await self._tasks.sleep(pause := min(1.3 * pause, AGAIN))
+                await self._tasks.sleep(pause := min(1.3 * pause, RETRY_SECONDS))
                 for kind in sorted(versions.schemas.lacking):
                     self._check_others(kind, begun)
                 for kind in versions.lacking():
                     self._check_own_log(kind)
-                    await self._upgrade_if_ready(kind, self._tasks.now() - MAX_WAIT)
+                    await self._upgrade_if_ready(kind, self._tasks.now() - MAX_WAIT_NS)
                 self.opening = self.opening and not self._has_waited(begun)
         except (UnknownVersion, VersionRefused) as error:
             self.refusal = error
@@ -115,9 +115,9 @@ class Deployment:
     def _has_waited(self, begun: int) -> bool:
         waited, others = self._tasks.now() - begun, self._others()
         if not others:
-            return waited > ALONE
+            return waited > ALONE_NS
         silent, up = others - self._versions.reports(begun).keys(), self._first.engine.node.peers()
-        return not silent or waited > (MAX_WAIT if any(map(up.get, silent)) else CONNECTING)
+        return not silent or waited > (MAX_WAIT_NS if any(map(up.get, silent)) else CONNECTING_NS)
 
     def _check_others(self, kind: str, since: int) -> None:
         """Raises SchemaDiffers if another member runs the code in force. That member's next value would stop this node."""
@@ -172,7 +172,7 @@ class Deployment:
                 if kind in versions.trials.failed:
                     raise
                 return  # a group has not answered, so the next round tries again
-            record, seconds = Raise(members, 0, kind, overrules, goal.drop), first.peers.stretch(AGAIN)
+            record, seconds = Raise(members, 0, kind, overrules, goal.drop), first.peers.stretch(RETRY_SECONDS)
             with contextlib.suppress(PaxosError):  # the next round tries again
                 first.proposals.submit_cluster_record(NOBODY, record.encode(), seconds)
 
@@ -193,7 +193,7 @@ class Deployment:
             self._overdue_at = None
             alarms.end("upgrade-overdue")
         elif self._overdue_at is None:
-            self._overdue_at = self._tasks.now() + OVERDUE
+            self._overdue_at = self._tasks.now() + OVERDUE_NS
         elif self._tasks.now() >= self._overdue_at:
             self._overdue_at = float("inf")
             alarms.sound("upgrade-overdue", "for an hour, %s", ". And ".join(reasons), level=logging.WARNING)
@@ -217,7 +217,7 @@ class Deployment:
 
     def _checkpoint_upgraded(self) -> None:
         upgraded = self._versions.upgraded
-        for id_ in list(itertools.islice(upgraded, CHECKPOINTS)):
+        for id_ in list(itertools.islice(upgraded, CHECKPOINTS_PER_SECOND)):
             del upgraded[id_]
             group = self._groups.running.get(id_)
             if (

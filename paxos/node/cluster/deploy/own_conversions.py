@@ -18,11 +18,11 @@ from paxos.group.tasks.runner import Tasks
 from paxos.machine.deploy.comparison import summed
 
 #: Seconds for which a node keeps its answer to another node.
-KEPT: Final = 10
+ANSWER_KEPT_SECONDS: Final = 10
 #: Seconds that the groups get to apply the chosen values, and to choose a record.
-CATCH_UP, COMMIT = 0.05, 1.0
+CATCH_UP_SECONDS, COMMIT_SECONDS = 0.05, 1.0
 #: An answer has at most this many bytes of an error.
-LONGEST: Final = 1 << 16
+LONGEST_ERROR_BYTES: Final = 1 << 16
 
 
 def ways_on(schemas: Schemas, kind: str) -> str:
@@ -61,7 +61,7 @@ class OwnConversions:
         async def work() -> None:
             try:
                 self._answers[key] = await self.answer(question)
-                await self._tasks.sleep(self._peers.stretch(KEPT))
+                await self._tasks.sleep(self._peers.stretch(ANSWER_KEPT_SECONDS))
             finally:
                 del self._answers[key]
 
@@ -77,7 +77,7 @@ class OwnConversions:
         # Without a leader, this node may lack acknowledged writes, so its trial would prove nothing.
         chosen = {group: _chosen(group) for group in members if group.leadership.settled}
         if question.code and any(group.applied + 1 < end for group, end in chosen.items()):
-            await self._tasks.sleep(CATCH_UP)
+            await self._tasks.sleep(CATCH_UP_SECONDS)
         # After `paxos recover`, a group may wait for an upgrade that only the first group has lost.
         found = {group.id: Tried() for group in held if group.recovery.awaited > question.version}
         for group in members:
@@ -94,7 +94,7 @@ class OwnConversions:
         return ConversionReply(
             question, True, tuple(id_ for id_ in found if id_ not in failed), tuple(failed),
             tuple(group.id for group in held if group.error is not None or group.state.hangs),
-            next(iter(failed.values()), "").encode(errors="replace")[:LONGEST],
+            next(iter(failed.values()), "").encode(errors="replace")[:LONGEST_ERROR_BYTES],
             sum(each.seconds for each in found.values()), summed(each.counts for each in found.values()),
         )  # fmt: skip
 
@@ -126,7 +126,7 @@ class OwnConversions:
             return Tried()
         try:  # even an empty record proves that this node has not missed a later attempt
             record = ConvertAgain(failed_at).encode() if question.again else EMPTY
-            await group.proposals.commit(record, group.peers.deadline(COMMIT, 2))
+            await group.proposals.commit(record, group.peers.deadline(COMMIT_SECONDS, 2))
         except PaxosError:
             if agreed.failed_at == failed_at:
                 return None  # the question comes again

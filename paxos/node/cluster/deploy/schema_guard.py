@@ -29,9 +29,9 @@ from paxos.machine.statemachine import StateMachine
 from paxos.node.cluster.kinds import Kinds
 
 #: Seconds for which only the leader tries to bind the first schema, and the time limit of one attempt.
-AGAIN: Final = 0.5
+ATTEMPT_SECONDS: Final = 0.5
 #: Seconds between two attempts.
-PAUSE: Final = 0.02
+PAUSE_SECONDS: Final = 0.02
 
 
 class SchemaChecks:
@@ -299,9 +299,9 @@ class SchemaChecks:
 
     async def _sound_unless_dropped(self, group: int, kind: str, refusal: SchemaDiffers) -> None:
         """Raises the alarm only after the replay of the first group, which may start a group and drop it a moment later."""
-        await self._tasks.sleep(PAUSE)
+        await self._tasks.sleep(PAUSE_SECONDS)
         while self._replays():
-            await self._tasks.sleep(AGAIN)
+            await self._tasks.sleep(ATTEMPT_SECONDS)
         if group in self._running:
             self._sound(kind, refusal)
 
@@ -309,11 +309,11 @@ class SchemaChecks:
         """Gives the first group its first schema, if it has none. Start this after the node has caught up."""
         first = self._first
         if not first.leads():
-            await self._tasks.sleep(first.peers.stretch(AGAIN))  # let the leader try first: one record is enough
+            await self._tasks.sleep(first.peers.stretch(ATTEMPT_SECONDS))  # the leader tries first: one record suffices
         while first.agreed.unbound and first.error is None:
             record = Bind(
                 first.applied + 1, first.agreed.code.name, first.agreed.known[1], first.agreed.code.schema
             ).encode()
             with contextlib.suppress(PaxosError):  # the next round tries again
-                await first.proposals.commit_unheld(record, first.peers.deadline(AGAIN, 2))
-            await self._tasks.sleep(PAUSE)
+                await first.proposals.commit_unheld(record, first.peers.deadline(ATTEMPT_SECONDS, 2))
+            await self._tasks.sleep(PAUSE_SECONDS)

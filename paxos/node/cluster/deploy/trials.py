@@ -25,13 +25,13 @@ from paxos.node.cluster.deploy.schema_guard import SchemaChecks
 
 #: After a conversion has failed its trial, the option auto_upgrade waits for this many ns. The result of a long, successful trial
 #: is cached for the same time, so a repeated call needs no new trial.
-NEXT_TRIAL: Final = 60 * 10**9
+NEXT_TRIAL_NS: Final = 60 * 10**9
 #: An upgrade warns of a conversion that takes at least this many seconds.
-NOTICEABLE = 0.1
+NOTICEABLE_SECONDS = 0.1
 #: Seconds between a long trial and the conversion.
-PAUSE: Final = 0.05
+PAUSE_SECONDS: Final = 0.05
 #: Seconds until a question is repeated, and seconds without progress until the groups without an answer count as silent.
-AGAIN, SILENT = 0.25, 3.0
+ASK_AGAIN_SECONDS, SILENT_SECONDS = 0.25, 3.0
 _REPAIR: Final = "`paxos status` says what is wrong there. Mend that, or drop the group. Then repeat the command"
 
 
@@ -49,7 +49,7 @@ class Trials:
 
     def has_just_failed(self) -> bool:
         """Whether the option auto_upgrade must wait."""
-        return any(self._tasks.now() < at + NEXT_TRIAL for at, _ in self.failed.values())
+        return any(self._tasks.now() < at + NEXT_TRIAL_NS for at, _ in self.failed.values())
 
     def goal(self, kind: str) -> Goal:
         """Returns the upgrade to the live code of a kind. Raises VersionRefused if the schemas show that it would fail."""
@@ -71,8 +71,8 @@ class Trials:
 
         async def share(outcome: Future[tuple[float, list[str]]]) -> None:
             self._tasks.start(self._try_groups(key), outcome)
-            if await outcome.error() is None and outcome.result()[0] > NOTICEABLE:
-                await self._tasks.sleep(NEXT_TRIAL / 1e9)
+            if await outcome.error() is None and outcome.result()[0] > NOTICEABLE_SECONDS:
+                await self._tasks.sleep(NEXT_TRIAL_NS / 1e9)
             del self._trials[key]
 
         if key not in self._trials:
@@ -82,7 +82,7 @@ class Trials:
 
     async def _try_groups(self, question: AskConversions) -> tuple[float, list[str]]:
         self.failed.pop(kind := question.kind, None)
-        answers, silent = await self._survey(question, self._first.peers.deadline(SILENT))
+        answers, silent = await self._survey(question, self._first.peers.deadline(SILENT_SECONDS))
         advice = "Nothing was changed. Correct the data or the code"
         if not question.only_defaults:  # only a rollback may drop other values
             advice += ". If a rollback needs other code, deploy a further conversion"
@@ -90,9 +90,9 @@ class Trials:
         if silent:
             raise VersionRefused(f"no node has tried the code on {silent}, so nothing was changed. {_REPAIR}")
         lines = [text.format(*numbers) for text, numbers in summed(each.counts for each in answers).items()]
-        if (seconds := sum(each.seconds for each in answers)) > NOTICEABLE:
+        if (seconds := sum(each.seconds for each in answers)) > NOTICEABLE_SECONDS:
             lines.append(f"writes will wait for up to about {seconds:.1f} s while the nodes convert {kind_title(kind)}")
-            await self._tasks.sleep(PAUSE)  # yield to the application before the upgrade blocks it again
+            await self._tasks.sleep(PAUSE_SECONDS)  # yield to the application before the upgrade blocks it again
         for line in lines:
             logger.warning("%s", line)
         return seconds, lines
@@ -124,7 +124,7 @@ class Trials:
     async def has_failed(self, kind: str) -> bool:
         """Returns whether a failed conversion keeps a group of a kind on earlier code."""
         question = AskConversions(kind, self._table.version_of(kind))
-        answers, _ = await self._survey(question, self._first.peers.deadline(SILENT))
+        answers, _ = await self._survey(question, self._first.peers.deadline(SILENT_SECONDS))
         return any(each.failed for each in answers)
 
     def _raise_failure(self, answers: list[ConversionReply], what: str, advice: str) -> None:
@@ -160,7 +160,7 @@ class Trials:
         self, question: AskConversions, deadline: int, *, strict: bool = False
     ) -> tuple[list[ConversionReply], str]:
         """Asks the members in turn, until one has answered for each group. Returns the answers, and names the silent groups."""
-        own, answers, heard, pause = self._first.node_id, list[ConversionReply](), set[int](), PAUSE / 10
+        own, answers, heard, pause = self._first.node_id, list[ConversionReply](), set[int](), PAUSE_SECONDS / 10
         while True:
             stops = Counter[int]()
             for node in own, *[node for node, up in self._first.engine.node.peers().items() if up]:
@@ -175,7 +175,7 @@ class Trials:
                 if answer.passed or answer.failed:
                     answers.append(answer)
                     heard.update(answer.passed, answer.failed)
-                    deadline = max(deadline, self._first.peers.deadline(SILENT))
+                    deadline = max(deadline, self._first.peers.deadline(SILENT_SECONDS))
                 if answer.failed and question.code:
                     return answers, ""
             # A group that has stopped cannot answer, and the new code may be its repair.
@@ -183,17 +183,17 @@ class Trials:
             silent = [id_ for id_, (_, voters) in groups.items() if id_ not in heard and 2 * stops[id_] <= len(voters)]
             if not silent or self._tasks.now() >= deadline:
                 return answers, self._titles(question.kind, silent)
-            await self._tasks.sleep(pause := min(2 * pause, AGAIN))
+            await self._tasks.sleep(pause := min(2 * pause, ASK_AGAIN_SECONDS))
 
     async def _ask(self, node: int, question: AskConversions, deadline: int) -> ConversionReply | None:
         """Returns the answer of another node. A trial that has begun has no time limit, and may keep its node from answering."""
-        peers, pause, has_begun = self._first.peers, PAUSE / 10, False
+        peers, pause, has_begun = self._first.peers, PAUSE_SECONDS / 10, False
         while peers.link(node) is not None:
-            answer = (await peers.ask([node], question, ConversionReply, peers.deadline(AGAIN))).get(node)
+            answer = (await peers.ask([node], question, ConversionReply, peers.deadline(ASK_AGAIN_SECONDS))).get(node)
             if answer is not None and answer.done:
                 return answer
             has_begun |= answer is not None
             if not has_begun or (not question.code and self._tasks.now() >= deadline):
                 break
-            await self._tasks.sleep(pause := min(2 * pause, AGAIN))
+            await self._tasks.sleep(pause := min(2 * pause, ASK_AGAIN_SECONDS))
         return None

@@ -24,12 +24,12 @@ from paxos.errors import (
     listed,
 )
 from paxos.group.group import GroupRuntime
-from paxos.group.members.member_table import NO_NODE, node_names
+from paxos.group.members.member_table import NO_NODE_ID, node_names
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.records import EMPTY, Incarnation, Knows, Raise
 from paxos.group.tasks.completion import NOBODY, Completion, nanoseconds
 from paxos.group.tasks.messages import AskReport, Report
-from paxos.group.tasks.peers import TRIPS
+from paxos.group.tasks.peers import ROUND_TRIPS
 from paxos.group.tasks.retry import in_doubt
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.logger import logger
@@ -40,11 +40,11 @@ from paxos.node.cluster.kinds import Kinds
 from paxos.node.cluster.timestamps import Timestamps
 
 #: Seconds until an entry that was not chosen is proposed again, and between two attempts of the option auto_upgrade.
-AGAIN: Final = 0.5
+RETRY_SECONDS: Final = 0.5
 #: Seconds between two checks while an upgrade waits.
-PAUSE: Final = 0.05
+POLL_SECONDS: Final = 0.05
 #: An upgrade waits at most this many ns for members that have just started, or that apply slowly.
-MAX_WAIT: Final = 5 * 10**9
+MAX_WAIT_NS: Final = 5 * 10**9
 
 
 class Versions:
@@ -324,7 +324,7 @@ class Versions:
     async def _report(self) -> None:
         """Proposes the version entry of this node, until it is chosen."""
         while self._must_report():
-            again = self._first.peers.stretch(AGAIN)
+            again = self._first.peers.stretch(RETRY_SECONDS)
             with contextlib.suppress(PaxosError):  # the next round tries again
                 self._first.proposals.submit_cluster_record(NOBODY, self._entry.encode(), again)
             await self._tasks.sleep(again)
@@ -349,7 +349,7 @@ class Versions:
                 if learner[0] not in unable
                 and agreed.versions.fits(learner, self.in_use(agreed.versions.schemas.bound))
             ]
-            admitted = next((node for node in able if node > self._admitted), min(able, default=NO_NODE))
+            admitted = next((node for node in able if node > self._admitted), min(able, default=NO_NODE_ID))
         if admitted != self._admitted and self.formed:
             self._admitted = admitted
             self._engine.promote_only(admitted)
@@ -366,14 +366,14 @@ class Versions:
     async def _upgrade_when_possible(self) -> None:
         agreed = self._first.agreed
         while True:
-            await self._tasks.sleep(AGAIN)
+            await self._tasks.sleep(RETRY_SECONDS)
             if self.trials.has_just_failed():
                 continue
             if self._first.leads() and (
                 agreed.format < agreed.newest_format or agreed.versions.possible(self.members())
             ):
                 try:
-                    await self._upgrade(self._first.peers.deadline(MAX_WAIT / 1e9, 6))
+                    await self._upgrade(self._first.peers.deadline(MAX_WAIT_NS / 1e9, 6))
                 except PaxosError as error:
                     logger.debug("the automatic upgrade will be tried again: %s", error)
 
@@ -556,7 +556,7 @@ class Versions:
     async def commit(self, record: bytes, deadline: int) -> None:
         """Proposes a record until it is applied. The record is idempotent."""
         proposed = False
-        async for _ in self._tasks.attempts(deadline, first=PAUSE, most=PAUSE):
+        async for _ in self._tasks.attempts(deadline, first=POLL_SECONDS, most=POLL_SECONDS):
             if (refusal := self._first.state.refusal()) is not None:
                 raise in_doubt(refusal) if proposed else refusal  # the record may be applied, with a failed conversion
             try:
@@ -570,11 +570,11 @@ class Versions:
     def _step_deadline(self, deadline: int) -> int:
         """Returns the time until which a step of an upgrade may wait for other members."""
         now = self._tasks.now()
-        return now + min(MAX_WAIT, (deadline - now) // 2)
+        return now + min(MAX_WAIT_NS, (deadline - now) // 2)
 
     async def poll(self, condition: Callable[[], bool], deadline: int, *, ask: bool = False) -> bool:
         """Returns whether a condition holds by the deadline. With ``ask``, asks the members for reports meanwhile."""
-        async for _ in self._tasks.attempts(deadline, first=PAUSE, most=PAUSE):
+        async for _ in self._tasks.attempts(deadline, first=POLL_SECONDS, most=POLL_SECONDS):
             if condition():
                 return True
             if ask:
@@ -595,7 +595,7 @@ class Versions:
         """Asks all members for a report, unless the replies to the last request may still be in flight."""
         if self._engine.now() < self._ask_at:
             return
-        self._ask_at = self._first.peers.deadline(0, 1 / TRIPS)
+        self._ask_at = self._first.peers.deadline(0, 1 / ROUND_TRIPS)
         for node in self._first.members.now.ids:
             if node != self._first.node_id:
                 self._send(node, AskReport, self._engine.now())

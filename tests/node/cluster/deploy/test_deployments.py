@@ -275,7 +275,7 @@ def test_a_short_script_learns_that_its_edit_is_not_in_force(
 def test_code_that_is_not_in_force_is_logged_and_later_raises_an_alarm(
     release: Release, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(deployment, "OVERDUE", 5 * 10**9)
+    monkeypatch.setattr(deployment, "OVERDUE_NS", 5 * 10**9)
     old = release()
     new = release(1, copies=(old,))
 
@@ -1001,7 +1001,7 @@ def test_accepted_code_may_raise_where_the_old_code_has_succeeded(release: Relea
 def test_accepted_code_must_keep_a_conversion_that_no_checkpoint_has(
     release: Release, tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(deployment, "CHECKPOINTS", 0)
+    monkeypatch.setattr(deployment, "CHECKPOINTS_PER_SECOND", 0)
     old, killed = release(), tmp_path / "killed"
     with opened(tmp_path / "node", old, kind) as (_, bank):
         bank.execute(old.deposit(7), timeout=DEADLINE)

@@ -315,7 +315,8 @@ def test_a_release_may_correct_the_conversion(group: str, monkeypatch: pytest.Mo
         for name in "", "near", "far":
             assert await sim.show(name) == (["+a", "+bad"] if name == group else ["+a"])
 
-    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS", 0)  # so the restart replays each attempt
+    # So the restart replays each attempt.
+    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS_PER_SECOND", 0)
     Shops().play(story, OneWay)
 
 
@@ -400,7 +401,7 @@ def test_observers_and_new_members_keep_the_old_state(way: str, monkeypatch: pyt
             if each.kind != "sum"
         } == {1}
 
-    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS", 0)
+    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS_PER_SECOND", 0)
     Shops(first=2).play(story)
 
 
@@ -449,7 +450,7 @@ def test_a_mirror_and_a_replay_keep_the_old_state_although_their_conversion_succ
         else:
             self._proposals.submit_unchecked(Future(), Old.put(1, "b").data, self._peers.deadline(DEADLINE), 0)
 
-    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS", 0)
+    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS_PER_SECOND", 0)
     opened = partial(paxos.SyncNode.open, tmp_path / "node", node_id=1, cluster=book(1), serve=f"unix:{tmp_path}/s")
     at = ["--at", f"unix:{tmp_path}/s"]
     with opened(state_machine=Old) as node:
@@ -464,7 +465,7 @@ def test_a_mirror_and_a_replay_keep_the_old_state_although_their_conversion_succ
     capsys.readouterr()
     assert main(["inspect", "state", "--app", f"{__name__}:New", "--path", str(tmp_path / "node")]) == 0
     assert '"a"' in capsys.readouterr().out
-    monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
+    monkeypatch.setattr(maker, "SMALL_IN_MEMORY_BYTES", 0)
     with opened(state_machine=New) as node:
         assert node.read(Old.show(), timeout=DEADLINE) == ["a", "b"]
         node.admin.checkpoint()

@@ -191,7 +191,7 @@ def test_a_replay_across_an_upgrade_compares_only_new_attributes(kind: str, monk
         await sim.restart(1, partial(Taxed, 5, 10))
         assert await sim.owed(1) == 214
 
-    monkeypatch.setattr(deployment, "CHECKPOINTS", 0)
+    monkeypatch.setattr(deployment, "CHECKPOINTS_PER_SECOND", 0)
     with Stores(kind, partial(Store, 2)) as sim:
         sim.run(story())
 
@@ -239,7 +239,7 @@ def store_of_this_process() -> Store:
 
 @pytest.mark.proof
 def test_a_mirror_refuses_other_arguments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
+    monkeypatch.setattr(maker, "SMALL_IN_MEMORY_BYTES", 0)
     alarms: queue.Queue[paxos.Alarm] = queue.Queue()
     with opened(tmp_path, store_of_this_process, "", on_alarm=alarms.put, check_results=False) as store:
         store.execute(Orders.order(100), timeout=DEADLINE)

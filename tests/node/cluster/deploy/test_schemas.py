@@ -292,7 +292,7 @@ def test_a_record_binds_only_right_after_what_its_proposer_has_seen() -> None:
     """Otherwise a typed node could bind a schema after values in bytes, and no code would fit the log."""
     machines, code = Machines({0: Raw()}, {}, SkipList(), table=GroupTable()), schemas.code_of({0: Shop()})
     machines.apply(0, [(0, [b"value"])])
-    machines.apply(1, [(r.SYSTEM, [r.Bind(0, code.name, 1, code.schema).encode()])])
+    machines.apply(1, [(r.SYSTEM_ID, [r.Bind(0, code.name, 1, code.schema).encode()])])
     assert not machines.agreed.versions.schemas.bound
 
 
@@ -309,7 +309,7 @@ def test_typed_code_stops_at_a_value_without_a_schema() -> None:
 def test_code_for_bytes_applies_no_value_of_a_typed_cluster() -> None:
     machines, code = Machines({0: Raw()}, {}, SkipList(), table=GroupTable()), schemas.code_of({0: Shop()})
     with pytest.raises(paxos.SchemaDiffers, match="typed commands in the cluster"):
-        machines.apply(0, [(r.SYSTEM, [r.Bind(0, code.name, 1, code.schema).encode()]), (0, [b"value"])])
+        machines.apply(0, [(r.SYSTEM_ID, [r.Bind(0, code.name, 1, code.schema).encode()]), (0, [b"value"])])
 
 
 def test_a_node_cannot_give_a_first_group_to_a_cluster_that_has_only_kinds() -> None:
@@ -469,8 +469,8 @@ def test_old_schemas_are_kept_within_bounds_or_while_a_member_has_their_code() -
         agreed.change(row("withdrawn"))
         agreed.change(row(str(version), "7"))
         agreed.change(r.Raise([(1, "i")]))
-    assert list(agreed.versions.schemas.bound["k"]) == [7, *range(100 - schemas.RETAINED, 100)]
-    assert len(agreed.versions.schemas.texts) == schemas.RETAINED + 1
+    assert list(agreed.versions.schemas.bound["k"]) == [7, *range(100 - schemas.KEPT_VERSIONS, 100)]
+    assert len(agreed.versions.schemas.texts) == schemas.KEPT_VERSIONS + 1
     assert "has forgotten" in agreed.versions.schemas.changes("k", 1, schemas.code_of({0: Shop()}))
 
 
@@ -663,7 +663,7 @@ def chosen_by_main() -> Shop:
 def test_a_mirror_with_another_schema_makes_no_checkpoint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
+    monkeypatch.setattr(maker, "SMALL_IN_MEMORY_BYTES", 0)
     monkeypatch.setitem(globals(), "_chosen", [Shop])
     with opened(tmp_path, chosen_by_main) as node:
         node.execute(Shop.add(1), timeout=DEADLINE)
@@ -685,8 +685,8 @@ def test_a_mirror_replays_each_value_with_the_code_that_was_in_force(
         (node.create_group("a", kind=kind, timeout=DEADLINE) if kind else node).execute(
             Bank.deposit(10), timeout=DEADLINE
         )
-    monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
-    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS", 0)
+    monkeypatch.setattr(maker, "SMALL_IN_MEMORY_BYTES", 0)
+    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS_PER_SECOND", 0)
     monkeypatch.setattr(
         "paxos.group.checkpoints.checkpoint.CheckpointWriter.commit", Mock(side_effect=OSError("only mirrors"))
     )

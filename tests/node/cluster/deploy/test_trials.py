@@ -49,9 +49,9 @@ def trials(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     found: list[object] = []
     real: Any = CodeInForce.try_upgrade
     monkeypatch.setattr(CodeInForce, "try_upgrade", lambda *arguments: found.append(real(*arguments)) or {})
-    monkeypatch.setattr("paxos.node.cluster.deploy.trials.NOTICEABLE", 0)
-    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS", 0)
-    monkeypatch.setattr(maker, "SMALL_IN_MEMORY", 0)
+    monkeypatch.setattr("paxos.node.cluster.deploy.trials.NOTICEABLE_SECONDS", 0)
+    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS_PER_SECOND", 0)
+    monkeypatch.setattr(maker, "SMALL_IN_MEMORY_BYTES", 0)
     return found
 
 
