@@ -85,8 +85,8 @@ def _of_later_release(value: bytes) -> str:
     """Describes a value that only a newer release may know. For other values, the text is empty."""
     if value and value[0] != v.VERSION:
         return f"a key-value command of encoding {value[0]}, this release knows {v.VERSION}"
-    if len(value) > 1 and value[1] > v.NEWEST:
-        return f"the key-value operation {value[1]}, this release knows those up to {v.NEWEST}"
+    if len(value) > 1 and value[1] > v.NEWEST_CODE:
+        return f"the key-value operation {value[1]}, this release knows those up to {v.NEWEST_CODE}"
     return ""
 
 

@@ -77,7 +77,7 @@ POPS: Final = OP_LPOP, OP_RPOP
 _NAMES: Final = {value: name[3:] for name, value in list(globals().items()) if name.startswith("OP_")}
 _OPERATIONS: Final = frozenset(_NAMES)
 #: The highest known operation code. A higher code in the log was written by a newer release.
-NEWEST: Final = max(_OPERATIONS)
+NEWEST_CODE: Final = max(_OPERATIONS)
 
 #: Operations that change nothing.
 READ_ONLY: Final = frozenset(

@@ -141,10 +141,10 @@ def test_an_unknown_value_encoding_stops_the_node() -> None:
 
 def test_an_unknown_operation_stops_the_node_before_it_changes_anything() -> None:
     """Another node may know and execute the operation."""
-    newer = bytes((v.VERSION, v.NEWEST + 1))
+    newer = bytes((v.VERSION, v.NEWEST_CODE + 1))
     machine = KvStateMachine()
     for value in (newer, v.encode_exec(bytes(16), True, {}, [v.encode_set(b"k", b"v", 0), newer])):
-        with pytest.raises(UnsupportedValue, match=f"operation {v.NEWEST + 1}, this release knows those up to"):
+        with pytest.raises(UnsupportedValue, match=f"operation {v.NEWEST_CODE + 1}, this release knows those up to"):
             machine.apply(0, value)
     assert len(machine) == 0
 
@@ -152,7 +152,7 @@ def test_an_unknown_operation_stops_the_node_before_it_changes_anything() -> Non
 @given(st.binary(max_size=64))
 def test_random_bytes_are_applied_alike_and_never_raise(tail: bytes) -> None:
     one, two = KvStateMachine(), KvStateMachine()
-    for operation in [*range(v.OP_EXEC), *range(v.OP_EXEC + 1, v.NEWEST + 1)]:
+    for operation in [*range(v.OP_EXEC), *range(v.OP_EXEC + 1, v.NEWEST_CODE + 1)]:
         value = bytes((v.VERSION, operation)) + tail
         assert one.apply(operation, value) == two.apply(operation, value)
 

@@ -34,7 +34,7 @@ dt.import_datetime()
 cdef tuple CLASSES = (str, bytes, int, float, date, datetime, time, UUID, None, bool, Decimal)
 cdef tuple EPOCHS = (datetime(1970, 1, 1), datetime(1970, 1, 1, tzinfo=UTC))
 cdef int64_t EPOCH_DAY = EPOCHS[0].toordinal()
-cdef int64_t SECOND = 1_000_000, DAY = 86_400 * SECOND      # microseconds
+cdef int64_t SECOND_MICROSECONDS = 1_000_000, DAY_MICROSECONDS = 86_400 * SECOND_MICROSECONDS
 cdef uint64_t SIGN_BIT = 0x8000000000000000ULL
 cdef bytes INVERTED = bytes.maketrans(b"0123456789", b"9876543210")
 cdef object QUIET = Context(capitals=1, traps=[]), UNKNOWN_SAFETY = SafeUUID.unknown
@@ -208,7 +208,7 @@ cdef class KeyWriter:
                 raise ValueError(f"{key} has no date in UTC") from None
         cdef int64_t day = key.toordinal(), seconds = (key.hour * 60 + key.minute) * 60 + key.second
         self.number(has_zone)
-        return self.number((day - EPOCH_DAY) * DAY + seconds * SECOND + key.microsecond)
+        return self.number((day - EPOCH_DAY) * DAY_MICROSECONDS + seconds * SECOND_MICROSECONDS + key.microsecond)
 
 
 cdef object _as_class(object kind, object key):
@@ -298,7 +298,8 @@ cdef object _read(object key_type, bytes data, Py_ssize_t *at, Role role):
     if code == DECIMAL:
         return _read_decimal(number, data, at)
     cdef int64_t since = _read_integer(data, at)
-    key = EPOCHS[1 if number else 0] + dt.timedelta_new(<int>(since // DAY), <int>(since % DAY // SECOND), <int>(since % SECOND))
+    key = EPOCHS[1 if number else 0] + dt.timedelta_new(
+        <int>(since // DAY_MICROSECONDS), <int>(since % DAY_MICROSECONDS // SECOND_MICROSECONDS), <int>(since % SECOND_MICROSECONDS))
     return key if code == DATETIME else key.time()
 
 

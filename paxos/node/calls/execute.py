@@ -42,7 +42,7 @@ from paxos.node.calls.expiry import Expiry, Proposing
 from paxos.node.runtime import NodeRuntime
 
 #: The bytes that the record adds to a batch.
-HEAD: Final = Calls.LAYOUT.size
+HEAD_BYTES: Final = Calls.LAYOUT.size
 
 _Form = Callable[[Any], object] | None
 
@@ -59,7 +59,7 @@ _FULL: Final = (
 )
 
 
-def checked(group: GroupRuntime, values: Sequence[bytes], machine: int, head: int = HEAD) -> list[bytes]:
+def checked(group: GroupRuntime, values: Sequence[bytes], machine: int, head: int = HEAD_BYTES) -> list[bytes]:
     """Returns the values to propose, after ``validate``. Raises an error if the node refuses one of them."""
     if (refusal := group.state.refusal(machine)) is not None:
         raise refusal
@@ -74,7 +74,7 @@ def checked(group: GroupRuntime, values: Sequence[bytes], machine: int, head: in
 def limits(group: GroupRuntime) -> tuple[int, int]:
     """Returns the maximum size in bytes and the maximum number of values of a batch."""
     size, count = group.proposals.chunk_limits
-    return min(size - HEAD - 4, MOST_BYTES), max(min(count - 1, MOST_VALUES), 1)
+    return min(size - HEAD_BYTES - 4, MOST_BYTES), max(min(count - 1, MOST_VALUES), 1)
 
 
 def outcomes_of(call: Proposing, answer: Answer) -> list[object]:
@@ -201,7 +201,7 @@ def execute(
     seconds = nanoseconds(timeout) / 1e9  # a wrong timeout must fail here, and not when the batch is sent
     (value,) = checked(group, (value,), machine)
     collector = group.proposals.collector
-    sender = collector.sender or Sender(node, group, (*limits(group), group.proposals.max_value - HEAD, 0))
+    sender = collector.sender or Sender(node, group, (*limits(group), group.proposals.max_value - HEAD_BYTES, 0))
     collector.add_checked(sender, completion, value, form, None, seconds, machine)
 
 

@@ -37,7 +37,7 @@ from paxos.node.calls.expiry import Expiry, Proposing
 from paxos.node.runtime import NodeRuntime
 
 #: The bytes that the record adds to a batch with a single value.
-HEAD: Final = KeyedCalls.LAYOUT.size + KeyedCalls.CALL_BYTES
+HEAD_BYTES: Final = KeyedCalls.LAYOUT.size + KeyedCalls.CALL_BYTES
 
 _ERRORS: Final[dict[AnswerCode, tuple[type[PaxosError], str]]] = {
     AnswerCode.OTHER_VALUE: (
@@ -170,7 +170,7 @@ class _KeyedSender(Sender):
     def __init__(self, node: NodeRuntime, group: GroupRuntime) -> None:
         (size, count), largest = limits(group), group.proposals.max_value
         count = min(count, (largest - KeyedCalls.LAYOUT.size) // KeyedCalls.CALL_BYTES)  # the record is a value, too
-        super().__init__(node, group, (size, count, largest - HEAD, KeyedCalls.CALL_BYTES))
+        super().__init__(node, group, (size, count, largest - HEAD_BYTES, KeyedCalls.CALL_BYTES))
 
     def keyed_chunk(self, batch: Together, lifetime_start: int, expiry: int) -> list[bytes]:
         return _chunk(self._group, batch.machine, lifetime_start, expiry, 0, batch.requests, batch.values)
@@ -201,7 +201,7 @@ def execute(
     seconds = nanoseconds(timeout) / 1e9  # a wrong timeout must fail here, and not when the batch is sent
     # `validate` may replace the value, so the request keeps the original value, which is the same in every retry.
     request = required_key(key), value if type(value) is bytes else memoryview(value).tobytes()
-    (value,) = checked(group, (request[1],), machine, HEAD)
+    (value,) = checked(group, (request[1],), machine, HEAD_BYTES)
     collector = group.proposals.keyed
     sender = collector.sender or _KeyedSender(node, group)
     collector.add_checked(sender, completion, value, form, request, seconds, machine)
@@ -216,10 +216,10 @@ async def send_keyed(
         raise refusal
     values = list(values)
     batch = _KeyedBatch(call, list(zip(keys, values, strict=True)), values, machine, (), user)
-    if proposals.validates(machine) or max(map(len, values)) > proposals.max_value - HEAD:
+    if proposals.validates(machine) or max(map(len, values)) > proposals.max_value - HEAD_BYTES:
         for index, value in enumerate(values):
             try:
-                (values[index],) = checked(group, (value,), machine, HEAD)
+                (values[index],) = checked(group, (value,), machine, HEAD_BYTES)
             except PaxosError as error:
                 batch.fail(index, error)
     return await batch.send(expiry)

@@ -23,7 +23,7 @@ from paxos.remote.client.admin_calls import Watch, ask
 from paxos.remote.client.backups import FetchedBackup
 from paxos.remote.client.events import subscribe
 from paxos.remote.client.link import Call, TargetGroup
-from paxos.remote.rpc.replies import LARGEST
+from paxos.remote.rpc.replies import MAX_VALUE_BYTES
 from paxos.remote.rpc.verbs import VERBS
 from paxos.status import Leader
 
@@ -95,10 +95,10 @@ def _receiver(machine: int | None, values: Sequence[object]) -> tuple[int | str,
 
 def _sized(values: Sequence[bytes]) -> Sequence[bytes]:
     # Each value after the first one also needs some bytes for its length.
-    if len(values) > _MOST_VALUES or sum(map(len, values)) + 16 * (len(values) - 1) > LARGEST:
+    if len(values) > _MOST_VALUES or sum(map(len, values)) + 16 * (len(values) - 1) > MAX_VALUE_BYTES:
         raise ValueTooLarge(
             f"{len(values)} values with {sum(map(len, values))} bytes are too much for one call of another process: the "
-            f"limits are {_MOST_VALUES} values and {LARGEST} bytes"
+            f"limits are {_MOST_VALUES} values and {MAX_VALUE_BYTES} bytes"
         )
     return values
 
@@ -142,7 +142,7 @@ class RemoteGroup:
             data, form, owner = value.data, method.result, method.owner
         else:
             data, form, owner = _encoded(value), None, None
-        if len(data) > LARGEST:
+        if len(data) > MAX_VALUE_BYTES:
             _sized((data,))
         key = None if key is None else required_key(key)
         self._post(writes.execute, done, self._target, data, key, form, owner, timeout, _machine(machine))
@@ -158,7 +158,7 @@ class RemoteGroup:
         self._post(writes.abandon, done, self._target, required_key(key), timeout)
 
     def propose(self, done: Completion, value: _Value, timeout: float, machine: int | None) -> None:
-        if type(value) is bytes and len(value) <= LARGEST:  # the fast path
+        if type(value) is bytes and len(value) <= MAX_VALUE_BYTES:  # the fast path
             args = _machine(machine), "", value
         else:
             (data,) = _sized((_encoded(value),))
@@ -191,11 +191,11 @@ class RemoteGroup:
         staleness = "" if max_staleness is None else float(max_staleness)
         args: tuple[Any, ...]
         fast_path = single and not with_cursor
-        if fast_path and type(query := queries[0]) is Query and len(query.data) <= LARGEST:
+        if fast_path and type(query := queries[0]) is Query and len(query.data) <= MAX_VALUE_BYTES:
             options = consistency, staleness, timeout, _machine(machine)
             self._post(writes.read, done, self._target, query.data, query.method.result, query.method.owner, *options)
             return
-        if fast_path and type(query) is bytes and len(query) <= LARGEST:  # the fast path
+        if fast_path and type(query) is bytes and len(query) <= MAX_VALUE_BYTES:  # the fast path
             args = _machine(machine), "", consistency, staleness, 1, query
             self._begin(Call(done, self._target, "READ", timeout, args, False))
             return

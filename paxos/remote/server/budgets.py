@@ -30,7 +30,7 @@ from paxos.remote.server.users import NOBODY, User
 #: The totals of a node. A low limit of open files lowers the number of connections.
 MOST_CONNECTIONS: Final = 16_000
 MOST_SUBSCRIPTIONS: Final = 1 << 17
-BYTES: Final = min(max(available_memory() // 8, 256 << 20), 1 << 30)
+MOST_BYTES: Final = min(max(available_memory() // 8, 256 << 20), 1 << 30)
 #: A connection that holds at most this many bytes is not paused while its user is tight. So status calls still work.
 FEW_BYTES: Final = 1 << 16
 #: Seconds for which a user may stay tight (short of bytes). Its largest connections are then closed, as they may have stalled.
@@ -123,7 +123,7 @@ class Budgets:
     def __init__(self) -> None:
         self.connections = connections_for(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
         self.subscriptions = Budget("subscriptions", MOST_SUBSCRIPTIONS)
-        self.bytes = Budget("bytes of requests, replies and events", BYTES)
+        self.bytes = Budget("bytes of requests, replies and events", MOST_BYTES)
         self.strangers: dict[Stranger, None] = {}
         #: The only active user, unless it is short of bytes or sends a lot. Its connections need not ask for a time slice.
         self.alone: Share | None = None

@@ -16,7 +16,7 @@ from paxos.group.system.callers import client_name
 from paxos.group.system.records import KeyedCalls
 from paxos.group.tasks.completion import FOREVER_NS
 from paxos.machine.replicated import misfits
-from paxos.node.calls.execute import HEAD, checked, send_batch
+from paxos.node.calls.execute import HEAD_BYTES, checked, send_batch
 from paxos.node.calls.expiry import Expiry, Proposing
 from paxos.node.calls.keyed import send_abandon, send_keyed
 from paxos.remote.rpc.replies import NAME, Limits, Outcomes
@@ -92,7 +92,7 @@ def _checked(group: GroupRuntime, values: list[bytes], machine: int) -> tuple[li
     if (refusal := group.state.refusal(machine)) is not None:
         raise refusal
     # Most batches have no bad value, and need no loop in Python.
-    if not proposals.validates(machine) and max(map(len, values)) <= proposals.max_value - HEAD:
+    if not proposals.validates(machine) and max(map(len, values)) <= proposals.max_value - HEAD_BYTES:
         owner = group.agreed.typed.taking.classes.get(machine)
         if owner is None or not misfits(owner, values):
             return values, {}

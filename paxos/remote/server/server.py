@@ -57,7 +57,7 @@ from paxos.node.calls.local import LocalNode
 from paxos.node.cluster.lookups import Reference
 from paxos.remote.rpc.addresses import give_up
 from paxos.remote.rpc.cluster_identity import Identity, node_tag
-from paxos.remote.rpc.replies import LARGEST, VERSION, Outcomes, Raised, encode, final, size_of, unsent
+from paxos.remote.rpc.replies import MAX_VALUE_BYTES, VERSION, Outcomes, Raised, encode, final, size_of, unsent
 from paxos.remote.rpc.rights import ANY_USER, CREATE, EVERYBODY, FOR_PROGRAMS, READ, WRITE
 from paxos.remote.rpc.verbs import VERBS, Scope, Verb
 from paxos.remote.server import repeated_writes
@@ -82,7 +82,7 @@ _CALLS_AT_ONCE: Final = 1024  # the most calls that one connection starts before
 _CALL_BYTES: Final = 64 << 20
 _REPLY_BYTES: Final = 4 << 20
 #: The most bytes in one reply, and in all waiting results of the writes of one connection.
-_RESULT_BYTES: Final = 2 * LARGEST
+_RESULT_BYTES: Final = 2 * MAX_VALUE_BYTES
 #: The bytes charged for each call in addition to its arguments. They cover the call's objects and a short reply.
 _CALL_OVERHEAD_BYTES: Final = 1024
 
@@ -159,7 +159,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
     """The connection to one client. ``answer``, ``put_off`` and ``held`` may be used on any thread."""
 
     def __init__(self, server: Server, gate: Gate) -> None:
-        super().__init__(server, gate, LARGEST)
+        super().__init__(server, gate, MAX_VALUE_BYTES)
         self.server = server
         self.owes_cluster = False  # whether HELLO named no cluster, so the node must name it later
         self._todo: deque[list[bytes]] = deque()  # new or deferred calls that wait to start

@@ -22,7 +22,7 @@ from paxos.group.system.records import CALLS_ID, KeyedCalls
 from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.runner import run_call
 from paxos.node.calls.expiry import Proposing
-from paxos.node.calls.keyed import HEAD, send_keyed
+from paxos.node.calls.keyed import HEAD_BYTES, send_keyed
 from paxos.testing import SimCluster, simulate
 
 
@@ -102,7 +102,7 @@ def test_calls_that_need_no_validation_are_checked_one_by_one(tmp_path: Path) ->
     """The simulator validates each value, so this needs a real node. Its limit for values holds for the record, too."""
     calls: list[tuple[Any, Any]] = [(Bank.deposit(1), str(key)) for key in range(50)]
     calls[3:9] = [
-        (Bank.deposit(1 << 8 * (700 - HEAD)), "long"), (Bank.deposit(1), "k" * 1025), (Bank.deposit(1), ""),
+        (Bank.deposit(1 << 8 * (700 - HEAD_BYTES)), "long"), (Bank.deposit(1), "k" * 1025), (Bank.deposit(1), ""),
         (Bank.deposit(1), 5), (b"no command", "a"), (Bank.balance(), "b"),
     ]  # fmt: skip
     calls += [(Bank.deposit(1), b"0"), (Bank.deposit(1), "\ud800"), (Bank.deposit(1), "\ud800")]

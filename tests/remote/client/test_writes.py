@@ -341,7 +341,7 @@ def test_each_call_checks_its_size_and_knows_whether_it_may_be_repeated(
 ) -> None:
     right, wrong = (Echo.get, Echo.put) if "read" in call else (Echo.put, Echo.get)
     make = right if typed else bytes
-    monkeypatch.setattr(remote, "LARGEST", len(right(b"a").data) if typed else 1)
+    monkeypatch.setattr(remote, "MAX_VALUE_BYTES", len(right(b"a").data) if typed else 1)
     with pytest.raises(ValueTooLarge):
         CALLS[call](group, Future(), make(b"ab"))
     if typed:
@@ -358,8 +358,8 @@ def test_each_call_checks_its_size_and_knows_whether_it_may_be_repeated(
 
 def test_many_values_count_with_their_lengths() -> None:
     assert remote._sized([b""] * 90_000)
-    assert remote._sized([range(remote.LARGEST - 32), b"", b""])
-    for values in ([b""] * 90_001, [range(remote.LARGEST - 31), b"", b""]):
+    assert remote._sized([range(remote.MAX_VALUE_BYTES - 32), b"", b""])
+    for values in ([b""] * 90_001, [range(remote.MAX_VALUE_BYTES - 31), b"", b""]):
         with pytest.raises(ValueTooLarge):
             remote._sized(values)
 

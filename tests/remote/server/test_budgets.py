@@ -192,7 +192,7 @@ def test_connections_leave_room_for_others_and_for_operators(tmp_path: Path, mon
 @pytest.mark.parametrize("port", ["serve", "redis"])
 @pytest.mark.parametrize("stalls", [False, True])
 def test_halves_of_requests_wait(port: str, stalls: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(budgets, "BYTES", 16 << 20)
+    monkeypatch.setattr(budgets, "MOST_BYTES", 16 << 20)
     monkeypatch.setattr(budgets, "GRACE_SECONDS", DEADLINE)
 
     async def body(ports: Ports) -> None:
@@ -215,7 +215,7 @@ def test_halves_of_requests_wait(port: str, stalls: bool, tmp_path: Path, monkey
 
 
 def test_unread_replies_put_off_the_reads_of_only_their_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(budgets, "BYTES", 3 << 20)
+    monkeypatch.setattr(budgets, "MOST_BYTES", 3 << 20)
     monkeypatch.setattr(budgets, "GRACE_SECONDS", DEADLINE)
 
     async def body(ports: Ports) -> None:
