@@ -23,7 +23,7 @@ PORTABLE: Final = sys.platform != "linux" or os.environ.get("PAXOS_PORTABLE", ""
 #: The name of the call that makes written bytes durable.
 DATA_SYNC: Final = "F_FULLFSYNC" if sys.platform == "darwin" else "fdatasync"
 #: The maximum length of a Unix socket path, in bytes.
-LONGEST_SOCKET_PATH: Final = 107 if sys.platform == "linux" else 103
+SOCKET_PATH_BYTES: Final = 107 if sys.platform == "linux" else 103
 
 _TIME_ERROR_CODE: Final = 5  # the result of adjtimex() if the clock is not synchronized
 

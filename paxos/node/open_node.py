@@ -51,7 +51,7 @@ from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
 
 #: Size of the segment that the largest value of any node needs, in bytes.
-LARGEST_FILE: Final = int(BOUNDS["max_value"].most) + (128 << 10)
+LARGEST_FILE_BYTES: Final = int(BOUNDS["max_value"].most) + (128 << 10)
 FORMS_ITSELF: Final = (
     "with auto_init=True, nodes that lose their disks form an empty cluster. Remove it if the data matters"
 )
@@ -180,8 +180,8 @@ def _check_surroundings(path: str | os.PathLike[str], options: Options) -> None:
     if not has_log(path) and (text := misplaced(path)):  # before the node puts files beside the data
         raise ConfigError(text)
     largest = resource.getrlimit(resource.RLIMIT_FSIZE)[0]
-    if largest != resource.RLIM_INFINITY and largest < max(options.tuning.segment_bytes, LARGEST_FILE):
+    if largest != resource.RLIM_INFINITY and largest < max(options.tuning.segment_bytes, LARGEST_FILE_BYTES):
         raise ConfigError(
             f"this process may write files of at most {largest} bytes, but a file of the log may need "
-            f"{max(options.tuning.segment_bytes, LARGEST_FILE)} bytes. Raise the limit with LimitFSIZE= of systemd, or ulimit -f"
+            f"{max(options.tuning.segment_bytes, LARGEST_FILE_BYTES)} bytes. Raise the limit with LimitFSIZE= of systemd, or ulimit -f"
         )

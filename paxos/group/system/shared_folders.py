@@ -21,7 +21,7 @@ from typing import Final
 
 from paxos.errors import ConfigError
 from paxos.group.system.folders import is_full_disk
-from paxos.kernel import LONGEST_SOCKET_PATH
+from paxos.kernel import SOCKET_PATH_BYTES
 from paxos.logger import logger
 
 _LINKS: Final = "[0-9]*.lease", f"[0-9]*/{'[0-9a-f]' * 16}.db"
@@ -101,9 +101,9 @@ def shared_folders(data: str | os.PathLike[str], share: Mapping[str, str | int] 
                 "that group: with usermod -aG, SupplementaryGroups= of systemd, or --group-add of a container"
             )
         folders[name] = folder = SharedFolder(_top(data) / name, gid)
-        if len(os.fsencode(folder.socket)) > LONGEST_SOCKET_PATH:
+        if len(os.fsencode(folder.socket)) > SOCKET_PATH_BYTES:
             raise ConfigError(
-                f"option share: {folder.socket} has more than the {LONGEST_SOCKET_PATH} bytes that the path of a socket "
+                f"option share: {folder.socket} has more than the {SOCKET_PATH_BYTES} bytes that the path of a socket "
                 "may have. Choose a shorter path for the data directory"
             )
     return folders

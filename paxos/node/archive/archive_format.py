@@ -42,7 +42,7 @@ GONE: Final = 1 << 62
 _NONCE_BYTES: Final = 12
 # The name of an identity or schemas object starts with this many digits that identify the content. The upload time follows.
 _CONTENT_DIGITS: Final = 24
-_HEAD_AT: Final = len(MAGIC) + 2
+_HEAD_OFFSET: Final = len(MAGIC) + 2
 
 
 class Date(NamedTuple):
@@ -272,7 +272,7 @@ class ClusterArchive:
         """Returns the head of an object, or None if the object does not exist."""
         data = self.store.get(f"{self.id}/{name}", USUAL_HEAD_BYTES)
         if data is not None and len(data) == USUAL_HEAD_BYTES:
-            size = _HEAD_AT + FRAME.size + FRAME.unpack_from(data, _HEAD_AT)[0]
+            size = _HEAD_OFFSET + FRAME.size + FRAME.unpack_from(data, _HEAD_OFFSET)[0]
             data = self.store.get(f"{self.id}/{name}", min(size, LARGEST_OBJECT_BYTES)) if size > len(data) else data
         return None if data is None else self._decode(name, data, 0, kind)
 
@@ -284,13 +284,13 @@ class ClusterArchive:
 
     def _decode(self, name: str, data: bytes, number: int, kind: type[T]) -> T:
         stream, full = io.BytesIO(data), f"{self.id}/{name}"
-        framer = Framer(stream.read(_HEAD_AT) + full.encode())
+        framer = Framer(stream.read(_HEAD_OFFSET) + full.encode())
         for _ in range(number + 1):
             frame = stream.read(FRAME.size)
             record = stream.read(int.from_bytes(frame[:4], "little"))
             if framer.frame(record) != frame:
                 raise self.damaged(name, "its checksum is wrong")
-        version, encrypted = data[len(MAGIC) : _HEAD_AT]
+        version, encrypted = data[len(MAGIC) : _HEAD_OFFSET]
         if version != VERSION:
             raise unknown_version(f"{self.store.location}/{full}", version, VERSION)
         if encrypted != (self._cipher is not None):

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from paxos.config import parse_address, reachable_from
 from paxos.errors import ConfigError
-from paxos.kernel import LONGEST_SOCKET_PATH
+from paxos.kernel import SOCKET_PATH_BYTES
 
 _UNIX: Final = "unix:"
 
@@ -28,9 +28,9 @@ def parse_endpoint(text: str) -> str | tuple[str, int]:
     path = text.removeprefix(_UNIX)
     if not path or "\0" in path:
         raise ConfigError(f"address {text!r} has no path: write, for example, unix:/run/app/paxos.sock")
-    if len(os.fsencode(path)) > LONGEST_SOCKET_PATH:
+    if len(os.fsencode(path)) > SOCKET_PATH_BYTES:
         raise ConfigError(
-            f"address {text!r}: the path of a socket has at most {LONGEST_SOCKET_PATH} bytes: choose a shorter one"
+            f"address {text!r}: the path of a socket has at most {SOCKET_PATH_BYTES} bytes: choose a shorter one"
         )
     return path
 

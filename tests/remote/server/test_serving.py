@@ -18,7 +18,7 @@ import pytest
 import paxos
 from nodes import DEADLINE, Journal, book
 from paxos.cli import main
-from paxos.kernel import LONGEST_SOCKET_PATH
+from paxos.kernel import SOCKET_PATH_BYTES
 from ports import free_port
 
 
@@ -78,7 +78,7 @@ def test_a_new_socket_at_the_same_path_is_not_removed(tmp_path: Path) -> None:
     [
         ("unix:{tmp}/data.txt", "this is a file, and no socket"),
         ("unix:{tmp}/none/node.sock", "create the folder .*/none first"),
-        ("unix:{tmp}/" + 100 * "x", f"has at most {LONGEST_SOCKET_PATH} bytes"),
+        ("unix:{tmp}/" + 100 * "x", f"has at most {SOCKET_PATH_BYTES} bytes"),
         ("node.sock", "is not HOST:PORT"),
         ("0.0.0.0:{port}", "need no password.*access.password_file.*insecure=True"),
         ("127.0.0.1:{taken}", "another process listens there"),
