@@ -183,5 +183,6 @@ def _check_surroundings(path: str | os.PathLike[str], options: Options) -> None:
     if largest != resource.RLIM_INFINITY and largest < max(options.tuning.segment_bytes, LARGEST_FILE_BYTES):
         raise ConfigError(
             f"this process may write files of at most {largest} bytes, but a file of the log may need "
-            f"{max(options.tuning.segment_bytes, LARGEST_FILE_BYTES)} bytes. Raise the limit with LimitFSIZE= of systemd, or ulimit -f"
+            f"{max(options.tuning.segment_bytes, LARGEST_FILE_BYTES)} bytes. "
+            "Raise the limit with LimitFSIZE= of systemd, or ulimit -f"
         )
