@@ -27,7 +27,7 @@ from paxos.offline import id_of, restore, save_backup
 from paxos.offline.moments import Moment, time_text
 
 #: Without ``--json``, the commands name at most this number of missing groups.
-SHOWN: Final = 20
+GROUPS_SHOWN: Final = 20
 
 
 @click.group("backup", cls=Commands, commands=[list_])
@@ -52,10 +52,10 @@ def print_backup(name: str, info: BackupInfo, as_json: bool, err: bool = False) 
             f"{id_of(info.signature)}",
             err=err,
         )
-    for group, why in list(info.missing.items())[:SHOWN]:
+    for group, why in list(info.missing.items())[:GROUPS_SHOWN]:
         click.echo(f"MISSING {group!r}: {why}", err=True)
-    if len(info.missing) > SHOWN:
-        click.echo(f"… and {len(info.missing) - SHOWN} more: --json lists all", err=True)
+    if len(info.missing) > GROUPS_SHOWN:
+        click.echo(f"… and {len(info.missing) - GROUPS_SHOWN} more: --json lists all", err=True)
 
 
 @command.command(
@@ -76,7 +76,7 @@ Examples:
               help="Seconds without progress after which the command gives up.")  # fmt: skip
 @json_option
 def create(file: str, at: Target, partial: bool, rate: float | None, timeout: float, as_json: bool) -> None:
-    """Write a backup of a running cluster to a new FILE, or with - to stdout.
+    """Write a backup of a running cluster to a new FILE. With -, it goes to stdout.
 
     The backup has every write that was acknowledged before the command began. FILE appears only after it is complete,
     verified and on disk. An existing file is never overwritten. See docs/how-to/backup.md.

@@ -19,7 +19,7 @@ logger = logging.getLogger("paxos")
 
 #: The data may take a quarter of the memory. The process that makes checkpoints holds a second copy of the data. A node
 #: that fetches a checkpoint holds the old and the new data for a moment.
-SHARE: Final = 4
+MEMORY_DIVISOR: Final = 4
 
 
 async def lower_memory_limit(group: Group) -> None:

@@ -86,7 +86,7 @@ def test_numbers_are_counted_within_64_bits(run: Shell) -> None:
 
 
 def test_a_list_behaves_like_one_of_python(run: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.kv.elements.BLOCK", 3)
+    monkeypatch.setattr("paxos.kv.elements.BLOCK_ELEMENTS", 3)
     dice, model = random.Random(0), []
     for _ in range(3000):
         n, m, items = dice.randint(-9, 9), dice.randint(-9, 9), dice.choices([b"a", b"b", b""], k=dice.randint(1, 9))
@@ -141,10 +141,10 @@ def test_an_unknown_value_encoding_stops_the_node() -> None:
 
 def test_an_unknown_operation_stops_the_node_before_it_changes_anything() -> None:
     """Another node may know and execute the operation."""
-    newer = bytes((v.VERSION, v.NEWEST + 1))
+    newer = bytes((v.VERSION, v.NEWEST_CODE + 1))
     machine = KvStateMachine()
     for value in (newer, v.encode_exec(bytes(16), True, {}, [v.encode_set(b"k", b"v", 0), newer])):
-        with pytest.raises(UnsupportedValue, match=f"operation {v.NEWEST + 1}, this release knows those up to"):
+        with pytest.raises(UnsupportedValue, match=f"operation {v.NEWEST_CODE + 1}, this release knows those up to"):
             machine.apply(0, value)
     assert len(machine) == 0
 
@@ -152,7 +152,7 @@ def test_an_unknown_operation_stops_the_node_before_it_changes_anything() -> Non
 @given(st.binary(max_size=64))
 def test_random_bytes_are_applied_alike_and_never_raise(tail: bytes) -> None:
     one, two = KvStateMachine(), KvStateMachine()
-    for operation in [*range(v.OP_EXEC), *range(v.OP_EXEC + 1, v.NEWEST + 1)]:
+    for operation in [*range(v.OP_EXEC), *range(v.OP_EXEC + 1, v.NEWEST_CODE + 1)]:
         value = bytes((v.VERSION, operation)) + tail
         assert one.apply(operation, value) == two.apply(operation, value)
 

@@ -16,7 +16,7 @@ T = TypeVar("T")
 #: An end of a range: a key, or the first parts of a tuple key. None: the range is open at this end.
 Bound: TypeAlias = K | tuple[Any, ...] | None
 
-_SHOWN: Final = 10  # the number of rows that repr() shows
+_ROWS_SHOWN: Final = 10  # the number of rows that repr() shows
 
 
 class SortedMapping(Mapping[K, V]):
@@ -46,10 +46,8 @@ class SortedMapping(Mapping[K, V]):
         return self._scan(b"", None, True, True, False)
 
     def __repr__(self) -> str:
-        rows = [f"{key!r}: {row!r}" for key, row in itertools.islice(self.items(), _SHOWN)]
-        return (
-            f"{'Table' if isinstance(self, Table) else 'Index'}({{{', '.join(rows + ['...'] * (len(self) > _SHOWN))}}})"
-        )
+        rows = [f"{key!r}: {row!r}" for key, row in itertools.islice(self.items(), _ROWS_SHOWN)]
+        return f"{'Table' if isinstance(self, Table) else 'Index'}({{{', '.join(rows + ['...'] * (len(self) > _ROWS_SHOWN))}}})"
 
     def keys(
         self,

@@ -23,7 +23,7 @@ from paxos.errors import (
 )
 from paxos.group.calls._batches import FastSender, Together
 from paxos.group.calls._caller import deliver
-from paxos.group.calls.caller_numbers import LONGEST, MARGIN, MOST_BYTES, MOST_VALUES, Ticket
+from paxos.group.calls.caller_numbers import MARGIN_NS, MAX_EXPIRY_NS, MOST_BYTES, MOST_VALUES, Ticket
 from paxos.group.calls.deadlines import Deadlines
 from paxos.group.group import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
@@ -42,7 +42,7 @@ from paxos.node.calls.expiry import Expiry, Proposing
 from paxos.node.runtime import NodeRuntime
 
 #: The bytes that the record adds to a batch.
-HEAD: Final = Calls.LAYOUT.size
+HEAD_BYTES: Final = Calls.LAYOUT.size
 
 _Form = Callable[[Any], object] | None
 
@@ -59,7 +59,7 @@ _FULL: Final = (
 )
 
 
-def checked(group: GroupRuntime, values: Sequence[bytes], machine: int, head: int = HEAD) -> list[bytes]:
+def checked(group: GroupRuntime, values: Sequence[bytes], machine: int, head: int = HEAD_BYTES) -> list[bytes]:
     """Returns the values to propose, after ``validate``. Raises an error if the node refuses one of them."""
     if (refusal := group.state.refusal(machine)) is not None:
         raise refusal
@@ -74,7 +74,7 @@ def checked(group: GroupRuntime, values: Sequence[bytes], machine: int, head: in
 def limits(group: GroupRuntime) -> tuple[int, int]:
     """Returns the maximum size in bytes and the maximum number of values of a batch."""
     size, count = group.proposals.chunk_limits
-    return min(size - HEAD - 4, MOST_BYTES), max(min(count - 1, MOST_VALUES), 1)
+    return min(size - HEAD_BYTES - 4, MOST_BYTES), max(min(count - 1, MOST_VALUES), 1)
 
 
 def outcomes_of(call: Proposing, answer: Answer) -> list[object]:
@@ -121,7 +121,7 @@ async def _send_new(
     """Assigns an expiry and a number to a local batch, and sends the batch."""
     call, length = Proposing(node, group, deadline), max(deadline - group.engine.now(), 0)
     # This batch has no keys, so the lifetime of keys does not limit its expiry.
-    expires = (await call.choose_expiry(length)).lifetime_start + min(length + MARGIN, LONGEST)
+    expires = (await call.choose_expiry(length)).lifetime_start + min(length + MARGIN_NS, MAX_EXPIRY_NS)
 
     def new_id() -> bytes:
         unique = f"{group.proposals.unique()} {expires}".encode() + node.salt
@@ -155,7 +155,7 @@ class Sender(FastSender):
         proposals = group.proposals
         self.watch = Deadlines(lambda: group.engine.now() / 1e9, proposals.background.later).watch
         owners = {id_: each.commands_of for id_, each in proposals.machines.items() if not proposals.validates(id_)}
-        super().__init__(group, node.cluster.versions.timestamps.bounds, owners, sizes, MARGIN, LONGEST)
+        super().__init__(group, node.cluster.versions.timestamps.bounds, owners, sizes, MARGIN_NS, MAX_EXPIRY_NS)
 
     def send(self, batch: Together) -> None:
         run_call(self._send(batch, self._group.engine.now() + nanoseconds(batch.timeout)), batch)
@@ -201,7 +201,7 @@ def execute(
     seconds = nanoseconds(timeout) / 1e9  # a wrong timeout must fail here, and not when the batch is sent
     (value,) = checked(group, (value,), machine)
     collector = group.proposals.collector
-    sender = collector.sender or Sender(node, group, (*limits(group), group.proposals.max_value - HEAD, 0))
+    sender = collector.sender or Sender(node, group, (*limits(group), group.proposals.max_value - HEAD_BYTES, 0))
     collector.add_checked(sender, completion, value, form, None, seconds, machine)
 
 
