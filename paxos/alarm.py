@@ -386,7 +386,7 @@ class Alarms:
             shortened = f"{shortened[: _LONGEST_TEXT_CHARS - _LONGEST_ERROR_CHARS]}. The exception: {shown}"
         self._raised.pop((cause, self._group), None)
         self._raised[cause, self._group] = LastAlarm(cause, self._group, self._group_id, shortened, self._now())
-        if len(self._raised) > _KEPT:  # thousands of groups must not push out the alarms of the node
+        if len(self._raised) > _KEPT_ALARMS:  # thousands of groups must not push out the alarms of the node
             causes = Counter(each.cause for each in self.raised)  # nor the last active alarm of another cause
             spare = max(self.raised, key=lambda each: (each.group is not None, each.ended, causes[each.cause]))
             self._raised.pop((spare.cause, spare.group), None)

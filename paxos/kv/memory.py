@@ -24,7 +24,7 @@ MEMORY_DIVISOR: Final = 4
 
 async def lower_memory_limit(group: Group) -> None:
     """Lowers the memory limit of the key-value group if the current limit is too high for this node's memory."""
-    limit = available_memory() // SHARE
+    limit = available_memory() // MEMORY_DIVISOR
     _, now, fixed, *_ = cast("list[int]", await group.read(encode_bare(OP_MEMORY)))
     if not fixed and (limit < now or not now):
         await group.propose(encode_maxmemory(limit, fixed=False))

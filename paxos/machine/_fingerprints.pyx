@@ -10,11 +10,11 @@ from paxos.machine.codec import _canonical
 from paxos.machine.codec.errors import Malformed
 
 cdef enum:
-    DIGEST = 16
+    DIGEST_BYTES = 16
 
 cdef object canonical = _canonical.canonical
 # Each call with a key needs two hashes. A copy of an empty hash costs less than a call of the constructor.
-cdef object new_hash = blake2b(digest_size=DIGEST).copy
+cdef object new_hash = blake2b(digest_size=DIGEST_BYTES).copy
 
 
 cdef bytes _digest(bytes data):
@@ -24,9 +24,9 @@ cdef bytes _digest(bytes data):
 
 
 cdef int _put(char *target, bytes data) except -1:
-    """Hashes `data`, and writes DIGEST bytes to `target`."""
+    """Hashes `data`, and writes DIGEST_BYTES bytes to `target`."""
     cdef bytes digest = _digest(data)
-    memcpy(target, <const char *>digest, DIGEST)
+    memcpy(target, <const char *>digest, DIGEST_BYTES)
     return 0
 
 
@@ -42,7 +42,7 @@ def key_checksum(key):
 
 def digests(list calls not None, Py_ssize_t machine, forms):
     cdef Py_ssize_t at, count = len(calls)
-    cdef bytes found = PyBytes_FromStringAndSize(NULL, 2 * DIGEST * count)
+    cdef bytes found = PyBytes_FromStringAndSize(NULL, 2 * DIGEST_BYTES * count)
     cdef bytes request, form, head = None
     cdef bytes beginning = (b"b%d " if forms is None else b"c%d ") % machine
     layout_of = None if forms is None else forms.layout_of
@@ -60,6 +60,6 @@ def digests(list calls not None, Py_ssize_t machine, forms):
                 form = canonical(request, len(head), name, labels, layout_of)
             except Malformed:
                 form = b"m%d " % machine + request        # this node never applies a malformed call
-        _put(<char *>found + 2 * DIGEST * at, key_bytes(key))
-        _put(<char *>found + 2 * DIGEST * at + DIGEST, form)
+        _put(<char *>found + 2 * DIGEST_BYTES * at, key_bytes(key))
+        _put(<char *>found + 2 * DIGEST_BYTES * at + DIGEST_BYTES, form)
     return found

@@ -41,7 +41,7 @@ from paxos.machine.deploy.steps import CONVERT, REVERSE, Steps
 from paxos.machine.events import LONGEST_TOPIC_BYTES, Record, Unfit, encoded, event_value, topic_bytes
 from paxos.machine.failed_calls import REPORTS
 from paxos.machine.hooks import check_attributes, check_hooks
-from paxos.machine.inspection import NEWEST
+from paxos.machine.inspection import NEWEST_VERSION
 from paxos.machine.methods import Declaration, name_in
 from paxos.machine.state import StateSpec, next_piece, state_of, write_pieces
 from paxos.machine.statemachine import (
@@ -768,7 +768,7 @@ def _no_command(name: str, value: bytes, error: Exception) -> InvalidValue:
     return InvalidValue(f"{value[:40]!r} is not a command of {name}: {error}. Make a command with {name}.method(...)")
 
 
-def misfits(kind: type, values: list[bytes], version: int = NEWEST) -> set[int]:
+def misfits(kind: type, values: list[bytes], version: int = NEWEST_VERSION) -> set[int]:
     """Returns the indexes of the commands that a class does not accept in this version of the recipes."""
     rules = rules_of(kind)
     try:
@@ -780,7 +780,7 @@ def misfits(kind: type, values: list[bytes], version: int = NEWEST) -> set[int]:
     return {at for at, value in enumerate(values) if _misfit(rules, value, version) is not None}
 
 
-def _misfit(rules: ClassRules, value: bytes, version: int = NEWEST) -> Exception | None:
+def _misfit(rules: ClassRules, value: bytes, version: int = NEWEST_VERSION) -> Exception | None:
     try:
         rules.commands.decode(value)[0].method.check_version(version)
     except (Malformed, MissingResource) as error:

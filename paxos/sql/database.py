@@ -17,8 +17,8 @@ import paxos
 from paxos.errors import DamagedState, NotAvailable, StorageError
 from paxos.kernel import byte_is_locked
 from paxos.sql.open_stores import Seat
-from paxos.sql.page_store import AT_ONCE, Opener, PageStore, create
-from paxos.sql.presence import BOOT, GRACE, LINGER, WatchedOwner, Watcher, local_owners
+from paxos.sql.page_store import PAGES_AT_ONCE, Opener, PageStore, create
+from paxos.sql.presence import BOOT, GRACE_SECONDS, LINGER_SECONDS, WatchedOwner, Watcher, local_owners
 from paxos.sql.protocol import (
     LEASE_SECONDS,
     MOST_PAGES,

@@ -23,7 +23,7 @@ from paxos.kv.client_state import Session
 from paxos.kv.clock import Clock
 from paxos.kv.command_table import dispatch
 from paxos.kv.resp_replies import OK, ErrorReply, Local, NullArray, Status, Unsure
-from paxos.kv.snapshot_format import DEADLINE, KEY
+from paxos.kv.snapshot_format import DEADLINE_BYTES, KEY_BYTES
 from paxos.kv.transactions import Transaction
 from paxos.testing import SimCluster
 from paxos.testing.cluster import EPOCH_NS

@@ -55,7 +55,6 @@ WITHOUT_UNIT = {
     "sql/_tree.pxd": "DAMAGED|FAILED",
     "sql/_tree.pyx": "MISFIT",
     "sql/page_store.py": "EMPTY",
-    "machine/_fingerprints.pyx": "DIGEST|BLOCK|SHORT",
 }
 ADVICE = "name the meaning and the unit, as in RETRY_SECONDS, PIECE_BYTES or MOST_GROUPS"
 

@@ -72,7 +72,7 @@ def test_the_test_of_the_guide_passes() -> None:
 
 @both_kinds
 def test_new_rules_wait_for_the_upgrade(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(deployment, "OVERDUE", 0)  # a release of the library may wait for days
+    monkeypatch.setattr(deployment, "OVERDUE_NS", 0)  # a release of the library may wait for days
 
     async def story(counters: Counters) -> None:
         await counters.create()

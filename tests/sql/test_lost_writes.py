@@ -8,8 +8,8 @@ from pathlib import Path
 
 from paxos import Tuning
 from paxos.sql.database import Database
-from paxos.sql.page_store import AT_ONCE, PageReader
-from paxos.sql.protocol import PAGE, ZEROS, WriteLock, pack
+from paxos.sql.page_store import PAGES_AT_ONCE, PageReader
+from paxos.sql.protocol import PAGE_BYTES, ZEROS, WriteLock, pack
 from paxos.sql.session import _located
 from paxos.testing import SimCluster
 

@@ -123,7 +123,7 @@ class Overview(Struct, frozen=True):
 
 
 def take_overview(
-    runtime: NodeRuntime, wait: float = WAIT, *, every_group: bool = False, fresh_ns: int = FRESH
+    runtime: NodeRuntime, wait: float = WAIT_SECONDS, *, every_group: bool = False, fresh_ns: int = FRESH_NS
 ) -> Overview | None:
     """Asks the other members, and returns the overview. Returns None if the node is closed. May be called on any thread.
 
@@ -146,7 +146,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
     mine = runtime.survey.own_facts(now)
     reached = {own, *(node for node, up in status.peers.items() if up and node not in mine.obstacles)}
     facts = {node: told for node, told in answers.items() if node in reached and now - told.asked < fresh_ns}
-    facts = {node: told for node, told in facts.items() if runtime.survey.delay_ns[node] < FRESH}
+    facts = {node: told for node, told in facts.items() if runtime.survey.delay_ns[node] < FRESH_NS}
     facts = dict(sorted({**facts, own: mine}.items()))
     leader = status.leader_id if status.established and status.leader_id in reached else None
     configured = runtime.cluster.addresses

@@ -216,7 +216,7 @@ class Survey:
         newer: Counter[tuple[str, bool]] = Counter()  # one cause in many groups must not crowd out the other causes
         for alarm in reversed(self._first.alarms.raised):
             age, active = max(now - alarm.at, 0), self._is_active(alarm, troubles)
-            if active or age < SHOWN:
+            if active or age < ALARM_SHOWN_NS:
                 newer[alarm.cause, active] += 1
                 found.append((not active, newer[alarm.cause, active], age, alarm))
         return [

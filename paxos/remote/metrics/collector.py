@@ -12,7 +12,7 @@ from paxos.alarm import Kind
 from paxos.errors import ConfigError, DiskFull, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed
 from paxos.node.runtime import RUNTIMES, NodeRuntime
 from paxos.node.status.figures import GroupSnapshot, NodeSnapshot, take_snapshot
-from paxos.node.status.overview import FRESH, take_overview
+from paxos.node.status.overview import FRESH_NS, take_overview
 from paxos.remote.metrics.catalog import OF_GROUP, OF_NODE, type_of
 from paxos.remote.metrics.health import MAX_LAG_INSTANCES, health_in
 
@@ -79,7 +79,7 @@ class Collector:
         """Adds the verdicts of ``paxos status``. A scrape must not wait, so it uses the answers to the previous scrape."""
         before, now = self._scraped_at.get(node_id), runtime.engine.now()
         self._scraped_at[node_id] = now
-        if (overview := take_overview(runtime, 0, fresh_ns=FRESH + now - (before or now))) is not None:
+        if (overview := take_overview(runtime, 0, fresh_ns=FRESH_NS + now - (before or now))) is not None:
             active = {alarm.kind for alarm in overview.alarms if alarm.active and alarm.node_id == node_id}
             for kind in get_args(Kind):
                 samples.where(kind=kind).add(alarm_active=kind in active)

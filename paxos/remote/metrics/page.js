@@ -1,8 +1,8 @@
 // Draws /status.json. Texts from the cluster only ever become text nodes, so they need no escaping.
 // The plots are a few lines of SVG. A library for plots would be several times as large as the whole page.
 
-const EVERY = 1000; // ms between an answer and the next question
-const TIMEOUT = 5000; // ms; the node itself waits up to 2 s for a member that hangs
+const REFRESH_MS = 1000; // between an answer and the next question
+const TIMEOUT_MS = 5000; // the node itself waits up to 2 s for a member that hangs
 const NONE = "–";
 const byId = (id) => document.getElementById(id);
 
@@ -150,7 +150,7 @@ function lost(reason) {
 }
 
 async function ask() {
-  const answer = await fetch("status.json", { signal: AbortSignal.timeout(TIMEOUT) });
+  const answer = await fetch("status.json", { signal: AbortSignal.timeout(TIMEOUT_MS) });
   return answer.ok ? draw(await answer.json()) : lost((await answer.text()).slice(0, 200));
 }
 
@@ -159,5 +159,5 @@ for (;;) {
     console.warn(error);
     lost("");
   });
-  await new Promise((resolve) => setTimeout(resolve, EVERY));
+  await new Promise((resolve) => setTimeout(resolve, REFRESH_MS));
 }

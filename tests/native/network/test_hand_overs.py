@@ -16,7 +16,7 @@ import pytest
 
 import frames
 import paxos
-from engines import HOUR, Engines, MakeEngines
+from engines import HOUR_NS, Engines, MakeEngines
 from nodes import DEADLINE, Journal, cluster
 from paxos.group.checks.checksum_vote import Checks
 from paxos.group.tasks.messages import AskResults, ResultChecksums

@@ -20,10 +20,10 @@ from marks import proofs
 from paxos.alarm import HELP
 from paxos.group.tasks.messages import AlarmFact, AskFacts, LinkFact
 from paxos.metrics import Collector
-from paxos.native.network.obstacles import OTHER_CLUSTER
+from paxos.native.network.obstacles import OTHER_CLUSTER_CODE
 from paxos.node.runtime import NodeRuntime
 from paxos.node.status import overview
-from paxos.node.status.survey import FAILED, MAX_LAG, NO_VOTE
+from paxos.node.status.survey import FAILED, MAX_LAG_INSTANCES, NO_VOTE
 from paxos.sql import session
 from paxos.testing import SimCluster
 from process_cluster import wait_until
@@ -102,7 +102,7 @@ def watch(story: Callable[[Watched], Awaitable[None]]) -> None:
     async def main() -> None:
         await sim.node(1).create_group("g", kind="k", voters=[1, 2])
         always.setattr("paxos.remote.metrics.collector.RUNTIMES", {1: sim.node(1)._local.runtime})
-        always.setattr("paxos.node.status.survey.EVENT_LASTS", 15 * 10**9)
+        always.setattr("paxos.node.status.survey.EVENT_LASTS_NS", 15 * 10**9)
         watched = Watched(sim, patch)
         assert await watched.scraped() == (True, set())
         await story(watched)
@@ -152,11 +152,11 @@ REASONS: dict[str, Callable[[Watched], object]] = {
     "no voter applies": lambda w: w.forge(1, 2, 3, troubles={0: FAILED}),
     "main state machine has failed on node 3": lambda w: w.forge(3, troubles={0: FAILED}),
     "has failed on node 2": lambda w: w.forge(2, troubles={1: FAILED}),
-    "node 3 cannot connect to node 2": lambda w: w.forge(3, obstacles={2: OTHER_CLUSTER}),
+    "node 3 cannot connect to node 2": lambda w: w.forge(3, obstacles={2: OTHER_CLUSTER_CODE}),
     "node 3 cannot reach node 2": lambda w: w.forge(3, unreached=[2]),
     "has only 1 MiB free": lambda w: w.forge(3, disk_free=1 << 20),
     "the disk of node 3 is slow": lambda w: w.forge(3, log_write=1.0),
-    "instances behind": lambda w: w.forge(3, lag=MAX_LAG + 1),
+    "instances behind": lambda w: w.forge(3, lag=MAX_LAG_INSTANCES + 1),
 }
 
 
@@ -220,7 +220,7 @@ def test_the_alarm_of_a_full_database_outlasts_a_restart_and_ends_when_there_is_
     def is_active() -> bool:
         return figure(Collector(site.node), "alarm_active", kind="state-warning") == 1
 
-    monkeypatch.setattr("paxos.node.status.survey.EVENT_LASTS", 0)
+    monkeypatch.setattr("paxos.node.status.survey.EVENT_LASTS_NS", 0)
     site = Site(tmp_path)
     with site.stack:
         site.stack.callback(lambda: site.node.close())

@@ -366,7 +366,10 @@ def test_a_new_release_of_a_recipe_needs_no_copy_and_its_rules_begin_at_the_upgr
         pass
 
     more.__module__ = "paxos.recipes"
-    old, new = shop(_paxos_versions=(1,)), shop(_paxos_versions=(1, 2), __annotations__={"_more": int}, _more=0, more=paxos.command(more))
+    old, new = (
+        shop(_paxos_versions=(1,)),
+        shop(_paxos_versions=(1, 2), __annotations__={"_more": int}, _more=0, more=paxos.command(more)),
+    )
     assert len({schema.identity(schema.schema_of(state_in(each()))) for each in (old, new)}) == 1
 
     async def story(bank: Service) -> None:
