@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
+from contextvars import ContextVar
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, Unpack
 
@@ -30,6 +31,9 @@ from paxos.node.stopping import LOOK_EVERY
 if TYPE_CHECKING:
     from paxos.remote.server.endpoint import Endpoint
     from paxos.remote.server.server import Server
+
+#: ``Node.open`` calls this function while it waits for others: for its name to resolve, or to join. ``paxos run`` sets it.
+on_waiting: ContextVar[Callable[[], None]] = ContextVar("on_waiting", default=lambda: None)
 
 
 async def _may_open(
@@ -172,6 +176,7 @@ class Node(FirstGroup, AnyNode):
         loop = asyncio.get_running_loop()
         known, waited = Kinds(state_machine, kinds), 0  # validate first: a node that cannot start must not join
         while not await _may_open(path, node_id, cluster, bind, checked, waited):
+            on_waiting.get()()
             await asyncio.sleep(1)
             waited += 1
         opened: Future[tuple[Engine, NodeRuntime]] = Future()

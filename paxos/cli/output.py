@@ -16,6 +16,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
+from paxos.cli.run_systemd import with_level
+
 #: Maximum number of queued messages. Further messages are dropped.
 _MOST: Final = 10_000
 #: At process exit, wait at most this many seconds for the output to be read.
@@ -33,11 +35,11 @@ class Output(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         """Logs a message."""
-        self._put(2, self.format(record))
+        self._put(2, with_level(2, record.levelno, self.format(record)))
 
     def say(self, line: str) -> None:
         """Writes a line to stdout."""
-        self._put(1, line)
+        self._put(1, with_level(1, logging.INFO, line))
 
     def end(self) -> None:
         """Waits up to ``_READER_TIMEOUT`` for the queue to drain, and then stops the thread."""

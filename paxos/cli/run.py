@@ -18,6 +18,7 @@ from paxos.cli import run_redis_port
 from paxos.cli.app_option import load_app
 from paxos.cli.run_process import Say, keep_running, opened, raise_file_limit, run, until
 from paxos.cli.run_settings import REDIS, SQL, RunSettings, settings_options
+from paxos.cli.run_systemd import notify_started
 from paxos.config import all_loopback
 from paxos.group.tasks.children import open_standard_streams
 from paxos.group.tasks.garbage import unfreeze
@@ -70,6 +71,7 @@ async def serve(settings: RunSettings, machines: dict[str, Any], say: Say, stop:
                 if port:
                     await port.start(node)
                     stack.push_async_callback(port.close)
+                notify_started()  # all settings have been used, and what follows may need a majority
                 upkeep = [port.look_after(node)] if port else []
                 await keep_running(node, (stop, again), _get_ready(node, settings, missing, say), *upkeep)
         if again.is_set():

@@ -13,8 +13,10 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from typing import Any, Final, TypeAlias, TypeVar
 
 import paxos
+from paxos.api.node import on_waiting
 from paxos.cli.output import Output
 from paxos.cli.run_settings import RunSettings
+from paxos.cli.run_systemd import notify_started
 from paxos.errors import WAS_REMOVED
 from paxos.remote.server.verb_handlers import problems_of
 
@@ -132,6 +134,7 @@ async def opened(
 
     async def opening() -> paxos.Node | None:
         said = ""
+        on_waiting.set(notify_started)
         while True:
             try:
                 return await paxos.Node.open(
@@ -141,6 +144,7 @@ async def opened(
             except paxos.ChangeRefused as error:
                 if WAS_REMOVED not in str(error):
                     raise
+                notify_started()  # systemd would restart a process that ends before it has started, even with status 0
                 if said != str(error):
                     said = str(error)
                     logger.error("%s", said)

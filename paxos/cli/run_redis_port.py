@@ -11,6 +11,7 @@ from typing import Final
 import paxos
 from paxos.cli.run_process import WATCH_PERIOD, raise_file_limit
 from paxos.cli.run_settings import REDIS, RedisSettings, RunSettings
+from paxos.cli.run_systemd import notify_started
 from paxos.config import DEFAULTS, own_name_known, parse_address, reachable_from
 from paxos.kv import KvServer
 from paxos.kv.access import RedisGate
@@ -135,6 +136,7 @@ async def open_port(settings: RunSettings, redis: RedisSettings) -> RedisPort:
     for waited in itertools.count():
         if await asyncio.to_thread(own_name_known, settings.node_id, settings.cluster, redis.bind, waited):
             break
+        notify_started()
         await asyncio.sleep(1)
     return RedisPort(settings, redis)
 

@@ -76,6 +76,8 @@ def may_open(
         return True
     refuse_in_child()
     _check_surroundings(path, options)
+    if options.archive is not None:
+        archive_beside(path, options.archive)  # a node that cannot start must not join
     book = parse_cluster(node_id, cluster)
     if (danger := unprotected(book | {0: parse_address(options.join)}, bind, options)) is not None:
         raise ConfigError(danger)

@@ -46,7 +46,8 @@ def test_a_client_of_three_nodes_reaches_the_groups_on_six(tmp_path: Path) -> No
         )
         text = re.sub(r"/etc/paxos|/etc/systemd/system|/var/lib", f"{tmp_path}/{machine}", text)
         text = re.sub(r"sudo systemctl.*|sudo (-u paxos )?|--group paxos ", "", text)
-        return re.sub(r"--host [^;]+", "--host 127.0.0.1", text).replace("s3://backups/bank", f"{tmp_path}/archive")
+        text = re.sub(r's3://[^"]+', f"{tmp_path}/archive", text)
+        return re.sub(r"--host [^;]+", "--host 127.0.0.1", text)
 
     def run(text: str, machine: int = 1) -> None:
         command = ["bash", "-euc", local(text, machine)]

@@ -20,6 +20,7 @@ from paxos.group.backups.backup_file import new_file
 from paxos.group.tasks.background import Background
 from paxos.logger import logger
 from paxos.native.log._data_dir import sync_directory
+from paxos.node.archive.login import read_login, store_options
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -28,15 +29,6 @@ R = TypeVar("R")
 RESERVE, RESERVED_INODES = 8 << 30, 1 << 18
 #: With ``patient``, a read is retried for ``OUTAGE`` seconds, ``PAUSE`` seconds apart. It warns every ``TELL_EVERY`` seconds.
 OUTAGE, PAUSE, TELL_EVERY = 900.0, 2.0, 30.0
-#: The environment variables that configure the connections to a bucket, without a prefix such as ``AWS_``.
-CLIENT_OPTIONS: Final = (
-    "ALLOW_HTTP",
-    "TIMEOUT",
-    "CONNECT_TIMEOUT",
-    "PROXY_URL",
-    "PROXY_CA_CERTIFICATE",
-    "PROXY_EXCLUDES",
-)
 # obstore has one class for most errors, so only their texts tell them apart.
 _TRANSIENT: Final = re.compile(
     r"status code: (408|429|5(?!01))|<Code>RequestTimeout<|HTTP error: (?!builder)(?!.*kind: InvalidData)", re.DOTALL
@@ -73,7 +65,7 @@ class ObjectStore(Protocol):
 
 def open_store(url: ArchiveUrl, *, patient: bool) -> ObjectStore:
     """Returns the store without contacting it. ``patient``: reads wait for an unreachable bucket. Raises ConfigError."""
-    return FolderStore(Path(url.location)) if url.is_folder else Bucket(url.location, patient=patient)
+    return FolderStore(Path(url.location)) if url.is_folder else Bucket(url.location, url.login, patient=patient)
 
 
 class FolderStore:
@@ -143,13 +135,14 @@ class FolderStore:
 
 
 class Bucket:
-    """A store that obstore reaches with the credentials in the environment."""
+    """A store that obstore reaches with the credentials in the file ``login``, or in the environment."""
 
     parallel = 16
 
-    def __init__(self, location: str, *, patient: bool = False) -> None:
+    def __init__(self, location: str, login: str | None = None, *, patient: bool = False) -> None:
         self.location, self._patient = location, patient
         self._has_read, self._tell_at = False, 0.0
+        self._login = read_login(location, login)
         try:
             import obstore
         except ImportError as error:
@@ -161,13 +154,11 @@ class Bucket:
         s3 = {"disable_bulk_delete": True}
         configs: Any = [s3, s3 | {"checksum_algorithm": "sha256"}] if location.startswith("s3") else [{}]
         retries: Any = {"max_retries": 3, "retry_timeout": timedelta(seconds=10)}
+        options = store_options(location, self._login)
         try:
             with self._request():
                 self._clients = [
-                    obstore.store.from_url(
-                        location, client_options=_client_options(location), retry_config=retries, **config
-                    )
-                    for config in configs
+                    obstore.store.from_url(location, retry_config=retries, **options, **config) for config in configs
                 ]
         except StorageError as error:
             raise ConfigError(f"the archive cannot be used: {error}") from None
@@ -178,18 +169,18 @@ class Bucket:
         try:
             yield
         except (self._errors.BaseError, OSError, ValueError) as error:
-            text = _explained(str(error))
+            text = _explained(str(error), self._login)
             if not self._has_read and _NO_CREDENTIALS.search(text):
                 raise StorageError(
-                    f"{self.location}: the credentials are missing. Give this machine a role, or set variables such as "
-                    f"AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. The search for them has ended with: {text}"
+                    f"{self.location}: the credentials are missing. Give this machine a role, or add ?login=FILE to the archive; "
+                    f"see docs/how-to/backup.md. The search for them has ended with: {text}"
                 ) from None
             raise (_Away if _TRANSIENT.search(str(error)) else StorageError)(f"{self.location}: {text}") from None
         except BaseException as error:
             if type(error).__name__ != "PanicException":  # no module exports this Rust class
                 raise
             raise StorageError(
-                f"{self.location}: obstore cannot make a request. Look in the environment for an endpoint without https://, and "
+                f"{self.location}: obstore cannot make a request. Look in the login for an endpoint without https://, and "
                 "for credentials with a line break"
             ) from None
 
@@ -257,20 +248,15 @@ class Bucket:
         list(in_parallel(self, delete, names))
 
 
-def _client_options(location: str) -> Any:
-    """Collects all options from the environment: once obstore is given one option, it no longer reads the others there."""
-    prefix = {"s3": "AWS_", "gs": "GOOGLE_", "az": "AZURE_"}[location[:2]]
-    options = {"timeout": "5m"}  # an object may take this long on a slow link
-    return options | {name.lower(): value for name in CLIENT_OPTIONS if (value := os.environ.get(prefix + name))}
-
-
-def _explained(error: str) -> str:
+def _explained(error: str, login: dict[str, str]) -> str:
     """Returns the error text without credentials. A server may echo the key and the token, and a URL may contain a signature."""
     if re.search("<Code>(NoSuchBucket|ContainerNotFound)<", error):
         return "the bucket does not exist: create it, or correct its name"
     if re.search(r" http://.* builder error", error):
         return "the endpoint has no TLS: use https://, or allow it with a variable such as AWS_ALLOW_HTTP=true"
-    for name, value in os.environ.items():
+    if "InvalidCertificate(UnknownIssuer" in error:
+        return "the certificate of the store has an unknown authority: name its file in a variable such as AWS_CA_BUNDLE"
+    for name, value in [*login.items(), *os.environ.items()]:
         if len(value) > 3 and re.match("(AWS|AZURE|GOOGLE)_.*(KEY|SECRET|TOKEN)", name):
             error = error.replace(value, f"${name}")
     text = re.sub(r"(status code: [^:]*).*", r"\1", re.split(r'[<{\n]|: string "', error)[0])

@@ -139,7 +139,7 @@ def test_only_the_lost_keys_come_back(tmp_path: Path, monkeypatch: pytest.Monkey
         instance = 0
         for line in commands.splitlines():
             command, _, file = line.replace("81723", str(instance)).replace("81724", str(instance + 1)).partition(" > ")
-            done = run(*shlex.split(command.replace("node.toml", f"{tmp_path}/node.toml"))[1:])
+            done = run(*shlex.split(command.removeprefix("sudo -u paxos paxos").replace("/etc/paxos", str(tmp_path))))
             assert done.returncode == 0, done.stderr
             instance = instance or int(done.stdout.partition(".")[0])
             (tmp_path / (file or "history")).write_text(done.stdout)

@@ -1,0 +1,64 @@
+"""The variables that lead to a bucket. They come from the file in ``login=``, and from the environment."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import Any, Final
+
+from paxos.errors import ConfigError
+
+#: The variables that configure the connections to a bucket, without a prefix such as ``AWS_``.
+CLIENT_OPTIONS: Final = (
+    "ALLOW_HTTP",
+    "TIMEOUT",
+    "CONNECT_TIMEOUT",
+    "PROXY_URL",
+    "PROXY_CA_CERTIFICATE",
+    "PROXY_EXCLUDES",
+)
+
+
+def read_login(location: str, file: str | None) -> dict[str, str]:
+    """Returns the variables in the file. Raises ConfigError, which quotes nothing from the file."""
+    if file is None:
+        return {}
+    prefix, found = _prefix(location), {}
+    for number, line in enumerate(map(str.strip, _read(file, "the login of the archive").splitlines()), 1):
+        if pair := re.fullmatch(rf"""({prefix}[A-Z0-9_]+)=(?:"(.+)"|'(.+)'|([!#-&(-~]+))""", line):
+            found[pair[1]] = pair[2] or pair[3] or pair[4]
+        elif line and not line.startswith("#"):
+            raise ConfigError(f"{file}, line {number}: write {prefix}NAME=VALUE, and no comment behind it")
+    if (name := f"{prefix}CA_BUNDLE") in found:
+        found[name] = os.path.join(os.path.dirname(file), found[name])
+    # obstore would send the token of one login with the key of the other.
+    if "AWS_ACCESS_KEY_ID" in found and "AWS_SESSION_TOKEN" in os.environ.keys() - found.keys():
+        raise ConfigError(f"{file} has a key, but the environment has AWS_SESSION_TOKEN: unset that variable")
+    return found
+
+
+def store_options(location: str, login: dict[str, str]) -> dict[str, Any]:
+    """Returns the arguments for a store of obstore, which takes the missing ones from the environment. Raises ConfigError."""
+    prefix, rest = _prefix(location), dict(login)
+    client = {"timeout": "5m"}  # an object may take this long on a slow link
+    # Once obstore is given one option of the client, it no longer reads the others in the environment.
+    for name in CLIENT_OPTIONS:
+        if value := rest.pop(prefix + name, os.environ.get(prefix + name)):
+            client[name.lower()] = value
+    if authorities := rest.pop(name := f"{prefix}CA_BUNDLE", os.environ.get(name)):
+        client["root_certificate"] = _read(authorities, name)
+    return {"client_options": client, **{name.lower(): value for name, value in rest.items()}}
+
+
+def _prefix(location: str) -> str:
+    return {"s3": "AWS_", "gs": "GOOGLE_", "az": "AZURE_"}[location[:2]]
+
+
+def _read(file: str, what: str) -> str:
+    try:
+        return Path(file).read_text(encoding="utf-8", errors="replace")
+    except OSError as error:
+        raise ConfigError(
+            f"{what} cannot be read: {file}: {error.strerror}. The user of the node needs this file, and so do commands"
+        ) from None
