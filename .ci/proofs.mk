@@ -14,6 +14,8 @@
 ##   sanitizers     unit tests on a build that checks memory and overflow   "-k name"
 ##   coverage       what simulations alone reach of protocol and log        "--seeds 300"
 ##   django         Django's own tests, on a file and on three nodes        "schema migrations"
+##   pages          run.md and backup.md under systemd, with MinIO; as root  --help
+##   lowest         a build with the lowest versions that pyproject.toml allows
 ##   newest         some tests on Python 3.15; needs it, or micromamba
 ##   cross          compiles all modules for macOS and for musl             x86_64-macos
 ##   hints          what Cython and the C compiler say of slow or narrowing code
@@ -36,6 +38,8 @@ run.corruption    = $(TOOL) proof.corruption --nodes 3 $(ARGS) && $(TOOL) proof.
 run.sanitizers    = PAXOS_PROOF=1 bash .ci/debug_test.sh $(abspath $(PY)) $(ARGS)
 run.coverage      = PAXOS_PROOF=1 $(PY) .ci/sim_coverage.py $(ARGS)
 run.django        = PYTHONPATH=tests/support $(PY) tests/sql/django_suite.py $(ARGS)
+run.pages         = $(TOOL) pages $(ARGS)
+run.lowest        = bash .ci/lowest $(abspath $(PY)) $(ARGS)
 run.newest        = bash .ci/newest $(abspath $(PY)) $(ARGS)
 run.cross         = $(PY) .ci/cross.py $(ARGS)
 run.hints         = $(PY) .ci/performance_hints.py && $(PY) .ci/narrowed_numbers.py

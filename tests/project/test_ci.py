@@ -89,6 +89,8 @@ def test_mutants_are_only_where_make_looks_for_them() -> None:
         ("check", "-m faults --seconds 180$"),
         ("nightly", "-m faults --seconds 900$"),
         ("nightly", "-m campaign --seeds new:1000$"),
+        ("nightly", "-m pages$"),
+        ("nightly", r"\.ci/lowest"),
         ("nightly", "-m fuzz$"),
         ("nightly", "-m fuzz --large"),
         ("nightly", r"debug_test.sh .*python$"),

@@ -16,13 +16,14 @@ import os
 import re
 import subprocess
 import sys
-from dataclasses import dataclass, fields, replace
+from dataclasses import fields, replace
 from pathlib import Path
 
 import click
 import pytest
 
 import paxos
+from fences import Block, parse
 from marks import proofs
 from paxos.cli.app import cli
 from paxos.remote.metrics import catalog
@@ -38,46 +39,6 @@ SHORTER = {
 }
 # Each example starts processes. So `make test` runs only those of these pages, and `make proof KIND=long` all others.
 FIRST_PAGES = {"README.md", "docs/tutorial.md"}
-
-
-@dataclass(frozen=True)
-class Block:
-    file: str
-    line: int
-    language: str
-    code: str
-    reason: str | None  # why the block is not run
-    continued: bool = False
-
-    def __str__(self) -> str:
-        return f"{self.file}:{self.line}"
-
-
-def parse(text: str, file: str) -> list[Block]:
-    """The fenced blocks of a Markdown text. A fence that is not closed and a mark without a reason are errors."""
-    blocks: list[Block] = []
-    fence: tuple[int, str, str] | None = None
-    code: list[str] = []
-    reason: str | None = None
-    continued = False
-    for number, line in enumerate(text.splitlines(), 1):
-        if fence is not None:
-            if line.strip() == fence[2]:
-                blocks.append(Block(file, fence[0], fence[1], "\n".join(code) + "\n", reason, continued))
-                fence, code, reason, continued = None, [], None, False
-            else:
-                code.append(line)
-        elif found := re.match(r"^(```+)\s*([\w-]*)", line):
-            fence = (number, found[2], found[1])
-        elif found := re.match(r"^<!--\s*no-run:?\s*(.*?)\s*-->$", line):
-            assert found[1], f"{file}:{number}: no-run needs a reason"
-            reason = found[1]
-        elif re.match(r"^<!--\s*continued\s*-->$", line):
-            continued = True
-        elif line.strip():
-            reason, continued = None, False
-    assert fence is None, f"{file}:{fence[0] if fence else 0}: this fence is not closed"
-    return blocks
 
 
 def shell(block: Block) -> str:
