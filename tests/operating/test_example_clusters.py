@@ -124,7 +124,9 @@ def test_the_pods_get_their_data_back_after_the_loss_of_all_volumes(tmp_path: Pa
         in_pod("kubectl exec paxos-1 -- paxos init")
         example.wait_until_ready()
         sql = "kubectl exec paxos-2 -- paxos sql orders"
-        wait_until(lambda: "orders" in in_pod("kubectl exec paxos-2 -- paxos status --json || true"), "the database exists")
+        wait_until(
+            lambda: "orders" in in_pod("kubectl exec paxos-2 -- paxos status --json || true"), "the database exists"
+        )
         in_pod(f"{sql} 'create table t as select 4711 as x'")
         in_pod("kubectl exec paxos-1 -- paxos inspect verify --trial")
     example.run("rm -r volume-?")

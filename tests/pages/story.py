@@ -131,7 +131,9 @@ class Story:
             self.first.run("sudo systemctl start paxos", fails=True)
             until(lambda reason=reason: reason in self.first.journal("-p", "warning"), "the journal has the reason")
             self.first.run(undo)
-        self.first.run("""echo 'join = "10.0.0.2:7101"' | sudo tee -a /etc/paxos/node.toml; sudo systemctl start paxos""")
+        self.first.run(
+            """echo 'join = "10.0.0.2:7101"' | sudo tee -a /etc/paxos/node.toml; sudo systemctl start paxos"""
+        )
         until(lambda: "join" in self.first.journal("-p", "warning"), "the node warns that it waits to join")
         assert "infinity" in self.first.run("systemctl show paxos --property TimeoutStartUSec")
         self.first.run(undo)
@@ -213,7 +215,9 @@ class Story:
             machine.run("sudo systemctl stop paxos")
         for machine in self.machines:
             run("host", f"mkdir -p m1/backup; cp -a {machine.name}/var/lib/paxos/data m1/backup/{machine.id}")
-        self.first.run("sudo cp -a /backup/2 /mnt/node2; sudo chown -R paxos: /backup /mnt/node2; sudo rmdir /srv/paxos/new")
+        self.first.run(
+            "sudo cp -a /backup/2 /mnt/node2; sudo chown -R paxos: /backup /mnt/node2; sudo rmdir /srv/paxos/new"
+        )
         self.first.run(block("--copies"))
         self.first.run("sudo rm -r /srv/paxos/new")
         self.first.run(block("/mnt/node2"))

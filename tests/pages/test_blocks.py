@@ -15,7 +15,9 @@ from sources import TOP, parsed
 
 
 def test_each_block_runs_somewhere() -> None:
-    calls = [each for each in ast.walk(parsed((TOP / "tests/pages/story.py").read_text())) if isinstance(each, ast.Call)]
+    calls = [
+        each for each in ast.walk(parsed((TOP / "tests/pages/story.py").read_text())) if isinstance(each, ast.Call)
+    ]
     quotes = [each.args[0] for each in calls if getattr(each.func, "id", "") in ("block", "fill_in")]
     in_story = {blocks.find(each.value) for each in quotes if isinstance(each, ast.Constant)}
     in_test_undo = blocks.find("Seats.book")

@@ -255,7 +255,9 @@ def _explained(error: str, login: dict[str, str]) -> str:
     if re.search(r" http://.* builder error", error):
         return "the endpoint has no TLS: use https://, or allow it with a variable such as AWS_ALLOW_HTTP=true"
     if "InvalidCertificate(UnknownIssuer" in error:
-        return "the certificate of the store has an unknown authority: name its file in a variable such as AWS_CA_BUNDLE"
+        return (
+            "the certificate of the store has an unknown authority: name its file in a variable such as AWS_CA_BUNDLE"
+        )
     for name, value in [*login.items(), *os.environ.items()]:
         if len(value) > 3 and re.match("(AWS|AZURE|GOOGLE)_.*(KEY|SECRET|TOKEN)", name):
             error = error.replace(value, f"${name}")

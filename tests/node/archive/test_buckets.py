@@ -103,7 +103,10 @@ def test_a_refused_upload_fails_unless_it_is_a_repetition(url: str, proxy: Proxy
 def test_an_answer_that_repeats_the_request_is_not_quoted(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in ("AWS_KEY", "four"), ("AWS_TOKEN", "bad"), ("AWS_REGION", "type"):
         monkeypatch.setenv(name, value)
-    assert stores._explained('bad type four: string "authorization: Signature=554eb4", expected', {}) == "bad type $AWS_KEY"
+    assert (
+        stores._explained('bad type four: string "authorization: Signature=554eb4", expected', {})
+        == "bad type $AWS_KEY"
+    )
 
 
 def test_missing_credentials_are_called_so_at_once(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
