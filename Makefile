@@ -60,7 +60,7 @@ $(VENV)/.made:
 	@touch $@
 
 $(VENV)/.cython: $(VENV)/.made pyproject.toml
-	$(INSTALL) --no-compile "setuptools>=77.0.3" "Cython>=3.1"
+	$(INSTALL) --no-compile "setuptools>=77.0.3" "Cython>=3.2.9"
 	@touch $@
 
 # pip would hide the progress of the build. So the build comes first, and pip finds its modules.

@@ -74,6 +74,7 @@ ip address add {COMPUTER}/24 dev switch""")  # fmt: skip
         run("host", f"""ip netns add m{n}
 ip link add m{n} up master switch type veth peer name eth0 netns m{n}
 ip -n m{n} address add 10.0.0.{n}/24 dev eth0
+ip -n m{n} link set lo up
 ip -n m{n} link set eth0 up""")  # fmt: skip
 
 

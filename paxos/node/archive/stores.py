@@ -254,7 +254,7 @@ def _explained(error: str, login: dict[str, str]) -> str:
         return "the bucket does not exist: create it, or correct its name"
     if re.search(r" http://.* builder error", error):
         return "the endpoint has no TLS: use https://, or allow it with a variable such as AWS_ALLOW_HTTP=true"
-    if "InvalidCertificate(UnknownIssuer" in error:
+    if "UnknownIssuer" in error:
         return (
             "the certificate of the store has an unknown authority: name its file in a variable such as AWS_CA_BUNDLE"
         )
