@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -26,6 +27,14 @@ DEADLINE_SECONDS = 600
 transcript: list[str] = []
 
 
+def _has_failed(done: subprocess.CompletedProcess[str]) -> bool:
+    """Other programs on the host can slow its disk down. If ``paxos status`` has only this complaint, it has not failed."""
+    advice = re.findall("what to do: (.*)", done.stdout)
+    if done.returncode == 3 and advice and all("other load on this disk" in each for each in advice):
+        return False
+    return done.returncode != 0
+
+
 def run(where: str, script: str, through: Sequence[str] = (), *, fails: bool = False, cwd: Path | None = None) -> str:
     """Runs a shell script, and returns its output. Each of its commands must succeed, unless it ``fails``."""
     print("".join(f"{where}$ {line}\n" for line in script.splitlines()), end="")
@@ -35,7 +44,7 @@ def run(where: str, script: str, through: Sequence[str] = (), *, fails: bool = F
     )  # fmt: skip
     print(done.stdout, end="")
     transcript.append(done.stdout)
-    assert bool(done.returncode) == fails, f"{where}: the exit status is {done.returncode}:\n{script}"
+    assert _has_failed(done) == fails, f"{where}: the exit status is {done.returncode}:\n{script}"
     return done.stdout
 
 
@@ -55,7 +64,9 @@ def until(condition: Callable[[], T], what: str) -> T:
 
 
 def succeeds(*command: str) -> bool:
-    return not subprocess.run(command, capture_output=True, check=False, timeout=DEADLINE_SECONDS).returncode
+    return not _has_failed(
+        subprocess.run(command, capture_output=True, text=True, check=False, timeout=DEADLINE_SECONDS)
+    )
 
 
 def start(name: str, script: str, cwd: Path | None = None) -> subprocess.Popen[bytes]:

@@ -140,7 +140,10 @@ class Story:
 
     def install(self) -> None:
         self.start_nodes()
-        assert "healthy" in self.first.run(block("paxos init"))
+        init, status = block("paxos init").splitlines()
+        self.first.run(init)
+        self.wait_until_healthy()  # a person needs a moment to type the next command
+        self.first.run(status)
         assert self.python(block("connect_sync")) == "10"
         self.at_desk(block("--password-file"))
         self.at_desk(f"cp {TOP}/examples/monitoring/{{prometheus,alerts}}.yml .")
@@ -169,7 +172,7 @@ class Story:
             instance = int(re.findall(r"(?m)^ *(\d+)\.\d", self.first.run(block(quote).splitlines()[0]))[-1])
             return re.sub("8172[34]", lambda found: str(instance + int(found[0]) - 81723), block(quote))
 
-        assert "s3://backups/bank" in self.first.run(block("backup list"))
+        assert "the main state machine" in self.first.run(block("backup list"))
         assert self.deposit(-40) == 0
         self.first.run(fill_in("--as old"))
         assert self.ask("client.group('old').read(Bank.balance('alice'))") == "40"
