@@ -70,6 +70,7 @@ def fetch(cache: Path) -> Path:
         # debootstrap mounts /proc and /sys in the folder. With a namespace, these mounts end even if it is killed.
         debootstrap = ["unshare", "--mount", "debootstrap", "--variant=minbase", f"--include={PACKAGES}"]
         call(*debootstrap, root.name, unfinished, stdout=subprocess.DEVNULL)
+        shutil.rmtree(unfinished / "var/cache/apt")  # each machine is a copy
         unfinished.rename(root)
     return root
 

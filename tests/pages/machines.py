@@ -35,13 +35,30 @@ def _has_failed(done: subprocess.CompletedProcess[str]) -> bool:
     return done.returncode != 0
 
 
-def run(where: str, script: str, through: Sequence[str] = (), *, fails: bool = False, cwd: Path | None = None) -> str:
-    """Runs a shell script, and returns its output. Each of its commands must succeed, unless it ``fails``."""
+def run(
+    where: str,
+    script: str,
+    through: Sequence[str] = (),
+    *,
+    fails: bool = False,
+    typed: str = "",
+    cwd: Path | None = None,
+) -> str:
+    """Runs a shell script, and returns its output. Each of its commands must succeed, unless it ``fails``.
+
+    Its input is a terminal, at which the user has ``typed`` the answers to its questions.
+    """
     print("".join(f"{where}$ {line}\n" for line in script.splitlines()), end="")
-    done = subprocess.run(
-        [*through, "bash", "-euo", "pipefail", "-c", script], cwd=cwd, text=True, check=False, timeout=DEADLINE_SECONDS,
-        stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-    )  # fmt: skip
+    keyboard, terminal = os.openpty()
+    try:
+        os.write(keyboard, f"{typed}\x04".encode())  # Ctrl-D ends a question that nobody expects
+        done = subprocess.run(
+            [*through, "bash", "-euo", "pipefail", "-c", script], cwd=cwd, text=True, check=False, timeout=DEADLINE_SECONDS,
+            stdin=terminal, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+        )  # fmt: skip
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
     print(done.stdout, end="")
     transcript.append(done.stdout)
     assert _has_failed(done) == fails, f"{where}: the exit status is {done.returncode}:\n{script}"
@@ -143,10 +160,10 @@ class Machine:
         children = Path(f"/proc/{self._nspawn.pid}/task/{self._nspawn.pid}/children").read_text().split()
         return next((int(pid) for pid in children if Path(f"/proc/{pid}/comm").read_text() == "systemd\n"), None)
 
-    def run(self, script: str, *, fails: bool = False) -> str:
+    def run(self, script: str, *, fails: bool = False, typed: str = "") -> str:
         """Runs a script as the ordinary user, in the home of that user."""
         login = ["env", "-i", f"--chdir=/home/{USER}", f"HOME=/home/{USER}", "PATH=/usr/bin:/bin", "LANG=C.UTF-8"]
-        return run(self.name, script, [*self._enter, "runuser", "-u", USER, "--", *login], fails=fails)
+        return run(self.name, script, [*self._enter, "runuser", "-u", USER, "--", *login], fails=fails, typed=typed)
 
     def python(self, code: str) -> str:
         """Runs a program in the home and the network of this machine, with the packages of the tests."""

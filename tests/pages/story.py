@@ -12,6 +12,7 @@ import shlex
 import sys
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -69,12 +70,16 @@ class Story:
         machine.receive(*(self.desk / name for name in ("bank.py", "paxos_frozen", "node.toml", "archive.env")))
 
     def set_up_machines(self) -> None:
-        self.machines = [self.boot(id_) for id_ in (1, 2, 3)]
-        for machine in self.machines:
-            self.send_release(machine)
+        def install(machine: Machine) -> None:
             machine.receive(self.desk / "password", self.desk / "store-ca.crt", TOP / "examples/systemd/paxos.service")
             machine.receive(self.desk / f"certs/node-{machine.id}", to="certs")
             machine.run(block("python3 -m venv", ("SOURCE", self.wheel), ("node-1", f"node-{machine.id}")))
+
+        self.machines = [self.boot(id_) for id_ in (1, 2, 3)]
+        for machine in self.machines:
+            self.send_release(machine)
+        with ThreadPoolExecutor(3) as threads:
+            list(threads.map(install, self.machines))
 
     def start_nodes(self) -> None:
         for machine in self.machines:
@@ -221,9 +226,9 @@ class Story:
         self.first.run(
             "sudo cp -a /backup/2 /mnt/node2; sudo chown -R paxos: /backup /mnt/node2; sudo rmdir /srv/paxos/new"
         )
-        self.first.run(block("--copies"))
+        self.first.run(block("--copies"), typed="y\n")
         self.first.run("sudo rm -r /srv/paxos/new")
-        self.first.run(block("/mnt/node2"))
+        self.first.run(block("/mnt/node2"), typed="y\n")
         self.move_new_directories()
         assert self.deposit(1) == 44
 
