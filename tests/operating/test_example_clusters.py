@@ -68,7 +68,7 @@ class Example:
         self.environment["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         self.ports = {(id_, port): free_port() for id_ in (1, 2, 3) for port in (7101, 7201, 6379, 9464)}
         self.probes = [f"127.0.0.1:{self.ports[id_, 9464]}" for id_ in (1, 2, 3)]
-        self.run(STEPS[section].split("```")[1].removeprefix("sh"))
+        self.run(STEPS[section].split("```")[1].removeprefix("sh").replace("--host ", "--host 127.0.0.1 --host ", 1))
         (folder / "shop.py").write_text("from paxos.cli.demo_app import Shop")
         (folder / "archive.env").write_text("".join(f"{name}={value}\n" for name, value in bucket.environment.items()))
         bucket.forward("PUT", "/backups", b"", {})
@@ -124,9 +124,7 @@ def test_the_pods_get_their_data_back_after_the_loss_of_all_volumes(tmp_path: Pa
         in_pod("kubectl exec paxos-1 -- paxos init")
         example.wait_until_ready()
         sql = "kubectl exec paxos-2 -- paxos sql orders"
-        wait_until(
-            lambda: "orders" in in_pod("kubectl exec paxos-2 -- paxos status --json || true"), "the database exists"
-        )
+        wait_until(lambda: in_pod(f"{sql} 'select 1' || true"), "the database exists")
         in_pod(f"{sql} 'create table t as select 4711 as x'")
         in_pod("kubectl exec paxos-1 -- paxos inspect verify --trial")
     example.run("rm -r volume-?")
