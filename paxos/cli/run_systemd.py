@@ -7,7 +7,7 @@ import os
 import re
 import socket
 
-from paxos.logger import logger
+logger = logging.getLogger("paxos")
 
 
 def notify_started() -> None:
