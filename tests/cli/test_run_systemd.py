@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import socket
@@ -12,9 +13,13 @@ from pathlib import Path
 
 import pytest
 
+import paxos
 from commands import DEADLINE
 from marks import proofs
+from paxos.cli.run import serve
+from paxos.cli.run_settings import load
 from paxos.cli.run_systemd import notify_started, with_level
+from paxos.errors import WAS_REMOVED
 from ports import free_ports
 
 
@@ -75,3 +80,15 @@ def test_only_the_journal_gets_a_level_before_each_line(tmp_path: Path, monkeypa
         for level, prefix in (logging.INFO, "<6>"), (logging.WARNING, "<4>"), (logging.ERROR, "<3>"):
             assert with_level(journal.fileno(), level, "a\nb") == f"{prefix}a\n{prefix}b"
             assert with_level(other.fileno(), level, "a\nb") == "a\nb"
+
+
+def test_a_removed_node_that_ends_at_once_has_started(systemd: socket.socket, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise systemd would start it again and again."""
+
+    async def refuse(*arguments: object, **options: object) -> None:
+        raise paxos.ChangeRefused(WAS_REMOVED)
+
+    monkeypatch.setattr(paxos.Node, "open", refuse)
+    settings = load(None, {"node_id": "1", "cluster": "1=127.0.0.1:1", "path": "data"})
+    asyncio.run(serve(settings, {}, print, asyncio.Event()))
+    assert systemd.recv(100) == b"READY=1"
