@@ -169,10 +169,11 @@ def _comparable(outcome: object) -> object:
 
 
 async def lead(script: Script, group: Any, peer: paxos.Group) -> None:
-    """Makes node 1 the leader."""
+    """Makes node 1 the leader by a transfer. The nodes could move any other leadership to even out their groups."""
     await peer.read(TOTAL, timeout=DEADLINE)
-    if (leader := await peer.leader()) is not None and leader.node_id == 2:
-        await peer.admin.transfer(1, DEADLINE)
+    await Script(script.threads).call(group, "admin.transfer", 2)  # refused if node 2 leads already
+    await peer.read(TOTAL, timeout=DEADLINE)
+    await peer.admin.transfer(1, DEADLINE)
     await script.reaches(await script.call(group, "leaders"), lambda leader: leader and leader.node_id == 1)
 
 
