@@ -262,6 +262,7 @@ def rollback(drop: tuple[str, ...], at: Target) -> None:
     for kind, version in sorted(versions.items()):
         click.echo(f"{kind_title(kind)}: the previous code is in force, as version {version}")
     click.echo("All members have new checkpoints. Now start the previous build, node by node")
+    click.echo("Keep the present release of paxos in that build: no rollback takes the library back")
     click.echo("Keep the newer build: backups and moments from between the upgrade and this rollback need it")
 
 

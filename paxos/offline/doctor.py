@@ -156,7 +156,8 @@ class Doctor:
         try:
             with (
                 self._scratch() as folder,
-                LogStore(folder, 1, segment_size=_SEGMENT_BYTES, direct=self._options.tuning.direct_io) as log,
+                # One level deeper, because a node without data refuses a path that has a data directory just below it.
+                LogStore(f"{folder}/1", 1, segment_size=_SEGMENT_BYTES, direct=self._options.tuning.direct_io) as log,
             ):
                 for _ in _sampling(times):
                     log.append(_RECORD_ACCEPT, 0, len(times), _VALUE)

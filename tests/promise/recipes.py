@@ -115,6 +115,8 @@ class Player:
 #: Seconds between two steps. The sums are exact, so calls also arrive just at a deadline.
 _PAUSES = [0.0] * 24 + [1 / 64, 1 / 16, 1 / 8, 1 / 4] * 3 + [0.5, 1.0, 2.0, 5.0]
 _LARGEST = (1 << 63) - 1
+#: Names and keys that must stay apart.
+_TEXTS = "", "A", " a ", "K1", "k1/", "a\0", "\xe9", "e\u0301", "a" * 1000
 
 
 def _arguments(draw: random.Random, machine: Any, spread: int) -> dict[str, Callable[[], object]]:
@@ -127,7 +129,7 @@ def _arguments(draw: random.Random, machine: Any, spread: int) -> dict[str, Call
         return lambda: getattr(machine, newest) - draw.choice([0, 0, 1, 2, draw.randrange(spread)])
 
     def key() -> str:
-        return f"k{draw.randrange(spread)}"
+        return f"k{draw.randrange(spread)}" if draw.random() < 0.9 else draw.choice(_TEXTS)
 
     def ticket() -> str:
         holders = [*machine._job_holders]
@@ -137,7 +139,7 @@ def _arguments(draw: random.Random, machine: Any, spread: int) -> dict[str, Call
     value = one_of(*[None, 1, "one", "één", [1, {"a": 2.5}]] * 30, *large, Decimal("sNaN"))
     flag = one_of(False, True)
     return {
-        "name": one_of("a", "a", "b"), "amount": one_of(1, -1, 0, 7, _LARGEST, -_LARGEST, 1 << 255, 1 << 256),
+        "name": one_of(*"aab" * 20, *_TEXTS), "amount": one_of(1, -1, 0, 7, _LARGEST, -_LARGEST, 1 << 255, 1 << 256),
         "key": key, "after": one_of(None, "k1"), "prefix": one_of("", "k1"), "value": value, "expected": value, "item": value,
         "newest": lambda: draw.choice([None, machine._newest - 1]), "ttl": one_of(None, None, 0.25, 2.0, 900.0),
         "claim": lambda: b"%d" % draw.randrange(spread * 2), "lease": one_of(0.5, 4.0, 32.0), "token": near("_token"),
@@ -155,7 +157,7 @@ def _scenes(kind: Any) -> Iterator[tuple[float, Any]]:
     if issubclass(kind, Dict):
         yield from [(0, kind.set("nan", 1)), (0, kind.compare_and_set("nan", Decimal("sNaN"), 2))]
         yield from ((0, kind.set(f"page {number}", number, 1.0)) for number in range(110))
-        yield from [(0, kind.page("page")), (1, "wake")]
+        yield from [(0, kind.page("page")), (1, "wake"), (0, kind.touch("page 99", 1.0))]
     if issubclass(kind, Lock):  # a holder dies with more waiters than one `wake` asks
         yield from ((0, kind.acquire("crowd", b"w%d" % number, 8.0, True)) for number in range(70))
         yield from ((seconds, "wake") for seconds in (8, 0, 2, 0, 0))

@@ -171,3 +171,11 @@ def test_the_next_release_rolls_in_and_out_under_load(nodes: Nodes, tmp_path: Pa
         process.terminate()
     assert [process.wait(DEADLINE) for process in nodes.processes.values()] == [0, 0, 0]
     assert all(verify(nodes.folder / str(node)).good for node in NODES)
+
+
+@pytest.mark.proof
+def test_the_next_release_accepts_the_frozen_copy_of_unchanged_code(tmp_path: Path) -> None:
+    (tmp_path / "app.py").write_text(APP)
+    for release, more in (TOP, []), (next_release.build(tmp_path / "next"), ["--check"]):
+        words = [sys.executable, "-m", "paxos", "freeze", "app:Visits", *more]
+        subprocess.run(words, cwd=tmp_path, env={**os.environ, "PYTHONPATH": str(release)}, check=True)

@@ -18,7 +18,9 @@ import pytest
 
 import paxos.recipes
 from next_release import NEXT, RESET, next_counter
+from paxos.recipes import Job
 from paxos.recipes.base import Recipe
+from paxos.recipes.outbox import effect_id
 from promise.recipes import RECIPES, Player, drawn, interface, load, methods_of, own_classes
 
 RELEASES = sorted(Path(__file__).parent.glob("[0-9]*"))
@@ -106,6 +108,11 @@ def test_the_calls_reach_each_statement() -> None:
     assert missed == set()
 
 
+def test_an_effect_keeps_its_id() -> None:
+    """Receivers drop duplicates by this id, and a worker of another release may make the next attempt."""
+    assert effect_id("shop", Job(7, None, 1, 1_700_000_000.25, "")) == "5683507e-4a43-575e-a152-900e68a62cc4"
+
+
 def test_the_changes_of_the_guide_pass() -> None:
     assert [*differences("counter", next_counter())] == []
 
@@ -119,6 +126,7 @@ def test_the_changes_of_the_guide_pass() -> None:
         ("amount: int) -> int", "amount: int, times: int = 1) -> int", "`command add/parameter times` differs"),
         ("    _totals: ", "    _paxos_more: Table[str, int]\n    _totals: ", "`attribute _paxos_more` differs"),
         ("(1 << 63) - 1", "(1 << 63) - 2", "the constant 9223372036854775807"),
+        ("total = self._totals.get(name,", "total = self._totals.get(name := name.strip(),", "has another effect"),
         ("del self._totals[name]", "pass", "step 1 (add) has another effect"),
     ],
 )

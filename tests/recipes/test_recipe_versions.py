@@ -20,6 +20,7 @@ from paxos.node.cluster.kinds import Kinds
 from paxos.recipes import Counter
 from paxos.sql import Database
 from paxos.testing import SimCluster
+from releases import follows, named
 
 NODES = 1, 2, 3
 LARGEST = (1 << 63) - 1
@@ -176,3 +177,83 @@ def test_a_recipe_shares_no_version_with_a_class_of_bytes(other: Any) -> None:
     code_of({0: Counter(), 1: Database()})
     with pytest.raises(paxos.ConfigError, match=f"Counter has a recipe, and {other.__name__} takes bytes"):
         code_of({0: Counter(), 1: other()})
+
+
+def test_the_previous_release_names_the_library_after_the_upgrade() -> None:
+    async def story(world: SimCluster) -> None:
+        await Next.on(world.node(1), "visits").add(5)
+        await world.node(1).admin.checkpoint()
+        with pytest.raises(paxos.UnknownVersion, match=r"library's rules.*Install the release of paxos"):
+            await world.deploy(1, Counter)
+        assert await Next.on(await world.deploy(1, Next), "visits").total() == 5
+
+    with SimCluster(Next, nodes=1) as world:
+        world.cluster.may_raise += (paxos.UnknownVersion,)
+        world.run(story(world))
+
+
+@pytest.mark.parametrize("upgraded", [False, True])
+def test_a_new_kind_begins_with_the_version_in_force(upgraded: bool) -> None:
+    async def story(world: SimCluster) -> None:
+        await Counter.on(world.node(1), "visits").add(1)
+        await world.deploy(1, Next)
+        if upgraded:
+            await world.node(1).admin.upgrade()
+        node = await world.deploy(1, kinds={"new": Next})
+        visits = Next.on(await node.create_group("a", kind="new"), "visits")
+        await visits.add(5)
+        if upgraded:
+            assert await visits.reset() == 5
+        else:
+            node = await world.deploy(1, Counter, kinds={"new": Counter})
+            assert await Counter.on(node.group("a"), "visits").total() == 5
+
+    with SimCluster(Counter, nodes=1) as world:
+        world.run(story(world))
+
+
+def shops(recipe: Any, *, frozen: bool) -> tuple[Any, Any]:
+    """Returns two releases of a user's class, under one release of the library."""
+
+    @named("Shop")
+    class Before(recipe):
+        @paxos.command
+        def price(self) -> int:
+            return 1
+
+    @follows(*[Before] * frozen)
+    @named("Shop")
+    class After(recipe):
+        @paxos.command
+        def price(self) -> int:
+            return 2
+
+    return Before, After
+
+
+def test_a_restart_with_edited_code_keeps_the_way_back() -> None:
+    (before, after), (_, after_with_next) = shops(Counter, frozen=False), shops(Next, frozen=False)
+
+    async def story(world: SimCluster) -> None:
+        assert await world.node(1).execute(before.price()) == 1
+        for code in after_with_next, after:
+            await world.node(1).close()
+            assert await (await world.deploy(1, code)).execute(code.price()) == 2
+
+    with SimCluster(before, nodes=1) as world:
+        world.run(story(world))
+
+
+def test_the_last_release_of_the_user_can_be_taken_back_after_new_rules() -> None:
+    (before, after), (_, after_with_next) = shops(Counter, frozen=True), shops(Next, frozen=True)
+
+    async def story(world: SimCluster) -> None:
+        assert await world.node(1).execute(before.price()) == 1
+        for code in after, after_with_next:
+            await (await world.deploy(1, code)).admin.upgrade()
+        await world.node(1).admin.rollback()
+        assert await world.node(1).execute(after_with_next.price()) == 1
+        assert await after_with_next.on(world.node(1), "visits").reset() == 0
+
+    with SimCluster(before, nodes=1, kinds={"unused": Next}) as world:
+        world.run(story(world))

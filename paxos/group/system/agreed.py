@@ -39,7 +39,7 @@ from paxos.group.system.records import (
 )
 from paxos.group.system.timers import NEVER_SECONDS, Pauses, Timers
 from paxos.machine.context import Context, GroupContext
-from paxos.machine.inspection import NEWEST_VERSION, known_versions, span_text
+from paxos.machine.inspection import NEWEST_VERSION, known_versions, numbers_itself, span_text
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
 from paxos.native.engine import formats
@@ -215,6 +215,11 @@ class Agreed:
         self.news = False
 
     def _unknown(self, what: str) -> UnknownVersion:
+        if not any(map(numbers_itself, self.classes.values())):
+            return UnknownVersion(
+                f"{what} version {self._context.version} of the library's rules, but this release of paxos knows "
+                f"{span_text(self.known)}. Install the release of paxos that the cluster had at its last upgrade"
+            )
         names = " and ".join(kind.__name__ for kind in self.classes.values())
         return UnknownVersion(
             f"{what} version {self._context.version} of the rules, but the code of {names} on this node knows "

@@ -280,6 +280,8 @@ class Raise(_Tagged, frozen=True):
     """By kind: the version of a rollback that this record may undo."""
     drop: tuple[str, ...] = ()
     """The attributes and fields whose values the conversion leaves out."""
+    only_code: bool = False
+    """Whether the numbered rules stay, as far as the members still know them. Only an upgrade raises these (rule 84)."""
 
 
 class Rollback(_Tagged, frozen=True):

@@ -26,7 +26,7 @@ def read_login(location: str, file: str | None) -> dict[str, str]:
         return {}
     prefix, found = _prefix(location), {}
     for number, line in enumerate(map(str.strip, _read(file, "the login of the archive").splitlines()), 1):
-        if pair := re.fullmatch(rf"""({prefix}[A-Z0-9_]+)=(?:"(.+)"|'(.+)'|([!#-&(-~]+))""", line):
+        if pair := re.fullmatch(rf"""(?:export )?({prefix}[A-Z0-9_]+)=(?:"(.+)"|'(.+)'|([!#-&(-~]+))""", line):
             found[pair[1]] = pair[2] or pair[3] or pair[4]
         elif line and not line.startswith("#"):
             raise ConfigError(f"{file}, line {number}: write {prefix}NAME=VALUE, and no comment behind it")
@@ -57,7 +57,7 @@ def _prefix(location: str) -> str:
 
 def _read(file: str, what: str) -> str:
     try:
-        return Path(file).read_text(encoding="utf-8", errors="replace")
+        return Path(file).read_text(encoding="utf-8-sig", errors="replace")
     except OSError as error:
         raise ConfigError(
             f"{what} cannot be read: {file}: {error.strerror}. The user of the node needs this file, and so do commands"

@@ -81,7 +81,9 @@ class Extract:
             for piece in reach.pieces.get(label, ())
             if piece.module is not target.module
         }
-        definer, commands = reach.outline.classes[owner].module.name, sorted(rules_of(owner).commands.methods)
+        definer = reach.outline.classes[owner].module.name
+        # All releases of the library must write the same copy, so it omits the commands that later ones add to a recipe.
+        commands = sorted(name for name, each in rules_of(owner).commands.methods.items() if each.since <= 1)
         imports = [each.name for each in reach.program.loaded() if each in fillers]
         borrowed = [*self._borrowed()]
         facts = CopyFacts(

@@ -37,7 +37,8 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
         '"texts":{"c":{"0":{"p":"t"}}}}')),
     (r.Bind(3, "c", 1, {0: {"p": "t"}}), tagged(
         '{"type":"Bind","instance":3,"code":"c","number":1,"schema":{"0":{"p":"t"}}}')),
-    (r.Raise([(1, "ab")], 3), tagged('{"type":"Raise","members":[[1,"ab"]],"format":3,"kind":null,"overrules":{},"drop":[]}')),
+    (r.Raise([(1, "ab")], 3), tagged('{"type":"Raise","members":[[1,"ab"]],"format":3,"kind":null,"overrules":{},"drop":[],'
+                                     '"only_code":false}')),
     (r.Lifetime(5), tagged('{"type":"Lifetime","ns":5}')),
     (r.Failing(1, 2, "0000abcd"), tagged('{"type":"Failing","instance":1,"index":2,"checksum":"0000abcd"}')),
     (r.Failed(1, 2, "0000abcd", b"a"), tagged('{"type":"Failed","instance":1,"index":2,"checksum":"0000abcd","outcome":"YQ=="}')),

@@ -71,7 +71,7 @@ def test_a_key_is_not_mixed_with_the_token_of_another_login(tmp_path: Path, monk
 
 
 def test_a_login_may_have_comments_and_quotes(tmp_path: Path) -> None:
-    (file := tmp_path / "f").write_bytes(b'# ours\r\n\r\nAWS_A=a/+=#\r\n AWS_B=\'b "\' \nAWS_C="c"')
+    (file := tmp_path / "f").write_bytes(b'\xef\xbb\xbf# ours\r\n\r\nexport AWS_A=a/+=#\r\n AWS_B=\'b "\' \nAWS_C="c"')
     assert read_login("s3://b", str(file)) == {"AWS_A": "a/+=#", "AWS_B": 'b "', "AWS_C": "c"}
 
 

@@ -221,6 +221,8 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
     release: Release | None = None
     #: For each kind without an upgrade since a rollback: the name of the code that was rolled back.
     withdrawn: dict[str, str] = {}
+    #: The version of the recipes with which a new typed kind begins (rule 84). 0: the cluster has not met a typed kind yet.
+    recipes: int = 0
     #: The next two fields are local to one node, by kind. They are stored only in that node's file.
     stopped: dict[str, dict[int, StoppedVersion]] = {}
     accepted: dict[str, AcceptedCode] = {}

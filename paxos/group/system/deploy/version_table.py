@@ -31,10 +31,10 @@ class VersionTable:
         self.entries, self.kinds, self.schemas = entries, kinds, schemas
 
     def add_entry(self, entry: Knows) -> None:
-        """Replaces the entry of a member. A typed kind that is new to the cluster may begin with the newest rules."""
-        for kind in sorted(entry.codes.keys() - {FIRST, *self.kinds}):
-            if entry.spans[kind][1] > 1 and not any(kind in each.spans for each in self.entries.values()):
-                self.kinds = self.kinds | {kind: entry.spans[kind][1]}
+        """Replaces the entry of a member."""
+        if entry.codes and not self.schemas.recipes:  # a new cluster begins with the newest rules
+            highs = (entry.spans.get(kind, UNVERSIONED)[1] for kind in entry.codes)
+            self.schemas = replace(self.schemas, recipes=min(highs))
         self.entries = {**self.entries, entry.node: replace(entry, texts={})}
         self._keep_texts(entry.texts)
 
@@ -97,12 +97,25 @@ class VersionTable:
     def upgrade(self, record: Raise) -> dict[str, int]:
         """Applies a Raise record, and returns the new version of each upgraded kind."""
         raised, release = self.possible(record.members, record.kind, record.overrules), self.schemas.release
+        if record.only_code:
+            limited = {kind: self._limited(kind, each, record.members, 0) for kind, each in raised.items()}
+            raised = {kind: each for kind, each in limited.items() if each != self.rules_of(kind)}
         for kind, version in raised.items():
             self._note_release(kind, version.code)
-        # An upgrade of self-numbered rules cannot be rolled back, and it also prevents the rollback of the previous release.
-        if raised and self.schemas.release is release:
+        # An upgrade of a class of bytes cannot be rolled back, and it also prevents the rollback of the previous release.
+        if self.schemas.release is release and not all(
+            any(self.offers(each, record.members).values()) for each in raised
+        ):
             self.schemas = replace(self.schemas, release=None)
         return {kind: self.raise_to(kind, version, drop=record.drop) for kind, version in raised.items()}
+
+    def _limited(self, kind: str, version: Version, members: Sequence[Incarnation], most: int) -> Version:
+        """Keeps the number at ``most``, or at the one in force, unless a member has dropped those rules.
+
+        Only an upgrade may end the way back to the previous release of the library (rule 84).
+        """
+        lowest = max((low for low, _ in self.spans(kind, members).values()), default=1)
+        return Version(version.code, max(lowest, min(version.number, max(most, self.rules_of(kind).number))))
 
     def _note_release(self, kind: str, code: str) -> None:
         """Notes what a rollback must undo. A release may upgrade its kinds in several separate records."""
@@ -131,7 +144,8 @@ class VersionTable:
             self.schemas = replace(self.schemas, texts=self.schemas.texts | {version.code: schema})
         if version.code:
             copies = {copy for entry in self.entries.values() for copy in entry.copies}
-            self.schemas = self.schemas.with_next(kind, version, copies, drop)
+            recipes = max(self.schemas.recipes, version.number)
+            self.schemas = replace(self.schemas.with_next(kind, version, copies, drop), recipes=recipes)
             self._keep_texts({})
         number = self.schemas.newest(kind) or version.number
         if kind != FIRST:
@@ -151,15 +165,14 @@ class VersionTable:
         The kind has no old state, so it begins with the newest code that its nodes have. This method cannot refuse the group,
         because tools replay the table of groups without version entries. So ``creator`` must check :meth:`first_conflict` first.
         """
-        members, now = self._founders(voters, others, creator), self.rules_of(kind)
-        version, spans = self.possible(members, kind).get(kind), self.spans(kind, members)
+        members = self._founders(voters, others, creator)
+        version = self.possible(members, kind).get(kind)
         if creator and kind not in self.schemas.bound and (code := next(iter(self.offers(kind, members).values()), "")):
-            version = Version(code, min(high for _, high in spans.values()))
+            version = Version(code, min(high for _, high in self.spans(kind, members).values()))
         if version is not None and version.code:
-            # Only an upgrade may end the way back to the previous release of the library (rule 84).
-            # But the creator may no longer support the number in force.
-            version = Version(version.code, max(spans.get(creator, UNVERSIONED)[0], min(version.number, now.number)))
-        if version is not None and version != now:
+            # A member without an entry is assumed to know only version 1, which the creator may no longer support.
+            version = self._limited(kind, version, members[:1], self.schemas.recipes)
+        if version is not None and version != self.rules_of(kind):
             self._note_release(kind, version.code)
             self.raise_to(kind, version)
 

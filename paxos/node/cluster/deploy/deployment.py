@@ -172,7 +172,10 @@ class Deployment:
                 if kind in versions.trials.failed:
                     raise
                 return  # a group has not answered, so the next round tries again
-            record, seconds = Raise(members, 0, kind, overrules, goal.drop), first.peers.stretch(RETRY_SECONDS)
+            record, seconds = (
+                Raise(members, 0, kind, overrules, goal.drop, only_code=True),
+                first.peers.stretch(RETRY_SECONDS),
+            )
             with contextlib.suppress(PaxosError):  # the next round tries again
                 first.proposals.submit_cluster_record(NOBODY, record.encode(), seconds)
 
