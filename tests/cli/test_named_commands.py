@@ -13,7 +13,7 @@ from sources import TOP
 
 #: A command ends with its line, its quotes or its sentence, or where the shell begins another one.
 NAMED = re.compile(
-    r"paxos (?:(?<![\w./-]paxos )|(?<=bin/paxos ))(?<!(?:from|port|INFO) paxos )(?<! of paxos )"
+    r"paxos (?:(?<![\w./-]paxos )|(?<=bin/paxos ))(?<!(?:from|port|INFO) paxos )(?<! of paxos )(?<!-u paxos )"
     r"(?!paxos )([a-z](?:(?![.,:] |paxos )[^`|#;&()\n])*)"
 )
 #: These words follow the name of the package, in sentences and labels.
