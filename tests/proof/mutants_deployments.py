@@ -29,7 +29,7 @@ DEPLOYMENTS = (
         "new-group-ends-the-way-back",
         "84: the first group of a kind raises the version without an upgrade",
         "group/system/deploy/version_table.py:begin_kind",
-        "self._limited(kind, version, members[:1], self.schemas.recipes)",
+        "self._limited(kind, version, self.schemas.recipes)",
         "version",
         hunt=_RECIPES + "a_new_group_keeps_the_way_back",
     ),

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import paxos
-from failing import Sum
+from failing import Sum, knowing
 from next_release import NEXT, RESET, TEST, next_counter
 from paxos.group.system.deploy.schemas import code_of
 from paxos.kv import KvStateMachine
@@ -30,8 +30,8 @@ both_kinds = pytest.mark.parametrize("kind", ["", "counter"])
 
 class Plain(paxos.Replicated):
     @paxos.command
-    def nothing(self) -> None:
-        pass
+    def version(self) -> int:
+        return self.paxos.version
 
 
 class Counters:
@@ -256,4 +256,25 @@ def test_the_last_release_of_the_user_can_be_taken_back_after_new_rules() -> Non
         assert await after_with_next.on(world.node(1), "visits").reset() == 0
 
     with SimCluster(before, nodes=1, kinds={"unused": Next}) as world:
+        world.run(story(world))
+
+
+def test_each_kind_of_a_new_cluster_has_the_newest_rules() -> None:
+    async def story(world: SimCluster) -> None:
+        assert await Next.on(await world.node(1).create_group("a", kind="counter"), "visits").reset() == 0
+
+    with SimCluster(Next, kinds={"counter": Next}) as world:
+        world.run(story(world))
+
+
+def test_the_versions_of_a_class_of_bytes_are_not_those_of_the_recipes() -> None:
+    mixed = {0: Plain, 1: knowing(1, 2, 3)}
+
+    async def story(world: SimCluster) -> None:
+        assert await (await world.node(1).create_group("a", kind="mixed")).execute(Plain.version()) == 3
+        node = await world.deploy(1, kinds={"mixed": mixed, "old": Next, "new": Next})
+        with pytest.raises(paxos.VersionRefused):
+            await Next.on(await node.create_group("b", kind="new"), "visits").reset()
+
+    with SimCluster(mixed, nodes=1, kinds={"mixed": mixed, "old": Counter}) as world:
         world.run(story(world))

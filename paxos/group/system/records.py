@@ -257,6 +257,8 @@ class Knows(_Tagged, frozen=True):
     """The checksums of the frozen copies."""
     texts: dict[str, GroupSchema] = {}
     """The schemas of the live code, by its name."""
+    recipes: list[str] = []
+    """The kinds whose spans are versions of the recipes (rule 84)."""
 
 
 class Bind(_Tagged, frozen=True):
@@ -281,7 +283,7 @@ class Raise(_Tagged, frozen=True):
     drop: tuple[str, ...] = ()
     """The attributes and fields whose values the conversion leaves out."""
     only_code: bool = False
-    """Whether the numbered rules stay, as far as the members still know them. Only an upgrade raises these (rule 84)."""
+    """Whether the version of the recipes stays. Only an upgrade raises it (rule 84)."""
 
 
 class Rollback(_Tagged, frozen=True):

@@ -75,6 +75,8 @@ class LiveCode:
     schema: GroupSchema = field(default_factory=dict)
     #: The checksum by which the cluster knows this code. It is empty if all state machines take bytes.
     name: str = ""
+    #: Whether the numbered versions of the group are those of the recipes, and not those of a class of bytes (rule 84).
+    follows_library: bool = False
 
     @property
     def title(self) -> str:
@@ -141,15 +143,16 @@ def code_of(machines: Mapping[int, StateMachine]) -> LiveCode:
     if not states:
         return BYTES
     recipes = [state.rules.owner for state in states.values() if state.rules.commands.since]
-    if recipes and (others := [*filter(numbers_itself, map(type, machines.values()))]):
+    if (others := [*filter(numbers_itself, map(type, machines.values()))]) and recipes:
         raise ConfigError(
             f"{recipes[0].__name__} has a recipe, and {others[0].__name__} takes bytes. Each needs versions of its own, but a "
             "group has only one. Give one of them a kind of its own in kinds="
         )
-    if (code := _codes.get(key := tuple(states.items()))) is None:
+    if (code := _codes.get(key := (*states.items(), not others))) is None:
         schema = {id_: dict(schema_of(state)) for id_, state in states.items()}
         text = msgspec.json.encode([(id_, identity(each)) for id_, each in schema.items()])
-        code = _codes.setdefault(key, LiveCode(states, schema, hashlib.blake2b(text, digest_size=16).hexdigest()))
+        name = hashlib.blake2b(text, digest_size=16).hexdigest()
+        code = _codes.setdefault(key, LiveCode(states, schema, name, not others))
     return code
 
 

@@ -32,8 +32,8 @@ class VersionTable:
 
     def add_entry(self, entry: Knows) -> None:
         """Replaces the entry of a member."""
-        if entry.codes and not self.schemas.recipes:  # a new cluster begins with the newest rules
-            highs = (entry.spans.get(kind, UNVERSIONED)[1] for kind in entry.codes)
+        if entry.recipes and not self.schemas.recipes:  # a new cluster begins with the newest rules
+            highs = (entry.spans.get(kind, UNVERSIONED)[1] for kind in entry.recipes)
             self.schemas = replace(self.schemas, recipes=min(highs))
         self.entries = {**self.entries, entry.node: replace(entry, texts={})}
         self._keep_texts(entry.texts)
@@ -98,24 +98,22 @@ class VersionTable:
         """Applies a Raise record, and returns the new version of each upgraded kind."""
         raised, release = self.possible(record.members, record.kind, record.overrules), self.schemas.release
         if record.only_code:
-            limited = {kind: self._limited(kind, each, record.members, 0) for kind, each in raised.items()}
+            limited = {kind: self._limited(kind, each, 0) for kind, each in raised.items()}
             raised = {kind: each for kind, each in limited.items() if each != self.rules_of(kind)}
         for kind, version in raised.items():
             self._note_release(kind, version.code)
         # An upgrade of a class of bytes cannot be rolled back, and it also prevents the rollback of the previous release.
-        if self.schemas.release is release and not all(
-            any(self.offers(each, record.members).values()) for each in raised
-        ):
+        if self.schemas.release is release and not all(map(self._follows_library, raised)):
             self.schemas = replace(self.schemas, release=None)
         return {kind: self.raise_to(kind, version, drop=record.drop) for kind, version in raised.items()}
 
-    def _limited(self, kind: str, version: Version, members: Sequence[Incarnation], most: int) -> Version:
-        """Keeps the number at ``most``, or at the one in force, unless a member has dropped those rules.
+    def _follows_library(self, kind: str) -> bool:
+        return any(kind in entry.recipes for entry in self.entries.values())
 
-        Only an upgrade may end the way back to the previous release of the library (rule 84).
-        """
-        lowest = max((low for low, _ in self.spans(kind, members).values()), default=1)
-        return Version(version.code, max(lowest, min(version.number, max(most, self.rules_of(kind).number))))
+    def _limited(self, kind: str, version: Version, most: int) -> Version:
+        """Keeps the recipes at the version ``most``, or at the one in force. Only an upgrade may end the way back (rule 84)."""
+        most = max(most, self.rules_of(kind).number) if self._follows_library(kind) else version.number
+        return Version(version.code, min(version.number, most))
 
     def _note_release(self, kind: str, code: str) -> None:
         """Notes what a rollback must undo. A release may upgrade its kinds in several separate records."""
@@ -144,9 +142,10 @@ class VersionTable:
             self.schemas = replace(self.schemas, texts=self.schemas.texts | {version.code: schema})
         if version.code:
             copies = {copy for entry in self.entries.values() for copy in entry.copies}
-            recipes = max(self.schemas.recipes, version.number)
-            self.schemas = replace(self.schemas.with_next(kind, version, copies, drop), recipes=recipes)
+            self.schemas = self.schemas.with_next(kind, version, copies, drop)
             self._keep_texts({})
+            if version.number == 1 or self._follows_library(kind):  # with only version 1, members may send no entries
+                self.schemas = replace(self.schemas, recipes=max(self.schemas.recipes, version.number))
         number = self.schemas.newest(kind) or version.number
         if kind != FIRST:
             self.kinds = self.kinds | {kind: number}
@@ -168,10 +167,10 @@ class VersionTable:
         members = self._founders(voters, others, creator)
         version = self.possible(members, kind).get(kind)
         if creator and kind not in self.schemas.bound and (code := next(iter(self.offers(kind, members).values()), "")):
-            version = Version(code, min(high for _, high in self.spans(kind, members).values()))
-        if version is not None and version.code:
             # A member without an entry is assumed to know only version 1, which the creator may no longer support.
-            version = self._limited(kind, version, members[:1], self.schemas.recipes)
+            lowest = self.spans(kind, members).get(creator, UNVERSIONED)[0]
+            version = Version(code, max(lowest, min(high for _, high in self.spans(kind, members).values())))
+        version = version and self._limited(kind, version, self.schemas.recipes)
         if version is not None and version != self.rules_of(kind):
             self._note_release(kind, version.code)
             self.raise_to(kind, version)
