@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any
 
 import pytest
 
 import paxos
+from campaign.brought_back import call, newest_checkpoint
 from failing import Sum, knowing
 from next_release import NEXT, RESET, TEST, next_counter
 from paxos.group.system.deploy.schemas import code_of
@@ -17,6 +19,7 @@ from paxos.machine.inspection import known_versions
 from paxos.node.cluster.deploy import deployment
 from paxos.node.cluster.deploy.versions import Versions
 from paxos.node.cluster.kinds import Kinds
+from paxos.offline.backups.restore_group import GroupRestore
 from paxos.recipes import Counter
 from paxos.sql import Database
 from paxos.testing import SimCluster
@@ -277,4 +280,45 @@ def test_the_versions_of_a_class_of_bytes_are_not_those_of_the_recipes() -> None
             await Next.on(await node.create_group("b", kind="new"), "visits").reset()
 
     with SimCluster(mixed, nodes=1, kinds={"mixed": mixed, "old": Counter}) as world:
+        world.run(story(world))
+
+
+def test_a_class_of_bytes_has_an_overdue_upgrade_and_no_rollback(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(deployment, "OVERDUE_NS", 0)
+    (before, after), alarms = shops(paxos.Replicated, frozen=True), list[paxos.Alarm]()
+
+    async def story(world: SimCluster) -> None:
+        await world.node(1).create_group("a", kind="bytes")
+        await (await world.deploy(1, after)).admin.upgrade()
+        alarms.clear()
+        await world.deploy(1, kinds={"bytes": knowing(1, 2)})
+        await asyncio.sleep(5)
+        assert [alarm.cause for alarm in alarms] == ["upgrade-overdue"]
+        await world.node(1).admin.upgrade()
+        with pytest.raises(paxos.VersionRefused, match="is left to take back"):
+            await world.node(1).admin.rollback()
+
+    with SimCluster(before, nodes=1, kinds={"bytes": Sum}, on_alarm=alarms.append) as world:
+        world.run(story(world))
+
+
+def test_a_group_from_before_the_upgrade_is_restored_into_a_later_kind_with_its_code() -> None:
+    kinds = {"counter": Next, "later": Next, "other": shops(Next, frozen=False)[0]}
+
+    async def story(world: SimCluster) -> None:
+        old = await world.node(1).create_group("old", kind="counter")
+        await Counter.on(old, "visits").add(5)
+        await old.admin.checkpoint()
+        with newest_checkpoint(world, 1, "old") as source:
+            node = await world.deploy(1, kinds=kinds)
+            await node.admin.upgrade()
+            for kind in "later", "other":
+                await node.create_group(kind, kind=kind)
+            ask = partial(call, await world.connect(1))
+            with pytest.raises(paxos.ConfigError, match="no version of the kind 'other' in this cluster has that code"):
+                await GroupRestore(ask, source, "new", "other").run(Next, timeout=30)
+            await GroupRestore(ask, source, "new", "later").run(Next, timeout=30)
+        assert await Next.on(node.group("new"), "visits").reset() == 5
+
+    with SimCluster(nodes=1, kinds={"counter": Counter}) as world:
         world.run(story(world))

@@ -237,3 +237,12 @@ def test_the_alarm_of_a_full_database_outlasts_a_restart_and_ends_when_there_is_
         wait_until(is_active, "the idle database has its alarm again")
         db.executescript("delete from t; vacuum")
         wait_until(lambda: not is_active(), "the alarm ends")
+
+
+def test_a_node_exports_only_its_own_alarms_that_are_active() -> None:
+    async def story(watched: Watched) -> None:
+        watched.forge(1, alarms=[AlarmFact("disk-full", None, "was full", 1.0, False)])
+        watched.forge(2, alarms=[AlarmFact("disk-full", None, "is full", 1.0, True)])
+        assert (await watched.scraped())[1] == set()
+
+    watch(story)
