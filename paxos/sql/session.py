@@ -24,7 +24,6 @@ import paxos
 from paxos.api.client import stay_at_node
 from paxos.errors import WHY_LITTLE_ROOM, ConfigError, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
 from paxos.kernel import has_greenlets
-from paxos.node.mounts import file_system
 from paxos.remote.rpc.missing_rights import SHARE, missing_right
 from paxos.sql.commit_chain import CommitChain
 from paxos.sql.database import Database
@@ -222,11 +221,17 @@ class _Shared:
             raise NotAvailable(f"cannot lock the folder of {self.title}: {error}") from error
         finally:
             presence.hide()
-        if not seen or (boot != BOOT and file_system(store).remote):
+        if not seen or (boot != BOOT and _is_remote(store)):
             raise ConfigError(
                 f"{self.title} is on another machine, or {store} is a copy or is on a network file system. {_RUN_A_NODE}. "
                 "In a container, mount the node's own folder"
             )
+
+
+def _is_remote(path: str) -> bool:
+    from paxos.node.mounts import file_system  # most programs need not load a part of the node
+
+    return file_system(path).remote
 
 
 class _Process:

@@ -162,7 +162,8 @@ class Machine:
 
     def run(self, script: str, *, fails: bool = False, typed: str = "") -> str:
         """Runs a script as the ordinary user, in the home of that user."""
-        login = ["env", "-i", f"--chdir=/home/{USER}", f"HOME=/home/{USER}", "PATH=/usr/bin:/bin", "LANG=C.UTF-8"]
+        home = "/" / self.home.relative_to(self.disk)
+        login = ["env", "-i", f"--chdir={home}", f"HOME={home}", "PATH=/usr/bin:/bin", "LANG=C.UTF-8"]
         return run(self.name, script, [*self._enter, "runuser", "-u", USER, "--", *login], fails=fails, typed=typed)
 
     def python(self, code: str) -> str:
