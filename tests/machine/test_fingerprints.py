@@ -161,3 +161,10 @@ def test_any_bytes_have_a_fingerprint() -> None:
 async def test_a_retry_with_an_equal_request_gets_the_first_result(world: SimCluster) -> None:
     assert await world.node(1).execute(Shop.take({"a": 1, "b": 2}), key="k") == 1
     assert await world.node(2).execute(Shop.take(more=None, what={"b": 2, "a": 1}), key="k") == 1
+
+
+def test_the_last_byte_of_long_data_counts() -> None:
+    for size in 127, 128, 129, 5000:
+        data = bytes(size - 1) + b"x"
+        assert key_checksum(data) == hashed(data)
+        assert fingerprint(0, None, data) != fingerprint(0, None, bytes(size))
