@@ -1,4 +1,4 @@
-"""What an operator does by the two pages, and what must then be true.
+"""The steps of an operator who follows the two pages, and the checks after them.
 
 ``block(QUOTE)`` is the block of a page that has this quote. The other commands cause a mishap, check a result, or do what a
 page says in words.

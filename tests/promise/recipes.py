@@ -1,4 +1,4 @@
-"""What the recipes of a release do: their interface, and their answers to many calls (rule 84).
+"""The interface of the recipes of a release, and their answers to many calls (rule 84).
 
 ``record.py`` stores this for each release. A later build must give the same answers under the versions of that release.
 """
