@@ -127,14 +127,11 @@ def test_a_conversion_or_a_call_in_an_embedded_node_is_only_named(tmp_path: Path
 
 def test_a_query_that_blocks_ends_the_process_and_stops_no_group(make_cluster: MakeCluster) -> None:
     site = Supervised(make_cluster, 1)
-    site.until(
-        lambda: (
-            site.call(lambda client: client.group("a").read(Risky.ask("gil"), timeout=1)) or site.all_say("status 75")
-        )
-    )
+    # `ends` comes first, so that the next process does not get the query too.
+    site.until(lambda: site.ends or site.call(lambda client: client.group("a").read(Risky.ask("gil"), timeout=1)))
     assert site.until(lambda: site.write("a", "", "after")) == 1
     assert site.ends == [75]
-    assert site.all_say("a query of ask in group 'a' has not returned")
+    assert site.all_say("a query of ask in group 'a' has not returned .* ends with status 75")
 
 
 @pytest.mark.nightly
