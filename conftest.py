@@ -24,6 +24,10 @@ FAILED = pytest.StashKey[bool]()
 
 LONG_LIMIT_SECONDS = 3600  # for a proof, a mutant or a benchmark; pyproject.toml has the limit of all other tests
 GRACE_SECONDS = 30  # seconds between the time limit of a test and the end of its process
+#: .ci/run collects the failed tests in this file. A pytest that a test starts may fail on purpose, so it must not inherit it.
+FAILURES = os.environ.pop("FAILED_TESTS", os.devnull)
+#: The lines of a failure that give its place and its reason.
+REASON = re.compile(r"[E>] |\S+:\d+: |worker ")
 #: A file of tests with such a word observes or disturbs its nodes with tools of Linux.
 LINUX_TOOLS = re.compile(
     r"/proc\b|/dev/(shm|full)|shim|descriptors import|epoll|sched_|TCP_KEEPIDLE"
@@ -130,3 +134,8 @@ def pytest_testnodedown(node: Any) -> None:
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
     for line in config.stash.get(LEFT_OUT, []):
         terminalreporter.write_line(line)
+    failures = [*terminalreporter.stats.get("failed", []), *terminalreporter.stats.get("error", [])]
+    with open(FAILURES, "a") as summary:
+        for report in failures:
+            lines = [line for line in report.longreprtext.splitlines() if REASON.match(line)]
+            print(report.nodeid, *[line[:300] for line in lines[-12:]], sep="\n    ", file=summary)
