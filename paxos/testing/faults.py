@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from paxos.errors import ConfigError, PaxosError
+from paxos.errors import ConfigError, DamagedCheckpoint, PaxosError
 from paxos.group.leader_calls import hand_over
 from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica, Violation
 from paxos.testing.simfolders import Image, image_of
@@ -519,6 +519,7 @@ class Faults:
             world.disk(index, fails=fault.number % 3 > 0, directory_fails=fault.number % 3 == 0)
         elif kind == "read-fails":
             world.disk(index, read_fails=True)
+            self.cluster.may_raise += (DamagedCheckpoint,)  # the read may belong to a restore, which the node repeats
         elif kind == "spare":
             world.spare(index)
         elif kind == "jump":

@@ -53,6 +53,14 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         hunt=RESCUE + "test_a_failed_node_continues_under_writes_with_a_checkpoint_of_another_node",
     ),
     Mutant(
+        "read-error-stops-for-good",
+        "17: a node stays failed after a read error has broken off its restore",
+        "group/life_cycle/failures.py:restore_failed",
+        "isinstance(error, DamagedCheckpoint)",
+        "False",
+        hunt=RESCUE + "test_a_restore_that_the_disk_breaks_off_is_repeated",
+    ),
+    Mutant(
         "late-restore-ends-a-failure",
         "17: a restore that began before the failure lets the group go on",
         "group/life_cycle/state.py",

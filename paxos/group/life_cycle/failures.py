@@ -7,7 +7,15 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from paxos.alarm import Alarms, ends_process
-from paxos.errors import ConfigError, Diverged, SchemaDiffers, UnknownVersion, WrongDirectory, error_repr
+from paxos.errors import (
+    ConfigError,
+    DamagedCheckpoint,
+    Diverged,
+    SchemaDiffers,
+    UnknownVersion,
+    WrongDirectory,
+    error_repr,
+)
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.life_cycle.state import Cause, GroupState, StateChange
 from paxos.group.system.answers import Runs
@@ -135,7 +143,8 @@ class FailureHandler:
         """Handles an error that was raised during a restore. ``checkpoint`` is the instance of the checkpoint."""
         self._state.set_table_at(None)  # the table of groups may be only partly restored
         retired = isinstance(error, UnknownVersion) and not self._is_too_old(error)
-        resumes_from = checkpoint + 1 if retired else None
+        # After a fault of the disk, the same checkpoint may do: a fetch verifies it, and replaces it if it is damaged.
+        resumes_from = checkpoint + 1 if retired else checkpoint if isinstance(error, DamagedCheckpoint) else None
         if self._state.stopped and isinstance(error, UnknownVersion):
             self._alarms.log(
                 logging.WARNING, "the checkpoint of instance %d does not help this node: %s", checkpoint, error
@@ -198,12 +207,13 @@ class FailureHandler:
             self._state.fail(error, text, resumes_from)
             return
         which, way_out = advice(value, self._state.name)
+        rescue = ". If another node has a later checkpoint, this node continues with that checkpoint by itself"
+        way_out = way_out if resumes_from is None else rescue + way_out
         self._alarms.sound(
             "apply-failed",
             "the state machine raised at instance %d%s. This node stops applying and gives up the leadership, but "
             "still votes. Give the node what it lacks, such as memory or a module (see docs/how-to/repair.md), and restart the "
-            "node: it continues with instance %d. If another node has a later checkpoint, this node continues with that "
-            "checkpoint by itself%s",
+            "node: it continues with instance %d%s",
             instance, which + why, instance, way_out, instance=instance, index=value.index if value else None,
             checksum=value.checksum if value else None, error=error,
         )  # fmt: skip

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 import paxos
+from paxos.errors import DamagedCheckpoint
 from paxos.group.system.records import SKIPS_ID, Skip
 from support.alarm_causes import causes
 from support.failing import Failing, Fussy, Sum, ThreadFussy, knowing, no_machine
@@ -174,6 +175,40 @@ def test_a_node_is_rescued_each_time_that_it_fails(name: str, code: Any) -> None
         assert group.applier.machines.failed is None
 
     with Failing(code, tuning=paxos.Tuning(log_hold=1000)) as sim:
+        sim.run(story())
+
+
+@pytest.mark.parametrize("reads_that_fail", [1, 3])
+@pytest.mark.parametrize(("name", "own_thread"), [("", False), ("g", False), ("g", True)])
+def test_a_restore_that_the_disk_breaks_off_is_repeated(name: str, own_thread: bool, reads_that_fail: int) -> None:
+    """Rule 17. The cluster is idle, so no node makes a later checkpoint."""
+    left = [reads_that_fail]
+
+    class Unlucky(Sum):
+        def restore(self, reader: paxos.SnapshotReader) -> None:
+            self.total = -1
+            if left[0]:
+                left[0] -= 1
+                sim.cluster.world.disk(2, read_fails=True)
+            super().restore(reader)
+
+    async def story() -> None:
+        await sim.make(name, busy=True)
+        await sim.install(3, Unlucky)
+        await sim.total(3, name)
+        await sim.crash(3)
+        await sim.cut_log(name, await move_on(sim, name, 1, 2) - 1, 1, 2)
+        await sim.start(3)
+        assert await sim.total(3, name) == 101
+        assert left == [0]
+        assert {type(alarm.error) for alarm in sim.alarms if alarm.kind == "apply-failed"} == {DamagedCheckpoint}
+        await sim.at(1, name).execute(b"1")
+        await sim.restart(3)
+        assert await sim.total(3, name) == 102
+
+    Unlucky.own_thread = own_thread
+    with Failing(Sum) as sim:
+        sim.cluster.may_raise += (DamagedCheckpoint,)
         sim.run(story())
 
 
