@@ -186,8 +186,8 @@ class FailureHandler:
             self._foreign_state(instance, error)
             return
         if self._marked is not None and is_full_disk(error):
-            # Do not fetch a checkpoint, which needs even more space. During a replay, the table of groups is a separate object,
-            # and `table_at` is None.
+            # Do not fetch a checkpoint, which needs even more space, unless an earlier failure needs one. During a replay, the
+            # table of groups is a separate object, and `table_at` is None.
             if self._state.table_at is not None:
                 self._state.set_table_at(self._marked.table_reached(instance - 1))
             cause, way_out = "the disk is full", "Free some space"
@@ -198,7 +198,7 @@ class FailureHandler:
                 "disk-full", "%s. This node applies no values, but still votes. %s: it then continues by itself",
                 text, way_out, instance=instance, error=error,
             )  # fmt: skip
-            self._state.fail(error, text)
+            self._state.fail(error, text, self._state.cause.resumes_from)
             return
         self.failed_at = instance
         if isinstance(error, DiedTwice):

@@ -23,6 +23,7 @@ import paxos
 from disk_machines import Added, Notes, Table, ThreadNotes, ThreadTable
 from marks import proofs
 from nodes import DEADLINE, book
+from paxos.errors import DamagedCheckpoint
 from paxos.group.checkpoints import maker, retention
 from paxos.group.system import marks
 from paxos.group.system.folders import Folders
@@ -796,6 +797,35 @@ def test_damage_during_the_restore_of_a_fetched_checkpoint(machine: Any, name: s
         await same_system_states(sim, name)
 
     simulate(story, Unlucky, kinds={"unlucky": Unlucky})
+
+
+def test_a_full_disk_only_delays_the_restore_of_a_failed_group() -> None:
+    """Rule 17. A read error breaks off the first restore, and a full disk the second."""
+    errors = [OSError(errno.ENOSPC, "full"), DamagedCheckpoint("the disk cannot read it")]
+
+    class Unlucky(Table):
+        def restore(self, reader: paxos.SnapshotReader) -> None:
+            super().restore(reader)
+            if errors:
+                self.insert(b"garbage")
+                raise errors.pop()
+
+    async def story(sim: SimCluster) -> None:
+        await sim.settle()
+        *others, late = sim.nodes
+        sim.partition([1, 2], [3])
+        await sim.sleep(3)
+        for node in others:
+            while (await node.status()).first_instance <= (await late.status()).chosen:
+                await node.execute_many([bytes(60_000)] * 5, timeout=WAIT)
+                await node.admin.checkpoint()
+        sim.cluster.may_raise = (DamagedCheckpoint,)
+        sim.heal()
+        await until(sim, lambda: not errors and not side(sim, 3).state.stopped)
+        assert await late.read(None, timeout=WAIT) == await others[0].read(None, timeout=WAIT)
+        await same_system_states(sim)
+
+    simulate(story, Unlucky)
 
 
 def test_damage_ends_the_replay_of_unapplied_values() -> None:
