@@ -377,7 +377,7 @@ SMALL = (
         "first, outcomes OOOa|MaMM, deafen 4, call 4",
         "first, outcomes OOOO, isolate 3, call 1, restart 3",
         "first, outcomes OOOa, deafen 4, call 4, remove 4",
-        "first, outcomes OOOO, call 1; Failed x is proposed: again 3",
+        "first, outcomes OOOO, call 1; Failed x is proposed: again 3 and wait 0|1",
     ),
 )
 PROOFS = (

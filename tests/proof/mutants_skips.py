@@ -90,7 +90,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "group/group.py:start",
         "self.skip_vote.await_decisions()",
         "pass",
-        hunt="explore skip",
+        hunt=RESCUE + "test_a_node_that_has_agreed_to_a_skip_asks_for_the_record_that_it_has_missed",
     ),
     Mutant(
         "skipped-without-a-majority",

@@ -10,7 +10,7 @@ import paxos
 from paxos.errors import DamagedCheckpoint
 from paxos.group.system.records import SKIPS_ID, Skip
 from support.alarm_causes import causes
-from support.failing import Failing, Fussy, Sum, ThreadFussy, knowing, no_machine
+from support.failing import Bug, Failing, Fussy, Sum, ThreadFussy, knowing, no_machine
 
 #: The first group, a named group, and a named group on its own thread.
 GROUPS = pytest.mark.parametrize(("name", "code"), [("", Fussy), ("g", Fussy), ("g", ThreadFussy)])
@@ -45,6 +45,36 @@ def test_a_second_record_does_not_stop_a_node_whose_checkpoint_has_the_first() -
         await sim.node(1).execute(b"1")
         assert await sim.total(3, "") == 102
         assert "diverged" not in (await sim.node(3).status()).alarms
+
+    with Failing() as sim:
+        sim.run(story())
+
+
+def test_a_node_that_has_agreed_to_a_skip_asks_for_the_record_that_it_has_missed() -> None:
+    """Rule 34. The others have deleted the record. Without it, the node would refuse all their checkpoints.
+
+    The next process fails at an earlier value. One that reached the skipped value would ask for the record there.
+    """
+
+    class Fussier(Sum):
+        def apply(self, instance: int, value: bytes) -> int:
+            raise Bug
+
+    async def story() -> None:
+        await sim.make("", busy=True)
+        value = await sim.poison("", 1, 2, 3)
+        group = sim.cluster.replicas[2].group
+        assert group is not None
+        assert group.applier.machines.failed is not None
+        group.applier.machines.skips.add(group.applier.machines.failed)
+        await sim.crash(3)
+        await sim.until(lambda: sim.node(1).status().result().leader_id in (1, 2))
+        await sim.node(1).admin.skip(*value, timeout=20)
+        await sim.sleep(1)
+        await sim.restart(1, 2)
+        await sim.cut_log("", await move_on(sim, "", 1, 2) - 1, 1, 2)
+        await sim.install(3, Fussy, Fussier)
+        await sim.until(lambda: sim.machine(3).total == 101)
 
     with Failing() as sim:
         sim.run(story())

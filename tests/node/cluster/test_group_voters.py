@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import paxos
+from failing import Sum
 from paxos.config import NodeOptions
 from paxos.group.system.parts import PartTable
 from paxos.group.system.records import JoinParts
@@ -22,7 +23,7 @@ from user_machines import Account
 class Sim(SimCluster):
     """The ``first`` nodes form the cluster. The others are down until the test starts them."""
 
-    def __init__(self, first: int, nodes: int, code: type[Account]) -> None:
+    def __init__(self, first: int, nodes: int, code: type[paxos.StateMachine]) -> None:
         self.first = first
         self.alarms: list[paxos.Alarm] = []
         super().__init__(code, kinds={"account": code}, nodes=nodes, seed=1, on_alarm=self.alarms.append)
@@ -57,7 +58,7 @@ class Sim(SimCluster):
         return [alarm.group for alarm in self.alarms if alarm.kind == "few-voters" and alarm.node_id == 1]
 
 
-def simulated(first: int, nodes: int, code: type[Account] = Account) -> Callable[..., Callable[..., None]]:
+def simulated(first: int, nodes: int, code: type[paxos.StateMachine] = Account) -> Callable[..., Callable[..., None]]:
     """Makes a test of a coroutine function. The first argument of that function is the cluster."""
 
     def decorate(story: Callable[..., Awaitable[None]]) -> Callable[..., None]:
@@ -190,23 +191,26 @@ async def test_a_handle_finds_its_group_again_after_the_group_has_returned(sim: 
         await handles[4].propose(Account.add(1))
 
 
-@simulated(3, 3)
+@simulated(3, 3, Sum)
 async def test_reads_are_fresh_after_a_group_has_returned(sim: Sim) -> None:
-    """Rule 20. The engine still has the last question from before the move, and sends it to the leader after the return."""
-    await sim.make("a", [2, 3])
+    """Rule 20. The engine still has the last question from before the move, and sends it to the leader after the return.
+
+    A typed class would ask a new question at its start, and that would replace the old one.
+    """
+    await (await sim.node(2).create_group("a", kind="account", voters=[2, 3])).execute(b"7")
     await sim.node(2).admin.set_voters("a", [1, 2, 3])
     group, replica = sim.node(1).group("a"), sim.cluster.replicas[0]
     (id_,) = sim.cluster.rows()
     for _ in range(3):
-        await group.read(Account.get())
+        await group.read(None)
     await sim.node(2).admin.set_voters("a", [2, 3])
     with pytest.raises(paxos.NotAvailable):
-        await group.read(Account.get(), timeout=0.2)
+        await group.read(None, timeout=0.2)
     await sim.until(lambda: replica.side(id_) is None)
     await sim.node(2).admin.set_voters("a", [1, 2, 3])
     await sim.sleep(2)
-    assert await sim.node(2).group("a").execute(Account.add(1)) == 8
-    assert await sim.node(1).group("a").read(Account.get()) == 8
+    assert await sim.node(2).group("a").execute(b"1") == 8
+    assert await sim.node(1).group("a").read(None) == 8
 
 
 class Notebook(Account):
