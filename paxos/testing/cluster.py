@@ -584,6 +584,10 @@ class Cluster:
         """Calls ``call`` whenever a process has ended. None removes the callback."""
         self.on_ended = call
 
+    def tolerate(self, error: type[BaseException]) -> None:
+        """Adds an error to ``may_raise``."""
+        self.may_raise += (error,)
+
     def kinds_of(self, node: int) -> Mapping[str, Factory]:
         """Returns the kinds of groups that a node knows."""
         return self.kinds

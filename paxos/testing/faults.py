@@ -519,7 +519,7 @@ class Faults:
             world.disk(index, fails=fault.number % 3 > 0, directory_fails=fault.number % 3 == 0)
         elif kind == "read-fails":
             world.disk(index, read_fails=True)
-            self.cluster.may_raise += (DamagedCheckpoint,)  # the read may belong to a restore, which the node repeats
+            self.cluster.tolerate(DamagedCheckpoint)  # the read may belong to a restore, which the node repeats
         elif kind == "spare":
             world.spare(index)
         elif kind == "jump":
