@@ -34,11 +34,18 @@ OPTIONS = {"mirror": False, "max_value": 1 << 20, "tuning": TUNING}
 
 def commands(data: bytes) -> bytes:
     """Adds the lengths of the Redis protocol to each part that has several words. Other parts stay as they are."""
-    sent = []
+    sent = bytearray()
     for part in data.split(CUT):
+        if SPACE not in part:
+            sent += part
+            continue
+        if sent and not sent.endswith(b"\n"):
+            sent += (
+                b"\r\n"  # otherwise each word would be two commands, which is more than the judge of the time allows
+            )
         words = [b"$%d\r\n%b\r\n" % (len(word), word) for word in part.split(SPACE)]
-        sent += [b"*%d\r\n" % len(words), *words] if SPACE in part else [part]
-    return b"".join(sent)
+        sent += b"*%d\r\n" % len(words) + b"".join(words)
+    return bytes(sent)
 
 
 class Tracebacks(logging.Handler):
