@@ -120,6 +120,8 @@ def test_the_login_comes_from_the_settings_only_for_their_node(run: Run, monkeyp
         run(f"sql list {CONFIG} --at 127.0.0.1:{port}")
         monkeypatch.setenv("PAXOS_ACCESS_PASSWORD_FILE", "etc/password")
         assert "Give the password" in run(f"sql list --at 127.0.0.1:{port} --tls-ca etc/tls/tls.crt", 1)
+        monkeypatch.setenv("PAXOS_SERVE", f"127.0.0.1:{port}")
+        run("sql list --tls-ca etc/tls/tls.crt")
 
 
 @pytest.mark.parametrize("command", ["sql shop .tables {}", "sql exec --file a.db=shop {} -- false"])

@@ -20,6 +20,7 @@ from paxos.cli.app import run
 from paxos.machine.choice import Choice
 from paxos.machine.deploy.frozen import copies_of, folder_of
 from paxos.machine.deploy.source import source_of
+from paxos.offline.deploy.checkout import _in_child
 from paxos.offline.deploy.freezing import CopySeries
 from paxos.testing import SimCluster, frozen_copies
 from projects import MART, Project, project_in
@@ -239,6 +240,13 @@ def test_a_copy_from_an_earlier_checkout(project: Project, freeze: Freeze, check
     (old,) = frozen_copies(new := project.load())
     assert new().buy("ann") == old().buy("ann") + 100
     assert "shop_0002 has the present code" in freeze("--check")
+
+
+@pytest.mark.parametrize("name", ["mart.state:Store", "mart.store:Shop"])
+@pytest.mark.usefixtures("project")
+def test_an_earlier_checkout_without_the_class_names_the_way_out(name: str) -> None:
+    with pytest.raises(SystemExit, match=r"[Ss]tore.*If the class had another name or module, run `paxos freeze`"):
+        _in_child(name, "result")
 
 
 def test_callers_get_the_classes_of_the_live_code(project: Project, freeze: Freeze) -> None:

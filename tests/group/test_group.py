@@ -31,6 +31,7 @@ from paxos.native.engine.engine_events import AppliedAhead, Chosen, ChunkFailed,
 from paxos.native.engine.engine_status import Recovered
 from paxos.native.log._segments import LogStore
 from paxos.native.network._engine import Engine
+from paxos.testing import SimCluster
 from proof._large_frames import SendQueue
 from scripted_engine import Script, chosen, drain, group
 
@@ -215,6 +216,23 @@ def test_a_node_without_memory_for_its_events_stops_applying() -> None:
     assert g.applied == 0, "instance 1 was lost, so no later instance is applied"
     assert alarms.counts == {"apply-failed": 1}
     assert script.may_lead == [False]
+
+
+def test_a_failed_group_applies_no_value_on_the_fast_path() -> None:
+    async def story(world: SimCluster) -> None:
+        follower, _, leader = sorted(world.nodes, key=lambda node: node._runtime.first.leads())
+        await follower.propose(b"before")
+        failed = follower._runtime.first
+        applied = failed.applied
+        failed.applier.fail(MemoryError())  # outside of apply(), so the next instance follows without a gap
+        await world.sleep(0.01)
+        await leader.propose(b"after")
+        await world.sleep(1)
+        assert failed.applied == applied < failed.engine.chosen() - 1
+
+    with SimCluster(Journal, faults="none", check_results=False) as world:  # that check has no fast path
+        world.cluster.tolerate(MemoryError)
+        world.run(story(world))
 
 
 class Fickle:

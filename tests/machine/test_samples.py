@@ -19,7 +19,22 @@ import pytest
 from typing_extensions import override
 
 import paxos
-from large_states import SHAPES, Box, Color, Holder, Key, Model, Name, Numbered, Ticket, chain, graph, holding, numbers
+from large_states import (
+    SHAPES,
+    Box,
+    Color,
+    Holder,
+    Key,
+    Model,
+    Name,
+    Numbered,
+    Ticket,
+    chain,
+    graph,
+    holding,
+    numbers,
+    thinned,
+)
 from marks import proofs
 from other_pythons import OTHERS, output_of
 from paxos.group.system.results import Results
@@ -200,6 +215,12 @@ def test_the_length_counts_in_each_sample() -> None:
     for seed in range(10):
         chosen = choose(one, seed) or b""
         assert take(one, chosen) != take(other, chosen)
+
+
+def test_the_newest_keys_of_a_large_dict_get_their_turn_after_the_oldest_were_deleted() -> None:
+    machine = holding(thinned(140_000, slice(70_000, None)))
+    keys = [samples._Chooser(machine, seed)._neighbours(machine.data, 1)[0][0] for seed in range(20)]
+    assert max(keys) > 105_000
 
 
 @pytest.mark.proof

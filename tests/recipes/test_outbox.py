@@ -187,6 +187,28 @@ async def test_hanging_effects_and_groups_hold_up_no_others(world: SimCluster) -
 
 
 @simulate(SeatsV1, **QUIET)
+async def test_a_handler_that_cleans_up_after_its_time_limit_keeps_its_slot(world: SimCluster) -> None:
+    node, begun, cleaned = world.node(1), [], asyncio.Event()
+
+    async def handle(effect: Effect) -> None:
+        begun.append(effect)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await cleaned.wait()
+
+    await node.execute_many([SeatsV1.book("ada"), SeatsV1.book("bob")])
+    task = asyncio.create_task(run_outbox(node, SeatsV1, handle, time_limit=1, concurrency=1))
+    await world.sleep(2)
+    assert len(begun) == 1
+    cleaned.set()
+    await world.sleep(0.5)
+    assert len(begun) == 2
+    task.cancel()
+    await asyncio.wait([task])
+
+
+@simulate(SeatsV1, **QUIET)
 async def test_a_cancelled_call_leaves_no_effect_hidden(world: SimCluster) -> None:
     node, done = world.node(2), []
 

@@ -6,6 +6,7 @@ import math
 import os
 import sqlite3
 import threading
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -232,6 +233,18 @@ def test_a_waiter_that_gives_up_loses_its_place_and_its_subscription(stage: Stag
     assert (stage.bare.write_lock.queue, len(stage.subscriptions)) == ((), 1)
     stage.sleep(11)
     assert (stage.subscriptions, each.is_refused()) == ([], False)
+
+
+def test_a_wait_that_gets_no_thread_leaves_the_cleanup_to_the_next_wait(stage: Stage) -> None:
+    (each,) = sessions(stage)
+    other_asks(stage)
+    timer = Mock(**{"start.side_effect": RuntimeError("can't start new thread")})
+    with patch("paxos.sql.write_lock.threading.Timer", return_value=timer), pytest.raises(RuntimeError):
+        take(stage, each)
+    each.wait_for_write_lock(0.001)
+    assert len(stage.subscriptions) == 1
+    stage.sleep(12)
+    assert (stage.bare.write_lock.queue, stage.subscriptions) == ((), [])
 
 
 def test_a_new_attempt_without_a_wait_asks_the_node_before_it_is_refused(stage: Stage) -> None:

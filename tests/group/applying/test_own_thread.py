@@ -20,6 +20,8 @@ from paxos.group.applying import own_thread
 from paxos.group.calls import _reads
 from paxos.group.tasks.background import Threads
 from paxos.native.engine.engine_events import Chosen
+from scripted_engine import Script, chosen, drain
+from scripted_engine import group as scripted_group
 
 
 class Plain(paxos.StateMachine):
@@ -201,6 +203,23 @@ def test_calls_end_in_time_while_apply_is_slow(tmp_path: Path) -> None:
         assert await slow.propose(b"last", timeout=DEADLINE) >= 3
 
     run(tmp_path, story, kinds={"slow": gated(gate)})
+
+
+@pytest.mark.parametrize(("size", "most"), [(0, 10), (4 * own_thread.EVENT_BYTES, 2)])
+def test_small_values_also_pause_the_delivery_to_a_slow_group(
+    size: int, most: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Slow(Plain):
+        own_thread = True
+
+    monkeypatch.setattr(own_thread, "DEFERRED_BYTES", 10 * own_thread.EVENT_BYTES)
+    monkeypatch.setattr(script := Script(), "pause_delivery", pause := Mock(), raising=False)
+    group = scripted_group(script, Slow)  # its workers never run, so the first apply() does not return
+    for instance in range(most + 2):
+        pause.assert_not_called()
+        script.events = [[chosen(instance, bytes(size))]]
+        drain(group)
+    pause.assert_called_once()
 
 
 @pytest.mark.proof

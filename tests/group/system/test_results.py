@@ -12,7 +12,7 @@ import pytest
 
 from failing import Sum
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import SYSTEM_ID, Check
+from paxos.group.system.records import SYSTEM_ID, Check, Verdict
 from paxos.group.system.results import OtherResults, Results
 from paxos.group.system.skip_list import SkipList, ValueId
 from paxos.machine._checksums import Tally, checksum_of
@@ -129,10 +129,26 @@ def test_the_checksums_of_a_busy_group_survive_a_checkpoint(cut: int) -> None:
         run(restored(b"3"), 3, record)
 
 
+@pytest.mark.parametrize("sampled", [False, True])
+def test_only_the_sample_of_a_range_with_values_confirms_a_state(sampled: bool) -> None:
+    """Rule 75. The first record closes the range. The second one has its checksums, and itself closes no values."""
+    sample = [(0, b"")]
+    run(machines := copy(Digested()), 0, b"1", Check(0, 0, sample * sampled, []))
+    run(machines, 2, Check(1, 0, sample * (not sampled), machines.results.computed()))
+    assert machines.results.confirms(1, room=1000) == sampled
+
+
 def test_a_repeated_record_does_not_end_another_range() -> None:
     first = Check(0, 0, [], [])
     run(machines := copy(Sum()), 0, b"1", first, b"2", first)
     assert [each.key[:2] for each in machines.results.computed()] == [(0, 1)]
+
+
+@pytest.mark.parametrize(("end", "judged"), [(1, 1), (2, 0)])
+def test_a_verdict_counts_only_if_it_follows_all_its_instances(end: int, judged: int) -> None:
+    run(machines := copy(Sum()), 0, b"1")
+    machines.apply(1, [(SYSTEM_ID, [Verdict(0, end).encode()])])
+    assert machines.system.failed_calls.judged == judged
 
 
 def test_a_skip_voids_the_checksums_up_to_its_record() -> None:

@@ -171,10 +171,10 @@ CONVERTED = {
     ),
     "members": (holding("class A(enum.Enum): «→N = enum.auto(); »X = enum.auto()"), "m.x = [A.X]", "", "m.x == [A.X]"),
     "flags": (
-        holding("class A(enum.Flag): «→N = enum.auto(); »X = enum.auto(); Y = enum.auto()"),
-        "m.x = [A.X | A.Y, A(0)]",
+        holding("class A(enum.Flag): «→N = enum.auto(); »X = enum.auto(); Y = enum.auto(); BOTH = X | Y"),
+        "m.x = [A.X | A.Y, A.X, A(0)]",
         "",
-        "m.x == [A.X | A.Y, A(0)]",
+        "m.x == [A.X | A.Y, A.X, A(0)]",
     ),
     "enum of a library": (
         machine("x: http.HTTPStatus = http.HTTPStatus.OK"),

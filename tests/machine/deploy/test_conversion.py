@@ -18,6 +18,7 @@ from marks import first_seeds
 from nodes import DEADLINE, Cluster, book, run
 from paxos.group.checkpoints import maker
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
+from paxos.machine.replicated import serve_with, serving
 from paxos.offline import restore
 from paxos.testing import SimCluster, simulate
 from releases import follows, named
@@ -242,6 +243,14 @@ def test_a_replay_converts_step_by_step() -> None:
         assert (world.machine(2).count, await world.node(2).execute(ThirdVenue.cancel("ada"))) == (1, "1A")
 
     play(story)
+
+
+def test_a_new_state_has_nothing_of_the_one_that_the_live_object_has_held() -> None:
+    serve_with(root := OldVenue(), OldVenue, new=True)
+    assert serving(root) is root
+    root.trace.append("before")
+    serve_with(root, OldVenue, new=True)
+    assert serving(root).trace == []
 
 
 def test_timers_of_the_old_and_the_new_class_fire() -> None:

@@ -239,6 +239,14 @@ SLIPS = {
         "self.first = old.x[1]",
         state=DICT + "«→\nfirst: Order | None = None»",
     ),
+    "a copy from a named tuple with a renamed field": case(
+        r"self.first comes from `old`, so it is only a copy of self.x\[1\]",
+        "renames={'Line.n': 'amount'}",
+        "self.first = old.x[1].order",
+        style="class Line(NamedTuple): order: 'Order'; «n→amount»: int = 1\n" + MUTABLE[0],
+        state=DICT.replace("Order", "Line") + "«→\nfirst: Order | None = None»",
+        fill="self.x[1] = Line(Order())",
+    ),
     "a rename overwrites a field": case(
         "Order.b is gone", "renames={'Order.a': 'b'}", "...", fields="«a: int; →»b: int = 0"
     ),

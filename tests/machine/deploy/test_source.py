@@ -157,6 +157,21 @@ def test_a_closure_counts_with_its_functions_but_not_with_its_data() -> None:
     assert made(helpers[0], True) == made(helpers[0], False) != made(helpers[1], True)
 
 
+def test_a_function_in_a_closure_counts_with_its_own_closure() -> None:
+    def made(inner: object) -> str:
+        def outer() -> int:
+            return inner()
+
+        class Local(paxos.Replicated):
+            @paxos.command
+            def run(self) -> int:
+                return outer()
+
+        return source_of(Local).checksum
+
+    assert made(lambda: 1) != made(abs)
+
+
 def test_code_without_source_counts_by_its_name() -> None:
     def made(name: str, result: int) -> str:
         names = {"paxos": paxos, "__name__": __name__}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 from typing_extensions import override
@@ -20,9 +20,20 @@ from paxos.node.archive.archive_format import Archive, Span
 from paxos.node.archive.uploaders import Uploaders
 from paxos.offline import restore
 from paxos.offline.backups.archive_catalog import list_archive
+from paxos.offline.backups.archive_reader import HistoryLimit, group_in_archive
 from paxos.testing.simarchive import SimStore
 
 SMALL_LOG = {"log_budget": 1 << 20, "tuning": paxos.Tuning(segment_bytes=1 << 16)}
+
+
+@scene()
+async def test_the_state_before_the_exact_time_of_an_instance_lacks_it(sim: Archiving) -> None:
+    instances = [await sim.add(item) for item in range(3)]
+    await sim.sleep(2)
+    with group_in_archive(sim.archive, "", instances[1]) as source:
+        limit = HistoryLimit(time=source.next_time)
+    with patch.object(HistoryLimit, "of", return_value=limit):  # the simulated clock is finer than a datetime
+        assert notes_in(sim.archive, "", sim.time()) == [0]
 
 
 @scene()
@@ -34,13 +45,15 @@ async def test_each_moment_comes_back(sim: Archiving) -> None:
         moments.append((time, await sim.add(item, pause=0.95)))
     await sim.sleep(0.5)
     assert notes_in(sim.archive) == [*range(40)]
+    assert len({name.rpartition("/")[0] for name in sim.names("values")}) == 1, "the packs share a volume"
     for item in (1, 2, 30, 33, 39):
         time, instance = moments[item]
         assert notes_in(sim.archive, "", time) == notes_in(sim.archive, "", instance) == [*range(item)]
     with pytest.raises(paxos.StorageError, match="does not reach instance 5000"):
         notes_in(sim.archive, "", 5000)
-    with pytest.raises(paxos.StorageError, match=r"no such early state.*It can restore 20"):
+    with pytest.raises(paxos.StorageError, match=r"no such early state.*It can restore 20") as refused:
         notes_in(sim.archive, "", time.replace(year=2001))
+    assert "--cluster-id" not in str(refused.value), "the archive has no older cluster"
     assert not sim.alarms
 
 
@@ -124,6 +137,7 @@ async def test_the_log_waits_for_an_archive_that_is_away(sim: Archiving, monkeyp
     sim.cut_off()
     await sim.caught_up()
     assert sim.causes() == {"archive-failed", "archive-behind"}
+    assert not [alarm for alarm in sim.alarms if "name a new location" in str(alarm)], "the archive was only away"
     assert [period.first for period in sim.listed().periods] == [0]
     assert notes_in(sim.archive) == [*range(32)]
     await sim.sleep(6)

@@ -229,6 +229,15 @@ async def test_pinned_groups_stay_until_they_are_unpinned(sim: Zoned) -> None:
 
 
 @zoned("abc")
+async def test_a_plan_does_not_call_a_group_pinned_that_is_being_dropped(sim: Zoned) -> None:
+    await sim.make(1)
+    await sim.node(1).create_group("mine", kind="account", voters=[1, 2, 3])
+    planning = sim.admin._ask(sim.admin._node.verbs.plan_moves, 5, replicas=3, unpin=[])
+    _, plan = await asyncio.gather(sim.node(1).drop_group("t0"), planning)
+    assert (plan.moves, plan.pinned) == ([], ["mine"])
+
+
+@zoned("abc")
 async def test_a_rebalancing_without_moves_still_unpins_and_sets_the_replicas(sim: Zoned) -> None:
     await sim.make(1)
     await sim.node(1).create_group("mine", kind="account", voters=[1, 2, 3])
@@ -275,6 +284,15 @@ async def test_a_vacancy_goes_to_the_first_node_that_gets_the_kind(sim: Zoned) -
     await sim.deploy(3, kinds=kinds)
     await sim.admin.remove(2, timeout=30)
     assert sim.places() == {"shop": (1, 3)}
+
+
+@zoned("abc", "c")
+async def test_a_node_that_waits_for_its_successor_may_be_named_as_a_voter(sim: Zoned) -> None:
+    await sim.make(1)
+    await sim.admin.replace(3, 4, "node4:7101")
+    assert sim.table.leaving == {3: 4}
+    await sim.node(1).create_group("mine", kind="account", voters=[1, 3])
+    assert sim.places()["mine"] == (1, 3)
 
 
 @zoned("aabc", "b")

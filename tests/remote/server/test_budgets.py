@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import hiredis
 import msgspec
@@ -356,6 +356,7 @@ def test_a_user_rests_after_a_heavy_step_only_for_another_user(
         writer.write(b"PING\r\n")
         assert await other.read(b"x") == b"x"
         await until(lambda: bool(share.for_time_slice))
+        assert [account.time_slice(9) for account in [*share.for_time_slice]] == [0], "no command starts during a rest"
         rival.wave.clear()  # the rest ends, because the other user wants nothing more
         await pong(reader)
 
@@ -381,6 +382,21 @@ def test_redis_commands_count_after_their_connection(tmp_path: Path, monkeypatch
         waiting.pop().complete([None])
 
     with_ports(tmp_path, body)
+
+
+def test_a_connection_that_changes_its_user_leaves_no_bytes_with_the_first_one() -> None:
+    async def main() -> None:
+        account = budgets.Account(budgets.Budgets(), "serve", Mock(), Mock())
+        first, second = Mock(operator=False), Mock(operator=False)
+        first.name, second.name = b"a", b"b"
+        account.enter(first)
+        share = account.share
+        account.hold(1, 20, 300)
+        account.enter(second)
+        account.hold(1, 20, 300)
+        assert [(each.arriving, each.unread) for each in (share, account.share)] == [(0, 0), (1, 300)]
+
+    asyncio.run(main())
 
 
 def test_local_replies_count_while_they_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -190,6 +190,13 @@ def test_only_readers_see_data_in_statuses_and_errors(site: Site) -> None:
         assert ("private" in KvServer.info(redis, ["paxos"], user)) == (name == b"reader")
 
 
+@pytest.mark.parametrize("kind", [paxos.InvalidValue, paxos.ConfigError, TypeError])
+def test_an_error_about_the_call_itself_is_not_hidden_although_it_has_a_cause(kind: type[Exception]) -> None:
+    error = kind("the argument is not valid")
+    error.__cause__ = ValueError()
+    assert error_without_data(error) is error
+
+
 def test_a_subscription_ends_with_its_right(site: Site) -> None:
     def subscriber(user: str) -> Wire:
         wire = site.wire(user)

@@ -23,8 +23,10 @@ from failing import Failing, Sum, copied, fill
 from marks import proofs
 from nodes import DEADLINE, Cluster, book, run, until
 from paxos.cli import admin
+from paxos.group.system.records import SYSTEM_ID, Stamp
 from paxos.machine.deploy import schema
 from paxos.machine.replicated import state_in
+from paxos.native.engine.engine_events import Chosen
 from paxos.node.cluster.deploy import deployment
 from paxos.node.cluster.deploy.versions import Versions
 from paxos.testing import SimCluster
@@ -633,6 +635,33 @@ def test_a_leader_leaves_no_due_timer_in_its_log_while_its_majority_closes(relea
         assert await bank.at(1).execute(new.deposit(10)) == 9
 
     play(story, release(0, TIMER.replace("0.02", "0.001")), nodes=nodes)
+
+
+def test_a_due_timer_waits_for_the_conversion_of_tables_if_the_old_code_is_gone(release: Release) -> None:
+    old = release(0, more := "    rows: paxos.Table[int, int]" + TIMER)
+
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(old.deposit(10))
+        await bank.close()
+        await bank.world.sleep(0.1)
+        await bank.deploy(new := release(1, more), 1)
+        assert await bank.at(1).execute(new.deposit(10)) == 19
+
+    play(story, old, "bank", nodes=1)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_only_a_group_that_applies_values_waits_for_a_schema(release: Release, fails: bool) -> None:
+    async def story(bank: Service) -> None:
+        await bank.at(1).execute(code.deposit(10))
+        group = bank.world.node(1)._runtime.groups.get("a")
+        if fails:
+            group.applier.fail(paxos.UnknownVersion("no such code"))
+        stamp = Stamp(version=2).encode()  # the first group has not heard of this version
+        group.handle([Chosen(group.id, group.applied + 1, 0, [(SYSTEM_ID, [stamp])], [])], mock.Mock())
+        assert ("until it has the schema of version 2" in str(group.state.waits_for)) != fails
+
+    play(story, code := release(), "bank", nodes=1)
 
 
 def test_the_leader_hears_that_an_idle_node_closes(release: Release) -> None:

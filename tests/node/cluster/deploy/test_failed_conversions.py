@@ -406,6 +406,26 @@ def test_observers_and_new_members_keep_the_old_state(way: str, monkeypatch: pyt
 
 
 @pytest.mark.usefixtures("late")
+def test_an_error_of_code_that_stands_in_for_one_state_machine_stops_the_group() -> None:
+    """Other nodes may have converted with the real code, so this error must not count as a failed conversion."""
+    choose = CodeInForce._choose
+
+    def accepted(typed: CodeInForce, version: int, id_: int, instance: int) -> object:
+        return choose(typed, version, id_, instance)._replace(stands_in=(version, id_) == (2, 1))
+
+    async def story() -> None:
+        sim.cluster.tolerate(TypeError)
+        await sim.node(1).execute(Old.put(0, "bad"), machine=1)
+        with mock.patch.object(CodeInForce, "_choose", accepted):
+            await sim.deploy(1, {0: New, 1: New})
+            await sim.until(lambda: sim.alarms)
+        assert [alarm.cause for alarm in sim.alarms] == ["apply-failed"]
+
+    with Failing({0: Old, 1: Old}, nodes=1, first=1, auto_upgrade=True) as sim:
+        sim.run(story())
+
+
+@pytest.mark.usefixtures("late")
 def test_no_state_machine_converts_alone_and_auto_upgrade_does_not_repeat() -> None:
     async def story() -> None:
         await sim.node(1).execute(Old.put(0, "a"), machine=0)

@@ -126,6 +126,16 @@ async def test_an_absent_node_and_one_that_went_back_hold_the_version_back(world
     assert await (await world.start(2)).read(Bank.balance()) == 19, "the replay uses the rules of each instance"
 
 
+@simulate(Bank, seeds=1, faults="none")
+async def test_a_node_that_has_not_caught_up_upgrades_nothing(world: SimCluster) -> None:
+    await world.node(1).execute(Bank.deposit(10))
+    await world.crash(3)
+    world.partition([1, 2], [3])
+    node = await world.start(3)
+    with pytest.raises(paxos.NotAvailable, match="has not caught up with a leader in time, so nothing was changed"):
+        await node.admin.upgrade(timeout=1)
+
+
 @simulate(Bank, seeds=1, faults="none", auto_upgrade=True)
 async def test_the_option_upgrades_after_the_last_node(world: SimCluster) -> None:
     for node in (1, 2, 3):
