@@ -216,11 +216,13 @@ class Drawn:
 class Values:
     """Draws values that share parts. ``sets`` allows built-in sets."""
 
-    factories: Sequence[Any] = None, list, Counter, partial(defaultdict, int)
-
     def __init__(self, drawn: Drawn, dice: Random, leaves: Sequence[object] = (), *, sets: bool = False) -> None:
         self.drawn, self.dice, self.leaves, self.sets = drawn, dice, [*LEAVES, *leaves], sets
         self.made: list[Any] = []
+
+    def factories(self) -> Sequence[Any]:
+        """The partial is a new one, because a test may put values into its keywords."""
+        return None, list, Counter, partial(defaultdict, int)
 
     def value(self, levels: int = 3) -> Any:
         luck = self.dice.random()
@@ -268,7 +270,7 @@ class Values:
             items, items, pairs, moved, lambda: tuple(items()), lambda: tuple(items()), lambda: Counter(keys()),
             lambda: deque(items(), dice.choice([None, 0, 3])), lambda: paxos.OrderedSet(keys()),
             lambda: paxos.FrozenOrderedSet(keys()), lambda: types.SimpleNamespace(a=inner()),
-            lambda: defaultdict(dice.choice(self.factories), pairs()),
+            lambda: defaultdict(dice.choice(self.factories()), pairs()),
             lambda: dice.choice([bytearray(b"ab"), bytearray(), array.array("d", [1.5]), pydantic.SecretStr("key")]),
         ]  # fmt: skip
         if self.sets:
@@ -331,7 +333,8 @@ class Values:
 class Arguments(Values):
     """Draws values that a call can carry exactly: trees without classes and huge numbers."""
 
-    factories = None, list, Counter
+    def factories(self) -> Sequence[Any]:
+        return None, list, Counter
 
     def __init__(self, drawn: Drawn, dice: Random, leaves: Sequence[object] = ()) -> None:
         super().__init__(drawn, dice, leaves, sets=True)
