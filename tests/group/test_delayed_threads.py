@@ -57,6 +57,7 @@ MODULES = [
 OPTIONS: dict[str, Any] = {
     "node_id": 1,
     "mirror": False,
+    "max_wait": 0,  # on a busy machine, a paused thread would make the node refuse writes
     "tuning": paxos.Tuning(batch_values=2, heartbeat=0.01, segment_bytes=5 << 18),
     "election_timeout": 0.05,
     "max_value": 1 << 20,

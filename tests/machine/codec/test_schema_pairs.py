@@ -187,8 +187,9 @@ def with_hook(old: Plan, new: Plan) -> Code:
         for name, (hint, _) in new.fields.items()
     }
     made = ", ".join(f"{name}={f'each.{name}' if name in kept else value}" for name, value in fields.items())
+    changes = [f"Order.{name}" for name in old.fields if name not in kept]
     hook = f"""
-    @paxos.conversion(drops={["log", "orders", "color", *old.attributes]})
+    @paxos.conversion(changes={changes}, drops={["log", "orders", "color", *old.attributes]})
     def upgrade_from_1(self, old) -> None:
         self.log = [len(old.log), old.color, {", ".join(f"old.{name}" for name in old.attributes)}]
         self.orders, self.color = [Order({made}) for each in old.orders], None
