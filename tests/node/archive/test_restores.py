@@ -115,8 +115,12 @@ class Roomy(paxos.Replicated):
 
 
 def cramped() -> Roomy:
+    def allocate(size: int) -> None:
+        if size >= 1 << 40:  # AddressSanitizer would end the process at a real allocation of this size
+            raise MemoryError
+
     machine = Roomy()
-    machine.host = bytearray
+    machine.host = allocate
     return machine
 
 
