@@ -59,7 +59,7 @@ class StoreDisk:
 
     def fill(self, folder: Path, dice: random.Random) -> None:
         """Leaves a store no room for a while."""
-        self.sim.cluster.may_raise += (_Full,)
+        self.sim.cluster.tolerate(_Full)
         self._full[folder] = min(self.sim.now + dice.choice([0.1, 0.5, 2]), self.sim.seconds), dice.random() < 0.5
 
     def fate(self, folder: Path, grows: bool) -> str:

@@ -39,10 +39,9 @@ def commands(data: bytes) -> bytes:
         if SPACE not in part:
             sent += part
             continue
+        # After an unfinished line, the server would read each word as two commands. They would exceed the time limit.
         if sent and not sent.endswith(b"\n"):
-            sent += (
-                b"\r\n"  # otherwise each word would be two commands, which is more than the judge of the time allows
-            )
+            sent += b"\r\n"
         words = [b"$%d\r\n%b\r\n" % (len(word), word) for word in part.split(SPACE)]
         sent += b"*%d\r\n" % len(words) + b"".join(words)
     return bytes(sent)

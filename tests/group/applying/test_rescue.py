@@ -53,7 +53,7 @@ def test_a_second_record_does_not_stop_a_node_whose_checkpoint_has_the_first() -
 def test_a_node_that_has_agreed_to_a_skip_asks_for_the_record_that_it_has_missed() -> None:
     """Rule 34. The others have deleted the record. Without it, the node would refuse all their checkpoints.
 
-    The next process fails at an earlier value. One that reached the skipped value would ask for the record there.
+    The next process fails at an earlier value. If it reached the skipped value, it would ask for the record there.
     """
 
     class Fussier(Sum):
@@ -238,7 +238,26 @@ def test_a_restore_that_the_disk_breaks_off_is_repeated(name: str, own_thread: b
 
     Unlucky.own_thread = own_thread
     with Failing(Sum) as sim:
-        sim.cluster.may_raise += (DamagedCheckpoint,)
+        sim.cluster.tolerate(DamagedCheckpoint)
+        sim.run(story())
+
+
+@pytest.mark.parametrize(("error", "by_itself"), [(DamagedCheckpoint("unreadable"), True), (Bug(), False)])
+def test_an_alarm_promises_a_rescue_only_if_the_node_looks_for_one(error: Exception, by_itself: bool) -> None:
+    class Broken(Sum):
+        def restore(self, reader: paxos.SnapshotReader) -> None:
+            raise error
+
+    async def story() -> None:
+        await sim.make("", busy=True)
+        await sim.crash(3)
+        await sim.cut_log("", await move_on(sim, "", 1, 2) - 1, 1, 2)
+        await sim.install(3, Sum, Broken)
+        await sim.until(lambda: sim.failed(3, ""))
+        assert {"by itself" in alarm.text for alarm in sim.alarms if alarm.kind == "apply-failed"} == {by_itself}
+
+    with Failing(Sum) as sim:
+        sim.cluster.tolerate(DamagedCheckpoint)
         sim.run(story())
 
 
