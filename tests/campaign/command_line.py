@@ -92,6 +92,8 @@ def _campaign(options: SimOptions) -> bool:
                 played += lot.seeds
                 total.add(lot.total)
                 findings += lot.findings
+                for finding in lot.findings:  # at once, because a long run may be killed
+                    click.echo(f"seed {finding.seed} has failed: {finding.violation}", err=True)
                 step(lot.seeds, len(findings))
         except KeyboardInterrupt:
             stopped = True

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import random
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
+from functools import partial
+from typing import Any
 
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.checkpoints.manifest import Manifest
@@ -59,3 +62,25 @@ def check(store: CheckpointStore, manifest: Manifest, content: Content) -> None:
 def kinds(files: Files, instance: int) -> list[str]:
     """The kinds of files of one checkpoint, sorted: their names without the instance."""
     return sorted(name[16:] for name in files.names() if name.startswith(f"{instance:016x}"))
+
+
+class FailingFiles:
+    """Wraps ``files``. The calls with the numbers in ``failing`` raise an OSError, and have no effect."""
+
+    def __init__(self, files: Files, failing: Container[int]) -> None:
+        self._files = files
+        self.failing = failing
+        self.calls = 0
+        #: The names that a loss of power would not take away.
+        self.durable: list[str] = []
+
+    def __getattr__(self, method: str) -> Any:
+        return partial(self._call, method)
+
+    def _call(self, method: str, *args: object, **options: object) -> object:
+        self.calls += 1
+        if self.calls - 1 in self.failing:
+            raise OSError(errno.ENOSPC, f"{method} has failed")
+        if method == "sync_directory":
+            self.durable = self._files.names()
+        return getattr(self._files, method)(*args, **options)

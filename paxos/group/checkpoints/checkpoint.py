@@ -402,11 +402,13 @@ class CheckpointWriter:
         """Removes everything that was written. Does nothing after ``commit()`` or an earlier ``abort()``."""
         if self._ended:
             return
-        for stream in self._streams.values():
-            stream.give_up()
-        erase(self._store.files, self._head.instance)
         self._ended = True
-        self._store._busy.discard(self._head.instance)
+        try:
+            for stream in self._streams.values():
+                stream.give_up()
+            erase(self._store.files, self._head.instance)
+        finally:
+            self._store._busy.discard(self._head.instance)
 
     def __enter__(self) -> CheckpointWriter:
         return self

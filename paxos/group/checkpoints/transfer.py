@@ -360,7 +360,8 @@ class Fetch:
             except DamagedCheckpoint:
                 self._store.set_aside(instance)
             else:
-                return manifest  # an earlier transfer has fetched the whole checkpoint already
+                self._store.files.sync_directory()  # an earlier transfer may have failed in its last sync
+                return manifest
         elif any(damaged == instance for damaged, _ in self._store.damaged):
             self._store.set_aside(instance)  # the manifest on the disk is damaged
         for other in self._store.resumable():
@@ -373,8 +374,8 @@ class Fetch:
         return manifest
 
     def _finish_files(self, incoming: CheckpointReceiver) -> Manifest:
-        self._incoming = None
         manifest = incoming.finish()
+        self._incoming = None  # only now: after an error, `_close_files` must release the instance
         self._store.verify(manifest)  # reads all files again from the disk
         return manifest
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import itertools
 from collections.abc import Callable, Iterator
@@ -10,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 from proof._memory_disk import MemoryDisk
 
-from checkpoint_parts import LARGE, MEMBERSHIP, MIB, SIGNATURE, SMALL, Content, check, kinds, noise, write
+from checkpoint_parts import LARGE, MEMBERSHIP, MIB, SIGNATURE, SMALL, Content, FailingFiles, check, kinds, noise, write
 from marks import proofs
 from paxos.errors import DamagedCheckpoint, StorageError
 from paxos.group.checkpoints.checkpoint import CheckpointStore
@@ -345,6 +346,21 @@ def test_a_checkpoint_whose_name_is_not_durable_is_not_listed() -> None:
         writer.commit()
     assert kinds(store.files, NEW) == [".manifest"]
     assert store.list() == []
+
+
+def test_errors_of_the_disk_leave_no_instance_claimed() -> None:
+    """The removal of the unfinished files fails, too. An idle group must try the same instance again."""
+    for call in itertools.count():
+        store = opened(MemoryDisk(1))
+        store.files = files = FailingFiles(store.files, range(call, call + 2))  # type: ignore[assignment]
+        with contextlib.suppress(OSError):
+            write(store, NEW, SMALL)
+        if files.calls <= call:
+            break
+        files.failing = ()
+        (manifest,) = store.list() or [write(store, NEW, SMALL)]
+        check(store, manifest, SMALL)
+    assert call > 8
 
 
 def test_a_full_disk_harms_no_existing_checkpoint() -> None:

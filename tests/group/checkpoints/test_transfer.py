@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections.abc import Callable
 from functools import lru_cache, partial
@@ -13,7 +14,9 @@ import pytest
 from msgspec.structs import replace
 from msgspec.structs import replace as changed
 
+from checkpoint_parts import FailingFiles
 from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.files import MANIFEST, file_name
 from paxos.group.checkpoints.manifest import MAX_MANIFEST_BYTES, PIECE_BYTES, UNCOMPRESSED, Manifest, ManifestEntry
 from paxos.group.checkpoints.transfer import CheckpointSender, Fetch
 from paxos.group.tasks.messages import (
@@ -239,6 +242,21 @@ def test_a_checkpoint_is_fetched_only_if_the_volume_has_room(tmp_path: Path, cap
     net.free = 3 << 20
     assert net.end() is not None
     holds(net, 70)
+
+
+def test_a_fetch_outlasts_an_error_in_any_call_to_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Rule 26. The log is deleted below the result, so the name of its manifest must be durable."""
+    monkeypatch.setitem(globals(), "content", lambda instance: b"state")
+    for call in itertools.count():
+        net = Net(tmp_path / str(call), {1: 70})
+        net.here.files = files = FailingFiles(net.here.files, [call])  # type: ignore[assignment]
+        net.start()
+        assert net.end() is not None
+        assert file_name(70, MANIFEST) in files.durable
+        if files.calls <= call:
+            break
+        holds(net, 70)
+    assert call > 15
 
 
 def test_a_fetch_keeps_its_rate(tmp_path: Path) -> None:
