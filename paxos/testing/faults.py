@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar
 
 from paxos.errors import ConfigError, DamagedCheckpoint, PaxosError
 from paxos.group.leader_calls import hand_over
+from paxos.group.system.folders import is_full_disk
 from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica, Violation
 from paxos.testing.simfolders import Image, image_of
 
@@ -295,7 +296,9 @@ class Faults:
             self.contradicted.discard(replica.id)
             self.restart(replica)
         elif replica.damaged is None:
-            self._judge_end(replica, "the start failed", replica.error)
+            # A test may fill the disk of a state machine, too. The first group then cannot be restored.
+            if not (is_full_disk(replica.error) and isinstance(replica.error, self.cluster.may_raise)):
+                self._judge_end(replica, "the start failed", replica.error)
             self.world.call_at(self.world.now + 50 * MS, lambda: self.revive(replica))
         elif replica.id not in self.rotten:
             raise Violation(f"node {replica.id} reports a damaged log, but no fault has damaged it: {replica.damaged}")

@@ -26,6 +26,7 @@ from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.transfer import Fetch
 from paxos.group.checkpoints.unapplied_transfer import fetch_copy, send_copy
 from paxos.group.members.member_table import true_from
+from paxos.group.system.folders import is_full_disk
 from paxos.group.tasks.messages import AskCopy, AskOffer, Offer
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Future, Signal, Task, Tasks
@@ -302,7 +303,9 @@ class Fetcher:
         """Lets the log continue after a fetched checkpoint, unless its restore has ended with ``error``."""
         if isinstance(error, UnknownVersion) and manifest.instance != self._checkpoints.newest:
             self._retention.discard(manifest)  # otherwise the node could not start again with the same code
-        if error is not None or (self._applier.suspended and manifest.instance < self._checkpoints.newest):
+        if error is not None and not is_full_disk(error):  # while it waits for room, the group must still vote
+            return
+        if self._applier.suspended and manifest.instance < self._checkpoints.newest:
             return
         self._checkpoints.adopt(manifest)
 

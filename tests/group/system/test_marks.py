@@ -828,6 +828,39 @@ def test_a_full_disk_only_delays_the_restore_of_a_failed_group() -> None:
     simulate(story, Unlucky)
 
 
+def test_a_failed_group_votes_while_it_has_no_room_for_a_restore() -> None:
+    """Rule 17. It falls behind the logs of the others again and again, and its checkpoints must not pile up."""
+    errors, full = [DamagedCheckpoint("the disk cannot read it")], [True]
+
+    class Unlucky(Table):
+        def restore(self, reader: paxos.SnapshotReader) -> None:
+            super().restore(reader)
+            if full:
+                raise errors.pop() if errors else OSError(errno.ENOSPC, "full")
+
+    async def story(sim: SimCluster) -> None:
+        await sim.settle()
+        *others, late = sim.nodes
+        sim.cluster.tolerate(DamagedCheckpoint)
+        for _ in range(3):
+            sim.partition([1, 2], [3])
+            await sim.sleep(3)
+            for node in others:
+                while (await node.status()).first_instance <= (await late.status()).chosen:
+                    await node.execute_many([bytes(60_000)] * 5, timeout=WAIT)
+                    await node.admin.checkpoint()
+            sim.heal()
+            await until(sim, lambda: side(sim, 3).engine.chosen() == side(sim, 1).engine.chosen())
+        await until(sim, lambda: len(side(sim, 3).checkpoints.store.list()) <= sim.cluster.policy.kept)
+        await sim.crash(2)
+        await others[0].execute(b"with the vote of node 3", timeout=WAIT)
+        full.clear()
+        await until(sim, lambda: not side(sim, 3).state.stopped)
+        assert await late.read(None, timeout=WAIT) == await others[0].read(None, timeout=WAIT)
+
+    simulate(story, Unlucky)
+
+
 def test_damage_ends_the_replay_of_unapplied_values() -> None:
     async def story(sim: SimCluster) -> None:
         sim.cluster.may_raise = (TypeError,)
