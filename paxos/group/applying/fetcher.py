@@ -212,13 +212,20 @@ class Fetcher:
 
     def _unless_skipped(self, manifest: Manifest | None) -> Manifest | None:
         """Returns a fetched checkpoint, unless it may contain the effects of a skipped value (rule 34)."""
-        if manifest is not None and self._skips.contains_skipped(manifest.instance):
+        if manifest is None:
+            return None
+        if self._skips.contains_skipped(manifest.instance):
             self._alarms.log(
                 logging.WARNING,
                 "refused a checkpoint with the effects of a skipped value (instance %d)",
                 manifest.instance,
             )
             self._retention.discard(manifest)
+            return None
+        try:
+            self._skips.store()
+        except OSError as error:
+            self._alarms.log(logging.WARNING, "a fetched checkpoint must wait until a skip is stored: %s", error)
             return None
         return manifest
 

@@ -391,6 +391,7 @@ class CheckpointManager:
         returned = self._tasks.background.watch(HANG_SECONDS, lambda: self.failures.add(BLOCKED))
         try:
             self._begun = applied + 1, self.stored_bytes()
+            self._state.machines.skips.store()
             self._tell_engine(brief=not mirror)
             cut = Cut(applied + 1, chain, bytes.fromhex(self._engine.node.signature()), membership)
             self._maker.make(cut, made, self.retention.newest, here=not mirror)

@@ -84,6 +84,7 @@ class SkipList:
         #: The highest instance of a decision in ``instances``.
         self.last = -1
         self._checked = 0  # recorded checksums show that the nodes have applied the instances below this one
+        self._file_is_stale = False  # whether the file may still list an agreement that has ended
         if files is None or FILE not in files.names():
             return
         with files.open(FILE) as file:
@@ -130,20 +131,28 @@ class SkipList:
                 for value, at in each.items()
             ]
             quarantine_mark.replace(self._files, FILE, "".join(lines).encode())
-        self.instances, self._applied = skips, applied
+        self.instances, self._applied, self._file_is_stale = skips, applied, False
         self.last = max([at for each in skips.values() for at in each.values()], default=-1)
+
+    def store(self) -> None:
+        """Stores what is only in memory. Call this before a checkpoint replaces the log (rule 34). Raises OSError.
+
+        Otherwise the next start would find an agreement without its record, and would distrust that checkpoint.
+        """
+        if self._file_is_stale:
+            self._write(self.instances, self._applied)
 
     def decide(self, value: ValueId, instance: int, applied: bool) -> None:
         """Notes that the record in ``instance`` has decided to skip a value. ``applied``: see :meth:`add`.
 
-        If the disk is full, the entry is only in memory. The next start then learns the entry from the log again.
+        If the disk is full, the entry is only in memory until ``store``. A start learns the entry from the log again.
         """
         try:
             self.add(value, instance, applied=applied)
         except OSError as error:
             logger.error("a skipped value could not be stored, so the next start has to learn it again: %s", error)
             self.instances.setdefault(value.instance, {})[value] = instance
-            self.last = max(self.last, instance)
+            self.last, self._file_is_stale = max(self.last, instance), True
 
     def contains_skipped(self, instance: int) -> bool:
         """Whether a checkpoint of this instance may contain the effects of a skipped value (rule 34).
@@ -243,8 +252,9 @@ class SkipList:
             self._withdraw(value)
 
     def _withdraw(self, value: ValueId) -> None:
-        """Forgets the agreement to skip a call that has failed first. The file may keep it."""
+        """Forgets the agreement to skip a call that has failed first. The file keeps it until ``store``."""
         if self.rulings[value].failed_at and self.instances.get(value.instance, {}).pop(value, 0):
+            self._file_is_stale = True
             self.last = max([at for each in self.instances.values() for at in each.values()], default=-1)
 
     def _rule(self, value: ValueId, ruling: Ruling) -> None:
@@ -257,8 +267,7 @@ class SkipList:
     def prune(self, first: int) -> None:
         """Forgets rulings below the instance ``first``, where the earliest replay begins."""
         with suppress(OSError):  # the next start finds the files again
-            if self._files is not None and FILE in self._files.names():
-                self._write(self.instances, self._applied)  # otherwise a withdrawn agreement would outlive its ruling
+            self.store()  # otherwise a withdrawn agreement would outlive its ruling
             self.rulings.prune(first)
 
     def decision(self, value: ValueId) -> tuple[AboutValue, int] | None:

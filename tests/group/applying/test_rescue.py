@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from typing import Any
 
 import pytest
@@ -9,6 +10,8 @@ import pytest
 import paxos
 from paxos.errors import DamagedCheckpoint
 from paxos.group.system.records import SKIPS_ID, Skip
+from paxos.group.system.skip_list import UNDECIDED
+from paxos.native.log import quarantine_mark
 from support.alarm_causes import causes
 from support.failing import Bug, Failing, Fussy, Sum, ThreadFussy, knowing, no_machine
 
@@ -75,6 +78,47 @@ def test_a_node_that_has_agreed_to_a_skip_asks_for_the_record_that_it_has_missed
         await sim.cut_log("", await move_on(sim, "", 1, 2) - 1, 1, 2)
         await sim.install(3, Fussy, Fussier)
         await sim.until(lambda: sim.machine(3).total == 101)
+
+    with Failing() as sim:
+        sim.run(story())
+
+
+@pytest.mark.parametrize("name", ["", "g"])
+@pytest.mark.parametrize("fetches", [False, True])
+def test_a_skip_is_stored_before_a_checkpoint_replaces_its_record(
+    name: str, fetches: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Rule 34. The disks have room for the agreements, but not for the decision. No node may hide its checkpoint later."""
+    replace, full = quarantine_mark.replace, [True]
+
+    def replace_with_room(files: Any, file: str, data: bytes) -> None:
+        if full and file == "skipped" and str(UNDECIDED).encode() not in data:
+            raise OSError(errno.ENOSPC, "full")
+        replace(files, file, data)
+
+    monkeypatch.setattr(quarantine_mark, "replace", replace_with_room)
+
+    async def story() -> None:
+        await sim.make(name, busy=True)
+        value = await sim.poison(name, 1, 2, 3)
+        await sim.at(1, name).admin.skip(*value, timeout=20)
+        await sim.sleep(1)
+        await sim.restart(1, 2, 3)
+        total = await sim.total(3, name)
+        full.clear()
+        if fetches:
+            sim.partition([1, 2], [3])
+            await sim.sleep(3)
+            await sim.cut_log(name, await move_on(sim, name, 1, 2) - 1, 1, 2)
+            sim.heal()
+        else:
+            await move_on(sim, name, 1, 2, 3)
+        assert await sim.total(3, name) == total + 1
+        await sim.cut_log(name, value[0], 1, 2, 3)
+        await sim.restart(1, 2, 3)
+        assert await sim.total(3, name) == total + 1
+        files = [each.groups.first.engine.files().names() for each in sim.cluster.replicas]
+        assert not [file for names in files for file in names if "contains-skipped" in file]
 
     with Failing() as sim:
         sim.run(story())
