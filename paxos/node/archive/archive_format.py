@@ -50,7 +50,7 @@ class Date(NamedTuple):
     """A time in ms, read from two clocks. An object counts as old only if it is old by both clocks (rule 76)."""
 
     steady: int = 0
-    """The time for which nodes have run with this archive. It never advances faster than real time."""
+    """The time for which nodes have run with this archive. A node that is behind the others jumps to their time."""
     wall: int = 0
 
     def since(self, earlier: Date) -> float:

@@ -48,6 +48,8 @@ class Uploaders:
 
     def enter(self, archive: int, steady: int) -> None:
         """Joins the queue of an archive and advances the steady time to at least ``steady``."""
+        if self.archive is None:  # the other nodes may not have counted the time for which this one has waited
+            self._offset = -self._engine.now()
         self.archive = archive
         self._advance(max([steady, *(news.steady for news in self._others().values())]))
         self.step_back()

@@ -70,6 +70,27 @@ async def test_a_wrong_clock_deletes_nothing(sim: Archiving) -> None:
     await sim.until(lambda: sim.names("expired"), within=WINDOW)  # the time before the restarts counts
 
 
+@scene(window=WINDOW, nodes=3)
+async def test_a_node_that_has_not_reached_the_archive_ages_nothing(sim: Archiving) -> None:
+    """Only node 1 runs for two windows. That time must not count for the objects that the others upload later."""
+    await sim.add(1)
+    await sim.caught_up()
+    sim.cut_off(1)
+    for node in (1, 2, 3):
+        await sim.crash(node)
+    await sim.start(1)
+    await sim.sleep(2 * WINDOW)
+    for node in (2, 3):
+        await sim.start(node)
+    await sim.add(2, pause=3)
+    first, second, _ = [replica.runtime.archiver._uploaders for replica in sim.cluster.replicas]
+    before, since = second.date().steady, sim.now
+    sim.cut_off()
+    await sim.until(lambda: first.archive is not None)
+    await sim.sleep(2)
+    assert second.date().steady - before < (sim.now - since + 1) * 1000
+
+
 @pytest.mark.proof
 @scene(window=WINDOW, nodes=1)
 async def test_nothing_expires_below_a_damaged_checkpoint(sim: Archiving) -> None:
