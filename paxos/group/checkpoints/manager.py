@@ -192,11 +192,15 @@ class CheckpointManager:
         """Returns the instance of the oldest checkpoint on the disk, or 0."""
         return min([each.instance for each in CheckpointStore(self._engine.files()).list()], default=0)
 
-    def obstacle(self) -> str | None:
-        """Returns why this group cannot make a checkpoint. None: it can, though it may have to wait for other groups."""
+    def obstacle(self, *, retry: bool = False) -> str | None:
+        """Returns why this group cannot make a checkpoint. None: it can, though it may have to wait for other groups.
+
+        With ``retry``, an earlier failure counts only until the next attempt is allowed.
+        """
         if self._state.suspended:
             return HUNG if self._state.hangs else SUSPENDED
-        if (why := self.refusal() or self.failures.last or (None if self.able else UNABLE)) is not None:
+        failure = None if retry and self.may_make() else self.failures.last
+        if (why := self.refusal() or failure or (None if self.able else UNABLE)) is not None:
             return why
         if self._state.machines.agreed.typed.waits:  # this wait never ends if the group moved away before an upgrade
             return "it waits for the code of this node to come into force"

@@ -144,7 +144,7 @@ class CheckpointUploads:
             if renews or (
                 group.checks.enabled and not (group.applier.machines.results.unrecorded or group.engine.alone)
             ):
-                if (why := group.checkpoints.obstacle()) is not None:
+                if (why := group.checkpoints.obstacle(retry=True)) is not None:
                     raise StorageError(why)
                 await self._await_checks(group, group.applied + 2, ask=True)  # the request takes an instance
                 least = max(least, group.applied + 1)
@@ -164,7 +164,7 @@ class CheckpointUploads:
     async def _checkpoint(self, group: GroupRuntime, least: int) -> Manifest:
         async for _ in self._tasks.attempts(self._tasks.now() + DECLINED_NS):
             if group.checkpoints.newest < least <= group.applied + 1:
-                if (why := group.checkpoints.obstacle()) is not None:
+                if (why := group.checkpoints.obstacle(retry=True)) is not None:
                     raise StorageError(why)
                 group.checkpoint(made := self._tasks.future(), for_backup=True)
                 if (error := await made.error()) is not None:  # snapshot() may raise any exception

@@ -12,6 +12,7 @@ from typing_extensions import override
 
 import paxos
 from archives import Archiving, Notes, notes_in, scene
+from paxos.group.checkpoints.snapshot import Writing
 from paxos.group.checks.checksum_vote import Checks
 from paxos.group.system.results import Results
 from paxos.machine import samples
@@ -307,6 +308,18 @@ async def test_a_state_whose_samples_always_fail_is_uploaded(sim: Archiving, mon
     """Otherwise a bug in digest() would leave the archive without checkpoints."""
     monkeypatch.setattr(samples, "take", Mock(side_effect=TypeError))
     assert await _write_until_a_checkpoint(sim)
+
+
+@scene(window=70, nodes=1)
+async def test_a_failed_checkpoint_is_repeated_for_the_archive(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The group is idle, so no other checkpoint becomes due that would end the failure."""
+    await sim.add(7)
+    with monkeypatch.context() as patched:
+        patched.setattr(Writing, "take", Mock(side_effect=MemoryError))
+        with pytest.raises((MemoryError, paxos.PaxosError)):
+            await sim.node(1).admin.checkpoint()
+    await sim.until(lambda: sim.names("checkpoints"), within=150)
+    assert notes_in(sim.archive) == [7]
 
 
 def test_runs_without_a_time_leave_the_times_of_their_span() -> None:
