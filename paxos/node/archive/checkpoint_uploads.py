@@ -144,8 +144,8 @@ class CheckpointUploads:
             if renews or (
                 group.checks.enabled and not (group.applier.machines.results.unrecorded or group.engine.alone)
             ):
-                if (why := group.checkpoints.obstacle(retry=True)) is not None:
-                    raise StorageError(why)
+                if group.checkpoints.obstacle() is not None:
+                    await self._make(group)  # otherwise each attempt would add its request to the log in vain
                 await self._await_checks(group, group.applied + 2, ask=True)  # the request takes an instance
                 least = max(least, group.applied + 1)
             manifest = await self._checkpoint(group, least)
@@ -164,14 +164,17 @@ class CheckpointUploads:
     async def _checkpoint(self, group: GroupRuntime, least: int) -> Manifest:
         async for _ in self._tasks.attempts(self._tasks.now() + DECLINED_NS):
             if group.checkpoints.newest < least <= group.applied + 1:
-                if (why := group.checkpoints.obstacle(retry=True)) is not None:
-                    raise StorageError(why)
-                group.checkpoint(made := self._tasks.future(), for_backup=True)
-                if (error := await made.error()) is not None:  # snapshot() may raise any exception
-                    raise StorageError(error_repr(error))
+                await self._make(group)
             if (newest := group.checkpoints.retention.newest) is not None and newest.instance >= least:
                 return newest
         raise StorageError(f"this node has not applied instance {least - 1}")
+
+    async def _make(self, group: GroupRuntime) -> None:
+        if (why := group.checkpoints.obstacle(retry=True)) is not None:
+            raise StorageError(why)
+        group.checkpoint(made := self._tasks.future(), for_backup=True)
+        if (error := await made.error()) is not None:  # snapshot() may raise any exception
+            raise StorageError(error_repr(error))
 
     async def _await_checks(self, group: GroupRuntime, instance: int, *, ask: bool) -> None:
         """Waits until checks confirm ``instance``, and requests a sample whenever no check is due. ``ask``: request one at once

@@ -137,6 +137,7 @@ class Closing:
         machines = self._rebuilt(group, cut, copy) if applier.stopped else applier.machines
         if machines.agreed.typed.prepared is not None:
             raise CheckpointFailed("the group has stopped in the middle of a conversion")
+        applier.machines.skips.store()
         with Writing(store, cut, copy) as writing:
             writing.take(machines.machines)
             manifest = writing.commit(at_close=True)

@@ -12,6 +12,7 @@ from paxos.errors import DamagedCheckpoint
 from paxos.group.system.records import SKIPS_ID, Skip
 from paxos.group.system.skip_list import UNDECIDED
 from paxos.native.log import quarantine_mark
+from paxos.testing import SimCluster
 from support.alarm_causes import causes
 from support.failing import Bug, Failing, Fussy, Sum, ThreadFussy, knowing, no_machine
 
@@ -83,12 +84,9 @@ def test_a_node_that_has_agreed_to_a_skip_asks_for_the_record_that_it_has_missed
         sim.run(story())
 
 
-@pytest.mark.parametrize("name", ["", "g"])
-@pytest.mark.parametrize("fetches", [False, True])
-def test_a_skip_is_stored_before_a_checkpoint_replaces_its_record(
-    name: str, fetches: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Rule 34. The disks have room for the agreements, but not for the decision. No node may hide its checkpoint later."""
+@pytest.fixture
+def full(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
+    """Until this list is cleared, the disks have room for the agreement to a skip, but not for its decision."""
     replace, full = quarantine_mark.replace, [True]
 
     def replace_with_room(files: Any, file: str, data: bytes) -> None:
@@ -97,6 +95,18 @@ def test_a_skip_is_stored_before_a_checkpoint_replaces_its_record(
         replace(files, file, data)
 
     monkeypatch.setattr(quarantine_mark, "replace", replace_with_room)
+    return full
+
+
+def distrusted_checkpoints(sim: SimCluster) -> list[str]:
+    files = [each.groups.first.engine.files().names() for each in sim.cluster.replicas]
+    return [file for names in files for file in names if "contains-skipped" in file]
+
+
+@pytest.mark.parametrize("name", ["", "g"])
+@pytest.mark.parametrize("fetches", [False, True])
+def test_a_skip_is_stored_before_a_checkpoint_replaces_its_record(name: str, fetches: bool, full: list[bool]) -> None:
+    """Rule 34."""
 
     async def story() -> None:
         await sim.make(name, busy=True)
@@ -117,10 +127,45 @@ def test_a_skip_is_stored_before_a_checkpoint_replaces_its_record(
         await sim.cut_log(name, value[0], 1, 2, 3)
         await sim.restart(1, 2, 3)
         assert await sim.total(3, name) == total + 1
-        files = [each.groups.first.engine.files().names() for each in sim.cluster.replicas]
-        assert not [file for names in files for file in names if "contains-skipped" in file]
+        assert not distrusted_checkpoints(sim)
 
     with Failing() as sim:
+        sim.run(story())
+
+
+def test_a_skip_is_stored_before_the_checkpoint_of_a_close(full: list[bool]) -> None:
+    class Counter(paxos.Replicated):
+        count: int = 0
+
+        @paxos.command
+        def add(self, number: int) -> int:
+            self.count += number
+            if number == 13:
+                raise OSError("unlucky")
+            return self.count
+
+    async def story() -> None:
+        sim.cluster.tolerate(OSError)
+        await sim.node(1).execute(Counter.add(1))
+        await sim.settle()
+        await sim.crash(3)  # so the call cannot fail on all nodes, and needs an operator
+        with pytest.raises(paxos.PaxosError):
+            await sim.node(1).execute(Counter.add(13), timeout=2)
+        await sim.sleep(20)
+        await sim.node(1).admin.skip(*sim.cluster.replicas[0].groups.first.applier.machines.failed, timeout=20)
+        await sim.start(3)
+        assert await sim.node(1).execute(Counter.add(1), timeout=30) == 2
+        await sim.sleep(4)
+        full.clear()
+        for node in sim.nodes:
+            await node.close()
+        for node in (1, 2, 3):
+            await sim.crash(node)
+            await sim.start(node)
+        assert all(each.groups.first.checkpoints.newest for each in sim.cluster.replicas)
+        assert not distrusted_checkpoints(sim)
+
+    with SimCluster(Counter, limit=600) as sim:
         sim.run(story())
 
 

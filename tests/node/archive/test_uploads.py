@@ -322,6 +322,19 @@ async def test_a_failed_checkpoint_is_repeated_for_the_archive(sim: Archiving, m
     assert notes_in(sim.archive) == [7]
 
 
+@scene(window=70)
+async def test_a_checkpoint_that_always_fails_adds_nothing_to_the_log(
+    sim: Archiving, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Writing, "take", take := Mock(side_effect=MemoryError))
+    sim.cluster.tolerate(MemoryError)
+    await sim.add(7)
+    await sim.until(lambda: take.call_count >= 3, within=150)
+    before = (await sim.node(1).status()).chosen
+    await sim.until(lambda: take.call_count >= 6, within=150)
+    assert (await sim.node(1).status()).chosen == before
+
+
 def test_runs_without_a_time_leave_the_times_of_their_span() -> None:
     span = Span(0, 1, 0, 0, 0, 1, b"")
     for first, times in enumerate([(5, 6), (7, 8), (0, 0)], 1):
