@@ -384,7 +384,10 @@ class Database(paxos.Replicated):
             if not self._state.serial:  # a new group has its epoch before its first instance
                 self._follow_epoch()
             # After a start, admit readers only now: the node runs a query only once it trusts its state.
-            self._opened().serve(self._state.position, self._state.base)
+            try:
+                self._opened().serve(self._state.position, self._state.base)
+            except OSError as error:
+                raise NotAvailable(f"the node cannot write the head of its store: {error}") from error
             self._located = msgspec.msgpack.encode((os.fsencode(self._store.path), self._write_lock(), BOOT))
             self._seat.rest()
         return self._located

@@ -10,7 +10,7 @@ import random
 import struct
 from collections.abc import Callable
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import google_crc32c
 import msgspec
@@ -226,6 +226,18 @@ def test_a_full_disk_is_neither_a_result_nor_damage(
     bare.reopen()
     assert (is_full_disk(caught.value), bare.pages()) == (True, [page(0), page(1)])
     assert "not closed in order" in caplog.text
+
+
+def test_readers_wait_if_a_full_disk_cannot_admit_them(bare: Bare) -> None:
+    """Some file systems need room even to overwrite a page."""
+    bare.machine.close_files()
+    bare.machine.open_files(bare.folder)
+    with (
+        patch.object(PageStore, "serve", side_effect=OSError(errno.ENOSPC, "full")),
+        pytest.raises(paxos.NotAvailable, match="full"),
+    ):
+        bare.machine.locate()
+    assert bare.machine.locate()
 
 
 def test_a_failed_sync_fails_the_next_instance_and_is_not_repeated(bare: Bare, store: PageStore) -> None:
