@@ -239,7 +239,7 @@ def is_listed(group: ArchivedGroup, moment: Moment | None) -> bool:
 
 
 def _recurs_in_gap(archive: Archive, group: ArchivedGroup, time: int) -> bool:
-    """Returns whether the group last reaches a time outside of the periods that list it. Reads the values, and not their index."""
+    """Returns whether the group last reaches a time outside of the periods that list it. Reads the values, not their index."""
     with group_in_archive(archive, group.name, since=0, group_id=group.id) as source:
         ends = [instance + 1 for instance, each in source._linked() if 0 < each[4] < time]  # also behind a tombstone
         ends += [each.instance for each in source._catalog.checkpoints[group.id] if each.time < time]
