@@ -342,11 +342,11 @@ def test_a_state_ahead_of_the_cluster_is_never_deleted(tmp_path: Path) -> None:
         assert "the cluster is only at" in (old / "set-aside/001/why.txt").read_text()
 
 
-async def outrun(sim: SimCluster, name: str = "") -> None:
-    """Writes until the logs of the nodes 1 and 2 no longer have what node 3 lacks."""
+async def outrun(sim: SimCluster, name: str = "", *, instance: int = 10) -> None:
+    """Writes until the logs of the nodes 1 and 2 no longer have an ``instance`` that node 3 lacks."""
     for node in (sim.node(1), sim.node(2)):
         group = node.group(name) if name else node
-        while (await group.status()).first_instance <= 10:
+        while (await group.status()).first_instance <= instance:
             await group.execute_many([b"x" * 60_000] * 5, timeout=WAIT)
             await group.admin.checkpoint()
 
@@ -815,10 +815,7 @@ def test_a_full_disk_only_delays_the_restore_of_a_failed_group() -> None:
         *others, late = sim.nodes
         sim.partition([1, 2], [3])
         await sim.sleep(3)
-        for node in others:
-            while (await node.status()).first_instance <= (await late.status()).chosen:
-                await node.execute_many([bytes(60_000)] * 5, timeout=WAIT)
-                await node.admin.checkpoint()
+        await outrun(sim, instance=(await late.status()).chosen)
         sim.cluster.may_raise = (DamagedCheckpoint,)
         sim.heal()
         await until(sim, lambda: not errors and not side(sim, 3).state.stopped)
@@ -828,7 +825,8 @@ def test_a_full_disk_only_delays_the_restore_of_a_failed_group() -> None:
     simulate(story, Unlucky)
 
 
-def test_a_failed_group_votes_while_it_has_no_room_for_a_restore() -> None:
+@pytest.mark.parametrize("name", ["", "g"])
+def test_a_failed_group_votes_while_it_has_no_room_for_a_restore(name: str) -> None:
     """Rule 17. It falls behind the logs of the others again and again, and its checkpoints must not pile up."""
     errors, full = [DamagedCheckpoint("the disk cannot read it")], [True]
 
@@ -839,26 +837,26 @@ def test_a_failed_group_votes_while_it_has_no_room_for_a_restore() -> None:
                 raise errors.pop() if errors else OSError(errno.ENOSPC, "full")
 
     async def story(sim: SimCluster) -> None:
+        if name:
+            await sim.node(1).create_group(name, kind="unlucky", timeout=WAIT)
         await sim.settle()
-        *others, late = sim.nodes
+        first, _, late = [node.group(name) if name else node for node in sim.nodes]
+        failed = side(sim, 3, name)
         sim.cluster.tolerate(DamagedCheckpoint)
         for _ in range(3):
             sim.partition([1, 2], [3])
             await sim.sleep(3)
-            for node in others:
-                while (await node.status()).first_instance <= (await late.status()).chosen:
-                    await node.execute_many([bytes(60_000)] * 5, timeout=WAIT)
-                    await node.admin.checkpoint()
+            await outrun(sim, name, instance=failed.engine.chosen())
             sim.heal()
-            await until(sim, lambda: side(sim, 3).engine.chosen() == side(sim, 1).engine.chosen())
-        await until(sim, lambda: len(side(sim, 3).checkpoints.store.list()) <= sim.cluster.policy.kept)
+            await until(sim, lambda: failed.engine.chosen() == side(sim, 1, name).engine.chosen())
+        await until(sim, lambda: len(failed.checkpoints.store.list()) <= sim.cluster.policy.kept)
         await sim.crash(2)
-        await others[0].execute(b"with the vote of node 3", timeout=WAIT)
+        await first.execute(b"with the vote of node 3", timeout=WAIT)
         full.clear()
-        await until(sim, lambda: not side(sim, 3).state.stopped)
-        assert await late.read(None, timeout=WAIT) == await others[0].read(None, timeout=WAIT)
+        await until(sim, lambda: not failed.state.stopped)
+        assert await late.read(None, timeout=WAIT) == await first.read(None, timeout=WAIT)
 
-    simulate(story, Unlucky)
+    simulate(story, Table if name else Unlucky, kinds={"unlucky": Unlucky})
 
 
 def test_damage_ends_the_replay_of_unapplied_values() -> None:
