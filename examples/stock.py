@@ -50,6 +50,7 @@ class Stock(paxos.Replicated):
     @override
     def open_files(self, directory: Path) -> None:
         self.path, self.copy = directory / "stock.db", directory / "copy.db"
+        self.oldest = 0
         self.copy.unlink(missing_ok=True)  # a crash during a snapshot leaves it
         self.db = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
         for statement in [*SETUP.split(";"), "begin"]:  # from now on, a transaction is always open
@@ -62,7 +63,9 @@ class Stock(paxos.Replicated):
     @override
     def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
         self.sql("insert or replace into marks values (?, ?)", instance, mark)
-        self.sql("delete from marks where instance < ?", oldest)
+        if oldest != self.oldest:  # seldom
+            self.sql("delete from marks where instance < ?", oldest)
+            self.oldest = oldest
         self.sql("commit")
         self.sql("begin")
 

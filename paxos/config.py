@@ -46,6 +46,8 @@ N = TypeVar("N", int, float)
 
 MAX_MEMBERS = 31
 MAX_ID = (1 << 32) - 2  # the largest node id
+#: An upper bound that is larger than any instance number.
+BEYOND_ALL_INSTANCES: Final = 1 << 62
 MAX_HOST_CHARS = 247  # maximum number of characters in a host, so that HOST:PORT fits into a membership
 SECRET_BYTES = 32
 #: Seconds within which each group of a backup must find its leader and catch up, by default.

@@ -458,3 +458,8 @@ class SyncAdmin(_Admin):
     rollback = blocking(Admin.rollback)
     backup = blocking(Admin.backup)
     open_backup = unchanged(Admin.open_backup)
+
+
+def open_values(admin: Admin | SyncAdmin, group: str, first: int, end: int) -> io.RawIOBase:
+    """Returns an excerpt with the instances ``first`` to ``end - 1`` of a group, for :func:`paxos.offline.chosen_values`."""
+    return admin._node.open_values(group, first, end)

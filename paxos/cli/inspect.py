@@ -27,7 +27,8 @@ from paxos.cli.inspect_sources import (
     group_before,
     node_options,
 )
-from paxos.cli.params import BEYOND_ALL_INSTANCES, Commands, before_option, json_option, parse_moment, parsed
+from paxos.cli.params import Commands, before_option, json_option, parse_moment, parsed
+from paxos.config import BEYOND_ALL_INSTANCES
 from paxos.errors import group_title, listed
 from paxos.kv import KvStateMachine
 from paxos.kv.values import MalformedValue, described

@@ -14,8 +14,8 @@ import click
 from paxos import ConfigError, PaxosError, SchemaDiffers, UnknownVersion
 from paxos.cli.config_option import data_directory, has_config, settings
 from paxos.cli.files import exit_on_sigterm
-from paxos.cli.params import BEYOND_ALL_INSTANCES
 from paxos.cli.target import NotRunning, Operator, at_option, own_node
+from paxos.config import BEYOND_ALL_INSTANCES
 from paxos.errors import DamagedCheckpoint, DirectoryInUse, StorageError, UnknownGroup, group_title
 from paxos.offline import id_of
 from paxos.offline.backups.archive_catalog import is_archive

@@ -11,10 +11,8 @@ from typing import Any, Final
 import click
 
 from paxos import ConfigError
-from paxos.config import BOUNDS, DEFAULTS, MAX_ID, parse_address
+from paxos.config import BEYOND_ALL_INSTANCES, BOUNDS, DEFAULTS, MAX_ID, parse_address
 
-#: An upper bound that is larger than any instance number.
-BEYOND_ALL_INSTANCES: Final = 1 << 62
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 

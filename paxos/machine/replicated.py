@@ -355,10 +355,10 @@ def _start(machine: Replicated, new: Replicated, *, newest: bool) -> _Running:
         _check_on_disk(kind)
     else:
         _check_transients(new)
-    if state.rules.events and kind.last_applied is not StateMachine.last_applied:
+    if kind.last_applied is not StateMachine.last_applied:
         raise TypeError(
-            f"{kind.__name__} has last_applied(), so a replay would not bring its events back. Define open_files(), "
-            "close_files(), commit_instance() and marks() in its place"
+            f"{kind.__name__} has last_applied(). An instance has many commands, so after a crash between two of them, the node "
+            "would skip the rest. Define open_files(), close_files(), commit_instance() and marks() in its place"
         )
     running = _running[id(machine)] = _Running(state, TRANSACTIONS.get(id(machine)))
     weakref.finalize(machine, _running.pop, id(machine), None).atexit = False
@@ -558,11 +558,7 @@ def storing(machine: StateMachine) -> StateMachine:
 
 def new_object(root: StateMachine, kind: type) -> Replicated:
     """Returns a new object of a live or frozen class, with the arguments and callbacks of ``root``. Raises TypeError."""
-    if type(root).last_applied is not StateMachine.last_applied:  # its __init__ would open the storage a second time
-        new: Any = object.__new__(kind)
-        vars(new).update(vars(root))
-    else:
-        new = new_like(kind, type(root), *_named_arguments(root))
+    new = new_like(kind, type(root), *_named_arguments(root))
     for name in describe(kind).transient:
         if callable(callback := getattr(root, name, None)) and getattr(new, name, None) is None:
             object.__setattr__(new, name, callback)

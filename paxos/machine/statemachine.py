@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import io
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Never, Protocol, TypeAlias, get_args
@@ -70,9 +71,16 @@ def _name_taken(kind: type) -> ConfigError:
     return ConfigError(f"{kind.__name__}: the node sets `paxos`, so give your attribute another name")
 
 
-def _check_marks(kind: type[StateMachine]) -> None:
+def check_storage(kind: type[StateMachine]) -> None:
+    """Raises ConfigError if the methods for a state on disk do not fit together."""
     missing = [name for name in _OF_MARKS if getattr(kind, name) is getattr(StateMachine, name)]
     if len(missing) == len(_OF_MARKS):
+        if kind.last_applied is not StateMachine.last_applied and kind.apply_batch is StateMachine.apply_batch:
+            raise ConfigError(
+                f"{kind.__name__} has last_applied() but no apply_batch(). An instance has many values, so after a crash between "
+                "two calls of apply(), the node would skip the rest. Define apply_batch(), and commit all its values in one "
+                "transaction with the number of the instance; see docs/how-to/bytes.md"
+            )
         return
     if missing:
         there = next(name for name in _OF_MARKS if name not in missing)
@@ -180,7 +188,7 @@ class StateMachine:
             raise ConfigError(
                 f"{name} has wake_at() but no wake(): define both, because one says when to call the other"
             )
-        _check_marks(kind)
+        check_storage(kind)
         annotated = any("paxos" in annotated_names(each) for each in kind.__mro__)
         if annotated or kind.paxos is not StateMachine.paxos:
             raise _name_taken(kind)
@@ -289,10 +297,10 @@ class StateMachine:
     def last_applied(self) -> int:
         """Returns the last instance that this state machine has applied, or -1 if it has applied none.
 
-        The node calls this method once, when the node is opened. The node then replays only later instances. Do not
+        The node calls this method when it opens, and after a restore. It then replays only later instances. Do not
         override this method if the state is only in memory. If the state machine stores its own state, return the last
         instance that it has committed. If a crash has destroyed the latest commits, the node applies those instances
-        again.
+        again. The class must define :meth:`apply_batch`, because only that method sees where an instance ends.
 
         Prefer :meth:`open_files`. With ``last_applied``, the node cannot check that the state belongs to its log, and cannot
         repair the state. A restart also loses the stored results of calls with a key.
@@ -325,8 +333,11 @@ class StateMachine:
     def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
         """Ends the transaction of an instance. The node calls it after ``wake`` and ``apply_batch``, and after a restore.
 
-        Store ``mark`` under the number ``instance``, replacing any mark with that number. Delete the marks below ``oldest``.
-        Commit this in one transaction with all that the instance has changed. Callers get results and events only afterwards.
+        Store ``mark`` under the number ``instance``, replacing any mark with that number. Commit it in one transaction with all
+        that the instance has changed. Callers get results and events only afterwards.
+
+        If ``oldest`` has changed since the last call, also delete the marks below it. It seldom changes, and in a store like
+        RocksDB, a needless deletion in each commit slows all later writes.
 
         The commit need not wait for the disk. But a power failure must lose only whole transactions, and only the newest ones.
         The node then applies those instances again. Most marks are about 100 bytes long, but some reach many MB. A snapshot may
@@ -380,8 +391,11 @@ class StateMachine:
         """Replaces the whole state with the state in a snapshot.
 
         Another node or an older release may have written the snapshot. If the state machine has
-        :meth:`last_applied`, that method must then return the last instance of the checkpoint. If the data cannot be read,
-        raise an exception. The node then stops using this object.
+        :meth:`last_applied`, that method must then return the last instance of the checkpoint, which is ``self.paxos.instance``.
+        If the data cannot be read, raise an exception. The node then stops using this object.
+
+        Read the snapshot to its end. Unread bytes fail the restore, because a part of the state may be missing. After a failure
+        or a crash in this method, the next start restores the state again.
 
         If the state machine stores its own state, or has large tables, the node restores it on another thread, even without
         :attr:`own_thread`. No other method runs meanwhile. ``reader.read`` raises if the node closes.
@@ -399,6 +413,22 @@ def has_snapshot(machine: StateMachine) -> bool:
             f"{kind.__name__} has {there}() but no {missing}(): define both, because one reads what the other writes"
         )
     return writes
+
+
+class _LentReader(io.BufferedReader):
+    def close(self) -> None:
+        """Does nothing. Wrappers such as ``io.TextIOWrapper`` close their source, but the node must still look at its end."""
+
+
+def restore_whole(machine: StateMachine, snapshot: Any) -> None:
+    """Restores a state machine from a binary stream. Raises ConfigError if it leaves bytes unread (rule 56)."""
+    machine.restore(reader := _LentReader(snapshot))
+    if reader.read(1):
+        raise ConfigError(
+            f"{type(unwrapped(machine)).__name__}.restore() has returned before the end of its snapshot, so a part of the state "
+            "may be missing. Correct the method, and start again. To discard the rest on purpose, end the method with "
+            "`while reader.read(1 << 20): pass`"
+        )
 
 
 def unwrapped(machine: StateMachine) -> StateMachine:
@@ -446,9 +476,14 @@ def has_marks(machine: StateMachine) -> bool:
     return type(machine).open_files is not StateMachine.open_files
 
 
+def has_last_applied(machine: StateMachine) -> bool:
+    """Whether the state machine keeps its state in a place that the node does not know."""
+    return type(machine).last_applied is not StateMachine.last_applied
+
+
 def stores_state(machine: StateMachine) -> bool:
     """Whether the state outlives the object. The node must then not create a second object that applies values."""
-    return has_marks(machine) or type(machine).last_applied is not StateMachine.last_applied
+    return has_marks(machine) or has_last_applied(machine)
 
 
 def validates(machine: StateMachine) -> bool:
@@ -521,4 +556,6 @@ class NoMachine(StateMachine):
 
     def restore(self, reader: SnapshotReader) -> None:
         """Ignores the state."""
-        self._has_ignored_data = bool(reader.read(1))
+        self._has_ignored_data = False
+        while reader.read(1 << 20):
+            self._has_ignored_data = True

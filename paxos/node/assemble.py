@@ -269,7 +269,9 @@ class _GroupBuilder:
             partial(self._scheduler.may_begin, id_), platform.free_space, self._sizes,
         )  # fmt: skip
         repair = None if applier.marked is None else Repair(engine, tasks, applier, checkpoints, alarms)
-        recovery = GroupRecovery(engine, upkeep.background, applier, checkpoints, repair, directory, alarms)
+        recovery = GroupRecovery(
+            engine, upkeep.background, applier, checkpoints, repair, directory, self._folders, alarms
+        )
         rate = platform.policy.fetch_rate
         fetcher = Fetcher(engine, peers, upkeep, tasks, applier, checkpoints, recovery, rate, alarms)
         diverged = applier.failures.diverge

@@ -4,15 +4,18 @@ and show the state and the history of a group."""
 
 # stopped_node, log_records, verify     read and check a data directory
 # replay, history, moments, rehearsal   rebuild the state of a group, list its commands, and try new code
+# values                                read chosen values in a program
 # backups/, recovery/                   restore from a backup or an archive, or from the surviving nodes
 # deploy/, doctor, authority            make frozen copies, check a machine, and make certificates
 
 from paxos.group.backups.backup_file import new_file, save_backup
 from paxos.native.protocol.signatures import id_of
 from paxos.offline.backups.restore import restore, verify_backup
+from paxos.offline.history import HistoryEntry
 from paxos.offline.recovery.new_cluster import NewCluster, make_cluster
 from paxos.offline.recovery.recover import Recovery
 from paxos.offline.recovery.recoverable_values import Electorate, Found, LostGroup, OldMember, RecoveryReport, SourceLog
+from paxos.offline.values import chosen_values
 from paxos.offline.verify import Checked, Finding, Report, verify
 
 __all__ = [
@@ -20,6 +23,7 @@ __all__ = [
     "Electorate",
     "Finding",
     "Found",
+    "HistoryEntry",
     "LostGroup",
     "NewCluster",
     "OldMember",
@@ -27,6 +31,7 @@ __all__ = [
     "RecoveryReport",
     "Report",
     "SourceLog",
+    "chosen_values",
     "id_of",
     "make_cluster",
     "new_file",

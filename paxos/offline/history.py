@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
+from typing import Final
 
 from paxos.errors import InvalidValue
 from paxos.group.system.agreed import wall_of
@@ -33,13 +34,14 @@ from paxos.offline.log_records import value_checksum
 from paxos.offline.moments import Moment, has_reached
 from paxos.offline.replay import GroupSource, machines_of
 
+ONLY_THE_BEGINNING: Final = "only the beginning of a large value: its parts are missing, or in earlier instances"
 #: Returns the name and the arguments of a value for a state machine that takes bytes. None: they are not known.
 Describe = Callable[[StateMachine, bytes], tuple[str, dict[str, object]] | None]
 
 
 @dataclass(frozen=True, slots=True)
 class HistoryEntry:
-    """One command. ``instance``, ``index`` and ``checksum`` name it as ``paxos admin skip`` does."""
+    """One chosen value. ``instance``, ``index`` and ``checksum`` name it as ``paxos admin skip`` does."""
 
     instance: int
     index: int
@@ -52,6 +54,7 @@ class HistoryEntry:
     arguments: dict[str, object] | None
     """None: the arguments could not be decoded."""
     value: bytes
+    """The bytes for the state machine with the id ``machine``."""
     notes: list[str]
     """The known reasons why the command may have had no effect, or why it is not decoded."""
 
@@ -148,7 +151,7 @@ class _Values:
                 else (record.machine, value, [])
             )
             if found is not None and whole is None:
-                found[2].append("only the beginning of a large value: its parts are missing, or in earlier instances")
+                found[2].append(ONLY_THE_BEGINNING)
             return found
         elif isinstance(record, AbandonKey):
             self._keys.setdefault(record.key, ("its key was abandoned at", instance, index))

@@ -27,7 +27,7 @@ from paxos.errors import ConfigError, StateMachineFailed, error_parts
 from paxos.group.tasks.children import RUN_MODULE, environment
 from paxos.machine.commands import Command
 from paxos.machine.outcomes import compared
-from paxos.machine.statemachine import StateMachine, has_marks, has_snapshot
+from paxos.machine.statemachine import StateMachine, has_marks, has_snapshot, restore_whole
 from paxos.testing.half_done import HalfDone
 from paxos.testing.simfolders import TemporaryFolder, put_image
 
@@ -167,7 +167,7 @@ class _Replica:
         if callable(write := self.machine.snapshot(stream)):
             write()
         self._replace(new, None)
-        new.restore(io.BytesIO(stream.getvalue()))
+        restore_whole(new, io.BytesIO(stream.getvalue()))
 
     def _replace(self, new: StateMachine, folder: Path | None) -> None:
         """Opens the new object in this folder, or in an empty one."""

@@ -26,7 +26,7 @@ import pytest
 import paxos
 from marks import proofs
 from nodes import until
-from paxos.machine.statemachine import has_snapshot
+from paxos.machine.statemachine import has_snapshot, restore_whole
 from sources import TOP
 
 EXAMPLES = sorted((TOP / "examples").glob("*.py"))
@@ -221,8 +221,14 @@ def test_the_booking_service(
 UNEXPECTED = [b"", b"five", b"\xff", b"a b c", b"a five", b"add a five", b"9" * 5000, b"a " + b"9" * 5000, b"a 1e999"]
 
 
+def _is_definition(statement: ast.stmt) -> bool:
+    if isinstance(statement, ast.Assign):
+        return ast.unparse(statement)[0].isupper()
+    return isinstance(statement, ast.Import | ast.ImportFrom | ast.FunctionDef)
+
+
 def state_machines() -> list[Any]:
-    """The state machines in examples/, README.md and docs/, each with the imports of its program."""
+    """The state machines in examples/, README.md and docs/, each with the imports, constants and functions of its program."""
     programs = [(path.relative_to(TOP).as_posix(), path.read_text()) for path in EXAMPLES]
     for path in [TOP / "README.md", *sorted((TOP / "docs").rglob("*.md"))]:
         name = path.relative_to(TOP).as_posix()
@@ -230,7 +236,7 @@ def state_machines() -> list[Any]:
     found = []
     for name, code in programs:
         tree = ast.parse(code)
-        imports = [each for each in tree.body if isinstance(each, ast.Import | ast.ImportFrom)]
+        imports = [each for each in tree.body if _is_definition(each)]
         classes = [each for each in tree.body if isinstance(each, ast.ClassDef)]
         for each in classes:
             if "StateMachine" in "".join(map(ast.unparse, each.bases)):
@@ -245,9 +251,11 @@ def test_no_value_makes_the_state_machine_of_an_example_raise(body: list[ast.stm
     kind = names[body[-1].name]  # type: ignore[attr-defined]
     given = {"int": 1, "str": str(tmp_path / "state")}
     machine = kind(*[given[each.annotation] for each in inspect.signature(kind).parameters.values()])
+    machine.open_files(tmp_path / "files")
     for instance, value in enumerate(UNEXPECTED):
         machine.apply_batch(instance, [value, value])
     if has_snapshot(machine):
-        state = io.BytesIO()
-        machine.snapshot(state)
-        kind().restore(io.BytesIO(state.getvalue()))
+        if write := machine.snapshot(state := io.BytesIO()):
+            write()
+        restore_whole(machine, io.BytesIO(state.getvalue()))
+    machine.close_files()

@@ -31,7 +31,16 @@ HEAD = "# The public names: see docs/reference/compatibility.md. `python tests/p
 MODULES = {
     "paxos": None,
     "paxos.metrics": None,
-    "paxos.offline": ["Recovery", "make_cluster", "restore", "verify", "verify_backup"],  # the rest serves the command
+    # The rest serves the command.
+    "paxos.offline": [
+        "HistoryEntry",
+        "Recovery",
+        "chosen_values",
+        "make_cluster",
+        "restore",
+        "verify",
+        "verify_backup",
+    ],
     "paxos.recipes": None,
     "paxos.sql": None,
     "paxos.testing": None,

@@ -42,6 +42,22 @@ MARKS: Final[tuple[Mutant, ...]] = (
         hunt="test group/system/test_marks.py::test_a_state_without_marks_that_was_found_to_differ_does_not_go_on",
     ),
     Mutant(
+        "unread-snapshot-is-accepted",
+        "56: a restore may return before the end of its snapshot",
+        "machine/statemachine.py:restore_whole",
+        "if reader.read(1):",
+        "if False:",
+        hunt="test group/checkpoints/test_whole_restores.py::test_a_part_of_a_snapshot_is_never_served",
+    ),
+    Mutant(
+        "half-restore-is-forgotten",
+        "56: a start trusts last_applied after a restore that has not ended",
+        "group/applying/recovery.py:_find_half_restored",
+        "if last[id_] < 0:",
+        "if True:",
+        hunt="test group/checkpoints/test_whole_restores.py::test_a_part_of_a_snapshot_is_never_served",
+    ),
+    Mutant(
         "unreplaced-state-is-deleted",
         "58: a repair deletes a state that may be a last copy",
         "group/system/folders.py:remove_replaced",

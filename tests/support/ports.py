@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import random
+import re
 import socket
 import sys
 from collections import deque
@@ -54,3 +55,8 @@ def free_port() -> int:
 
 def free_ports(count: int) -> list[int]:
     return [free_port() for _ in range(count)]
+
+
+def on_free_ports(text: str) -> str:
+    """Replaces the ports in an example, because test_docs.py may use them at the same time."""
+    return re.sub(r"127\.0\.0\.1:\d+", lambda _: f"127.0.0.1:{free_port()}", text)

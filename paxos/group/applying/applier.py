@@ -205,6 +205,7 @@ class Applier(Receiver):
             and self.state.serves
             and self.machines.agreed.fast_path
             and not self._rewinding
+            and not self.machines.half_restored
         ):
             if self.suspended or self._unanswered or (self.marked is not None and not self.marked.fast_path):
                 return

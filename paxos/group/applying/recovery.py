@@ -13,13 +13,13 @@ from __future__ import annotations
 import logging
 import sys
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from paxos.alarm import Alarms, ends_process
-from paxos.errors import DamagedCheckpoint, WrongDirectory
+from paxos.errors import ConfigError, DamagedCheckpoint, WrongDirectory
 from paxos.group.applying.applier import Applier
 from paxos.group.applying.repair import Repair
 from paxos.group.calls.withheld import ANY_NODE_ID
@@ -30,10 +30,11 @@ from paxos.group.checkpoints.snapshot import bytes_below
 from paxos.group.life_cycle.state import StateChange
 from paxos.group.system.answers import Runs
 from paxos.group.system.deploy.schemas import SchemaPending
-from paxos.group.system.folders import STATE, is_full_disk
+from paxos.group.system.folders import STATE, Folders, is_full_disk
 from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.wrong_state import refuse_if_wrong, why_wrong
 from paxos.group.tasks.background import Background
+from paxos.machine.statemachine import has_last_applied
 from paxos.native.engine._node_engine import GroupEngine
 
 #: A group logs a warning after it has waited for a schema for this many ns.
@@ -54,6 +55,7 @@ class GroupRecovery:
         checkpoints: CheckpointManager,
         repair: Repair | None,
         directory: Path,
+        folders: Folders,
         alarms: Alarms,
     ) -> None:
         self._engine = engine
@@ -62,6 +64,7 @@ class GroupRecovery:
         self._checkpoints, self._retention = checkpoints, checkpoints.retention
         self.repair = repair  # None unless the group has marks
         self._directory = directory
+        self._folders = folders
         self._alarms = alarms
         self._foreign: Manifest | None = None  # checkpoint that was restored before the cluster was formed
         self._values: deque[tuple[int, int, Runs]] | None = None  # instances that were read from a file
@@ -77,6 +80,7 @@ class GroupRecovery:
 
     def open_files(self) -> None:
         """Opens the stored states, and reads their applied positions. Raises StorageError if a state must not be used."""
+        self._find_half_restored()
         if (marked := self._applier.marked) is not None:
             wrong = why_wrong(self._engine.files())
             try:
@@ -95,6 +99,23 @@ class GroupRecovery:
         self._machines.skips.begin(self._applier.last())
         if self._machines.stored():
             refuse_if_wrong(self._engine.files(), self._machines.last)
+
+    def _flags(self, ids: Iterable[int]) -> dict[int, Path]:
+        """Returns, for each state machine with ``last_applied``, the folder whose flag stands for its state."""
+        machines = self._machines.machines
+        return {id_: self._folders.of(self._engine.id, id_) for id_ in ids if has_last_applied(machines[id_])}
+
+    def _find_half_restored(self) -> None:
+        """Distrusts ``last_applied`` after a restore that has not ended, so that the restore is repeated (rule 56)."""
+        last = self._machines.last
+        for id_, folder in self._flags(last).items():
+            if not self._folders.is_restoring(folder):
+                continue
+            if last[id_] < 0:  # the state is empty
+                self._folders.note_restoring(folder, False)
+            else:
+                last[id_] = -1
+                self._machines.half_restored.add(id_)
 
     @property
     def unopened(self) -> bool:
@@ -131,6 +152,7 @@ class GroupRecovery:
         older = [id_ for id_, instance in last.items() if instance < chosen.instance - 1]
         if (
             not needed
+            and not self._machines.half_restored
             and log.formed
             and chosen.instance <= log.chosen
             and (
@@ -140,7 +162,7 @@ class GroupRecovery:
             return None
         if restore or self._applier.restores_here(chosen):
             try:
-                self._checkpoints.restore(chosen, older)
+                self._read_checkpoint(chosen, older)
             except SchemaPending as pending:
                 self._await_schema(pending.version)
         if not log.formed:
@@ -179,6 +201,22 @@ class GroupRecovery:
 
     # -- a restore
 
+    def _read_checkpoint(self, manifest: Manifest, ids: list[int]) -> None:
+        """Restores these state machines, on their thread."""
+        flags = self._flags(ids)
+        for id_, folder in flags.items():
+            self._folders.note_restoring(folder, True)
+            self._machines.half_restored.add(id_)
+        self._checkpoints.restore(manifest, ids)
+        for id_, folder in flags.items():
+            if (last := self._machines.machines[id_].last_applied()) != manifest.instance - 1:
+                raise ConfigError(
+                    f"last_applied() of state machine {id_} returns {last} after a restore up to instance "
+                    f"{manifest.instance - 1}. Let restore() store self.paxos.instance, and start the node again"
+                )
+            self._folders.note_restoring(folder, False)
+            self._machines.half_restored.remove(id_)
+
     def restore_newest(self) -> None:
         """Restores the state machines from the newest checkpoint of this node. They may do so on their own thread."""
         assert self._retention.newest is not None
@@ -204,7 +242,7 @@ class GroupRecovery:
                 if unread:  # verify first, so that a damaged checkpoint leaves the state machines untouched
                     self._checkpoints.store.verify_data(manifest)
                     unread = False
-                self._checkpoints.restore(manifest, older)
+                self._read_checkpoint(manifest, older)
             except BaseException as error:  # the state machine may be restored only in part
                 return error
             return None

@@ -24,7 +24,7 @@ from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.system_machine import SystemMachine, position_in
 from paxos.logger import logger
 from paxos.machine.replicated import Replicated, begin_snapshot, storing
-from paxos.machine.statemachine import StateMachine, has_snapshot
+from paxos.machine.statemachine import StateMachine, has_snapshot, restore_whole
 
 #: The name of the system state machine's file with the table of groups. ``recover`` and ``restore`` read and replace only this
 #: file. So they never need the rest of the system state, which may be large.
@@ -221,7 +221,7 @@ def restore_machines(
         if not has_snapshot(machine):
             raise ConfigError(f"{name} has no restore(), but checkpoint {manifest.instance} has its state")
         with store.open_stream(manifest, id_) as stream:
-            storing(machine).restore(stream)
+            restore_whole(storing(machine), stream)
         if isinstance(machine, SystemMachine):
             machine.agreed.check_restored(wanted)
             if machine.table is not None:

@@ -2,7 +2,7 @@
 
 state/<machine>/              a state machine of the first group
 group-<id>/state/<machine>/   a state machine of a named group
-.../<machine>.restoring       says that the folder beside it holds no state, because a restore has not ended
+.../<machine>.restoring       says that a restore has not ended, so the state is not valid; also for a state with ``last_applied``
 .../<machine>.ahead           says that the state beside it has values that the log lacks, so that no restore deletes it
 .../<machine>.lease           publishes the lease of this node to other processes that read the folder (rule 69)
 .../<machine>.room            exists for a moment, to find out whether a full disk has room again
@@ -70,7 +70,7 @@ class Folders:
 
     def prepare(self, folder: Path) -> None:
         """Makes sure that a folder exists. Removes the leftovers of an interrupted restore."""
-        if _flag(folder).exists():
+        if self.is_restoring(folder):
             remove_tree(folder, lambda: True)  # delete at full speed, because other groups wait for this group to start
             self.empty(folder)
         self._make(folder)
@@ -82,9 +82,7 @@ class Folders:
 
     def begin_restore(self, folder: Path) -> None:
         """Empties a folder. Until ``end_restore``, a restart discards its content."""
-        self._make(folder.parent)
-        _flag(folder).touch(0o600)
-        sync_path(folder.parent)
+        self.note_restoring(folder, True)
         remove_tree(folder, self._freeing)
         self._make(folder)
 
@@ -95,7 +93,19 @@ class Folders:
                 if (path := Path(parent, name)).is_file():
                     sync_path(path)
             sync_path(Path(parent))
-        _flag(folder).unlink()
+        self.note_restoring(folder, False)
+
+    def is_restoring(self, folder: Path) -> bool:
+        """Returns whether a restore has begun, and has not ended."""
+        return _flag(folder).exists()
+
+    def note_restoring(self, folder: Path, restoring: bool) -> None:
+        """Notes that a restore begins or has ended. The folder itself need not exist."""
+        if restoring:
+            self._make(folder.parent)
+            _flag(folder).touch(0o600)
+        else:
+            _flag(folder).unlink()
         sync_path(folder.parent)
 
     def is_ahead(self, folder: Path) -> bool:

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from paxos.errors import ConfigError, StateMachineFailed
+from paxos.errors import ConfigError, StateMachineFailed, StorageError
 from paxos.group.system.agreed import is_stamp
 from paxos.group.system.answers import DONE, AnswerCode, Runs, Step
 from paxos.group.system.failed_calls import OtherOutcome, comparisons_in
@@ -104,6 +104,8 @@ class Machines(Storage):
         self.table_at: int | None = None
         #: After CallUndone: the instance that the next :meth:`apply` continues (rule 78).
         self.begun: Begun | None = None
+        #: The ids of the state machines with ``last_applied`` whose last restore has not ended (rule 56).
+        self.half_restored: set[int] = set()
         self._is_ruled = False  # whether `skips` may concern the present instance
 
     @property
@@ -130,6 +132,11 @@ class Machines(Storage):
         Raises OtherResults if this execution differs from an earlier one. After CallUndone or ValueHeld, call it again with the
         same instance as soon as ``skips`` says how to go on.
         """
+        if self.half_restored:
+            raise StorageError(
+                f"the last restore of state machine {min(self.half_restored)} has not ended, and this node has no checkpoint to "
+                "repeat it. Move its files to another place, and keep them. Then start the node again: it builds the state anew"
+            )
         self._is_ruled = instance <= self.skips.last or instance <= self.skips.rulings.last
         if self._is_ruled and self.begun is None and (held := self.skips.held(instance)):
             self.failed = held[0]

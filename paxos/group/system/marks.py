@@ -594,6 +594,7 @@ class MarkedMachines(Machines):
         if self._table is not None:
             self.system.use_table(GroupTable())  # replay into a scratch table: other groups still use the real one
         self._last.update({id_: machine.last_applied() for id_, machine in self.machines.items()})
+        self._last.update(dict.fromkeys(self.half_restored, -1))
         self._system_to_load, self._oldest, self._until_whole = self._new_system, 0, 0
         self._due_events.clear()
         self.results.jump_to(0)

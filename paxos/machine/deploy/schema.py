@@ -87,7 +87,7 @@ def _is_named_base(base: type, owner: type) -> bool:
 
 
 def _storage(owner: Any) -> str:
-    if owner.open_files is not StateMachine.open_files or owner.last_applied is not StateMachine.last_applied:
+    if owner.open_files is not StateMachine.open_files:
         return ON_DISK
     defining = [next(base for base in owner.__mro__ if name in vars(base)) for name in ("snapshot", "restore")]
     return IN_ATTRIBUTES if all(map(of_library, defining)) else _IN_SNAPSHOTS

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, ClassVar, Final, NoReturn, Self, cast
 
+from paxos.config import CATCH_UP_SECONDS
 from paxos.errors import ConfigError, NodeClosed, NotAvailable, PaxosError, UnknownGroup, no_cluster_advice
 from paxos.group.events.feeds import Feed
 from paxos.group.group import GroupRuntime
@@ -508,3 +509,6 @@ class LocalNode(LocalGroup):
     def open_backup(self, partial: bool, timeout: float) -> BackupStream:
         self._runtime.engine.ensure_process()
         return BackupStream(self._runtime.groups, partial, timeout, self._applying.thread)
+
+    def open_values(self, group: str, first: int, end: int) -> BackupStream:
+        return self.open_backup(False, CATCH_UP_SECONDS).excerpt(group, first, end)

@@ -16,6 +16,7 @@ from paxos.machine.statemachine import (
     StateMachine,
     StateMachineFactory,
     belongs_on_all_nodes,
+    check_storage,
     make_machines,
     unwrapped,
 )
@@ -56,7 +57,7 @@ class Kinds:
         self._of_first: dict[int, StateMachine] = {}
 
     def learn_all(self) -> None:
-        """Finds out the schemas of all kinds. Raises ConfigError if a typed class has a mistake."""
+        """Finds out the schemas of all kinds. Raises ConfigError if a class has a mistake."""
         for kind in self.codes:
             try:
                 self.learn(kind)
@@ -74,6 +75,8 @@ class Kinds:
             return
         source = self._source(kind)
         if all([each is not None and each.commands_of is None for each in _classes(source)]):
+            for each in filter(None, _classes(source)):
+                check_storage(each)
             self.codes[kind] = BYTES
             return
         machines = make_machines(source)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, ClassVar, Final, Protocol
 
-from paxos.config import voter_ids
+from paxos.config import CATCH_UP_SECONDS, voter_ids
 from paxos.errors import PartialOutcome, ValueTooLarge
 from paxos.group.events.feeds import Feed
 from paxos.group.members.member_table import Members
@@ -269,3 +269,7 @@ class RemoteNode(RemoteGroup):
         nanoseconds(timeout)
         args = ("BEGIN", "PARTIAL") if partial else ("BEGIN",)
         return FetchedBackup(self._connection.post_from_threads(), self.refuse_own_thread, args, timeout)
+
+    def open_values(self, group: str, first: int, end: int) -> io.RawIOBase:
+        args = "LOG", group, str(first), str(end)
+        return FetchedBackup(self._connection.post_from_threads(), self.refuse_own_thread, args, CATCH_UP_SECONDS)

@@ -198,13 +198,3 @@ def test_ordinary_classes_emit(machine: type[Slots]) -> None:
 def test_a_bad_declaration_is_refused_at_once(declared: object) -> None:
     with pytest.raises((paxos.ConfigError, TypeError), match=r"Wrong\.emits must name the classes"):
         type("Wrong", (Board,), {"emits": declared})()._paxos_check()
-
-
-def test_a_class_that_keeps_its_own_state_cannot_emit() -> None:
-    class Durable(Board):
-        @override
-        def last_applied(self) -> int:
-            return -1
-
-    with pytest.raises(paxos.ConfigError, match="a replay would not bring its events back"):
-        Durable()._paxos_check()

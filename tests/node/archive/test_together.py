@@ -8,7 +8,6 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from archives import Archiving, Notes, notes_in, scene
@@ -271,13 +270,18 @@ async def test_locked_objects_stop_no_audit(sim: Archiving, monkeypatch: pytest.
     assert (notes_in(sim.archive), sim.alarms) == ([1, 2, 3, 4], [])
 
 
-class SelfStoring(Notes):
-    @override
+class SelfStoring(paxos.StateMachine):
     def last_applied(self) -> int:
         return -1
 
+    def apply_batch(self, instance: int, values: list[bytes]) -> list[bytes]:
+        return values
 
-@scene(factory=SelfStoring, nodes=1)
-async def test_a_typed_class_with_its_own_storage_is_restored(sim: Archiving, tmp_path: Path) -> None:
+
+MIXED = {0: Notes, 1: SelfStoring}
+
+
+@scene(factory=MIXED, nodes=1)
+async def test_a_group_with_a_storage_of_its_own_is_restored(sim: Archiving, tmp_path: Path) -> None:
     await sim.add(1, pause=3)
-    assert restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=False, code=lambda kind: SelfStoring).code
+    assert restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=False, code=lambda kind: MIXED).code
