@@ -110,7 +110,7 @@ def test_tpcc_is_published_alone_and_only_if_consistent(tmp_path: Path, monkeypa
     run.problems.clear()
     main.write_documents(tables.Results("", "", 1, tpcc=run))
     assert msgspec.json.decode(file.read_bytes(), type=tables.Results) == expected
-    words = " ".join((tmp_path / "README.md").read_text().split())
+    words = " ".join((tmp_path / "docs/explanation/peers.md").read_text().split())
     assert "1 warehouse, 1 caller | 10 | 20 | 0.5" in words
     assert "1 warehouse, the best rate of each | 90 | 30 | 3.0" in words
 

@@ -5,41 +5,16 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from ports import free_port
+from ports import on_free_ports
 from process_cluster import TOP
 from sql_nodes import environment
 
 README = (TOP / "README.md").read_text()
-EXAMPLE, DATABASE = re.findall(r"^```python\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
-
-(SETTINGS,) = re.findall(r"^```toml\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
-
-#: Writes at node 1, also with the lines about the database, and reads at node 3.
-CLIENT = """
-import sqlalchemy
-import paxos
-from seats import Seats
-
-for node, name in (1, "Ada"), (3, "Grace"):
-    with paxos.connect_sync(f"unix:data/{{node}}.sock", timeout=60) as client:
-        print(client.execute(Seats.book("12A", name), timeout=60))
-third = paxos.sql.connect("unix:data/3.sock", "shop", timeout=60)
-third.execute("create table orders (id, item)")
-exec({lines!r})
-with engine.connect() as connection:
-    print(connection.scalar(sqlalchemy.text("select item from orders")))
-print(*third.execute("select item from orders").fetchone())
-"""
-
-
-def on_free_ports(text: str) -> str:
-    """test_docs.py may use the ports of the README at the same time."""
-    return re.sub(r"127\.0\.0\.1:\d+", lambda _: f"127.0.0.1:{free_port()}", text)
+EXAMPLE, OF_BYTES = re.findall(r"^```python\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
 
 
 def output(code: str, folder: Path) -> list[str]:
@@ -55,10 +30,10 @@ def test_the_first_screen_has_the_example_and_the_two_commands() -> None:
     assert [part for part in (EXAMPLE, "\nmake demo", "\nmake test") if part not in screen] == []
 
 
-def test_the_first_example_and_the_two_commands_fit_their_boxes_on_the_site() -> None:
+def test_the_examples_and_the_two_commands_fit_their_boxes_on_the_site() -> None:
     """A box of the site has room for 80 characters, in a window of 768 pixels or more. A longer line may need scrolling."""
     commands = re.findall(r"^make .*", README, re.MULTILINE)
-    assert [line for line in [*EXAMPLE.splitlines(), *commands] if len(line) > 80] == []
+    assert [line for line in [*EXAMPLE.splitlines(), *OF_BYTES.splitlines(), *commands] if len(line) > 80] == []
 
 
 def test_the_times_of_the_build_and_of_the_tests_agree() -> None:
@@ -67,29 +42,15 @@ def test_the_times_of_the_build_and_of_the_tests_agree() -> None:
     assert (len(first), others) == (2, [first, first])
 
 
-def test_the_example_of_the_database_is_short() -> None:
-    assert len(DATABASE.splitlines()) <= 5
+def test_the_readme_is_short() -> None:
+    assert len(README.split()) <= 900
 
 
 @pytest.mark.proof
 @pytest.mark.processes
-def test_the_example_prints_what_its_comments_say(tmp_path: Path) -> None:
-    assert output(EXAMPLE, tmp_path) == re.findall(r"print\(.*# (.*)", EXAMPLE)
-
-
-@pytest.mark.proof
-@pytest.mark.processes
-def test_one_file_runs_the_class_and_a_database_on_three_nodes(tmp_path: Path) -> None:
-    (tmp_path / "seats.py").write_text(EXAMPLE.partition("async def main")[0])
-    (tmp_path / "node.toml").write_text(on_free_ports(SETTINGS))
-    command = [sys.executable, "-P", "-m", *re.findall(r"`(paxos run [^`]*) 1`", README)[0].split()]
-    with ExitStack() as stack:
-        nodes = []
-        for id_ in "123":
-            nodes.append(subprocess.Popen([*command, id_], cwd=tmp_path, env=environment(), stdout=subprocess.PIPE))
-            stack.callback(stack.enter_context(nodes[-1]).kill)
-        assert all(b"is ready" in node.stdout.readline() for node in nodes)
-        assert output(CLIENT.format(lines=DATABASE), tmp_path) == ["Ada", "Ada", "tea", "tea"]
+@pytest.mark.parametrize("example", [EXAMPLE, OF_BYTES], ids=["typed", "bytes"])
+def test_the_example_prints_what_its_comments_say(tmp_path: Path, example: str) -> None:
+    assert output(example, tmp_path) == re.findall(r"print\(.*# (.*)", example)
 
 
 def test_the_named_commands_and_files_exist() -> None:
