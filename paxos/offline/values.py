@@ -32,6 +32,8 @@ def chosen_values(
 ) -> list[HistoryEntry]:
     """Returns the values of the instances ``start`` to ``stop - 1``, oldest first. An instance has any number of values.
 
+    Each entry has the fields ``instance``, ``machine``, ``value`` and ``notes``. Its other fields may change in any release.
+
     The log does not say what a value has done. After a change of the leader, it may have a value of ``execute`` twice, although
     the nodes have applied it once. If both copies are in the range, the second has a note.
 

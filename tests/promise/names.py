@@ -32,15 +32,7 @@ MODULES = {
     "paxos": None,
     "paxos.metrics": None,
     # The rest serves the command.
-    "paxos.offline": [
-        "HistoryEntry",
-        "Recovery",
-        "chosen_values",
-        "make_cluster",
-        "restore",
-        "verify",
-        "verify_backup",
-    ],
+    "paxos.offline": ["Recovery", "chosen_values", "make_cluster", "restore", "verify", "verify_backup"],
     "paxos.recipes": None,
     "paxos.sql": None,
     "paxos.testing": None,

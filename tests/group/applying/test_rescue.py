@@ -404,6 +404,9 @@ def test_a_fetched_checkpoint_leaves_a_newer_stored_state_alone() -> None:
         def last_applied(self) -> int:
             return last
 
+        def apply_batch(self, instance: int, values: Any) -> Any:
+            return super().apply_batch(instance, values)
+
     async def story() -> None:
         nonlocal last
         await sim.make("", busy=True)

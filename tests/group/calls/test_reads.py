@@ -560,7 +560,8 @@ class Seen(paxos.StateMachine):
     def last_applied(self) -> int:
         return self.last
 
-    def apply(self, instance: int, value: bytes) -> None: ...
+    def apply_batch(self, instance: int, values: Any) -> Any:
+        return [None] * len(values)
 
     def read(self, query: Any) -> object:
         return query

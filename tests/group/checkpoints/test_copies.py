@@ -461,6 +461,7 @@ class Stored(Sum):
 
     def restore(self, reader: paxos.SnapshotReader) -> None:
         super().restore(reader)
+        reader.read(self.size)
         self.instance = self.paxos.instance
 
 

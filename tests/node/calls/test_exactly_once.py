@@ -225,6 +225,9 @@ def test_a_state_machine_ahead_of_the_cluster_fails_with_keys_too(tmp_path: Path
         def last_applied(self) -> int:
             return 1000
 
+        def apply_batch(self, instance: int, values: Any) -> Any:
+            return super().apply_batch(instance, values)
+
     async def main() -> None:
         addresses = book(3)
         async with cluster(tmp_path, machine=Numbers, addresses=addresses) as nodes:
