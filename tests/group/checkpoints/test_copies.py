@@ -85,6 +85,7 @@ class Pinning(paxos.StateMachine):
     def restore(self, reader: paxos.SnapshotReader) -> None:
         self.gate.notes.append("restored")
         self.count = int(reader.read(8))
+        reader.read(len(self.gate.padding))
 
 
 class OnThread(Pinning):
