@@ -1,6 +1,7 @@
 """Encodes keys as bytes that sort like the keys. Equal keys have equal bytes. See docs/internals/value-format.md."""
 
-from typing import Any, Final
+from enum import Enum
+from typing import Any, Final, final
 
 from paxos.machine.tables._rows import Rows
 
@@ -10,6 +11,18 @@ CODES: Final[dict[type, int]]
 DOTS: Final[int]
 #: The key type of ``X | None`` is ``[X, OR_NONE]``.
 OR_NONE: Final[int]
+
+@final
+class RangeEnd:
+    """The ``start`` or ``stop`` of a range. It joins ``pieces``, which :func:`encode_bound` must have accepted."""
+
+    data: Final[bytes]
+    member: Final[Enum | None]
+    """The last member of an enum. In ``data``, it ends at the offset ``member_end``."""
+    member_end: Final[int]
+    def __init__(self, key_types: list[Any], pieces: list[Any]) -> None: ...
+    def gap_at(self, key: bytes) -> bytes | None:
+        """If a key has None in the first part where it differs, returns its bytes up to and with this None."""
 
 def decode_key(key_type: object, data: bytes) -> Any: ...
 def encode_key(key_type: object, key: object) -> bytes: ...

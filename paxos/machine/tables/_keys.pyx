@@ -72,8 +72,26 @@ cdef bytes _encode(object key_type, object key, Role role):
         return _utf8(key)
     cdef KeyWriter writer = KeyWriter.__new__(KeyWriter)
     writer.key(key_type, key, role)
-    data = writer.buffer[:writer.size]
-    return data if writer.earlier is None else b"".join([*writer.earlier, data])
+    return writer.written()
+
+
+@cython.final
+cdef class RangeEnd:
+    def __init__(self, list key_types not None, list pieces not None):
+        cdef KeyWriter writer = KeyWriter.__new__(KeyWriter)
+        writer.end, self.optionals = self, []
+        for at in range(len(pieces)):
+            writer.key(key_types[at], pieces[at], BOUND)
+        self.data = writer.written()
+
+    cpdef bytes gap_at(self, bytes key):
+        if not self.optionals:
+            return None
+        cdef Py_ssize_t at
+        for at in range(min(len(key), len(self.data))):
+            if key[at] != self.data[at]:
+                return key[:at + 1] if at in self.optionals else None
+        return None
 
 
 cdef inline bytes _utf8(str text):
@@ -85,8 +103,13 @@ cdef inline bytes _utf8(str text):
 @cython.no_gc
 cdef class KeyWriter:
     cdef uint8_t buffer[BUFFER_BYTES]
-    cdef Py_ssize_t size
+    cdef Py_ssize_t size, earlier_size
     cdef list earlier       # the pieces that did not fit into the buffer, or None
+    cdef RangeEnd end       # learns where the parts are; or None
+
+    cdef inline bytes written(self):
+        data = self.buffer[:self.size]
+        return data if self.earlier is None else b"".join([*self.earlier, data])
 
     cdef inline int put(self, const uint8_t *data, Py_ssize_t size) except -1:
         if size <= BUFFER_BYTES - self.size:
@@ -95,6 +118,7 @@ cdef class KeyWriter:
         else:
             self.earlier = self.earlier or []
             self.earlier += self.buffer[:self.size], data[:size]
+            self.earlier_size += self.size + size
             self.size = 0
         return 0
 
@@ -109,14 +133,19 @@ cdef class KeyWriter:
         if code == TUPLE or code == MORE:
             return self.parts(key_type, key, code == MORE, role < BOUND)
         if code == OPTIONAL:
+            if self.end is not None and key is not None:
+                self.end.optionals.append(self.earlier_size + self.size)
             self.byte(key is not None)
             return 0 if key is None else self.key(key_type[0], key, role)
         if role == PREFIX and code > BYTES:
-            raise TypeError("only a str, bytes or a tuple has a prefix. Use start= and stop=")
+            raise TypeError("only a str, bytes or a tuple has a prefix. Look up the key itself, or use start= and stop=")
         if code == MEMBER:
             name = getattr(key, "_name_", None)
             is_known = type(name) is str and (<dict?>key_type.by_name).get(name) is key
-            return self.text(_utf8(name if is_known else key_type.name_of(key)), role)
+            self.text(_utf8(name if is_known else key_type.name_of(key)), role)
+            if self.end is not None:
+                self.end.member, self.end.member_end = key, self.earlier_size + self.size
+            return 0
         if type(key) is not CLASSES[code]:
             key = _as_class(CLASSES[code], key)
         if code == INT or code == BOOL:

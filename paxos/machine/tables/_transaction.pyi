@@ -7,6 +7,7 @@ from paxos.machine._call_limit import CallLimit
 from paxos.machine.codec._shapes import Shape
 from paxos.machine.codec.row_codec import RowCodec
 from paxos.machine.tables._entries import Entries
+from paxos.machine.tables._keys import RangeEnd
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables.index import IndexSpec
 
@@ -44,11 +45,20 @@ class RowStore:
         """Returns where and why a row does not fit the annotation of the table, or an empty text."""
 
     def encoded(self, key: object, is_bound: bool = False, is_prefix: bool = False) -> bytes: ...
-    def scan(self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool) -> Iterator[Any]:
-        """Yields keys, rows, pairs of both, or None for each row, from ``low`` on and before ``high``."""
+    def scan(
+        self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool, stop: RangeEnd | None
+    ) -> Iterator[Any]:
+        """Yields keys, rows, pairs of both, or None, from ``low`` on and before ``high``. Skips the gaps of ``stop``."""
 
     def scan_index(
-        self, spec: IndexSpec, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool
+        self,
+        spec: IndexSpec,
+        low: bytes,
+        high: bytes | None,
+        reverse: bool,
+        keys: bool,
+        rows: bool,
+        stop: RangeEnd | None,
     ) -> Iterator[Any]: ...
 
 @disjoint_base

@@ -22,7 +22,7 @@ from paxos.machine.codec._values cimport Codec, is_scalar
 from paxos.machine._checksums cimport checksum_of_bytes, joined_checksum
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
 from paxos.machine.tables._entries cimport Entries, row_key
-from paxos.machine.tables._keys cimport decode_key, encode_key
+from paxos.machine.tables._keys cimport RangeEnd, decode_key, encode_key
 from paxos.machine.tables._rows cimport Rows
 
 import zlib
@@ -276,10 +276,10 @@ cdef class RowStore:
         key = decode_key(self.key_type, encoded)
         return f"{self.name}[{key if isinstance(key, tuple) else brief(key)!s:.100}]"
 
-    def scan(self, bytes low, bytes high, bint reverse, bint keys, bint rows):
+    def scan(self, bytes low, bytes high, bint reverse, bint keys, bint rows, RangeEnd stop):
         cdef Py_ssize_t additions = self.additions
         cdef bytes key, data
-        cdef tuple found = self.visible().before(high) if reverse else self.visible().after(low, True)
+        cdef tuple found = _next_row(self.visible(), high if reverse else low, True, reverse, stop)
         self.loops += 1
         try:
             while found is not None:
@@ -298,7 +298,7 @@ cdef class RowStore:
                         yield decode_key(self.key_type, key), self.fetch(key, data)
                     else:
                         yield self.fetch(key, data) if rows else decode_key(self.key_type, key) if keys else None
-                found = self.visible().before(key) if reverse else self.visible().after(key, False)
+                found = _next_row(self.visible(), key, False, reverse, stop)
         finally:
             self.loops -= 1
 
@@ -446,12 +446,12 @@ cdef class RowStore:
             held.indexed = self.values_of(held.row)
         return index
 
-    def scan_index(self, spec, bytes low, bytes high, bint reverse, bint keys, bint rows):
+    def scan_index(self, spec, bytes low, bytes high, bint reverse, bint keys, bint rows, RangeEnd stop):
         cdef Entries index = self.entries(spec)
         cdef Rows pinned = index.rows.copy()    # so the loop meets no row twice, no matter when an entry moves
         cdef HeldRow held
         cdef bytes entry, key
-        cdef tuple found = index.rows.before(high) if reverse else index.rows.after(low, True)
+        cdef tuple found = _next_row(index.rows, high if reverse else low, True, reverse, stop)
         while found is not None:
             entry, key = found[0], row_key(found[0], found[1])
             if (entry < low) if reverse else (high is not None and entry >= high):
@@ -468,7 +468,7 @@ cdef class RowStore:
                         shown = spec.key_of(values) if index.is_unique else (*values, decode_key(self.key_type, key))
                     yield (shown, row) if keys and rows else shown if keys else row
             walked = index.rows if index.rows.blocks is pinned.blocks else pinned     # the first search in a copy is slow
-            found = walked.before(entry) if reverse else walked.after(entry, False)
+            found = _next_row(walked, entry, False, reverse, stop)
 
     cdef bint lacks(self, Entries index, bytes entry, bytes key) except -1:
         row = self.fetch(key, None)
@@ -505,6 +505,14 @@ cdef class RowStore:
         for index in self.indexes:
             (<Entries>index).check((<object>self).location)
         return 0
+
+
+cdef inline tuple _next_row(Rows rows, bytes key, bint is_first, bint reverse, RangeEnd stop):
+    """Takes a step of a loop. One search passes all rows that `stop` leaves out for the same None."""
+    cdef tuple found = rows.before(key) if reverse else rows.after(key, is_first)
+    while stop is not None and found is not None and (gap := stop.gap_at(found[0])) is not None:
+        found = rows.before(gap) if reverse else rows.after(stop.data[:len(gap)], True)
+    return found
 
 
 cdef class BaseTable:

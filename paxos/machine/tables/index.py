@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any, Generic, NamedTuple, NoReturn, Self, TypeVar, overload
 
 from paxos.machine.codec.texts import brief
-from paxos.machine.tables._keys import encode_bound
+from paxos.machine.tables._keys import RangeEnd, encode_bound
 from paxos.machine.tables._transaction import RowStore, store_of
 from paxos.machine.tables.table import SortedMapping, Table, end_of
 
@@ -132,8 +132,10 @@ class IndexView(SortedMapping[Any, V]):
 
     __setitem__ = __delitem__ = _refuse
 
-    def _scan(self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool) -> Iterator[Any]:
-        return self._store.scan_index(self._spec, low, high, reverse, keys, rows)
+    def _scan(
+        self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool, stop: RangeEnd | None = None
+    ) -> Iterator[Any]:
+        return self._store.scan_index(self._spec, low, high, reverse, keys, rows, stop)
 
     def _span(self, key: Any) -> tuple[bytes, bytes | None]:
         spec = self._spec
@@ -149,13 +151,19 @@ class IndexView(SortedMapping[Any, V]):
         spec = self._spec
         if spec.has_bare_keys:
             if is_prefix and (isinstance(key, enum.Enum) or not isinstance(key, str | bytes)):
-                raise self._misfit("only a str or bytes has a prefix here. Use start= and stop=")
+                raise self._misfit(
+                    "only a str or bytes has a prefix here. Look up the key itself, or use start= and stop="
+                )
             return self._head((key,))[: -2 if is_prefix else None]  # two bytes end a text within a tuple
         if not spec.unique and isinstance(key, tuple) and len(key) == len(spec.fields) + 1:
             if is_prefix:
                 raise self._misfit("a prefix has only fields. Use start= and stop=")
             return self._head(key[:-1]) + self._store.encoded(key[-1], True)
         return self._head(key)
+
+    def _end(self, key: Any) -> RangeEnd:
+        parts, count = (key,) if self._spec.has_bare_keys else key, len(self._spec.fields)
+        return RangeEnd([self._spec.key_type, self._store.key_type], [parts[:count], *parts[count:]])
 
     def _head(self, values: Any) -> bytes:
         try:

@@ -8,6 +8,7 @@ from abc import abstractmethod
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, MutableMapping, ValuesView
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeAlias, TypeVar
 
+from paxos.machine.tables._keys import RangeEnd
 from paxos.machine.tables._transaction import TRANSACTIONS, BaseTable, store_of
 
 K = TypeVar("K")
@@ -33,11 +34,17 @@ class SortedMapping(Mapping[K, V]):
         """Returns the bytes of a key, or of its beginning."""
 
     @abstractmethod
+    def _end(self, key: object) -> RangeEnd:
+        """Describes a ``start`` or a ``stop`` that :meth:`_bound` has accepted."""
+
+    @abstractmethod
     def _span(self, key: object) -> tuple[bytes, bytes | None]:
         """Returns the bounds of the range that has only this key, which must be whole."""
 
     @abstractmethod
-    def _scan(self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool) -> Iterator[Any]: ...
+    def _scan(
+        self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool, stop: RangeEnd | None = None
+    ) -> Iterator[Any]: ...
 
     def __iter__(self) -> Iterator[K]:
         return self._scan(b"", None, False, True, False)
@@ -59,6 +66,9 @@ class SortedMapping(Mapping[K, V]):
         reverse: bool = False,
     ) -> Keys[K]:
         """Returns a view of the keys from ``start`` (inclusive) to ``stop`` (exclusive). It decodes no rows.
+
+        As in SQL, ``start`` and ``stop`` leave out a key that has None in the first part where it differs from them.
+        They raise TypeError if they would order the members of an enum.
 
         :param start: a key, which need not be in the table. For a tuple key, its first parts are enough.
         :param stop: like ``start``, for example ``stop=(deadline,)``.
@@ -144,11 +154,16 @@ class Table(BaseTable, SortedMapping[K, V], MutableMapping[K, V]):
     def _bound(self, key: object, is_prefix: bool) -> bytes:
         return store_of(self).encoded(key, True, is_prefix)
 
+    def _end(self, key: object) -> RangeEnd:
+        return RangeEnd([store_of(self).key_type], [key])
+
     def _span(self, key: object) -> tuple[bytes, bytes | None]:
         return (data := store_of(self).encoded(key)), data + b"\0"
 
-    def _scan(self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool) -> Iterator[Any]:
-        return store_of(self).scan(low, high, reverse, keys, rows)
+    def _scan(
+        self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool, stop: RangeEnd | None = None
+    ) -> Iterator[Any]:
+        return store_of(self).scan(low, high, reverse, keys, rows, stop)
 
     def __reduce__(self) -> tuple[Any, ...]:
         raise TypeError(f"{store_of(self).name} is a table, which belongs to its object. Copy its rows with dict(...)")
@@ -196,14 +211,30 @@ class _Range(Generic[T]):
         self._mapping, self._reverse = mapping, reverse
         self._low = b"" if start is None else mapping._bound(start, False)
         self._high = None if stop is None else mapping._bound(stop, False)
-        if prefix is not None:
-            self._narrow(first := mapping._bound(prefix, True), end_of(first))
+        self._stop = None if stop is None else mapping._end(stop)  # None sorts first, so `start` needs no gaps
+        head = b"" if prefix is None else mapping._bound(prefix, True)
+        if start is not None:
+            self._check_members(mapping._end(start), self._high or b"", head)
+        if self._stop is not None:
+            self._check_members(self._stop, self._low, head)
+        if head:
+            self._narrow(head, end_of(head))
         if after is not None:
             first, end = mapping._span(after)
             if reverse:
                 self._narrow(b"", first)
             else:
                 self._narrow(end or first, None if end else first)  # without an end, no key follows
+
+    def _check_members(self, end: RangeEnd, other_end: bytes, prefix: bytes) -> None:
+        """Refuses a member of an enum, unless all keys of the range have it."""
+        shared = end.data[: end.member_end]
+        if end.member is not None and not (other_end.startswith(shared) or prefix.startswith(shared)):
+            raise TypeError(
+                f"{self._mapping._title} sorts enums by name, so a range cannot begin or end at "
+                f"{type(end.member).__name__}.{end.member.name}. Select one member with prefix=, or look it up if it "
+                "ends the key. To order by value, store the member's value in an `int` field"
+            )
 
     def _narrow(self, low: bytes, high: bytes | None) -> None:
         if low > self._low:
@@ -212,10 +243,10 @@ class _Range(Generic[T]):
             self._high = high
 
     def __iter__(self) -> Iterator[T]:
-        return self._mapping._scan(self._low, self._high, self._reverse, *self._yields)
+        return self._mapping._scan(self._low, self._high, self._reverse, *self._yields, self._stop)
 
     def __reversed__(self) -> Iterator[T]:
-        return self._mapping._scan(self._low, self._high, not self._reverse, *self._yields)
+        return self._mapping._scan(self._low, self._high, not self._reverse, *self._yields, self._stop)
 
     def __len__(self) -> int:
         return sum(1 for _ in self._steps()) if self._low or self._high is not None else len(self._mapping)
@@ -227,10 +258,12 @@ class _Range(Generic[T]):
         return f"<{type(self).__name__.lower()} of {self._mapping._title}>"
 
     def _steps(self) -> Iterator[None]:
-        return self._mapping._scan(self._low, self._high, False, False, False)
+        return self._mapping._scan(self._low, self._high, False, False, False, self._stop)
 
     def _has(self, key: object) -> bool:
         data, _ = self._mapping._span(key)
+        if self._stop is not None and self._stop.gap_at(data):
+            return False
         return key in self._mapping and self._low <= data and (self._high is None or data < self._high)
 
 

@@ -207,7 +207,7 @@ class M(paxos.Replicated):
  @paxos.command
  def put(self, size: Size) -> None: self.rows[size, 1] = 0
  @paxos.query
- def since(self, size: Size) -> list[Size]: return [key[0] for key in self.rows.keys(start=(size,))]
+ def since(self, size: Size) -> list[Size]: return [key[0] for key in self.rows.keys(after=(size, 0))]
 «→{RENAME}»""")
 
     async def restart_and_read() -> Any:
