@@ -11,10 +11,9 @@ cdef class CallLimit:
     # Of the present call:
     cdef void *thread           # its PyThreadState; NULL: no call with a limit runs
     cdef void *other_tracer     # the trace function of a debugger, or of coverage
-    cdef double spent, turn_at, line_seconds
-    cdef int turn
+    cdef double spent, line_seconds
     cdef int levels             # of recursion, which the thread has got in addition
-    cdef dict old_frames        # the stack when the time ran out, with the last position in each frame
+    cdef object overtime        # None until the time is over
     cdef object error           # an exception that must not become an outcome without a vote
     cdef public bint leaves_trace
     cdef public dict draws

@@ -2,15 +2,17 @@
 """Interrupts a command or a query that exceeds its time limit. See the stub _call_limit.pyi.
 
 A call reads no clock. A timer thread adds up its time, and gives its thread a trace function when the time is over. Unlike an
-asynchronous exception, that function can choose its place, and cannot outlast the call. It prefers a loop that has run for a while.
-So it spares short code that must not break off: `finally`, logging, and the host's finalizers and signal handlers.
+asynchronous exception, that function can choose its place, and cannot outlast the call. It interrupts only where a loop or a
+recursion repeats that has itself run for a tick. So it spares short code that must not break off: `finally`, the exit of a `with`,
+logging, and the host's finalizers and signal handlers.
 """
 cimport cython
 from cpython.object cimport PyObject
+from cpython.version cimport PY_MINOR_VERSION
 
 import os
 import sys
-from opcode import opmap
+from opcode import opmap, opname
 from time import monotonic, process_time
 
 cdef extern from "Python.h":
@@ -25,6 +27,7 @@ cdef extern from "Python.h":
     ctypedef int (*Py_tracefunc)(PyObject *, PyFrameObject *, int, PyObject *) except -1
     ctypedef struct PyThreadState:
         Py_tracefunc c_tracefunc
+        PyObject *c_traceobj
         unsigned long thread_id
         int py_recursion_remaining
     PyThreadState *PyThreadState_Get()
@@ -32,14 +35,13 @@ cdef extern from "Python.h":
     void PyThreadState_EnterTracing(PyThreadState *thread)
     void PyThreadState_LeaveTracing(PyThreadState *thread)
     void PyEval_SetTrace(Py_tracefunc function, PyObject *argument)
-    int PyTrace_CALL, PyTrace_LINE, PyTrace_OPCODE
+    int PyTrace_CALL, PyTrace_LINE, PyTrace_OPCODE, PyTrace_RETURN
 
 cdef double TICK_SECONDS = 0.2
 # In Python 3.11, `while True: pass` jumps to itself. Only a trace of the opcodes shows that.
 cdef bytes SPIN = bytes([opmap["JUMP_BACKWARD"], 1])
-# A call that is late goes through turns. Each lasts a tick and at least one line, and allows more places for the interruption.
-cdef enum:
-    IN_LOOP = 1, AT_NOP = 2, AT_CALL = 3, ANYWHERE = 6
+# A late call goes through turns. Each lasts at least a tick and a line. A short loop may meet one change of the turn, but not two.
+cdef int OLD_TURNS = 2
 # Each call counts as beginning at this depth. Otherwise a replay with a deeper stack could fail where the call has succeeded.
 cdef int FIRST_DEPTH = 10
 
@@ -118,7 +120,7 @@ cdef class CallLimit:
         self.levels = 0
         running = self.thread = NULL
         if self.spent >= 0:
-            self.old_frames = None
+            self.overtime = None
             if thread.c_tracefunc == _trace:
                 if self.other_tracer == NULL:
                     PyEval_SetTrace(NULL, NULL)
@@ -149,7 +151,7 @@ cdef _begin_tracing(CallLimit limit):
 
 
 cdef _notice_spin(frame):
-    if frame is not None and SPIN in frame.f_code.co_code:
+    if PY_MINOR_VERSION == 11 and frame is not None and SPIN in frame.f_code.co_code:
         frame.f_trace_opcodes = True
 
 
@@ -160,13 +162,17 @@ cdef int _trace(PyObject *tracer, PyFrameObject *place, int event, PyObject *arg
     if limit.other_tracer != NULL:
         (<Py_tracefunc>limit.other_tracer)(tracer, place, event, argument)
     frame = <object><PyObject *>place
+    if PY_MINOR_VERSION == 11 and event == PyTrace_OPCODE and frame.f_code.co_code.startswith(SPIN, frame.f_lasti):
+        event = PyTrace_LINE
     if event == PyTrace_CALL:
         _notice_spin(frame)
-    elif event == PyTrace_LINE or (event == PyTrace_OPCODE and frame.f_code.co_code.startswith(SPIN, frame.f_lasti)):
+    elif event == PyTrace_LINE:
         limit.spent += limit.line_seconds
-    else:
+    if limit.spent < limit.seconds:
         return 0
-    if limit.spent < limit.seconds or not _may_interrupt(limit, frame, event):
+    if limit.overtime is None:
+        limit.overtime = Overtime()
+    if not (<Overtime>limit.overtime).may_interrupt(frame, event, limit.spent):
         return 0
     if limit.error is None:
         while frame.f_back is not None and _is_library(frame):
@@ -178,32 +184,118 @@ cdef int _trace(PyObject *tracer, PyFrameObject *place, int event, PyObject *arg
     raise Interrupted       # a new one, because the traceback of the first would grow with each `except`
 
 
-cdef bint _may_interrupt(CallLimit limit, frame, int event) except -1:
-    if limit.old_frames is None:
-        limit.old_frames, limit.turn, limit.turn_at = {frame: frame.f_lasti}, 0, limit.spent
-        while (frame := frame.f_back) is not None:
-            limit.old_frames[frame] = frame.f_lasti
+@cython.final
+@cython.internal
+cdef class Progress:
+    """What one frame of a late call does, and since which turn."""
+
+    cdef int began, line
+    cdef list places        # (line, offset, turn), ascending: where the frame has been in the present round of its loops
+    cdef dict callees       # by (offset, name): the turn of the first call from the present line
+    cdef bint is_interrupted
+    cdef bint is_due        # whether the next opcode gets the interruption
+
+    cdef int visit(self, int line, int offset, int turn) except -1:
+        """Returns the turn since which the frame keeps coming back to this place.
+
+        A place erases all later ones, so only the head of a loop grows old, and each inner loop begins anew. Lines decide, not
+        jumps. A jump may lead to a `try:`, which no enclosing `with` or `finally` covers.
+        """
+        while self.places and self.places[len(self.places) - 1] > (line, offset):
+            old_line, old_offset, since = self.places.pop()
+            if old_line == line and old_offset == offset:
+                turn = since
+        self.places.append((line, offset, turn))
+        return turn
+
+
+@cython.final
+@cython.internal
+cdef class Overtime:
+    """Finds the places at which a late call may be interrupted."""
+
+    cdef int turn
+    cdef double next_turn_at
+    cdef dict frames        # the Progress of each running frame
+    cdef set recursions     # each (code, line) that the stack has had twice
+
+    def __cinit__(self):
+        self.frames, self.recursions = {}, set()
+
+    cdef Progress progress_of(self, frame):
+        cdef Progress progress = self.frames.get(frame)
+        if progress is None:
+            progress = self.frames[frame] = Progress.__new__(Progress)
+            progress.began, progress.places, progress.callees = self.turn, [], {}
+        return progress
+
+    cdef bint is_old(self, int since) noexcept:
+        return self.turn - since >= OLD_TURNS
+
+    cdef bint may_interrupt(self, frame, int event, double spent) except -1:
+        if spent >= self.next_turn_at:
+            self.turn, self.next_turn_at = self.turn + 1, spent + TICK_SECONDS
+            self.note_stack(frame)
+        cdef Progress progress = self.progress_of(frame)
+        if event == PyTrace_LINE:
+            return self.is_loop(frame, progress)
+        if event == PyTrace_OPCODE:
+            is_due, progress.is_due = progress.is_due, False
+            return is_due
+        if event == PyTrace_CALL and frame.f_back is not None and not _is_finalizer(frame):
+            progress.is_interrupted = self.is_loop_of_c(frame.f_code, frame.f_back) or self.is_recursion(frame.f_code, frame.f_back)
+            return progress.is_interrupted
+        # A generator begins anew after each `yield`, because a clean-up may use it. One that swallows interruptions must grow old.
+        if event == PyTrace_RETURN and not progress.is_interrupted:
+            del self.frames[frame]
         return False
-    if limit.spent - limit.turn_at > TICK_SECONDS / 2:
-        limit.turn, limit.turn_at = limit.turn + 1, limit.spent
-    if event == PyTrace_CALL:       # a recursion has no loop; only once, so that its cleanup can run
-        return limit.turn >= AT_CALL and limit.error is None and _is_repeated(limit, frame)
-    if frame in limit.old_frames and limit.turn < ANYWHERE:
-        # The line `try:` is a NOP, which no enclosing `with` or `finally` covers.
-        if limit.turn >= AT_NOP or frame.f_code.co_code[frame.f_lasti] != opmap["NOP"]:
-            before, limit.old_frames[frame] = limit.old_frames[frame], frame.f_lasti
-            return limit.turn >= IN_LOOP and frame.f_lasti <= before
-    return limit.turn >= ANYWHERE
 
+    cdef note_stack(self, frame):
+        cdef set seen = set()
+        while frame is not None:
+            self.progress_of(frame)
+            place = frame.f_code, frame.f_lineno
+            if place in seen:
+                self.recursions.add(place)
+            seen.add(place)
+            frame = frame.f_back
 
-cdef bint _is_repeated(CallLimit limit, frame) except -1:
-    """Whether a new frame belongs to the endless part. A deeper helper may be about to release a lock, as in logging."""
-    code, caller = frame.f_code, frame.f_back
-    if caller in limit.old_frames:
+    cdef bint is_loop(self, frame, Progress progress) except -1:
+        cdef int line = frame.f_lineno or 0, line_before = progress.line
+        progress.line = line
+        progress.callees.clear()
+        # In Python 3.13 and 3.14, no `with` or `finally` covers the branch of a comprehension.
+        if _next_opcode(frame).startswith("POP_JUMP"):
+            return False
+        if not self.is_old(progress.visit(line, frame.f_lasti, self.turn)):
+            return False
+        if PY_MINOR_VERSION in (12, 13) and line == line_before:
+            # At a jump within one line, these versions let an exception skip all handlers of the frame. The next opcode is safe.
+            progress.is_due = frame.f_trace_opcodes = True
+            PyEval_SetTrace(_trace, PyThreadState_Get().c_traceobj)     # only this turns on the events of opcodes
+            return False
         return True
-    while caller is not None and caller.f_code is not code:
-        caller = caller.f_back
-    return caller is not None
+
+    cdef bint is_loop_of_c(self, code, caller) except -1:
+        """Whether one instruction has called this function again and again, as `sum(map(...))` does."""
+        return self.is_old(self.progress_of(caller).callees.setdefault((caller.f_lasti, code.co_qualname), self.turn))
+
+    cdef bint is_recursion(self, code, caller) except -1:
+        """Whether only recursive calls lead here from an old frame of this function. A clean-up may share a decorator with it."""
+        while caller is not None and (caller.f_code, caller.f_lineno) in self.recursions:
+            if caller.f_code is code and self.is_old(self.progress_of(caller).began):
+                return True
+            caller = caller.f_back
+        return False
+
+
+cdef str _next_opcode(frame):
+    return opname[frame.f_code.co_code[frame.f_lasti]]
+
+
+cdef bint _is_finalizer(frame) except -1:
+    """In a generator that is being closed, an interruption would skip `finally`, unless the frame stands at RESUME."""
+    return frame.f_code.co_name == "__del__" or _next_opcode(frame) != "RESUME"
 
 
 cdef bint _is_library(frame) except -1:

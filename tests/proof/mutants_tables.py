@@ -60,6 +60,14 @@ TABLES = (
         hunt=_RELEASE + "no_outcome_depends_on_when_rows_are_released",
     ),
     Mutant(
+        "short-loop-is-interrupted",
+        "78: the time limit breaks off a clean-up",
+        "machine/_call_limit.pyx:is_old",
+        ">= OLD_TURNS",
+        ">= 1",
+        hunt="test machine/test_interruptions.py::test_each_cleanup_has_run_after_an_interruption",
+    ),
+    Mutant(
         "index-misses-held-rows",
         "79: a command does not see its own changes in an index",
         "machine/tables/_transaction.pyx:entries",
