@@ -3,8 +3,8 @@
 
 A call reads no clock. A timer thread adds up its time, and gives its thread a trace function when the time is over. Unlike an
 asynchronous exception, that function can choose its place, and cannot outlast the call. It interrupts only where a loop or a
-recursion repeats that has itself run for a tick. So it spares short code that must not break off: `finally`, the exit of a `with`,
-logging, and the host's finalizers and signal handlers.
+recursion repeats that has itself run for a tick. So it spares short code that must not break off: `finally`, the exit of a
+`with`, logging, and the host's finalizers and signal handlers.
 """
 cimport cython
 from cpython.object cimport PyObject
@@ -40,8 +40,8 @@ cdef extern from "Python.h":
 cdef double TICK_SECONDS = 0.2
 # In Python 3.11, `while True: pass` jumps to itself. Only a trace of the opcodes shows that.
 cdef bytes SPIN = bytes([opmap["JUMP_BACKWARD"], 1])
-# A late call goes through turns. Each lasts at least a tick and a line. A short loop may meet one change of the turn, but not two.
-cdef int OLD_TURNS = 2
+# A late call goes through turns. Each tick begins one, if the call has moved on. A short loop may meet one, but not two.
+cdef int LEAST_TICKS = 2
 # Each call counts as beginning at this depth. Otherwise a replay with a deeper stack could fail where the call has succeeded.
 cdef int FIRST_DEPTH = 10
 
@@ -186,7 +186,7 @@ cdef int _trace(PyObject *tracer, PyFrameObject *place, int event, PyObject *arg
 
 @cython.final
 @cython.internal
-cdef class Progress:
+cdef class FrameProgress:
     """What one frame of a late call does, and since which turn."""
 
     cdef int began, line
@@ -216,36 +216,38 @@ cdef class Overtime:
 
     cdef int turn
     cdef double next_turn_at
-    cdef dict frames        # the Progress of each running frame
+    cdef dict frames        # the FrameProgress of each running frame
     cdef set recursions     # each (code, line) that the stack has had twice
 
     def __cinit__(self):
         self.frames, self.recursions = {}, set()
 
-    cdef Progress progress_of(self, frame):
-        cdef Progress progress = self.frames.get(frame)
+    cdef FrameProgress progress_of(self, frame):
+        cdef FrameProgress progress = self.frames.get(frame)
         if progress is None:
-            progress = self.frames[frame] = Progress.__new__(Progress)
+            progress = self.frames[frame] = FrameProgress.__new__(FrameProgress)
             progress.began, progress.places, progress.callees = self.turn, [], {}
         return progress
 
     cdef bint is_old(self, int since) noexcept:
-        return self.turn - since >= OLD_TURNS
+        return self.turn - since >= LEAST_TICKS
 
     cdef bint may_interrupt(self, frame, int event, double spent) except -1:
         if spent >= self.next_turn_at:
             self.turn, self.next_turn_at = self.turn + 1, spent + TICK_SECONDS
             self.note_stack(frame)
-        cdef Progress progress = self.progress_of(frame)
+        cdef FrameProgress progress = self.progress_of(frame)
         if event == PyTrace_LINE:
             return self.is_loop(frame, progress)
         if event == PyTrace_OPCODE:
             is_due, progress.is_due = progress.is_due, False
             return is_due
         if event == PyTrace_CALL and frame.f_back is not None and not _is_finalizer(frame):
-            progress.is_interrupted = self.is_loop_of_c(frame.f_code, frame.f_back) or self.is_recursion(frame.f_code, frame.f_back)
+            code, caller = frame.f_code, frame.f_back
+            progress.is_interrupted = self.is_loop_of_c(code, caller) or self.is_recursion(code, caller)
             return progress.is_interrupted
-        # A generator begins anew after each `yield`, because a clean-up may use it. One that swallows interruptions must grow old.
+        # A generator begins anew after each `yield`, because a clean-up may use it.
+        # But one that swallows interruptions must grow old.
         if event == PyTrace_RETURN and not progress.is_interrupted:
             del self.frames[frame]
         return False
@@ -260,7 +262,7 @@ cdef class Overtime:
             seen.add(place)
             frame = frame.f_back
 
-    cdef bint is_loop(self, frame, Progress progress) except -1:
+    cdef bint is_loop(self, frame, FrameProgress progress) except -1:
         cdef int line = frame.f_lineno or 0, line_before = progress.line
         progress.line = line
         progress.callees.clear()

@@ -88,8 +88,8 @@ class Typed(Caller):
                 call.step("append", key, call.item)
             self.record(call)
             command = self.machine.append(call.part, keys, call.item, kind == "undo")
-            if kind == "long":  # the interruption comes up to 0.5 s after the limit
-                command = app.Tables.append_slowly(call.part, keys, call.item, self.choose.uniform(0.3, 0.9))
+            if kind == "long":  # the interruption comes up to 0.7 s after the limit
+                command = app.Tables.append_slowly(call.part, keys, call.item, self.choose.uniform(0.5, 1.1))
                 texts = await self.group.execute(command, key=self.choose.choice([None, call.token]), timeout=30)
             elif kind in ("keyed", "abandon"):
                 texts = await self.settle(call, command)

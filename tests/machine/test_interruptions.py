@@ -212,6 +212,13 @@ def test_a_cleanup_may_use_the_function_whose_recursion_was_interrupted(world: W
     world.interrupt(lambda: held()(tree)(60))
 
 
+def test_a_recursion_spares_a_cleanup_in_its_own_line(world: World) -> None:
+    def tree(depth: int) -> int:
+        with world: return depth and tree(depth - 1) + tree(depth - 1)  # fmt: skip  # noqa: E701
+
+    world.interrupt(lambda: tree(30))
+
+
 def test_a_loop_of_c_spares_the_finalizers_that_it_calls(world: World) -> None:
     class OfHost:
         def __init__(self, _: int) -> None:

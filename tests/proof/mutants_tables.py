@@ -63,7 +63,7 @@ TABLES = (
         "short-loop-is-interrupted",
         "78: the time limit breaks off a clean-up",
         "machine/_call_limit.pyx:is_old",
-        ">= OLD_TURNS",
+        ">= LEAST_TICKS",
         ">= 1",
         hunt="test machine/test_interruptions.py::test_each_cleanup_has_run_after_an_interruption",
     ),
