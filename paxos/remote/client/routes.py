@@ -187,9 +187,22 @@ class Routes:
         for node in sorted(route.place.nodes, key=lambda node: (route.failed_at.get(node, -math.inf), node != first)):
             if node not in link.wires():
                 await self._connect(node)
+            if node not in link.wires() and node not in self._learned:
+                await self._ask_for_address(node, route)
             if (wire := link.wires().get(node)) is not None:
                 return wire
         return None
+
+    async def _ask_for_address(self, node: int, route: _Route) -> None:
+        """Asks each connected node, because one that is cut off names only the addresses on its own side."""
+        for wire in self._link.wires().values():
+            with suppress(PaxosError):
+                if wire.open:
+                    place = await self._link.locate(wire, route.name)
+                    self._learned |= place.addresses
+            if node in self._learned:
+                await self._connect(node)
+                return
 
     # -- connecting
 

@@ -348,6 +348,19 @@ async def test_the_nodes_take_turns_in_saying_where_a_group_is() -> None:
     assert await routes._choose(route := routes._route(GROUP)) is not await routes._choose(route)
 
 
+def test_a_client_asks_on_if_a_node_that_is_cut_off_lacks_an_address() -> None:
+    async def main(cluster: SimCluster[Any]) -> None:
+        await cluster.node(1).create_group("a", kind="till", voters=[1, 2, 3])
+        await cluster.settle()
+        client = await cluster.connect(4, 5, 6, 7)
+        cluster.partition([3, 4, 5, 6], [1, 2, 7])
+        await cluster.sleep(3)
+        # The first attempt, at node 3, takes 2 s. There is no time for another one there.
+        assert await client.group("a").execute(Till.add(), timeout=5) == 1
+
+    simulate(main)
+
+
 def test_a_call_fails_at_once_if_no_node_of_its_group_serves_clients() -> None:
     async def main(cluster: SimCluster[Any]) -> None:
         group = await (await cluster.connect(1)).create_group("a", kind="till", voters=[2])
