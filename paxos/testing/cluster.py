@@ -452,7 +452,7 @@ class SimReplica:
             wall_clock=lambda: EPOCH_NS + cluster.now + self.skew, new_maker=new_maker, policy=cluster.policy,
             directory=self.folder.path, addresses={}, simulated=True, strict=not self.copy,
             manager=partial(_Manager, cluster.verified),
-            scrub_pause=SCRUB_PAUSE_SECONDS, parts=cluster.parts,
+            scrub_pause=SCRUB_PAUSE_SECONDS, parts=cluster.parts, free_space=lambda: cluster.free_bytes,
             whole_after=WHOLE_AFTER_BYTES[cluster.seed % len(WHOLE_AFTER_BYTES)],
             restore_stride=RESTORE_STRIDE_INSTANCES, call_clock=self.call_clock, call_slots=self.call_slots,
         )  # fmt: skip
@@ -542,6 +542,8 @@ class Cluster:
         self.factory = factory
         self.parts = parts
         self.may_raise = may_raise
+        #: The room that the disks report. Without room, a leader whose log is at its budget waits for each checkpoint.
+        self.free_bytes = 0
         self.half_done = None if allow_half_done else HalfDone()
         self.watchers = WeakValueDictionary[int, Watched]()  # by the id of their state machine
         self.kinds = kinds or {}

@@ -203,6 +203,7 @@ class Events:
         sim, callers = self._sim, self._callers
         for scene in self._scenes:
             scene.calm_down()
+        sim.cluster.free_bytes = 1 << 40  # a disk without room is a fault, too: it makes writes wait for checkpoints
         await asyncio.sleep(
             max(sim.seconds + (REQUEST_SECONDS + CALM_SECONDS if callers.changing else CALM_SECONDS) - sim.now, 0)
         )

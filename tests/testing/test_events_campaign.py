@@ -9,7 +9,9 @@ import pytest
 
 from campaign.events import SCENES, scenes_of
 from campaign.runner import Outcome, Plan, run
+from campaign.scene import PROMPT_SECONDS
 from campaign.subscribers import REFUSED, Item, Reading, judge_reading
+from failing import BUDGET_BYTES, LARGE, Failing
 from paxos.errors import DiskFull
 from paxos.recipes import Counter, Lock, Queue
 from paxos.testing import SimCluster
@@ -77,6 +79,25 @@ ITEMS = [Item("a", 1), Item("b", 2), Item("a", 3), Item("a", 4, refused=True), I
 def test_the_judge_of_a_reading(first: int | None, places: list[int], right: bool) -> None:
     with contextlib.nullcontext() if right else pytest.raises(Violation, match="in place of"):
         judge_reading(Reading("a subscriber", "a", first, owed=[3, 4, 5], places=places), ITEMS)
+
+
+@pytest.mark.parametrize("free_bytes", [0, 1 << 40])
+def test_writes_wait_for_a_checkpoint_only_on_a_disk_without_room(free_bytes: int) -> None:
+    """So the workload gives the disks room before it demands prompt answers."""
+
+    async def story() -> None:
+        sim.cluster.free_bytes = free_bytes
+        sim.cluster.replicas[0].maker.slow_down(2 * 10**9)
+        longest = 0.0
+        for _ in range(BUDGET_BYTES // len(LARGE) + 5):
+            begun = sim.now
+            await sim.node(1).propose(LARGE)
+            longest = max(longest, sim.now - begun)
+            await sim.sleep(0.02)
+        assert (longest < PROMPT_SECONDS) == bool(free_bytes)
+
+    with Failing(nodes=1, first=1) as sim:
+        sim.run(story())
 
 
 def test_a_full_disk_only_delays_the_end_of_a_block() -> None:
