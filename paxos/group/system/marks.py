@@ -333,10 +333,7 @@ class MarkedMachines(Machines):
     def _replace(self, id_: int, error: DamagedState, *, keep: bool = True, confirmed: bool = False) -> None:
         """Gives a state machine an empty folder."""
         files = self._files[id_]
-        try:
-            files.close()
-        except DamagedState as again:
-            self._alarms.log(logging.WARNING, "close_files() of a damaged state has raised %r", again)
+        self._close_damaged(files)
         if keep:
             aside = self._set_aside(id_, error_text(error))
             if confirmed:
@@ -345,7 +342,21 @@ class MarkedMachines(Machines):
         else:
             self._folders.empty(files.folder)
         self._end_doubt(files)
+        for _ in range(MOST_REPAIRS - 1):  # the disk may also spoil the first writes to the new folder
+            try:
+                files.open()
+                return
+            except DamagedState as again:
+                self._alarms.log(logging.WARNING, "the new folder is damaged, too, and is emptied again: %s", again)
+                self._close_damaged(files)
+                self._folders.empty(files.folder)
         files.open()
+
+    def _close_damaged(self, files: _Files) -> None:
+        try:
+            files.close()
+        except DamagedState as again:
+            self._alarms.log(logging.WARNING, "close_files() of a damaged state has raised %r", again)
 
     def _set_aside(self, id_: int, why: str) -> Path:
         aside = self._folders.set_aside(self._files[id_].folder, why)
