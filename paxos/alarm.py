@@ -333,6 +333,12 @@ class Alarms:
         if (raised := self._raised.get((cause, self._group))) is not None:
             raised.at = self._now()
 
+    def reword(self, cause: str, text: str) -> None:
+        """Replaces the text of an alarm whose advice is out of date, and logs the new text."""
+        if (raised := self._raised.get((cause, self._group))) is not None:
+            self.log(logging.WARNING, "%s", text)
+            raised.text = (text if self._group is None else f"group {self._group!r}: {text}")[:_LONGEST_TEXT_CHARS]
+
     def note_limits(self, measured: Iterable[tuple[str, int, int]]) -> None:
         """Raises or ends the alarm of each limit, given as (name, used, allowed). ``allowed == 0`` means no limit."""
         before = {limit.name for limit in self.limits if limit.near}

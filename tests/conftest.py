@@ -24,6 +24,8 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 import shim
+from paxos.group.checks.skip_vote import Reply, Skipping
+from paxos.group.tasks.messages import AskSkip
 from process_cluster import Cluster, MakeCluster
 
 if TYPE_CHECKING:
@@ -141,6 +143,17 @@ def large_states(monkeypatch: pytest.MonkeyPatch) -> None:
 def all_nodes_fail(monkeypatch: pytest.MonkeyPatch) -> None:
     """A failed node soon stands for election. It would wait 4.5 s for a working node, and the test has none."""
     monkeypatch.setattr("paxos.group.life_cycle.last_resort.ELECTION_TIMEOUTS", 0.3)
+
+
+@pytest.fixture
+def silent_witnesses(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The answers of a node that has applied a value are lost. Only then can the others skip this value (rule 33)."""
+
+    def answer(vote: Skipping, node: int, question: AskSkip) -> None:
+        if (reply := vote._answer(question)).reply != Reply.APPLIED:
+            vote._peers.send(node, reply)
+
+    monkeypatch.setattr(Skipping, "_on_question", answer)
 
 
 @pytest.fixture

@@ -104,7 +104,7 @@ class Admin(_Admin):
 
         :param retry: lets the nodes run the value again instead, without a time limit.
         :raises ConfigError: this node has not failed to apply this value.
-        :raises Refused: other nodes have applied the value, so it cannot be skipped. With ``retry``: the value is left out, or
+        :raises Refused: a member or a checksum shows that the value was applied. With ``retry``: the value is left out, or
             this node has agreed to skip it.
         :raises NotAvailable: no majority of voters reported within ``timeout`` that they had failed to apply the value.
         :raises OutcomeUnknown: the value may be skipped later. Call this method again.

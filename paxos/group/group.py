@@ -486,6 +486,7 @@ class GroupRuntime:
             if self.applier.machines.results.objects:
                 self.tasks.start(self._object())
             self.fetcher.rescue()
+            self.skip_vote.follow_failure()
             if self.recovery.repair is not None:
                 self.recovery.repair.follow_failure()
 

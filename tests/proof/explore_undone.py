@@ -184,12 +184,21 @@ class Undone(Votes):
             if last[node].cause == "value-skipped" or isinstance(last[node].error, KeyError):
                 await self.do_restart(str(node))
 
+    async def remove_witnesses(self, node: int) -> None:
+        """A node that has agreed to a skip never runs the call. So the operator gives the call up (rule 33)."""
+        applier = self[node]._calls.group.applier
+        for witness in applier.failures.witnesses(applier.machines.failed) if applier.machines.failed else ():
+            require("a" in self.attempts[witness, "x"], f"node {witness} is a false witness")
+            await self.do(f"kill {witness}", f"remove {witness}")
+
     async def repair(self) -> None:
         """Does what the alarms say, after the hosts have been repaired."""
         self.hosts = {name: "KKKK" for name, outcomes in self.hosts.items() if outcomes.count("K") > 2}
         for _ in range(4):
             if not (stopped := self.stopped()):
                 return
+            if self.agreed:
+                await self.remove_witnesses(min(self.agreed))
             await self.do(f"skip {min(self.agreed)}" if self.agreed else f"again {stopped[0]}", "wait 1")
             await self.restart_as_told()
             await self.sleep(PATIENCE_SECONDS + 1)

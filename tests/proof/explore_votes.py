@@ -257,7 +257,7 @@ class Votes(Failing):
         voters, agreed = self.tables[-1], {*self.agreed}
         reached = {each for each in self._nodes if self.deaf.get(each) != "skip"}
         failed = {each for each in reached if self.failed(each, self.name)}
-        applied = voters & reached & self.computed.get("a", set())
+        applied = (voters | {4}) & reached & self.computed.get("a", set())
         try:
             await self[node].admin.skip(alarm.instance, alarm.index, alarm.checksum, timeout=4)
         except paxos.PaxosError as error:
@@ -265,13 +265,14 @@ class Votes(Failing):
             kind, text = paxos.NotAvailable, f"not heard from nodes {str(sorted(voters - failed))[1:-1]}."
             if int(node) not in failed:
                 kind, text = paxos.ConfigError, "has not failed at the value"
-            elif not any(self.majorities(voters - applied)):
+            elif applied:
                 kind, text = paxos.Refused, f"nodes {str(sorted(applied))[1:-1]} have applied"
             right = type(error) is kind and text in str(error)
-            possible = int(node) in failed and all(self.majorities(failed))
+            possible = int(node) in failed and all(self.majorities(failed)) and not applied
             require(self.due or (right and not possible), f"a skip ends with the wrong error: {error!r}")
         else:
             self.skipped = True
+            require(self.due or not applied, "a value is skipped, although a member says that it has applied it")
             require(any(self.majorities(self.agreed - self.computed.get("a", set()))), "a minority has skipped a value")
 
     async def do_deafen(self, nodes: str, vote: str = "") -> None:
@@ -309,6 +310,10 @@ class Votes(Failing):
     async def do_forget(self) -> None:
         """The next processes do not find the checksums that the last ones have stored."""
         self.patches.enter_context(patch("paxos.node.checks.shutdown_checksums.stored_checksums", return_value={}))
+
+    async def do_hesitate(self) -> None:
+        """The operator comes before a failed node looks for a checkpoint."""
+        self.patches.enter_context(patch("paxos.group.applying.fetcher.FIRST_PAUSE_SECONDS", 2))
 
     async def do_change(self, node: str) -> None:
         """Promotes the observer, or removes a voter."""
@@ -385,12 +390,12 @@ SMALL = (
     )),
     Scope("skip", "an operator skips a value that some nodes have applied, or have not judged yet", "skip", (
         "first, outcomes MaaM, call 1, skip 1|2",
-        "first, change 4, outcomes MaaM, call 1, skip 1",
+        "first, change 4, outcomes MaaM, deafen 23?, call 1, skip 1",
         "first, outcomes MKKM, deafen 23 verdict, call 1, deafen 3?, skip 1",
-        "first, outcomes MMaM|KKaK, call 3, checkpoint 3, skip 1",
+        "first, outcomes MMaM|KKaK, deafen 3?, hesitate, call 3, checkpoint 3, skip 1",
         "first|named|thread, crowd, outcomes MMMM, call 1, cut 1234, restart 1234, skip 1",
         f"first|named|thread, {MISSED}; node 1 gets SkipReply to agree from node 3: kill 3",
-        "first, outcomes MMaM, call 1, skip 1, restart 1234 aaaa; node 2 gets AskSkip to agree from node 1: deafen 1",
+        "first, outcomes MMaM, deafen 3, call 1, skip 1, restart 1234 aaaa; node 2 gets AskSkip to agree from node 1: deafen 1",
         "first, outcomes MMMM, call 1, skip 1, wait 1, wipe 3",
     )),
 )
@@ -404,7 +409,7 @@ PROOFS = (
         "first, outcomes KKaK, call 3, wait 4",
     ), "restart 1|2|3|4|1234, deafen 1|2|3, change 2|4"),
     Scope("skip-faults", "restarts with corrected code, or changes of members, at each moment of a skip", "skip", (
-        "first, outcomes MMaM, call 1, skip 1",
+        "first, outcomes MMaM, deafen 3, call 1, skip 1",
     ), "restart 1|1234 aaaa, change 4"),
     Scope("skip-missed", "a node ends during a skip, and the others delete the record", "skip", (f"first, {MISSED}",), "kill 3"),
     Scope("check-faults", "restarts, or changes of members, at each moment of a comparison", "check", (

@@ -10,6 +10,7 @@ __all__ = ["SKIPS"]
 
 FAILED: Final = "test group/life_cycle/test_failed_groups.py::"
 RESCUE: Final = "test group/applying/test_rescue.py::"
+WITNESSES: Final = "test group/checks/test_witnesses.py::"
 
 SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
@@ -99,6 +100,38 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "if len(failed) >= voters.majority:",
         "if failed:",
         hunt="explore skip",
+    ),
+    Mutant(
+        "witness-overruled",
+        "33: a value is skipped although a member is known to have applied it",
+        "group/checks/skip_vote.py:_win_majority",
+        "raise Refused(why_not)",
+        "pass",
+        hunt=WITNESSES + "test_a_skip_waits_for_the_removal_of_a_lost_witness",
+    ),
+    Mutant(
+        "witness-not-stored",
+        "33: a restarted node has forgotten who has applied a value",
+        "group/system/skip_list.py:note_witnesses",
+        "self._rule(",
+        "self.rulings.note(",
+        hunt=WITNESSES + "test_a_skip_waits_for_the_removal_of_a_lost_witness",
+    ),
+    Mutant(
+        "witness-not-looked-for",
+        "33: a failed node asks the others only when the operator comes",
+        "group/group.py:_follow_failure",
+        "self.skip_vote.follow_failure()",
+        "pass",
+        hunt=WITNESSES + "test_a_skip_waits_for_the_removal_of_a_lost_witness",
+    ),
+    Mutant(
+        "witness-not-passed-on",
+        "33: a node skips a value although another failed node knows of its success",
+        "group/checks/skip_vote.py:_answer",
+        "self._applier.failures.witnesses(value)",
+        "()",
+        hunt=WITNESSES + "test_a_node_that_was_down_learns_of_the_witness_from_another",
     ),
     Mutant(
         "agrees-without-the-log",

@@ -5,7 +5,7 @@
 - It cannot make a checkpoint, so the shared log cannot be trimmed. For example, ``snapshot`` raises, or a method hangs.
 - It has failed, and a checkpoint covers the failed instance (rule 17). The other nodes may have skipped the value while this
   node was down. Or the instance needs old rules that the code of this node no longer has. The node does not ask the others to
-  make a checkpoint for this. So if only a minority could apply a value, the operator usually has time to skip it.
+  make a checkpoint for this.
 
 A group that has diverged from other nodes fetches nothing.
 """

@@ -10,6 +10,8 @@ steps:
 So when the record is chosen, a majority has not applied the value. These nodes still have the log and a checkpoint
 below the value. Together they have all chosen values.
 
+A *witness* is a member that has applied the value, and so may have acknowledged it. A known witness prevents the skip.
+
 A state machine that has applied the value in part may share data with other objects of the process. So its node can skip the
 value only after a restart. The alarm ``restart-needed`` says which nodes must be reopened.
 
@@ -50,13 +52,13 @@ from paxos.group.life_cycle.failures import Pause
 from paxos.group.members.member_table import MembershipTable, true_from
 from paxos.group.system.answers import Runs
 from paxos.group.system.failed_calls import as_verdict, comparisons_in
-from paxos.group.system.records import SKIPS_ID, SYSTEM_ID, AboutValue, Failed, Failing, Skip, TryAgain
+from paxos.group.system.records import SKIPS_ID, SYSTEM_ID, AboutValue, Check, Failed, Failing, Skip, TryAgain
 from paxos.group.system.rulings import Ruling
 from paxos.group.system.skip_list import UNDECIDED, ValueId, record_in, value_of
 from paxos.group.tasks.completion import Completion, complete, nanoseconds
 from paxos.group.tasks.messages import AskSkip, SkipReply
 from paxos.group.tasks.peers import Peers
-from paxos.group.tasks.runner import Future, Signal, Tasks
+from paxos.group.tasks.runner import Future, Signal, Task, Tasks
 from paxos.logger import logger
 from paxos.machine.failed_calls import CallUndone
 from paxos.machine.replicated import expect_replay
@@ -66,7 +68,7 @@ from paxos.status import FailedValue
 
 #: Seconds until the nodes that have not answered are asked again.
 ASK_AGAIN_SECONDS: Final = 0.2
-#: Seconds between two polls by a node that has agreed to a skip, but has not learned the decision yet.
+#: Seconds between two polls by a node that has failed at a value, or has agreed to skip it.
 DECISION_POLL_SECONDS: Final = 2.0
 #: Seconds until a paused node first repeats its question. The time doubles up to ``ASK_AGAIN_SECONDS``.
 FIRST_PAUSE_SECONDS: Final = 0.002
@@ -126,6 +128,7 @@ class Skipping:
         self._read = 0  # this node has read all records from its next instance up to this one
         self._joins = False  # whether this node may not have read the log up to its own admission
         self._pruned = 0  # the newest checkpoint when the rulings were last pruned
+        self._polling: Task | None = None
         applier.failures.watch_pauses(self._on_pause)
         # The calls that have proposed their record. Another node's record may be chosen first, so `learn` completes them.
         self._proposed: dict[Future[None], AboutValue] = {}
@@ -194,14 +197,42 @@ class Skipping:
     def _members(self) -> list[int]:
         return sorted(row.node for row in MembershipTable.decode(self._engine.membership()).rows if row.node)
 
+    def follow_failure(self) -> None:
+        """Call this after the group has failed. Looks for witnesses now, because they may be down when the operator comes."""
+        if self._polling is not None:
+            self._polling.cancel()
+        if (value := self._applier.machines.failed) is not None and self._applier.pause is None:  # a pause asks anyway
+            self._polling = self._tasks.start(self._look_for_witnesses(value))
+
+    async def _look_for_witnesses(self, value: ValueId) -> None:
+        seconds = FIRST_PAUSE_SECONDS
+        while value == self._applier.machines.failed and not self._is_skipped(value):
+            await self._ask(self._members(), value, self._peers.deadline(ASK_AGAIN_SECONDS))
+            await self._tasks.sleep(seconds)
+            seconds = min(2 * seconds, DECISION_POLL_SECONDS)
+
+    async def _ask(
+        self, nodes: list[int], value: ValueId, deadline: int, *, agree: bool = False
+    ) -> dict[int, SkipReply]:
+        """Returns what the others among ``nodes`` say about a value. Stores the witnesses."""
+        others = [node for node in nodes if node != self._node]
+        answers = await self._peers.ask(others, self._question(value, agree), SkipReply, deadline)
+        witnesses = {node for each in answers.values() for node in each.witnesses}
+        if self._reply(value, False) == Reply.APPLIED:
+            witnesses.add(self._node)
+        witnesses |= {node for node, each in answers.items() if each.reply == Reply.APPLIED}
+        if not self._is_skipped(value):
+            self._skips.note_witnesses(value, witnesses)
+            self._applier.failures.renew_advice(value)
+        return answers
+
     async def _ask_members(self, value: ValueId, seconds: float) -> dict[int, SkipReply]:
         """Returns what this node and the other members say about a value. Follows a decision that one of them knows."""
-        question, others = self._question(value, False), [node for node in self._members() if node != self._node]
-        answers = await self._peers.ask(others, question, SkipReply, self._peers.deadline(seconds))
+        answers = await self._ask(self._members(), value, self._peers.deadline(seconds))
         for answer in sorted(answers.values(), key=lambda each: each.decided):
             if answer.decided and (record := record_in(answer.record)) is not None:
                 self._follow(record, answer.decided)
-        return {**answers, self._node: self._answer(question)}
+        return {**answers, self._node: self._answer(self._question(value, False))}
 
     # -- the calls of an operator
 
@@ -228,24 +259,16 @@ class Skipping:
                     before and behind and self._peers.deadline(PATIENCE_SECONDS) < deadline
                 ):
                     continue
-                succeeded = self._has_checksum(value) or any(
-                    each.succeeded or each.reply == Reply.APPLIED for each in answers.values()
+                succeeded = bool(applier.failures.why_not_skip(value)) or any(
+                    each.succeeded for each in answers.values()
                 )
                 sure = [node for node, each in answers.items() if each.reply == Reply.FAILED and not each.restarted]
                 unsure = [node for node in self._members() if node not in sure]
                 return FailedValue(value, what, self._engine.chosen(), self._is_skipped(value), succeeded, unsure)
         raise NotAvailable("this node is still applying the later values: watch its alarms")
 
-    def _has_checksum(self, value: ValueId) -> bool:
-        """Whether the log, or the last process of this node, has recorded the results of the value's instance."""
-        return self._skips.is_checked(value.instance) or value.instance < self._applier.machines.results.tail_end
-
     async def _skip(self, value: ValueId, deadline: int) -> None:
-        if self._applier.pause and self._has_checksum(value) and self._skips.decided(value) is None:
-            raise Refused(
-                "a checksum shows that this call has run to its end before, so a skip could lose an acknowledged write. Give the "
-                "nodes what they lack, such as memory or a higher recursion limit. Then add --retry (retry=True)"
-            )
+        await self._ask_members(value, ASK_AGAIN_SECONDS)  # an observer may be a witness, too
         await self._win_majority(value, deadline, agree=False)
         try:
             await self._win_majority(value, deadline, agree=True)
@@ -265,22 +288,17 @@ class Skipping:
 
     async def _win_majority(self, value: ValueId, deadline: int, *, agree: bool) -> None:
         """Asks the voters until a majority reports a failure at the value, or until the cluster has skipped the value."""
-        question = self._question(value, agree)
         replies: dict[int, int] = {}
         ask_at = 0
         while not self._is_skipped(value):
+            if why_not := self._applier.failures.why_not_skip(value):
+                raise Refused(why_not)
             voters = electorate(self._engine)
             if self._node in voters.nodes:
                 replies[self._node] = self._reply(value, agree)
             failed = [node for node in voters.nodes if replies.get(node) == Reply.FAILED]
-            applied = [node for node in voters.nodes if replies.get(node) == Reply.APPLIED]
             if len(failed) >= voters.majority:
                 return
-            if len(voters.nodes) - len(applied) < voters.majority:
-                raise Refused(
-                    f"nodes {', '.join(map(str, sorted(applied)))} have applied this value, so it cannot be skipped. Restart "
-                    "this node. If it fails again, let a node with a new id take its place: `paxos member replace`"
-                )
             others = [node for node in sorted(voters.nodes) if node not in failed]
             if (now := self._engine.now()) >= deadline:
                 raise NotAvailable(
@@ -290,9 +308,7 @@ class Skipping:
             if now < ask_at:  # all nodes have answered at once, but too few have failed
                 await self._tasks.sleep((ask_at - now) / 1e9)
             ask_at = min(self._peers.deadline(ASK_AGAIN_SECONDS), deadline)
-            answers = await self._peers.ask(
-                [node for node in others if node != self._node], question, SkipReply, ask_at
-            )
+            answers = await self._ask(others, value, ask_at, agree=agree)
             replies |= {node: answer.reply for node, answer in answers.items()}
 
     # -- a pause (rule 78)
@@ -457,9 +473,9 @@ class Skipping:
             and reply != Reply.FAILED
             and not ruling.held
         )
-        restarted = value.instance < self._fresh_from
+        restarted, witnesses = value.instance < self._fresh_from, self._applier.failures.witnesses(value)
         return SkipReply(
-            question, reply, decided, record.encode() if record else b"", ruling.counts, succeeded, restarted
+            question, reply, decided, record.encode() if record else b"", ruling.counts, succeeded, restarted, witnesses
         )
 
     def _on_question(self, node: int, question: AskSkip) -> None:
@@ -487,7 +503,10 @@ class Skipping:
         with suppress(UnknownVersion):  # the group stops when it applies the record
             for check in comparisons_in([(SYSTEM_ID, [data])]):
                 if (verdict := as_verdict(check, 0)) is not None:
-                    self._skips.note_checked(verdict.end)
+                    # A verdict without failures may rest on one node alone (rule 64).
+                    self._skips.note_checked(
+                        verdict.end, by_majority=isinstance(check, Check) or bool(verdict.failures)
+                    )
                     self._applier.running.prove(verdict.end)
 
     def _read_record(self, instance: int, data: bytes, has_all: bool) -> None:

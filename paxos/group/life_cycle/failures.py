@@ -15,16 +15,18 @@ from paxos.errors import (
     UnknownVersion,
     WrongDirectory,
     error_repr,
+    how_to_name,
 )
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.life_cycle.state import Cause, GroupState, StateChange
+from paxos.group.members.member_table import MembershipTable
 from paxos.group.system.answers import Runs
 from paxos.group.system.failed_calls import OtherConversion, OtherInitial, OtherOutcome
 from paxos.group.system.folders import SET_ASIDE, is_full_disk, lacks_descriptors
 from paxos.group.system.machines import Machines, ValueHeld
 from paxos.group.system.marks import MarkedMachines
 from paxos.group.system.results import OtherResults, ways_on
-from paxos.group.system.skip_list import ValueId, advice
+from paxos.group.system.skip_list import ValueId
 from paxos.group.system.wrong_state import note_wrong
 from paxos.machine.failed_calls import CallUndone
 from paxos.native.engine._node_engine import GroupEngine
@@ -50,6 +52,7 @@ class FailureHandler:
     """Stops or pauses one group after an error. Use it on the applying thread only."""
 
     __slots__ = (
+        "_advised",
         "_alarms",
         "_engine",
         "_machines",
@@ -76,6 +79,7 @@ class FailureHandler:
         #: The instance of the last pause that has ended.
         self.resumed_at = -1
         self._on_pause: Callable[[Pause], object] = bool
+        self._advised = ""  # the last advice about a value
 
     def apply_failed(self, instance: int, error: BaseException) -> None:
         """Handles an error that was raised while ``instance`` was applied."""
@@ -206,7 +210,7 @@ class FailureHandler:
             self._alarms.sound("apply-failed", "%s", text, instance=instance)
             self._state.fail(error, text, resumes_from)
             return
-        which, way_out = advice(value, self._state.name)
+        which, way_out = ("", "") if value is None else self._advise(value)
         rescue = ". If another node has a later checkpoint, this node continues with that checkpoint by itself"
         way_out = way_out if resumes_from is None else rescue + way_out
         self._alarms.sound(
@@ -219,6 +223,58 @@ class FailureHandler:
         )  # fmt: skip
         text = f"the state machine of this node raised at instance {instance}: {error_repr(error)}"
         self._state.fail(error, text, resumes_from)
+
+    # -- whether a value may be skipped (rule 33)
+
+    def witnesses(self, value: ValueId) -> tuple[int, ...]:
+        """Returns the members that are known to have applied a value."""
+        known = self._machines.skips.rulings[value].witnesses
+        return tuple(node for node in known if MembershipTable.decode(self._engine.membership()).find(node))
+
+    def why_not_skip(self, value: ValueId) -> str:
+        """Says why a skip could erase an acknowledged write, and names the way out. Empty: no success is known."""
+        skips, witnesses = self._machines.skips, self.witnesses(value)
+        has_agreed = skips.decided(value) is not None
+        has_checksum = not has_agreed and value.instance < max(skips.confirmed, self._machines.results.tail_end)
+        if not (witnesses or has_checksum):
+            return ""
+        nodes, option = ", ".join(map(str, witnesses)), how_to_name(self._state.name)[0]
+        proof = f"nodes {nodes} have applied this value" if witnesses else "a checksum shows that the value was applied"
+        retry = f"run `paxos admin skip --retry {' '.join(map(str, value))}{option}`"
+        way_out = f"Give this node what it lacks, and {retry if self.pause else 'restart it'}"
+        if has_agreed:
+            way_out = (
+                "This node has agreed to an earlier skip, so a new node must take its place: `paxos member replace`"
+            )
+        elif witnesses:
+            way_out += (
+                f". Or run `paxos admin checkpoint{option}` at one of those nodes: this node then fetches its state"
+            )
+        if not has_checksum:
+            way_out += ". To give the write up, stop those nodes, run `paxos member remove` for each, and then skip"
+        return f"{proof}, so a skip could erase an acknowledged write. {way_out}"
+
+    def _advise(self, value: ValueId) -> tuple[str, str]:
+        """Returns two parts of an alarm: which value could not be applied, and what to do about it."""
+        option, owner = how_to_name(self._state.name)
+        if why_not := self.why_not_skip(value):
+            self._advised = f". The value must stay: {why_not}"
+        else:
+            self._advised = (
+                f". If no node can apply this value, you can skip it: paxos admin skip {' '.join(map(str, value))}{option} "
+                f"--at ADDRESS, or {owner}.admin.skip{tuple(value)!r} in your own service"
+            )
+            if self.pause:
+                self._advised += ". Add --retry (retry=True) to run the call again instead, without a time limit"
+        return f": it could not apply the value at index {value.index} (checksum {value.checksum})", self._advised
+
+    def renew_advice(self, value: ValueId) -> None:
+        """Corrects the alarm about a value, if this node has since learned of a success, or a witness has left."""
+        before = self._advised
+        if before and self._state.stopped and value == self._machines.failed:
+            which, way_out = self._advise(value)
+            if way_out != before:
+                self._alarms.reword("apply-failed", f"{self._state.cause.text}{which}{way_out}")
 
     # -- a pause (rule 78)
 
@@ -240,13 +296,12 @@ class FailureHandler:
         machines.results.note_failure(value.instance, begun.total if begun else machines.results.tally.total)
         machines.complete_table(value.instance, () if begun else pause.runs)
         self.failed_at, error = value.instance, why.__cause__ or why
-        which, way_out = advice(value, self._state.name)
+        which, way_out = self._advise(value)
         self._state.set_table_at(self._machines.table_at)
         self._alarms.sound(
             "apply-failed",
             "the state machine has stopped at instance %d%s: %s. This node applies no values, but still votes. It goes on by "
-            "itself if another node has applied the call, or if the nodes decide that it fails; see docs/how-to/repair.md%s. "
-            "Add --retry (retry=True) to run the call again instead, without a time limit",
+            "itself if another node has applied the call, or if the nodes decide that it fails; see docs/how-to/repair.md%s",
             value.instance, which, f"{why}{more}", way_out, instance=value.instance, index=value.index, checksum=value.checksum,
             error=error,
         )  # fmt: skip

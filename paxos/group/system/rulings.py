@@ -45,6 +45,8 @@ class Ruling(msgspec.Struct, frozen=True, omit_defaults=True):
     """The instances of the records ``Failing``, ``Failed`` and the last ``TryAgain``. 0: no such record is known."""
     outcome: bytes = b""
     """The caller gets this outcome if the call fails."""
+    witnesses: tuple[int, ...] = ()
+    """The nodes that have said that they have applied the value. They may have acknowledged it (rule 33)."""
 
 
 _NONE: Final = Ruling()

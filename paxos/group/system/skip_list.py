@@ -13,39 +13,24 @@ A call that fails without an operator needs less care, because no state contains
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import Final, cast
 
 from msgspec.structs import replace
 
-from paxos.errors import ConfigError, StorageError, UnknownVersion, how_to_name
+from paxos.errors import ConfigError, StorageError, UnknownVersion
 from paxos.group.system.records import AboutValue, Failed, Failing, Skip, Tombstone, TryAgain, decode
 from paxos.group.system.rulings import Ruling, Rulings, ValueId, damaged
 from paxos.logger import logger
 from paxos.native.log import quarantine_mark
 from paxos.native.log._python_files import Files
 
-__all__ = ["UNDECIDED", "SkipList", "ValueId", "advice", "record_in", "value_id", "value_of"]
+__all__ = ["UNDECIDED", "SkipList", "ValueId", "record_in", "value_id", "value_of"]
 
 UNDECIDED: Final = (1 << 64) - 1
 FILE: Final = "skipped"
 ASIDE: Final = "contains-skipped-"
-
-
-def advice(value: ValueId | None, group: str) -> tuple[str, str]:
-    """Returns two parts of an alarm: which value could not be applied, and how to skip it.
-
-    ``value`` is None if it is not known. ``group`` is the name of its group.
-    """
-    if value is None:
-        return "", ""
-    option, owner = how_to_name(group)
-    return (
-        f": it could not apply the value at index {value.index} (checksum {value.checksum})",
-        f". If no node can apply this value, you can skip it: paxos admin skip {' '.join(map(str, value))}{option} "
-        f"--at ADDRESS, or {owner}.admin.skip{tuple(value)!r} in your own service",
-    )
 
 
 def record_in(data: bytes) -> AboutValue | None:
@@ -83,7 +68,9 @@ class SkipList:
         self.rulings = Rulings(files)
         #: The highest instance of a decision in ``instances``.
         self.last = -1
-        self._checked = 0  # recorded checksums show that the nodes have applied the instances below this one
+        self._checked = 0  # the log shows that a node has applied the instances below this one
+        #: The log shows that a majority has applied the instances below this one.
+        self.confirmed = 0
         self._file_is_stale = False  # whether the file may still list an agreement that has ended
         if files is None or FILE not in files.names():
             return
@@ -219,11 +206,21 @@ class SkipList:
 
     def note_success(self, value: ValueId) -> None:
         """Lets a call run again, because it has succeeded elsewhere."""
-        self._rule(value, Ruling(succeeded=True, retried_at=self.rulings[value].retried_at))
+        ruling = self.rulings[value]
+        self._rule(value, Ruling(succeeded=True, retried_at=ruling.retried_at, witnesses=ruling.witnesses))
 
-    def note_checked(self, end: int) -> None:
+    def note_witnesses(self, value: ValueId, nodes: Collection[int]) -> None:
+        """Stores that these nodes have applied a value. They may be down when an operator wants to skip it (rule 33)."""
+        ruling = self.rulings[value]
+        witnesses = tuple(sorted({*ruling.witnesses, *nodes}))
+        if witnesses != ruling.witnesses:
+            self._rule(value, replace(ruling, witnesses=witnesses))
+
+    def note_checked(self, end: int, *, by_majority: bool) -> None:
         """Notes that the log has a checksum or a verdict for the instances below ``end``."""
         self._checked = max(self._checked, end)
+        if by_majority:
+            self.confirmed = max(self.confirmed, end)
 
     def is_checked(self, instance: int) -> bool:
         return instance < self._checked
@@ -243,7 +240,7 @@ class SkipList:
         if isinstance(record, Skip):
             self.decide(value, instance, False)
         elif isinstance(record, TryAgain) and instance > ruling.retried_at:
-            self._rule(value, Ruling(succeeded=ruling.succeeded, retried_at=instance))
+            self._rule(value, Ruling(succeeded=ruling.succeeded, retried_at=instance, witnesses=ruling.witnesses))
         elif isinstance(record, Failing) and not (ruling.retried_at or ruling.succeeded or ruling.announced_at):
             held = ruling.held or "the call has failed on all earlier members"
             self.rulings.note(value, replace(ruling, held=held, announced_at=instance))  # a restart reads it again

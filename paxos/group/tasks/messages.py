@@ -196,6 +196,7 @@ class SkipReply(AnswerMessage, frozen=True):
     counts: bool = False  # the sender has stored that the call has failed at its first attempt (rule 78)
     succeeded: bool = False  # the sender has run the call to its end
     restarted: bool = False  # an earlier process of the sender may have run the call
+    witnesses: Annotated[tuple[U32, ...], Meta(max_length=1024)] = ()  # the members that have applied it (rule 33)
 
 
 # -- members: members/

@@ -383,6 +383,7 @@ def test_an_acknowledged_call_stops_the_majority_that_has_raised(way: str) -> No
         assert await sim.stopped() == others, "the verdict is final, although the taker is silent now"
         if way.startswith("skip"):
             first = next(alarm for alarm in sim.alarms if alarm.node_id == 1)
+            await sim[1].admin.remove(taker)  # rule 33
             await sim[1].admin.skip(first.instance, first.index, first.checksum)
             await sim.sleep(1)
         else:

@@ -125,6 +125,7 @@ def test_all_nodes_skip_a_value_that_none_can_apply(tmp_path: Path, count: int) 
 
 
 @pytest.mark.proof
+@pytest.mark.usefixtures("silent_witnesses")
 def test_a_node_without_the_necessary_log_fetches_a_state_without_the_value(tmp_path: Path) -> None:
     """It has applied the value, and has deleted all log below a later checkpoint (rule 34)."""
 
@@ -186,6 +187,7 @@ def test_a_recovered_cluster_leaves_the_value_out(tmp_path: Path) -> None:
     run(tmp_path, story)
 
 
+@pytest.mark.usefixtures("silent_witnesses")
 def test_a_cluster_recovered_from_a_state_with_the_value_keeps_it(tmp_path: Path) -> None:
     """Only the node that has applied the value is left, so no state without the value can be built."""
 

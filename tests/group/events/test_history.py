@@ -172,6 +172,7 @@ def test_no_subscriber_gets_a_part_of_a_failed_instance(where: str) -> None:
     simulated(story)
 
 
+@pytest.mark.usefixtures("silent_witnesses")
 def test_a_skipped_value_ends_all_cursors() -> None:
     """One node has applied the value, so its subscriber has an event whose number then goes to another event."""
 

@@ -498,6 +498,7 @@ def test_a_node_with_a_wrong_value_heals_its_state_too() -> None:
 
 
 @pytest.mark.proof
+@pytest.mark.usefixtures("silent_witnesses")
 def test_a_state_with_a_skipped_value_is_built_again() -> None:
     class Poisoned(Table):
         def apply(self, instance: int, value: bytes) -> object:
@@ -914,6 +915,37 @@ def test_repairs_have_an_end(machine: Any) -> None:
         assert sim.machine(1, group="g").calls.count("open_files") == 4
 
     simulate(story, kinds={"hopeless": Hopeless}, nodes=1)
+
+
+@pytest.mark.parametrize(("at_start", "times"), [(False, 2), (True, 2), (False, 9)])
+def test_damage_in_a_new_folder_costs_only_another_attempt(at_start: bool, times: int) -> None:
+    """Rule 58. The disk loses the first write to the folder that replaces a damaged one."""
+    errors: list[Exception] = []
+
+    class Unlucky(Table):
+        def open_files(self, directory: Path) -> None:
+            assert not (directory / "torn").exists()
+            super().open_files(directory)
+            if errors:
+                (directory / "torn").touch()
+                raise errors.pop()
+
+    async def story(sim: SimCluster) -> None:
+        await sim.node(1).execute(b"a", timeout=WAIT)
+        errors.extend([paxos.DamagedState("no head")] * times)
+        if at_start:
+            await sim.deploy(1)
+        else:
+            sim.machine(1).damage = "commit_instance"
+        if times > marks.MOST_REPAIRS:
+            sim.cluster.may_raise = (paxos.DamagedState,)
+            with pytest.raises(paxos.StateMachineFailed, match="no head"):
+                await sim.node(1).execute(b"b", timeout=WAIT)
+        else:
+            assert await sim.node(1).execute(b"b", timeout=WAIT) == 2
+        assert len(set_aside(sim, 1)) == 1
+
+    simulate(story, Unlucky, nodes=1)
 
 
 class Careless(Table):

@@ -435,6 +435,7 @@ def test_a_group_that_failed_everywhere_does_not_stop_the_others(small: Cluster,
         assert not any("unapplied" in name for name in replica.handle.group(0).files().names())  # type: ignore[union-attr]
 
 
+@pytest.mark.usefixtures("silent_witnesses")
 def test_nodes_that_gave_up_their_log_do_not_agree_to_skip_a_value(
     small: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
