@@ -102,6 +102,9 @@ class Script(StubEngine):
     def gather(self, begin: bool) -> None:
         """Takes each proposal at once."""
 
+    def send(self, node: int, data: bytes) -> None:
+        """Loses each message."""
+
     def poke(self) -> None:
         self.poked.add(0)
 
