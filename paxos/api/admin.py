@@ -335,11 +335,13 @@ class Admin(_Admin):
 
         A few groups move at a time, and all accept writes meanwhile. Pinned groups stay. If the call fails or is cancelled, only
         the moves that have begun go on; call it again for the rest. ``paxos member rebalance`` shows the plan first.
+        Callers at an embedded node or a Unix socket cannot follow a group to another machine.
 
         :param unpin: the names of pinned groups that the cluster shall place from now on.
         :param timeout: the seconds within which the next group must finish its move. The whole call has no time limit.
         :returns: the names of the groups that have other voters now.
-        :raises ChangeRefused: a member is down, a deployment is open, or somebody else has moved a group meanwhile.
+        :raises ChangeRefused: a member is down, a deployment is open, or somebody else has moved a group meanwhile. Or the
+            voters are on several machines, and one lacks ``serve`` at a TCP address. Or a group would keep only broken voters.
         :raises ConfigError, UnknownGroup: ``unpin`` is not valid.
         :raises OutcomeUnknown, NotAvailable: the call timed out. The message says what a group waits for.
         """

@@ -256,7 +256,10 @@ def _plan_lines(plan: RebalancePlan, groups: list[GroupInfo], members: Members, 
     elif members.observers:
         yield "warning: observers follow only the groups that stay on all nodes"
     if plan.replicas and any(len(move.after) < len(plan.zones) for move in moves):
-        yield "note: a node serves only its own groups. Programs reach all groups with paxos.connect"
+        yield (
+            "warning: callers at an embedded node or a Unix socket cannot follow a group to another machine. "
+            "Programs reach all groups with paxos.connect at TCP addresses"
+        )
 
 
 async def _carry_out(client: Operator, plan: RebalancePlan, timeout: float) -> None:
@@ -298,7 +301,7 @@ def rebalance(
     """Spread the groups evenly over the zones and nodes. Shows its plan, asks, and moves a few groups at a time.
 
     All groups take writes meanwhile. You may interrupt the command, and repeat it. It refuses while a member is down, or a
-    deployment is open. See docs/how-to/grow.md.
+    deployment is open. Across machines, each voter needs serve at a TCP address. See docs/how-to/grow.md.
     """
 
     async def show_plan(client: Operator) -> RebalancePlan:

@@ -38,6 +38,7 @@ def test_nothing_changes_before_the_plan_is_accepted(
         assert ["3", "far", "3", "3"] in map(str.split, plan.splitlines())
         assert "groups to move: 2 of 3; copies to make: 0\npinned, so not moved: mine\n" in plan
         assert "2 of the groups will survive fewer losses of nodes: 0 instead of 1" in plan
+        assert "callers at an embedded node or a Unix socket cannot follow" in plan
         monkeypatch.setattr("sys.stdin", io.StringIO("n\n"))
         assert main([*command, "--replicas", "2"])
         assert "replicas: all; groups to move: 0" in printed(0, *command)
@@ -54,6 +55,25 @@ def test_nothing_changes_before_the_plan_is_accepted(
     assert "paxos member rebalance" in said
     with StoppedNode("new/7") as alone:
         assert len(alone.groups()) == 3
+
+
+@pytest.mark.proof
+def test_no_group_leaves_a_machine_unless_clients_can_follow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    cluster, serves = book(3), book(1) | {2: "unix:2.sock"}
+    command = "member", "rebalance", "--at", serves[1], "--yes", "--replicas"
+    with contextlib.ExitStack() as stack:
+        node, *_ = [
+            stack.enter_context(paxos.SyncNode.open(
+                str(id_), node_id=id_, cluster=cluster, kinds={"account": Account}, serve=serves.get(id_),
+                zone=f"z{id_}", mirror=False, election_timeout=2.0,
+            ))
+            for id_ in cluster
+        ]  # fmt: skip
+        node.create_group("a", kind="account", voters=[1, 3], timeout=DEADLINE)
+        printed(0, *command, "all", "--unpin", "a")
+        assert "cannot follow a group to nodes 2, 3" in complaint(1, *command, "2")
+        node.admin.remove(3, timeout=DEADLINE)
 
 
 @pytest.mark.parametrize("wrong", ["0", "-1", "three"])

@@ -85,7 +85,8 @@ class ClusterRuntime:
         self.versions = versions
         self._tasks = tasks
         self.kinds = tuple(sorted(kinds.versions))
-        self.placer = Placer(groups, versions, tasks, site, kinds.needs_all_nodes)
+        self.locator = Locator(groups, tasks, addresses)
+        self.placer = Placer(groups, versions, self.locator, tasks, site, kinds.needs_all_nodes)
         self._wall = wall
         self.steps = MemberSteps(first, groups.table, groups.running, groups.infos)
         self.missing_voters = MissingVoters(first, groups.table)
@@ -100,7 +101,6 @@ class ClusterRuntime:
         #: The addresses in ``cluster=``, by node.
         self.addresses = addresses
         admit_nodes(first.engine, first.peers, tasks, self.changes, addresses)
-        self.locator = Locator(groups, tasks, addresses)
         self._drops = Drops(groups, tasks)
         self.restorer = GroupRestorer(groups, tasks, self._reported, self._create, stride)
         self.deployment = Deployment(groups, versions, tasks)

@@ -7,7 +7,7 @@ node can do the next step.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -19,13 +19,17 @@ from paxos.group.members.placement import GroupMove, Movable, RebalancePlan, tol
 from paxos.group.members.wait_reasons import group_waits_for
 from paxos.group.system.group_table import GroupAnswer, GroupRow, Site
 from paxos.group.system.records import EMPTY, SetReplicas, SetVoters
+from paxos.group.tasks.messages import Hosting
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Tasks
 from paxos.node.cluster.deploy.versions import Versions
 from paxos.node.cluster.groups import Groups
+from paxos.node.cluster.locator import FAILED, Locator
 
 #: A rebalancing waits this long for a connection to a node that has just been added.
 CONNECTING_NS: Final = 15 * 10**9
+#: A question to the other nodes is repeated after this time.
+ASK_AGAIN_NS: Final = 10**9
 
 
 class Placer:
@@ -35,10 +39,16 @@ class Placer:
     """
 
     def __init__(
-        self, groups: Groups, versions: Versions, tasks: Tasks, site: Site, needs_all_nodes: Callable[[str], bool]
+        self,
+        groups: Groups,
+        versions: Versions,
+        locator: Locator,
+        tasks: Tasks,
+        site: Site,
+        needs_all_nodes: Callable[[str], bool],
     ) -> None:
         self._groups, self._first, self._table = groups, groups.first, groups.table
-        self._versions, self._tasks = versions, tasks
+        self._versions, self._locator, self._tasks = versions, locator, tasks
         self.site, self.needs_all_nodes = site, needs_all_nodes
         self._reserved: Counter[int] = Counter()  # by node: the groups that this node is about to create there
 
@@ -123,6 +133,39 @@ class Placer:
                 "`paxos member voters` moves it"
             )
 
+    async def _ask_all(self, nodes: Collection[int], group: int, deadline: int) -> dict[int, Hosting]:
+        """Returns what each of the nodes says about a group, and about its own address."""
+        answers: dict[int, Hosting] = {}
+        async for _ in self._tasks.attempts(deadline, first=0.02):
+            answers |= await self._locator.ask(nodes, group, min(deadline, self._tasks.now() + ASK_AGAIN_NS))
+            if not (silent := set(nodes).difference(answers)):
+                return {node: answers[node] for node in nodes}
+            self._check_cluster()
+        raise ChangeRefused(
+            f"no answer has come from {node_names(silent)}. `paxos status` says what to do. Then rebalance again"
+        )
+
+    async def _check_addresses(self, zones: Mapping[int, str], deadline: int) -> None:
+        """Raises ChangeRefused unless clients can follow a group to each voter. ``zones`` has the voters."""
+        serves = {node: answer.address for node, answer in (await self._ask_all(zones, 0, deadline)).items()}
+        if hidden := self._locator.out_of_reach(serves, set(zones.values())):
+            raise ChangeRefused(
+                f"callers on other machines cannot follow a group to {node_names(hidden)}: node {hidden[0]} has "
+                f"serve={serves[hidden[0]] or None!r}. Give each voter serve= at a TCP address that other machines reach, "
+                "and call the groups through paxos.connect() at these addresses. Then rebalance again"
+            )
+
+    async def _check_survivors(self, move: GroupMove, deadline: int) -> None:
+        """Raises ChangeRefused if a move would leave a working group to broken voters. Rule 83 checks only new voters."""
+        if set(move.after) < set(move.before):
+            answers = await self._ask_all(move.before, move.id, deadline)
+            broken = {node for node, answer in answers.items() if answer.rank == FAILED}
+            if broken.issuperset(move.after) and not broken.issuperset(move.before):
+                raise ChangeRefused(
+                    f"group {move.name!r} would stop, because it does not work on {node_names(move.after)}. "
+                    "`paxos status` says what to do. Then rebalance again"
+                )
+
     async def plan(self, replicas: int | None, unpin: Sequence[str], deadline: int) -> RebalancePlan:
         """Returns a plan for ``replicas``, or for the recorded number if that is None. Changes nothing."""
         voters, table = await self._settled_voters(deadline), self._table
@@ -149,6 +192,8 @@ class Placer:
             if move.before != move.after or not _has_begun(move, row, count):
                 moves.append(move)
         zones = {node: placement.zones.get(node, "") for node in sorted(voters)}
+        if any(set(move.before).difference(move.after) for move in moves):
+            await self._check_addresses(zones, deadline)
         return RebalancePlan(count, moves, zones, [row.name for row in fixed if row.pinned])
 
     async def step(self, replicas: int, moves: Sequence[GroupMove], deadline: int) -> list[int]:
@@ -158,6 +203,7 @@ class Placer:
             raise ChangeRefused("the members or the replicas have changed since the plan was made. Rebalance again")
         for move in moves:
             if (row := self._row(move)) is not None and not _has_begun(move, row, replicas):
+                await self._check_survivors(move, deadline)
                 record = SetVoters(move.id, [*move.after] if replicas else None, replicas, move.placement)
                 answer: GroupAnswer = await self._commit(record.encode(), deadline)
                 if answer.refusal and self._row(move) is not None:

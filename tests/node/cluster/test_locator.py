@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from unittest.mock import Mock
+
+import pytest
 
 from paxos.group.tasks.messages import AskHosting, Hosting
 from paxos.node.cluster.locator import Locator
@@ -35,3 +38,28 @@ def test_a_node_that_serves_at_all_addresses_names_its_newest_host() -> None:
     assert answer().address == "10.0.0.1:7201"
     assert answer(moved_to="10.0.1.1:7101").address == "10.0.1.1:7201"
     assert answer(serve="10.0.2.1:7201").address == "10.0.2.1:7201"
+
+
+@pytest.mark.parametrize(
+    ("hosts", "zones", "serves", "hidden"),
+    [
+        ("a b", "ab", ["a:1", "b:1"], []),
+        ("a b", "zz", ["a:1", ""], [2]),
+        ("a b", "ab", ["127.0.0.1:1", "unix:2"], [1, 2]),
+        ("a b", "ab", ["unix:1", "unix:1"], [1, 2]),
+        ("a a", "aa", ["", "unix:2"], []),
+        ("localhost localhost", "ab", ["localhost:1", "localhost:2"], []),
+        ("localhost localhost", "ab", ["unix:1", "unix:2"], []),
+        ("localhost localhost", "ab", ["unix:1", "unix:elsewhere"], [1, 2]),
+    ],
+)
+def test_clients_on_other_machines_need_a_tcp_address(
+    hosts: str, zones: str, serves: list[str], hidden: list[int], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    for socket in "12":
+        Path(socket).touch()
+    groups = Mock()
+    groups.first.members.now = {}
+    locator = Locator(groups, Mock(), {node: f"{host}:7101" for node, host in enumerate(hosts.split(), 1)})
+    assert locator.out_of_reach(dict(enumerate(serves, 1)), set(zones)) == hidden
