@@ -242,3 +242,26 @@ def test_growing_from_three_to_nine(report: Report, tmp_path: Path, steps: int, 
             report.times("growing from three nodes to nine", [took], figures)
 
     asyncio.run(main())
+
+
+def test_moving_all_copies(report: Report, tmp_path: Path, steps: int, tiny: bool) -> None:
+    """A busy tenant moves to three other nodes, and back."""
+
+    async def main() -> None:
+        async with contextlib.AsyncExitStack() as stack:
+            fleet = Fleet(tmp_path / "nodes", stack)
+            await fleet.form(6, 3)
+            group = await fleet.client.create_group("busy", kind="tenant", voters=[1, 2, 3], timeout=DEADLINE)
+            fleet.groups, moves = [group], []
+            for start in range(0, 1000 if tiny else 100_000, 1000):
+                await group.execute(Tenant.fill(start, 1000), timeout=DEADLINE)
+            async with fleet.load(steps, 8) as times:
+                for voters in [4, 5, 6], [1, 2, 3]:
+                    began = time.perf_counter()
+                    await fleet.client.admin.set_voters("busy", voters, timeout=DEADLINE)
+                    moves.append(time.perf_counter() - began)
+            await fleet.check_counts()
+            figures = {"calls_without_a_failure": len(times), "slowest_call_ms": 1000 * max(times)}
+            report.times("moving all copies of a busy group", moves, figures)
+
+    asyncio.run(main())

@@ -90,6 +90,22 @@ MOVES: Final[tuple[Mutant, ...]] = (
         hunt="test node/cluster/test_moved_groups.py::test_a_returning_node_votes_only_with_a_checkpoint",
     ),
     Mutant(
+        "old-voter-refuses",
+        "83: an old voter stops serving before its removal",
+        "node/cluster/groups.py:takes_calls",
+        "self.first.node_id in self._voters(row)",
+        "False",
+        hunt="test node/cluster/test_serving_moves.py::test_the_old_voters_serve_while_the_new_nodes_fail",
+    ),
+    Mutant(
+        "removed-voter-denies-a-forwarded-value",
+        "83: a removed voter says that a forwarded value was not executed",
+        "native/protocol/_proposer.pyx:_settle_left_behind",
+        "SETTLE_UNKNOWN",
+        "SETTLE_NOT_AVAILABLE",
+        hunt="test node/cluster/test_serving_moves.py::test_a_far_voter_says_at_once_that_it_will_hear_no_result",
+    ),
+    Mutant(
         "returns-with-its-mark",
         "80: the next start deletes a state that has returned",
         "node/cluster/moved_groups.py:_unmark",

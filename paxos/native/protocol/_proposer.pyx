@@ -40,8 +40,8 @@ from paxos.native.protocol._replica cimport (
 from paxos.native.protocol._batch_timestamps cimport STAMP_BYTES, stamp_write
 from paxos.native.protocol._types cimport (
     ALPHA, Accept, Accepted, Ballot, WINDOW_CHUNKS, ChunkHead, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_FORWARD,
-    FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, Forward, ForwardRefused, Frame, Heartbeat, Membership, NO_ROW, RING_INSTANCES,
-    SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, SETTLE_UNKNOWN, VALUE_BATCH, VALUE_NOOP, Value,
+    FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, Forward, ForwardRefused, Frame, Heartbeat, MEMBER_LEAVING, Membership, NO_ROW,
+    RING_INSTANCES, SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, SETTLE_UNKNOWN, VALUE_BATCH, VALUE_NOOP, Value,
     ballot_compare, bit, incarnation_tag_of, is_quorum, is_quorum_of_all, value_new, value_ref, value_unref, voters_at,
     xalloc, xzalloc,
 )
@@ -690,6 +690,26 @@ cdef bint _brief_successor(Replica *r) noexcept nogil:
     return True
 
 
+cdef inline bint _moved_away(const Replica *r) noexcept nogil:
+    """Whether a named group has chosen the removal of this node."""
+    if r.options.group == 0:
+        return False
+    return r.was_member if r.self == NO_ROW else r.members.members[r.self].role == MEMBER_LEAVING
+
+
+cdef void _settle_left_behind(Replica *r) noexcept nogil:
+    """Ends the chunks whose outcome a removed node would never hear, so that their callers can go to another node (rule 83)."""
+    cdef bint hears_more = r.self != NO_ROW and r.chosen < r.members.in_force
+    cdef uint64_t i
+    cdef Pending *p
+    for i in range(r.pending_first, r.pending_end):
+        p = pending_at(r, i)
+        if p != NULL and p.state == CHUNK_QUEUED:
+            _settle(r, p, SETTLE_NOT_AVAILABLE)
+        elif p != NULL and not hears_more:
+            _settle(r, p, SETTLE_UNKNOWN)
+
+
 cdef void proposer_pump(Replica *r) noexcept nogil:
     cdef int64_t room
     while r.pending_first < r.pending_end and pending_at(r, r.pending_first) == NULL:
@@ -701,6 +721,8 @@ cdef void proposer_pump(Replica *r) noexcept nogil:
         if r.hand_to != 0 and not r.handed and r.chosen == r.next_instance and _brief_successor(r):
             leadership_tell(r)
         _notice(r)
+    elif _moved_away(r):
+        _settle_left_behind(r)
     elif remote_leader(r) != NO_ROW and r.pending_scan < r.pending_end:
         # Chunks are forwarded only while this node is connected to the leader, and the link has room. Until then they
         # are certainly not executed.

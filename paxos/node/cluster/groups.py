@@ -321,15 +321,8 @@ class Groups:
             return None  # the table has just changed on another thread
 
     def takes_calls(self, row: GroupRow) -> bool:
-        """Whether a group's calls belong here. An old voter serves while new ones fetch the state.
-
-        It stops when its own successor begins, because a removed node does not hear the outcome of its calls.
-        """
-        if self._lives_here(row) or (group := self.running.get(row.id)) is None:
-            return self._lives_here(row)
-        voters = self._voters(row)
-        is_next = len(voters) > 1 and any(each.replaces == group.node_id for each in group.members.now.members)
-        return group.node_id in voters and not is_next and not set(row.hosts).issubset(voters)
+        """Whether a group's calls belong here. A voter serves until it is removed, because the new nodes may fail (rule 83)."""
+        return self._lives_here(row) or (row.id in self.running and self.first.node_id in self._voters(row))
 
     def is_arriving(self, row: GroupRow) -> bool:
         """Whether a group is moving to this node, which may still lack the state."""
@@ -436,8 +429,8 @@ class Groups:
 
 def _check_membership(groups: Groups, group: GroupRuntime) -> None:
     """Notes whether a named group has left this node. The group may come back, so this is no reason for an alarm."""
-    # The engine may learn only much later that the removal is in force. Reads and subscribers must not wait for that.
+    # The engine may learn only much later that the removal is in force. Calls and subscribers must not wait for that.
     unwanted = (row := groups.table.rows.get(group.id)) is not None and not groups._lives_here(row)
     gone = group.members.now.get(group.node_id) is None and (unwanted or group.engine.replaced())
-    moved = moved_from(group.node_id) if gone else None
+    moved = moved_from(group.node_id) if gone or group.node_id in group.members.now.leaving else None
     group.state.set_outside(groups.first.state.outside or moved)
