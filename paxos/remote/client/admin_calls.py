@@ -38,7 +38,8 @@ def ask(link: ClientLink, done: Completion, group: TargetGroup, name: str, timeo
     # If the client moves to another cluster, an operator's call must not follow, even if it was not sent yet (rule 47).
     moves = link.cluster_identity.moves if verb.right not in FOR_PROGRAMS else None
     changes = verb.effect is not VerbEffect.NONE
-    done, stays = Then(done, verb.decode), verb.effect is VerbEffect.NODE
+    describes_node = name == "STATUS" and not group.wire_name and len(link.addresses) == 1
+    done, stays = Then(done, verb.decode), verb.effect is VerbEffect.NODE or describes_node
     link.begin(Call(done, group, name, timeout, (arguments,), changes, moves=moves, hold=verb.hold, stays=stays))
 
 

@@ -12,6 +12,7 @@ import math
 import os
 import socket
 import ssl
+import sys
 from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
@@ -181,7 +182,7 @@ class Call:
     mixed: bool = False  # whether the node must refuse the write at once if it has no leader or no room
     watches: bool = False  # whether the call waits for a change; such a call does not keep a dropped client alive
     refused: bool = False  # whether the last node has answered that it cannot serve the call
-    stays: bool = False  # whether the call concerns one node, and so must not follow its group
+    stays: bool = False  # whether the call concerns one node, and so goes only to the given address
     follows: Call | None = None  # an earlier call; this call must use the same connection
     wire: Wire | None = None  # with `watches`: the connection on which the call was last sent
 
@@ -229,6 +230,7 @@ class Router(Protocol):
     def wire_of(self, group: TargetGroup, requests: int = 0) -> Wire | None: ...
     def send(self, call: Call, timeout: float) -> None: ...
     def avoid(self, group: TargetGroup, wire: Wire) -> int: ...
+    def learned(self) -> list[tuple[str, int]]: ...
     def waiting(self) -> list[Call]: ...
     def end_late(self, now: float) -> None: ...
     def end(self) -> list[asyncio.Task[None]]: ...
@@ -302,6 +304,8 @@ class ClientLink:
             return
         if not self._checking:
             self._check_soon()
+        if call.stays:
+            self._return_to_given()
         if call.follows is not None:
             self._send_after(call, call.follows.wire)
         elif self.routes and (routes := self._routes_for(call)) and call.name != "STATUS":
@@ -311,6 +315,22 @@ class ClientLink:
         else:
             self._wait(call)
 
+    def _return_to_given(self) -> None:
+        if self.wire is not None and self.wire.address not in self.addresses:
+            self._leave(self.wire)
+        self._next = 0
+
+    def _targets(self) -> list[tuple[str, int]]:
+        """Returns the arguments of ``reach`` for calls without a route. The given nodes come first, but they may have retired."""
+        learned = self.routes.learned() if self.routes and not self._step_timeout else []
+        return [(address, 0) for address in self.addresses] + learned
+
+    def _attempts_after(self, call: Call, wire: Wire) -> int:
+        """Notes that a node has failed a call. Returns at how many nodes the call may try."""
+        if routes := self._routes_for(call):
+            return routes.avoid(call.group, wire)
+        return 1 if call.stays else len(self._targets())
+
     def _routes_for(self, call: Call) -> Router | None:
         return self.routes if call.group.wire_name and not call.stays else None
 
@@ -318,9 +338,7 @@ class ClientLink:
         """Asks the node of ``wire``, and no other one, where a group is. A group that the user may not see has no nodes."""
         verb, reply, until = VERBS["LOCATE"], self.loop.create_future(), self.loop.time() + _DIAL_SECONDS
         args = (verb.encode({"name": name}),)
-        wire.send(
-            Call(reply, TargetGroup(), "LOCATE", _DIAL_SECONDS, args, False, until, len(self.addresses)), _DIAL_SECONDS
-        )
+        wire.send(Call(reply, TargetGroup(), "LOCATE", _DIAL_SECONDS, args, False, until, sys.maxsize), _DIAL_SECONDS)
         if not self._checking:
             self._check_soon()
         try:
@@ -522,7 +540,7 @@ class ClientLink:
             if (elsewhere := isinstance(result, NotHere)) and self._new_routes and not self.routes:
                 self.routes = self._new_routes(self, bool(self._step_timeout))
             routes = self._routes_for(call)
-            nodes = routes.avoid(call.group, wire) if routes else len(self.addresses)
+            nodes = self._attempts_after(call, wire)
             if closed or (nodes > 1 and not routes):  # with routes, other groups still need the connection
                 self._leave(wire)
             call.tried += not (closed or (elsewhere and routes))  # during a move, all nodes may refuse for a moment
@@ -543,7 +561,7 @@ class ClientLink:
         self._leave(wire)
         for call in calls:
             call.tried += 1
-            nodes = routes.avoid(call.group, wire) if (routes := self._routes_for(call)) else len(self.addresses)
+            nodes = self._attempts_after(call, wire)
             if call.changes or self.closed or call.follows or call.tried > nodes:
                 kind = OutcomeUnknown if call.changes else NotAvailable
                 error = kind(f"the connection to the node at {wire.address} has ended during the call: {why}")
@@ -557,7 +575,7 @@ class ClientLink:
         results."""
         if self.wire is wire:
             self.wire = None
-            self._next = (self._next + 1) % len(self.addresses)
+            self._next = (self._next + 1) % len(self._targets())
         wire.leave()
 
     # -- connecting
@@ -577,8 +595,8 @@ class ClientLink:
         pause, longest = _PAUSE_SECONDS
         try:
             while self._waiting:
-                for _ in self.addresses:
-                    wire = await self.reach(self.addresses[self._next])
+                for _ in (targets := self._targets()):
+                    wire = await self.reach(*targets[self._next % len(targets)])
                     if wire is not None:
                         self.wire = wire
                         waiting, self._waiting = self._waiting, {}
@@ -588,7 +606,7 @@ class ClientLink:
                             elif not call.completion.done():  # the caller may have cancelled it
                                 wire.send(call, max(call.until - self.loop.time(), 0))
                         return
-                    self._next = (self._next + 1) % len(self.addresses)
+                    self._next = (self._next + 1) % len(targets)
                 # If every node has refused the login, a retry cannot help.
                 denied = self.failures.denied.issuperset(self.addresses)
                 if denied or self._step_timeout:
@@ -763,6 +781,9 @@ class Wire(asyncio.BufferedProtocol):
         return now >= max(until, call.until) + call.hold + GRACE_SECONDS + self.round_trip
 
     def send(self, call: Call, timeout: float) -> None:
+        if call.stays and self.address not in self.link.addresses:
+            call.end(NotAvailable(f"this call concerns the given node, which is away ({self.link.all_reasons()})"))
+            return
         moves, group = self.link.cluster_identity.moves, call.group
         if call.moves is None:
             call.moves = moves

@@ -199,16 +199,20 @@ class Routes:
             return ""
         return objection_to(self._learned[node], self._link.addresses, self._link.login.tls_ca is not None)
 
+    def learned(self) -> list[tuple[str, int]]:
+        """Returns the new addresses that the client may dial, each with its node."""
+        safe = [(address, node) for node, address in self._learned.items() if not self._objection(node)]
+        return [(address, node) for address, node in safe if address not in self._link.addresses]
+
     def _unused(self) -> list[str]:
         used = {wire.address for wire in self._link.wires().values()}
         return [address for address in self._link.addresses if address not in used]
 
     async def _connect(self, *nodes: int) -> None:
         """Tries to reach one of the nodes. Given addresses come first, because a node does not know a translated address."""
-        learned = [(self._learned[node], node) for node in nodes if node in self._learned and not self._objection(node)]
         await self._dial_all([(address, 0) for address in self._unused()])
         if self._link.wires().keys().isdisjoint(nodes):
-            await self._dial_all([each for each in learned if each[0] not in self._link.addresses])
+            await self._dial_all([(address, node) for address, node in self.learned() if node in nodes])
 
     async def _dial_all(self, targets: list[tuple[str, int]]) -> None:
         loop = self._link.loop

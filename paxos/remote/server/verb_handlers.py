@@ -11,7 +11,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from paxos.errors import ConfigError, NodeClosed, PaxosError
+from paxos.errors import ConfigError, NodeClosed, NotAvailable, PaxosError
 from paxos.group.members.wait_reasons import waits_for
 from paxos.group.tasks.callbacks import ENDED
 from paxos.group.tasks.completion import Completion, Then, complete, complete_raised, complete_with, nanoseconds
@@ -55,6 +55,8 @@ def _create_group(calls: LocalNode, done: Completion, **arguments: Any) -> None:
 
 def _watch(method: str, calls: LocalGroup, done: Completion, known: list[object], timeout: float) -> None:
     group, last = calls.group, known[0] if known else object()
+    if method == "group_changes" and group.state.outside is not None:
+        raise NotAvailable(f"{group.state.outside}, so it hears of no new group: ask another node")
     first: Future[object] = Future()  # two threads may race to answer
     stop = getattr(calls, method)()(first, last)
 

@@ -196,6 +196,41 @@ def test_a_removed_node_does_not_hide_newer_groups() -> None:
     simulate(main, nodes=3)
 
 
+@pytest.mark.parametrize("stops", [True, False])
+def test_the_first_group_and_the_outbox_outlive_the_given_node(stops: bool) -> None:
+    async def main(cluster: SimCluster[Any]) -> None:
+        client, node, handled = await cluster.connect(1), cluster.node(2), asyncio.Queue[Effect[int]]()
+        await (await client.create_group("old", kind="till", voters=[2])).execute(Till.add())
+        outbox = asyncio.create_task(run_outbox(client, Till, handled.put))
+        await node.admin.remove(1, timeout=60)
+        if stops:
+            await cluster.crash(1)
+        await asyncio.sleep(3)
+        await (await node.create_group("new", kind="till")).execute(Till.mail(7))
+        assert (await asyncio.wait_for(handled.get(), 30)).group == "new"
+        await client.create_group("newer", kind="till")
+        await client.close()
+        await outbox
+
+    with SimCluster(kinds={"till": Till}, seed=0) as cluster:
+        cluster.run(main(cluster))
+
+
+def test_a_call_for_one_node_never_goes_to_a_learned_one() -> None:
+    async def main(cluster: SimCluster[Any]) -> None:
+        client = await cluster.connect(1)
+        await (await client.create_group("a", kind="till", voters=[2])).execute(Till.add())
+        await cluster.crash(1)
+        for call in client.admin.checkpoint, client.status:
+            await client.execute(Till.add())
+            with pytest.raises(paxos.NotAvailable, match="Connection refused"):
+                await call()
+        await cluster.start(1)
+        assert (await client.status()).node_id == 1
+
+    simulate(main, nodes=3)
+
+
 def test_a_node_that_waits_for_a_group_sends_its_clients_on() -> None:
     async def main(cluster: SimCluster[Any]) -> None:
         await (await cluster.node(1).create_group("a", kind="till", voters=[1])).execute(Till.add())
