@@ -68,6 +68,8 @@ class NodeSnapshot:
     groups: dict[int, GroupSnapshot]
     #: The number of voters that each group lacks, by id. Lists only groups that lack some, including those on other nodes.
     missing_voters: dict[int, int]
+    #: The number of groups on other nodes of which this node reaches no voter.
+    unreached_groups: int
 
 
 def take_snapshot(runtime: NodeRuntime, *, named: bool = True) -> NodeSnapshot | None:
@@ -93,4 +95,13 @@ def take_snapshot(runtime: NodeRuntime, *, named: bool = True) -> NodeSnapshot |
         missing_voters={
             id_: wanted - present for id_, (present, wanted) in runtime.cluster.missing_voters.groups.items()
         },
+        unreached_groups=_count_unreached(runtime, others) if named and not first.outside else 0,
     )
+
+
+def _count_unreached(runtime: NodeRuntime, running: Mapping[int, GroupSnapshot]) -> int:
+    reached = {runtime.engine.node_id, *(node for node, up in runtime.engine.peers().items() if up)}
+    elsewhere = [
+        row for id_, row in runtime.groups.table.rows.copy().items() if id_ not in running or running[id_].outside
+    ]
+    return sum(reached.isdisjoint(row.voters) for row in elsewhere)

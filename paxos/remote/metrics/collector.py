@@ -72,7 +72,7 @@ class Collector:
             if snapshot is not None:
                 _add_node(samples, snapshot, meter)
                 self._add_overview(samples, node_id, runtime)
-                _add_groups(samples, snapshot.groups, snapshot.missing_voters, self._max_groups)
+                _add_groups(samples, snapshot, self._max_groups)
         yield from (family for family in families.values() if family.samples)
 
     def _add_overview(self, samples: _Samples, node_id: int, runtime: NodeRuntime) -> None:
@@ -146,8 +146,9 @@ def _add_node(samples: _Samples, snapshot: NodeSnapshot, meter: Meter) -> None:
         samples.histogram(f"{name}_duration_seconds", histogram)
 
 
-def _add_groups(samples: _Samples, groups: dict[int, GroupSnapshot], missing: dict[int, int], most: int) -> None:
+def _add_groups(samples: _Samples, snapshot: NodeSnapshot, most: int) -> None:
     """Adds totals over all groups, and series for a few groups. Series for thousands of groups would overload Prometheus."""
+    groups, missing = snapshot.groups, snapshot.missing_voters
     states: dict[str, list[int]] = {state: [] for state in _STATES}
     for id_, group in groups.items():
         states[_state(group)].append(id_)
@@ -164,8 +165,10 @@ def _add_groups(samples: _Samples, groups: dict[int, GroupSnapshot], missing: di
         omitted_groups=len(groups) - len(shown),
         max_lag_instances=max(group.lag for group in groups.values()),
     )
-    for state, ids in states.items():
-        samples.where(state=state).add(groups=len(ids))
+    counts = {state: len(ids) for state, ids in states.items()}
+    counts["no_leader"] += snapshot.unreached_groups  # none of their own nodes may be left to report them
+    for state, count in counts.items():
+        samples.where(state=state).add(groups=count)
     for id_ in shown:
         _add_group(samples.where(group=groups[id_].name), groups[id_], missing.get(id_, 0))
 

@@ -246,3 +246,18 @@ def test_a_node_exports_only_its_own_alarms_that_are_active() -> None:
         assert (await watched.scraped())[1] == set()
 
     watch(story)
+
+
+def test_a_group_whose_voters_are_all_down_has_no_leader_at_the_other_nodes() -> None:
+    async def story(watched: Watched) -> None:
+        async def leaderless() -> float:
+            await watched.sim.sleep(SCRAPE_SECONDS)
+            return figure(watched.collector, "groups", state="no_leader")
+
+        await watched.sim.node(1).create_group("far", kind="k", voters=[3])
+        await watched.crash(3)
+        assert await leaderless() == 1
+        await watched.sim.start(3)
+        assert await leaderless() == 0
+
+    watch(story)
