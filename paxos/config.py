@@ -600,7 +600,7 @@ def doubts(node_id: int, book: Mapping[int, tuple[str, int]], listening: str, fo
             "cluster= names only this node, so init would form a cluster of its own. If its disk fails, all data is lost. For "
             "a larger cluster, name the same nodes on each of them, and start with empty data directories"
         )
-    elif len(book) % 2 == 0:
+    elif len(book) in (2, 4):  # a larger cluster has its nodes for capacity, often in three equal zones
         said.append(
             f"cluster= names {len(book)} nodes. Such a cluster stops when {len(book) // 2} of them are down, like a "
             f"cluster of {len(book) - 1}. Use three or five nodes"

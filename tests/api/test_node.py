@@ -17,6 +17,7 @@ import pytest
 import paxos
 from handles import leads
 from nodes import DEADLINE, Journal, book, cluster, leader_of, until
+from paxos.config import doubts
 from paxos.errors import DirectoryInUse, ValueTooLarge, WrongDirectory
 from ports import free_port
 
@@ -321,6 +322,11 @@ def test_impossible_options_are_refused(tmp_path: Path, change: dict[str, Any], 
 
     with pytest.raises(paxos.ConfigError, match=message):
         asyncio.run(main())
+
+
+def test_only_two_or_four_nodes_get_advice_on_their_number() -> None:
+    books = [{node: (f"192.0.2.{node}", 7101) for node in range(1, size + 1)} for size in range(2, 13)]
+    assert [len(each) for each in books if doubts(1, each, "192.0.2.1", formed=False)] == [2, 4]
 
 
 @pytest.mark.parametrize(

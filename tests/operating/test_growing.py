@@ -30,7 +30,7 @@ def test_the_template_has_the_settings_of_the_single_unit() -> None:
     single = re.sub(r"( --node-id)?[ -]%i", "", UNIT).replace("nodes.toml", "node.toml")
     assert single.splitlines()[1:] == (TOP / "examples/systemd/paxos.service").read_text().splitlines()[1:]
     folder = re.findall(r"\nStateDirectory=(.*)", UNIT)[0].replace("%i", "{node_id}")
-    assert f'path = "/var/lib/{folder}/' in blocks("grow.md", "toml")[0]
+    assert f'path = "/var/lib/{folder}/' in blocks("grow.md", "toml")[1]
 
 
 @pytest.mark.proof
@@ -61,7 +61,8 @@ def test_a_client_of_three_nodes_reaches_the_groups_on_six(tmp_path: Path) -> No
         login = {"password": (tmp_path / "password").read_text().strip(), "tls_ca": tmp_path / "certs/ca.crt"}
         return stack.enter_context(paxos.connect_sync(address(machine, "7201"), timeout=DEADLINE, **login))
 
-    certify, install, rebalance = blocks("grow.md", "sh")
+    certify, install, rebalance, shrink = blocks("grow.md", "sh")
+    kinds, shared = blocks("grow.md", "toml")
     (tmp_path / "paxos@.service").write_text(UNIT)
     (tmp_path / "bank.py").write_text("from paxos.recipes import Counter as Bank")
     run(blocks("run.md", "sh")[0])
@@ -71,7 +72,7 @@ def test_a_client_of_three_nodes_reaches_the_groups_on_six(tmp_path: Path) -> No
                 f"mkdir -p archive {machine}; cp -p password bank.py {machine}; cp -pr certs/node-{machine} {machine}/tls"
             )
             text = blocks("run.md", "toml")[0].replace("node_id = 1", f"node_id = {machine}")
-            (tmp_path / f"{machine}/node.toml").write_text(local(text, machine) + 'kinds = { tenant = "bank:Bank" }')
+            (tmp_path / f"{machine}/node.toml").write_text(local(text, machine) + kinds)
             start("run /etc/paxos/node.toml", machine)
         client, *_ = map(connect, (1, 2, 3))
         run("paxos init -c /etc/paxos/node.toml")
@@ -81,7 +82,7 @@ def test_a_client_of_three_nodes_reaches_the_groups_on_six(tmp_path: Path) -> No
 
         run(certify)
         for machine, id_ in enumerate("456", 1):
-            (tmp_path / "nodes.toml").write_text(local(blocks("grow.md", "toml")[0].replace("{node_id}", id_), machine))
+            (tmp_path / "nodes.toml").write_text(local(shared.replace("{node_id}", id_), machine))
             own = re.sub(r"(?<!64)4\b", id_, install).replace("10.0.0.1", f"10.0.0.{machine}")
             before, after = own.split(f"sudo systemctl enable --now paxos@{id_}")
             run(before, machine)
@@ -94,3 +95,7 @@ def test_a_client_of_three_nodes_reaches_the_groups_on_six(tmp_path: Path) -> No
         assert all(sorted(node % 3 for node in voters) == [0, 1, 2] for voters in places)
         assert Counter(node for voters in places for node in voters) == dict.fromkeys(range(1, 7), 2)
         assert [counter.add(1) for counter in counters] == [2] * 4
+
+        run(shrink)
+        assert {group.voters for group in client.groups()} == {(1, 2, 3)}
+        assert [counter.add(1) for counter in counters] == [3] * 4
