@@ -20,8 +20,8 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "any-learned-address",
         "82: a client dials a learned address of any kind",
-        "remote/client/routes.py:_connect",
-        " and not self._objection(node)",
+        "remote/client/routes.py:learned",
+        " if not self._objection(node)",
         "",
         hunt="test remote/client/test_routes.py::test_only_the_expected_node_gets_the_password",
     ),
