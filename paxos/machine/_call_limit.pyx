@@ -297,7 +297,8 @@ cdef str _next_opcode(frame):
 
 cdef bint _is_finalizer(frame) except -1:
     """In a generator that is being closed, an interruption would skip `finally`, unless the frame stands at RESUME."""
-    return frame.f_code.co_name == "__del__" or _next_opcode(frame) != "RESUME"
+    code = frame.f_code
+    return code.co_name == "__del__" or code.co_qualname == "finalize.__call__" or _next_opcode(frame) != "RESUME"
 
 
 cdef bint _is_library(frame) except -1:

@@ -274,12 +274,19 @@ cdef object _all_or_nothing(TableTransaction transaction, CallPlan plan, list va
     return outcome
 
 
+cdef _free_variables(CallLimit limit, error):
+    """The frames of an error may hold all memory, or a generator whose `finally` must run before the next call."""
+    # A call that swallows its first interruption ends with another one.
+    for each in (error.__cause__, error.__context__) if error is limit.error else (error,):
+        if each is not None:
+            clear_frames(each.__traceback__)
+
+
 cdef _undo(TableTransaction transaction, CallPlan plan, machine, error, bint commits):
     """Undoes a command, and notes in its limit whether the error depends on the machine."""
     cdef CallLimit limit = transaction.limit
     if isinstance(error, (OSError, RecursionError, MemoryError)):
-        # The variables may hold all memory, or a generator whose `finally` must run within the transaction.
-        clear_frames((error.__cause__ if error is limit.error else error).__traceback__)
+        _free_variables(limit, error)
         if commits or not is_declared(error, plan.method.raises):
             limit.error, limit.leaves_trace = error, limit.leaves_trace or commits
     if transaction.is_open():
@@ -371,6 +378,8 @@ cdef class Answerer:
                 if limit is not None:
                     limit.stop()
         except BaseException as error:
+            if limit is not None and error is limit.error:
+                _free_variables(limit, error)
             if ends_process(error) or isinstance(error, DamagedState):
                 raise
             if method is not None and isinstance(machine, method.owner):    # the caller cannot catch a frozen copy's classes

@@ -5,6 +5,7 @@ import itertools
 import random
 import sys
 import textwrap
+import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -228,6 +229,40 @@ def test_a_loop_of_c_spares_the_finalizers_that_it_calls(world: World) -> None:
             world.held -= 1
 
     world.interrupt(lambda: all(map(lambda n: OfHost(n), itertools.count())))
+
+
+def test_a_loop_of_c_spares_the_callback_of_finalize(world: World) -> None:
+    def release() -> None:
+        world.held -= 1
+
+    def make(number: int) -> set[int]:
+        world.held += 1
+        weakref.finalize(made := {number}, release)
+        world.sleep()
+        return made
+
+    world.interrupt(lambda: all(map(make, itertools.count())))
+
+
+@pytest.mark.parametrize("swallows", [False, True])
+def test_the_error_of_a_query_keeps_no_generator_open(world: World, swallows: bool) -> None:
+    def terms() -> Iterator[int]:
+        with world:
+            yield from itertools.count()
+
+    def add_up() -> None:
+        numbers = terms()
+        for _ in numbers:
+            world.sleep()
+
+    def twice() -> None:
+        with contextlib.suppress(BaseException):
+            add_up()
+        add_up()
+
+    with pytest.raises(TimeoutError) as kept:
+        run(twice if swallows else add_up, world.clock)
+    assert world.held == 0, kept
 
 
 def test_a_late_call_without_a_long_loop_succeeds(world: World) -> None:
