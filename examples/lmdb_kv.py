@@ -4,6 +4,7 @@ It needs ``pip install lmdb``. ``python examples/lmdb_kv.py --demo`` runs it on 
 """
 
 import errno
+import shutil
 import struct
 import tempfile
 import zlib
@@ -28,13 +29,15 @@ SIZES = struct.Struct("<II")  # of a key and its row, in a snapshot
 
 
 @contextmanager
-def errors_for_the_node() -> Iterator[None]:
+def errors_for_the_node(directory: Path) -> Iterator[None]:
     try:
         yield
-    except lmdb.DiskError as error:  # the node waits for room
-        raise OSError(errno.ENOSPC, str(error)) from error
     except (lmdb.CorruptedError, lmdb.InvalidError, lmdb.PageNotFoundError) as error:
         raise paxos.DamagedState(str(error)) from error  # the node builds the state again
+    except lmdb.Error as error:  # a write that fills the disk is a plain I/O error in LMDB
+        if isinstance(error, lmdb.DiskError) or shutil.disk_usage(directory).free < 8 << 20:
+            raise OSError(errno.ENOSPC, str(error)) from error  # the node waits for room
+        raise
 
 
 class Store(paxos.StateMachine):
@@ -57,14 +60,14 @@ class Store(paxos.StateMachine):
     def read(self, query: bytes) -> bytes:
         if not 0 < len(query) <= LONGEST_KEY_BYTES:
             return NO_ROW
-        with errors_for_the_node(), self.env.begin(self.rows_db) as txn:
+        with errors_for_the_node(self.directory), self.env.begin(self.rows_db) as txn:
             return bytes(txn.get(query, NO_ROW))
 
     def open_files(self, directory: Path) -> None:
         self.changes: dict[bytes, bytes] = {}  # of the present instance
-        self.oldest = 0
+        self.directory, self.oldest = directory, 0
         self.opened = ExitStack()
-        with errors_for_the_node():
+        with errors_for_the_node(self.directory):
             # Never use sync=False: a loss of power could then tear a transaction.
             self.env = lmdb.open(str(directory), map_size=1 << 38, max_dbs=2, metasync=False)
             self.opened.callback(self.env.close)
@@ -75,7 +78,7 @@ class Store(paxos.StateMachine):
         self.opened.close()
 
     def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
-        with errors_for_the_node(), self.env.begin(write=True) as txn:
+        with errors_for_the_node(self.directory), self.env.begin(write=True) as txn:
             txn.cursor(self.rows_db).putmulti(self.changes.items())
             marks = txn.cursor(self.marks_db)
             marks.put(instance.to_bytes(8, "big"), mark)
@@ -85,14 +88,14 @@ class Store(paxos.StateMachine):
         self.changes, self.oldest = {}, oldest
 
     def marks(self) -> list[tuple[int, bytes]]:
-        with errors_for_the_node(), self.env.begin(self.marks_db) as txn:
+        with errors_for_the_node(self.directory), self.env.begin(self.marks_db) as txn:
             return [(int.from_bytes(key, "big"), mark) for key, mark in txn.cursor()]
 
     def snapshot(self, writer: paxos.SnapshotWriter) -> Callable[[], None]:
         pinned = self.env.begin(self.rows_db)  # this transaction sees no later commit
 
         def write() -> None:  # runs on another thread, while the node applies later instances
-            with errors_for_the_node(), pinned:
+            with errors_for_the_node(self.directory), pinned:
                 writer.write(FORMAT)
                 for key, row in pinned.cursor():
                     writer.write(SIZES.pack(len(key), len(row)) + key + row)
@@ -104,7 +107,7 @@ class Store(paxos.StateMachine):
             raise ValueError(f"the snapshot has the format {found!r}, but this release knows {FORMAT!r}")
         sizes = reader.read(SIZES.size)
         while sizes:  # the folder is empty, and the node discards it if this method does not finish
-            with errors_for_the_node(), self.env.begin(self.rows_db, write=True) as txn:
+            with errors_for_the_node(self.directory), self.env.begin(self.rows_db, write=True) as txn:
                 room = 4 << 20  # one sync of gigabytes would hold up the log
                 while sizes and room > 0:
                     key, row = map(reader.read, SIZES.unpack(sizes))

@@ -426,8 +426,8 @@ def restore_whole(machine: StateMachine, snapshot: Any) -> None:
     if reader.read(1):
         raise ConfigError(
             f"{type(unwrapped(machine)).__name__}.restore() has returned before the end of its snapshot, so a part of the state "
-            "may be missing. Correct the method, and start again. To discard the rest on purpose, end the method with "
-            "`while reader.read(1 << 20): pass`"
+            "may be missing. Correct the method, and start again. To discard the rest on purpose, such as the padding of a tar "
+            "file, end the method with `while reader.read(1 << 20): pass`"
         )
 
 

@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import lmdb
 import pytest
@@ -166,13 +167,16 @@ def test_the_store_pins_its_snapshot_and_deletes_old_marks(example: Any, tmp_pat
     assert rows == [(large, 1), (large, 1), (None, 2), (None, 0), (None, 0)]
 
 
-def test_the_store_reports_faults(example: Any, tmp_path: Path) -> None:
+def test_the_store_reports_faults(example: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "data.mdb").write_bytes(b"x" * 16384)
     with pytest.raises(paxos.DamagedState):
         (store := example.Store()).open_files(tmp_path)
     store.close_files()
-    with pytest.raises(OSError, match=f"Errno {errno.ENOSPC}"), example.errors_for_the_node():
-        raise lmdb.DiskError
+    full = f"Errno {errno.ENOSPC}"
+    for free, kind, words in (1 << 30, lmdb.DiskError, full), (0, lmdb.Error, full), (1 << 30, lmdb.Error, "^EIO"):
+        monkeypatch.setattr(shutil, "disk_usage", Mock(return_value=Mock(free=free)))
+        with pytest.raises(Exception, match=words), example.errors_for_the_node(tmp_path):
+            raise kind("EIO")
 
 
 def test_the_service_refuses_another_number_of_groups(
