@@ -101,7 +101,7 @@ class Help(NamedTuple):
 HELP: Final[dict[str, Help]] = {
     "apply-failed": Help(
         "A state machine has raised, or could not be built. The node applies no values of its group, but still votes",
-        "Do what the alarm says: remove the cause and restart the node, or retry or skip its value; see docs/how-to/repair.md",
+        "Do what the alarm says. Usually, you remove the cause and restart the node; see docs/how-to/repair.md",
     ),
     "archive-failed": Help(
         "The archive cannot be used, is two minutes behind, has a gap, or is not renewed in time. Writes go on",

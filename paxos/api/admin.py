@@ -310,6 +310,7 @@ class Admin(_Admin):
         :raises ConfigError: the voters are not valid.
         :raises UnknownGroup: there is no group with this name.
         :raises ChangeRefused: some nodes do not know the kind, the group was dropped, or it was given other voters meanwhile.
+            Or the group would keep only broken voters.
         :raises OutcomeUnknown, NotAvailable: the group does not have these voters yet. The message says what it waits for.
             The change may still happen.
         """

@@ -449,6 +449,8 @@ class Skipping:
         if agree:
             try:
                 if skips.decided(value) is None:
+                    if self._applier.failures.why_not_skip(value):
+                        return Reply.ELSEWHERE
                     skips.add(value)
                     self._tasks.start(self._ask_for_decision(value))
             except OSError as error:
@@ -474,6 +476,8 @@ class Skipping:
             and not ruling.held
         )
         restarted, witnesses = value.instance < self._fresh_from, self._applier.failures.witnesses(value)
+        if value.instance < self._applier.machines.results.tail_end and self._skips.decided(value) is None:
+            witnesses += (self._node,)  # its last process has applied the value
         return SkipReply(
             question, reply, decided, record.encode() if record else b"", ruling.counts, succeeded, restarted, witnesses
         )

@@ -19,7 +19,7 @@ from paxos.errors import (
 )
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.life_cycle.state import Cause, GroupState, StateChange
-from paxos.group.members.member_table import MembershipTable
+from paxos.group.members.member_table import MembershipTable, node_names
 from paxos.group.system.answers import Runs
 from paxos.group.system.failed_calls import OtherConversion, OtherInitial, OtherOutcome
 from paxos.group.system.folders import SET_ASIDE, is_full_disk, lacks_descriptors
@@ -238,8 +238,8 @@ class FailureHandler:
         has_checksum = not has_agreed and value.instance < max(skips.confirmed, self._machines.results.tail_end)
         if not (witnesses or has_checksum):
             return ""
-        nodes, option = ", ".join(map(str, witnesses)), how_to_name(self._state.name)[0]
-        proof = f"nodes {nodes} have applied this value" if witnesses else "a checksum shows that the value was applied"
+        nodes, option = node_names(witnesses), how_to_name(self._state.name)[0]
+        proof = "a checksum shows that the value was applied" if has_checksum else f"the value was applied by {nodes}"
         retry = f"run `paxos admin skip --retry {' '.join(map(str, value))}{option}`"
         way_out = f"Give this node what it lacks, and {retry if self.pause else 'restart it'}"
         if has_agreed:
@@ -248,10 +248,10 @@ class FailureHandler:
             )
         elif witnesses:
             way_out += (
-                f". Or run `paxos admin checkpoint{option}` at one of those nodes: this node then fetches its state"
+                f". Or run `paxos admin checkpoint{option}` at a node that works: this node then fetches its state"
             )
         if not has_checksum:
-            way_out += ". To give the write up, stop those nodes, run `paxos member remove` for each, and then skip"
+            way_out += f". To give the write up, stop and remove {nodes} (`paxos member remove`), and then skip"
         return f"{proof}, so a skip could erase an acknowledged write. {way_out}"
 
     def _advise(self, value: ValueId) -> tuple[str, str]:

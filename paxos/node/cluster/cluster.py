@@ -44,7 +44,7 @@ from paxos.node.cluster.kinds import Kinds
 from paxos.node.cluster.locator import Locator
 from paxos.node.cluster.lost_majorities import LostMajorities
 from paxos.node.cluster.missing_voters import MissingVoters
-from paxos.node.cluster.placing import Placer
+from paxos.node.cluster.placing import ASK_AGAIN_NS, Placer, check_survivors
 from paxos.node.cluster.restore_group import STRIDE_INSTANCES, GroupRestorer
 from paxos.status import GroupInfo
 
@@ -251,6 +251,9 @@ class ClusterRuntime:
                     f"group {name!r}: voters={voters!r} must name different voters of the cluster that are not leaving; "
                     f"there are {sorted(staying)}"
                 )
+            if voters is not None and set(voters) < set(row.voters):
+                answers = await self.locator.ask(row.voters, row.id, min(deadline, self._tasks.now() + ASK_AGAIN_NS))
+                check_survivors(name, voters, answers)
             answer = await self._commit(SetVoters(row.id, voters).encode(), deadline)
             if answer.group is None:
                 raise ChangeRefused(f"group {name!r}: {answer.refusal}")

@@ -155,17 +155,6 @@ class Placer:
                 "and call the groups through paxos.connect() at these addresses. Then rebalance again"
             )
 
-    async def _check_survivors(self, move: GroupMove, deadline: int) -> None:
-        """Raises ChangeRefused if a move would leave a working group to broken voters. Rule 83 checks only new voters."""
-        if set(move.after) < set(move.before):
-            answers = await self._ask_all(move.before, move.id, deadline)
-            broken = {node for node, answer in answers.items() if answer.rank == FAILED}
-            if broken.issuperset(move.after) and not broken.issuperset(move.before):
-                raise ChangeRefused(
-                    f"group {move.name!r} would stop, because it does not work on {node_names(move.after)}. "
-                    "`paxos status` says what to do. Then rebalance again"
-                )
-
     async def plan(self, replicas: int | None, unpin: Sequence[str], deadline: int) -> RebalancePlan:
         """Returns a plan for ``replicas``, or for the recorded number if that is None. Changes nothing."""
         voters, table = await self._settled_voters(deadline), self._table
@@ -203,7 +192,8 @@ class Placer:
             raise ChangeRefused("the members or the replicas have changed since the plan was made. Rebalance again")
         for move in moves:
             if (row := self._row(move)) is not None and not _has_begun(move, row, replicas):
-                await self._check_survivors(move, deadline)
+                if set(move.after) < set(move.before):
+                    check_survivors(move.name, move.after, await self._ask_all(move.before, move.id, deadline))
                 record = SetVoters(move.id, [*move.after] if replicas else None, replicas, move.placement)
                 answer: GroupAnswer = await self._commit(record.encode(), deadline)
                 if answer.refusal and self._row(move) is not None:
@@ -222,6 +212,16 @@ class Placer:
     def _row(self, move: GroupMove) -> GroupRow | None:
         """Returns the row of a group, unless the group was dropped, or is being dropped."""
         return None if move.id in self._table.dropping else self._table.rows.get(move.id)
+
+
+def check_survivors(name: str, staying: Collection[int], answers: Mapping[int, Hosting]) -> None:
+    """Raises ChangeRefused if a working group would keep only broken voters. Rule 83 checks only new voters."""
+    broken = {node for node, answer in answers.items() if answer.rank == FAILED}
+    if broken.issuperset(staying) and any(answer.rank > FAILED for answer in answers.values()):
+        raise ChangeRefused(
+            f"group {name!r} would stop, because it does not work on {node_names(staying)}. "
+            "`paxos status` says what to do. Then try again"
+        )
 
 
 def _has_begun(move: GroupMove, row: GroupRow, replicas: int) -> bool:

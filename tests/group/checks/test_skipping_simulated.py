@@ -76,7 +76,7 @@ class Operator:
         if (value := replica.group.applier.machines.failed) is not None:
 
             def failed(error: paxos.PaxosError) -> None:
-                if "have applied this value" in str(error):
+                if "the value was applied" in str(error):
                     self.refused.add(replica)
 
             replica.group.skip_vote.begin(Callback(failed=failed), value, self.dice.choice([0.5, 5]))

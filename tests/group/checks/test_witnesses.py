@@ -102,7 +102,7 @@ class Hosts(Failing):
         raised = self[node]._calls.group.alarms.raised
         return "".join(each.text for each in raised if each.cause == "apply-failed")
 
-    async def refusal(self, node: int, proof: str = "nodes 3 have applied") -> str:
+    async def refusal(self, node: int, proof: str = "applied by node 3") -> str:
         await self.until(lambda: proof in self.advice(node))
         assert "you can skip" not in self.advice(node)
         alarm = next(each for each in self.alarms if each.kind == "apply-failed")
@@ -201,7 +201,7 @@ def test_an_observer_is_a_witness_too(code: Any) -> None:
         await sim.node(1).admin.add(4, "node4:7000", observer=True)
         await sim.agree(100, 4)
         await sim.acknowledge(4)
-        await sim.refusal(1, "nodes 4 have applied")
+        await sim.refusal(1, "applied by node 4")
 
     sim.play(story)
 
@@ -238,5 +238,43 @@ def test_a_checksum_protects_a_value_that_fails_in_the_replay_of_all_nodes(code:
         assert "remove" not in refusal
         await sim.repair(refusal)
         await sim.agree(100 + POISON, 1, 2, 3)
+
+    sim.play(story)
+
+
+@pytest.mark.parametrize(("code", "name"), [(Bytes, "shop"), (ThreadBytes, "")])
+def test_a_node_is_a_witness_of_what_its_last_process_has_applied(code: Any, name: str) -> None:
+    sim = Hosts(code, name)
+
+    async def story() -> None:
+        sim.lacking = set()
+        await sim.crash(2)
+        await sim.sleep(3)
+        assert await sim[3].execute(code.add(POISON)) == 100 + POISON
+        await sim.sleep(0.1)  # too short for a checksum in the log
+        for node in (3, 1):
+            await sim.node(node).close()
+        sim.lacking = {1, 2, 3}
+        for node in (1, 2, 3):
+            await sim.start(node)
+        await sim.sleep(15)
+        refusal = await sim.refusal(2, "applied by node")
+        witness = sim[3]._calls.group
+        witness.skip_vote._reply(value := witness.applier.machines.failed, agree=True)
+        assert witness.applier.machines.skips.decided(value) is None, "it agrees to no late question"
+        await sim.repair(refusal)
+        await sim.agree(100 + POISON, 1, 2, 3)
+
+    sim.play(story)
+
+
+def test_no_move_takes_a_group_from_its_only_working_voter() -> None:
+    sim = Hosts(Bytes, "shop")
+
+    async def story() -> None:
+        await sim.acknowledge(3)
+        with pytest.raises(paxos.ChangeRefused, match="would stop, because it does not work on nodes 1"):
+            await sim.node(1).admin.set_voters("shop", [1, 2])
+        await sim.node(1).admin.set_voters("shop", [1, 3])
 
     sim.play(story)

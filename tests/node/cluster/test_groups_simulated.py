@@ -454,7 +454,7 @@ def test_nodes_that_gave_up_their_log_do_not_agree_to_skip_a_value(
     errors: list[PaxosError] = []
     ill[0].skip_vote.begin(Callback(failed=errors.append), value, 5)
     assert small.run_until(lambda: bool(errors), 10)
-    assert "have applied this value" in str(errors[0])
+    assert "the value was applied" in str(errors[0])
 
 
 @pytest.mark.parametrize("hangs", [False, True])
