@@ -80,7 +80,7 @@ class Watch:
 
         With ``may_refuse``, raises the refusal of the last node, for example of one that does not hold the group.
         """
-        verb, heard = VERBS[self._name], known
+        verb, heard, failed = VERBS[self._name], known, False
         while True:
             reply: Future[Any] = Future()
             done, args = Then(reply, verb.decode), (verb.encode({"known": heard}),)
@@ -94,6 +94,8 @@ class Watch:
                     return ENDED
                 if not isinstance(error, NotAvailable | NodeClosed | Overloaded) or (may_refuse and call.refused):
                     raise
+                if not failed and self._name != "NEXTLEADER":  # only that watch shows an outage, as None
+                    logger.warning("a client misses changes of the groups or members until a node answers: %s", error)
                 value, failed = None, True
             if (taken := self._taken(value, link.cluster_identity.moves)) and taken != known:
                 return taken[0]

@@ -404,3 +404,19 @@ def test_a_call_fails_at_once_if_no_node_of_its_group_serves_clients() -> None:
             await asyncio.wait_for(group.read(Till.get(), timeout=60), 5)
 
     simulate(main, nodes=2)
+
+
+def test_an_outbox_that_reaches_no_node_says_so_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main(cluster: SimCluster[Any]) -> None:
+        client = await cluster.connect(1)
+        outbox = asyncio.create_task(run_outbox(client, Till, asyncio.Queue[Effect[int]]().put))
+        await asyncio.sleep(5)
+        await cluster.crash(1)
+        await asyncio.sleep(30)
+        assert sum("misses changes of the groups" in text for text in warnings) == 1
+        await client.close()
+        await outbox
+
+    warnings: list[str] = []
+    monkeypatch.setattr("paxos.logger.logger.warning", lambda text, *_: warnings.append(text))
+    simulate(main, nodes=3)
