@@ -14,10 +14,12 @@ import signal
 import socket
 import struct
 import sys
+import threading
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 PORTABLE: Final = sys.platform != "linux" or os.environ.get("PAXOS_PORTABLE", "") not in ("", "0")
 #: The name of the call that makes written bytes durable.
@@ -25,6 +27,7 @@ DATA_SYNC: Final = "F_FULLFSYNC" if sys.platform == "darwin" else "fdatasync"
 #: The maximum length of a Unix socket path, in bytes.
 SOCKET_PATH_BYTES: Final = 107 if sys.platform == "linux" else 103
 
+_T = TypeVar("_T", bound=threading.Thread)
 _TIME_ERROR_CODE: Final = 5  # the result of adjtimex() if the clock is not synchronized
 
 
@@ -172,6 +175,36 @@ def offer_to_oom_killer() -> None:
     """Asks the kernel to kill this process first if memory runs out. Does nothing in portable mode."""
     if not PORTABLE:
         Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
+
+
+# -- threads
+
+
+def name_thread() -> None:
+    """Gives the first 15 bytes of this thread's name to the kernel, for ``top -H``. Does nothing in portable mode.
+
+    A thread pool takes this function as its ``initializer``. A native thread inherits the name of the thread that starts it.
+    """
+    if PORTABLE or has_greenlets():  # a greenlet would rename the thread of the application
+        return
+    # The thread must also run without /proc, or without a free descriptor.
+    with suppress(OSError), open("/proc/thread-self/comm", "wb", buffering=0) as file:
+        file.write(threading.current_thread().name.encode())
+
+
+def show_in_top(thread: _T) -> _T:
+    """Makes a new thread call :func:`name_thread` first. Python does this by itself only from 3.14 on.
+
+    A subclass of Thread would not do: if gevent replaces Thread after this import, ``join`` of the subclass never returns.
+    """
+
+    def run() -> None:
+        del vars(thread)["run"]  # uncovers the method, and ends the cycle of references
+        name_thread()
+        thread.run()
+
+    vars(thread)["run"] = run
+    return thread
 
 
 # -- the machine

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Protocol, Self
 from paxos.config import Options
 from paxos.errors import IF_NO_MEMBER
 from paxos.group.system.shared_folders import shared_folders
+from paxos.kernel import show_in_top
 from paxos.native.network._engine import Engine
 from paxos.node.calls.local import ELSEWHERE, LocalNode
 from paxos.node.runtime import RUNTIMES, NodeRuntime
@@ -61,7 +62,11 @@ class Endpoints:
         if self.open and self._telling is None:
             joins = f"to join a cluster, because it has the setting join. {IF_NO_MEMBER}"
             why = f"this node waits {joins if options.join else 'until its own host name resolves'}"
-            self._telling = threading.Thread(target=self.open[0].turn_away, args=(why, self._stop), daemon=True)
+            self._telling = show_in_top(
+                threading.Thread(
+                    target=self.open[0].turn_away, args=(why, self._stop), name="paxos-waiting", daemon=True
+                )
+            )
             self._telling.start()
 
     def stop_turning_away(self) -> None:

@@ -17,6 +17,7 @@ from paxos.config import NodeOptions, Options
 from paxos.group.tasks.completion import FOREVER_NS
 from paxos.group.tasks.greenlets import refuse_greenlets
 from paxos.group.tasks.loop_thread import LoopThread
+from paxos.kernel import show_in_top
 from paxos.logger import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.network._engine import Engine
@@ -53,8 +54,10 @@ class SyncNode(SyncFirstGroup, AnyNode):
 
     def __init__(self, engine: Engine, runtime: NodeRuntime) -> None:
         runtime.groups.follow_table(FOREVER_NS)  # start the groups now: `group()` cannot do so on other threads
-        self._thread = threading.Thread(
-            target=copy_context().run, args=(self._run,), name=f"paxos-apply-{runtime.first.node_id}", daemon=True
+        self._thread = show_in_top(
+            threading.Thread(
+                target=copy_context().run, args=(self._run,), name=f"paxos-apply-{runtime.first.node_id}", daemon=True
+            )
         )
         local = LocalNode(runtime, Applying(self._thread, has_callers=False))
         AnyNode.__init__(self, engine, runtime, local)

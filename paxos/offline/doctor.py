@@ -27,7 +27,7 @@ from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.system.folders import SET_ASIDE
 from paxos.group.system.shared_folders import shared_folders
 from paxos.group.tasks.retry import Retry
-from paxos.kernel import clock_is_synchronized
+from paxos.kernel import clock_is_synchronized, name_thread
 from paxos.machine.statemachine import StateMachine
 from paxos.native.log._segments import LogStore
 from paxos.native.network._join_request import ask
@@ -269,7 +269,7 @@ class Doctor:
             for text in doubts(node, book, listening, join is not None):
                 yield passed_on("addresses", text, "warning")
         trips = [0.0]
-        with ThreadPoolExecutor(len(book)) as pool:
+        with ThreadPoolExecutor(len(book), "paxos-doctor", initializer=name_thread) as pool:
             calls = [pool.submit(_knock, *address) for address in others.values()]
         for (name, address), call in zip(others.items(), calls, strict=True):
             who = f"{name} at {address_text(*address)}"

@@ -18,6 +18,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, cast
 
 from paxos import Group, SyncGroup
+from paxos.kernel import show_in_top
 
 P = ParamSpec("P")
 S = TypeVar("S")
@@ -118,7 +119,7 @@ class _OnThreads:
         return _ThreadFlag()
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        threading.Thread(target=finish, args=(work,), name=name, daemon=True).start()
+        show_in_top(threading.Thread(target=finish, args=(work,), name=name, daemon=True)).start()
 
 
 def runner_for(group: Group | SyncGroup) -> Runner:

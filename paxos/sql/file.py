@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Final, NamedTuple
 
 from paxos.errors import AccessDenied, NotAvailable, PaxosError, UnknownGroup
-from paxos.kernel import clock_name
+from paxos.kernel import clock_name, show_in_top
 from paxos.remote.rpc.missing_rights import obstacle_to_socket
 from paxos.sql._tree import Trees
 from paxos.sql._vfs import ConnectionGate, Pages, describe
@@ -173,7 +173,7 @@ class DatabaseFile(Pages):
             gate.main = self
             return
         refusals: list[str] = []
-        (thread := threading.Thread(target=try_it)).start()
+        (thread := show_in_top(threading.Thread(target=try_it, name="paxos-sql-check"))).start()
         thread.join()
         if "same thread" not in "".join(refusals):
             raise sqlite3.NotSupportedError(

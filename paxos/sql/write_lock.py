@@ -19,6 +19,7 @@ from typing import Final, Protocol
 
 import paxos
 from paxos.errors import NotAvailable, PaxosError
+from paxos.kernel import show_in_top
 from paxos.sql.commit_chain import CommitChain
 from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted
@@ -363,7 +364,7 @@ class WriteLocks:
             with self._lock:
                 if self._timer is not None:
                     return
-                timer = self._timer = threading.Timer(2 * _COMING_SECONDS, self._tidy)
+                timer = self._timer = show_in_top(threading.Timer(2 * _COMING_SECONDS, self._tidy))
             timer.name, timer.daemon = "paxos-sql", True
             timer.start()
         except BaseException:

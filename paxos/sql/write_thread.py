@@ -11,6 +11,7 @@ from contextvars import Context, copy_context
 from dataclasses import dataclass, field
 from typing import Any
 
+from paxos.kernel import name_thread
 from paxos.sql.errors import NotCommitted
 from paxos.sql.file import DatabaseFile, last_writer
 
@@ -41,7 +42,7 @@ class WriteThread:
         self._defined: Definitions = {}
         self._db: sqlite3.Connection | None = None
         self._waiting: deque[_Call] = deque()
-        self._thread = concurrent.futures.ThreadPoolExecutor(1, "paxos-sql-run")
+        self._thread = concurrent.futures.ThreadPoolExecutor(1, "paxos-sql-run", initializer=name_thread)
 
     def submit(self, function: Callable[..., object], arguments: tuple[object, ...]) -> Future[Any]:
         self._waiting.append(call := _Call(function, arguments, Future()))

@@ -16,6 +16,7 @@ import pytest
 
 from paxos import kernel
 from paxos.cli.run_process import raise_file_limit
+from ports import free_port
 from proof.mutating import without_comments
 from sources import TOP
 
@@ -189,3 +190,53 @@ def test_the_file_limit_rises_as_far_as_macos_allows(
     monkeypatch.setattr(resource, "getrlimit", lambda _: limits[-1])
     monkeypatch.setattr(resource, "setrlimit", set_limit)
     assert raise_file_limit() == limits[-1][0] == expected
+
+
+def test_no_module_starts_a_thread_without_a_name_for_the_kernel() -> None:
+    plain = re.compile(
+        r"(?<!show_in_top\(threading\.)\b(Thread|Timer)\(|ThreadPoolExecutor\((?!.*initializer=name_thread)"
+    )
+    sources = [path for pattern in ("*.py", "*.pyx") for path in (TOP / "paxos").rglob(pattern)]
+    found = [path for path in sources if plain.search(re.sub(r"\(\s+", "(", path.read_text()))]
+    assert not found, "use show_in_top, or name_thread in a pool"
+
+
+THREADS = """
+import pathlib, sys, threading, time
+import paxos
+from paxos.recipes import Counter
+
+def shown(thread):
+    return pathlib.Path(f"/proc/self/task/{thread.native_id}/comm").read_text().strip()
+
+before = shown(threading.main_thread())
+with paxos.SyncNode.open(sys.argv[1], node_id=1, cluster={1: sys.argv[2]}, state_machine=Counter) as node:
+    Counter.on(node, "visits").add(1)
+    node.admin.checkpoint()
+    for name in ("paxos-1", "paxos-apply-1", "paxos-files_0", "paxos-log-preparer"):
+        (thread,) = [each for each in threading.enumerate() if each.name == name]
+        while shown(thread) != name[:15]:  # a thread names itself when it first runs
+            time.sleep(0.01)
+    print(shown(threading.main_thread()) == before)
+"""
+
+
+def test_the_kernel_knows_the_names_of_the_threads_of_a_node(tmp_path: Path) -> None:
+    assert python(THREADS, tmp_path, f"127.0.0.1:{free_port()}", PAXOS_PORTABLE="0") == "True"
+
+
+GREENLET = """
+import pathlib, threading
+from paxos.kernel import show_in_top
+from gevent import monkey; monkey.patch_all(ssl=False)
+
+comm = pathlib.Path("/proc/thread-self/comm")
+before = comm.read_text()
+thread = show_in_top(threading.Thread(target=lambda: print(comm.read_text() == before), name="paxos-client"))
+thread.start()
+thread.join()
+"""
+
+
+def test_a_greenlet_ends_and_does_not_rename_its_thread() -> None:
+    assert python(GREENLET) == "True"

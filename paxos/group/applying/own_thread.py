@@ -35,6 +35,7 @@ from paxos.group.life_cycle.state import GroupState
 from paxos.group.system.answers import Runs
 from paxos.group.system.machines import Machines
 from paxos.group.tasks.background import Background, Guard, Workers
+from paxos.kernel import show_in_top
 from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine.engine_events import Chosen, ChunkFailed, EngineEvent, Settled
@@ -91,8 +92,10 @@ class WorkerThreads:
         """Starts threads for the waiting calls, up to ``most`` in all. Returns the error if the system refuses one."""
         try:
             while len(self._threads) < min(self._busy, most):
-                thread = threading.Thread(
-                    target=copy_context().run, args=(self._run,), name="paxos-state-machine", daemon=True
+                thread = show_in_top(
+                    threading.Thread(
+                        target=copy_context().run, args=(self._run,), name="paxos-state-machine", daemon=True
+                    )
                 )
                 thread.start()
                 self._threads.add(thread)
@@ -156,7 +159,9 @@ class WorkerThreads:
 
         with suppress(RuntimeError):  # starting a thread may fail, for example during interpreter shutdown
             for _ in calls[:MOST_THREADS]:
-                thread = threading.Thread(target=copy_context().run, args=(work,), name="paxos-close", daemon=True)
+                thread = show_in_top(
+                    threading.Thread(target=copy_context().run, args=(work,), name="paxos-close", daemon=True)
+                )
                 thread.start()
                 threads.append(thread)
         if not threads:

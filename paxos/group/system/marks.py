@@ -34,6 +34,7 @@ from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.results import Results
 from paxos.group.system.shared_folders import SharedFolder
 from paxos.group.system.skip_list import SkipList
+from paxos.kernel import show_in_top
 from paxos.machine._checksums import Tally
 from paxos.machine.replicated import emit_into
 from paxos.machine.statemachine import StateMachine, has_marks, share_hook, stores_state, unwrapped
@@ -705,7 +706,7 @@ def _error_on_a_thread(function: Callable[[], object]) -> Exception | None:
         except Exception as error:
             errors.append(error)
 
-    thread = threading.Thread(target=call, name="paxos-marks", daemon=True)
+    thread = show_in_top(threading.Thread(target=call, name="paxos-marks", daemon=True))
     with suppress(RuntimeError):  # if no thread can be started, skip the check rather than stop the group
         thread.start()
         thread.join()

@@ -27,6 +27,7 @@ from paxos.native.protocol._types cimport Membership, xzalloc
 
 from paxos.config import address_text, doubts, parse_address, reachable_from
 from paxos.errors import ConfigError, NodeClosed
+from paxos.kernel import show_in_top
 from paxos.native.protocol.signatures import new_signature
 
 logger = logging.getLogger("paxos")
@@ -263,7 +264,7 @@ cdef class Engine(NodeEngine):
             chain = self.set_applied(applied)
             self.follow_log_level()
             # This is a daemon thread, so that a program can end without close(). Durable data is not lost in this case.
-            thread = threading.Thread(target=self._run, name=f"paxos-{self.host.options.node}", daemon=True)
+            thread = show_in_top(threading.Thread(target=self._run, name=f"paxos-{self.host.options.node}", daemon=True))
             thread.start()
             self.thread = thread
             return chain

@@ -18,6 +18,7 @@ from paxos.config import ArchiveUrl
 from paxos.errors import ConfigError, StorageError
 from paxos.group.backups.backup_file import new_file
 from paxos.group.tasks.background import Background
+from paxos.kernel import show_in_top
 from paxos.logger import logger
 from paxos.native.log._data_dir import sync_directory
 from paxos.node.archive.login import read_login, store_options
@@ -284,7 +285,7 @@ def _in_thread(work: Callable[..., R], *arguments: object) -> Future[R]:
             future.set_exception(error)
 
     try:
-        threading.Thread(target=run, name="paxos-archive", daemon=True).start()
+        show_in_top(threading.Thread(target=run, name="paxos-archive", daemon=True)).start()
     except RuntimeError as error:
         future.set_exception(StorageError(f"no thread can be started for a request: {error}"))
     return future

@@ -22,7 +22,7 @@ import hiredis
 
 from paxos.errors import PaxosError
 from paxos.group.tasks.completion import NOBODY, Completion, Then, nanoseconds
-from paxos.kernel import keep_alive
+from paxos.kernel import keep_alive, show_in_top
 from paxos.logger import logger
 from paxos.machine.codec.classes import type_name
 from paxos.remote.client import writes
@@ -198,7 +198,7 @@ class Direct:
         if wire is not None and wire.open and wire.node_id and not self._own_socket():
             with suppress(OSError, RuntimeError):  # if descriptors or threads run out, the link makes all calls
                 self._conn = weakref.ref(conn := _DirectConnection(self._link, wire))
-                threading.Thread(target=self._connect, args=[conn], name="paxos-dial", daemon=True).start()
+                show_in_top(threading.Thread(target=self._connect, args=[conn], name="paxos-dial", daemon=True)).start()
 
     def _connect(self, conn: _DirectConnection) -> None:
         try:

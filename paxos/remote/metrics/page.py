@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from paxos.kernel import show_in_top
 from paxos.logger import logger
 from paxos.node.runtime import NodeRuntime
 from paxos.node.status.overview import take_overview
@@ -68,7 +69,9 @@ class MetricsPage:
         if self._node is not None and self._maker is None and time.monotonic() >= self._until:
             # The overview waits for other nodes. It runs on its own thread, so that it does not delay health checks.
             arguments = asyncio.get_running_loop(), self._node[0], list(self._node[1].points)
-            maker = threading.Thread(target=self._make, args=arguments, name="paxos-metrics-page", daemon=True)
+            maker = show_in_top(
+                threading.Thread(target=self._make, args=arguments, name="paxos-metrics-page", daemon=True)
+            )
             maker.start()
             self._maker = maker
             self._made.clear()

@@ -23,6 +23,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from paxos.errors import ConfigError, PaxosError
+from paxos.kernel import name_thread
 from paxos.node.backups.backup_stream import BackupStream
 
 #: Bytes in one reply. Other clients wait while the event loop copies them.
@@ -58,7 +59,7 @@ class BackupSender:
             raise PaxosError("wait for the reply to BACKUP before you send it again")
         if list(args) != [b"NEXT"]:
             self._end()
-            self._under_way = self._open(args, timeout), ThreadPoolExecutor(1, "paxos-backup")
+            self._under_way = self._open(args, timeout), ThreadPoolExecutor(1, "paxos-backup", initializer=name_thread)
         elif self._stalled:
             raise PaxosError(
                 f"the node has ended the backup, because the client asked for no data for {IDLE_SECONDS:g} s. Check the disk or "

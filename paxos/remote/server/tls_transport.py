@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import ConfigError
+from paxos.kernel import name_thread
 from paxos.logger import logger
 from paxos.native.network.credentials import CLIENTS_ID, Credentials, read_for_clients
 from paxos.node import certificate_expiry_and_renewal as renewal
@@ -91,7 +92,7 @@ class Handshakes:
         """Calls ``step`` in the worker, and after that ``then`` in the loop. A connection has one step at a time."""
         assert connection not in self, "a connection reads nothing during a step"
         self._then[connection] = then
-        self._worker = self._worker or ThreadPoolExecutor(1, "paxos-handshakes")
+        self._worker = self._worker or ThreadPoolExecutor(1, "paxos-handshakes", initializer=name_thread)
         with self._lock:
             self._steps[connection] = step
             if not self._working:
