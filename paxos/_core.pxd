@@ -6,6 +6,7 @@ below. Such a call is a step. A step never blocks, and it changes only the repli
 
 A step adds its effects to `replica.out`: frames to send, records to log and values to apply. The host executes these
 effects in order and empties `out` with `out_clear`. After that, the host may begin the next step.
+If a step sets `replica.broken`, the host must end instead: see `invariant` in _replica.pxd.
 
 `now` is the time of the host's clock in ns. This clock never goes back. `index` is the row of a member in the table of
 members.

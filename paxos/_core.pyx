@@ -14,6 +14,8 @@ The roles share one struct, `Replica`, and never call one another. `_finish` end
 one role to the others. `_membership` and `_leadership` keep state that is the same on all nodes. `_read_index` confirms
 reads without a log write.
 
+Where the state changes, `invariant` states what safety rests on. No effect of a step that breaks an invariant is executed.
+
 docs/explanation/protocol.md explains the protocol, docs/glossary.md the terms, and docs/internals/rules.md the safety rules. In
 the charts below, 42 is the number of an instance. Each instance gets one value. A ballot is the number under which a
 node leads.
@@ -83,8 +85,8 @@ from paxos.native.protocol._leadership cimport (
 )
 from paxos.native.protocol._links cimport LinkState
 from paxos.native.protocol._membership cimport (
-    membership_advance, membership_first, membership_has, membership_install, membership_index, membership_self,
-    remote_leader, votes,
+    membership_advance, membership_covers, membership_first, membership_has, membership_install, membership_index,
+    membership_self, remote_leader, votes,
 )
 from paxos.native.protocol._proposer cimport (
     proposer_accepted, proposer_deadline, proposer_durable, proposer_elected, proposer_forward_again,
@@ -342,6 +344,15 @@ cdef void _receive_heartbeat_reply(Replica *r, uint32_t index, const Frame *fram
         read_index_answered(r, index, body)
 
 
+cdef void _receive_learned(Replica *r, const Frame *frame) noexcept nogil:
+    """A leader steps down if it fetches a change of the voters from an instance where it could not propose yet. The voters of that
+    instance may never have promised its ballot, and election_extend asks only the newest voters (rule 8)."""
+    cdef uint64_t end = min(r.chosen + r.alpha, membership_covers(r))
+    learner_learned(r, frame)
+    if r.role == ROLE_LEADER and r.members.in_force >= end + r.alpha:
+        _step_down(r)
+
+
 cdef void _receive_reject(Replica *r, const Reject *body) noexcept nogil:
     r.highest_round = max(r.highest_round, body.promised.round)
     if r.role >= ROLE_PREPARING and ballot_compare(&body.ballot, &r.ballot) == 0:
@@ -393,7 +404,7 @@ cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept 
     elif frame.type == FRAME_LEARN:
         learner_serve(r, index, <const Learn *>data)
     elif frame.type == FRAME_LEARNED:
-        learner_learned(r, frame)
+        _receive_learned(r, frame)
     elif frame.type == FRAME_LOG_TRUNCATED:
         learner_log_truncated(r, index, <const LogTruncated *>data)
     elif frame.type == FRAME_PREVOTE:
@@ -588,6 +599,7 @@ cdef bint replica_change(Replica *r, int64_t now, const Membership *next) noexce
 
 
 cdef void replica_members(Replica *r, int64_t now, const Membership *m) noexcept nogil:
+    cdef uint32_t version = r.members.version
     _now(r, now)
     if votes(r) and election_has_quorum(r) and membership_has(m, r.options.node, r.inc_hi, r.inc_lo):
         # This node will learn the change from the log. If it installed the newer membership now, it could not vote for
@@ -595,6 +607,8 @@ cdef void replica_members(Replica *r, int64_t now, const Membership *m) noexcept
         return
     membership_install(r, m)
     membership_advance(r)
+    if r.members.version != version and votes(r):
+        _step_down(r)               # the table contradicts this log, so the promises and votes so far may be those of other voters
     _finish(r)
 
 

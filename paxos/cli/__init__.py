@@ -5,7 +5,9 @@ Exit status:
 - 0: done
 - 1: failed, for the reason on stderr
 - 2: wrong usage
+- 70: an invariant of the protocol is broken
 - 74: a write to the log failed
+- 75: a call has blocked the node
 - 130: interrupted
 - 143: terminated
 """

@@ -180,6 +180,8 @@ cdef int world_stand(SimNode *n, uint32_t group) noexcept nogil
 # Writes to `out` the HELLO that `n` sends to the node with the id `node`.
 cdef void world_hello(SimNode *n, uint32_t node, uint8_t *out) noexcept nogil
 
+cdef bint invariants_ignored        # true while a mutant tests the judge, which must find the bug by itself
+
 cdef inline int64_t world_local(const SimNode *n) noexcept nogil:
     """Returns the time on the clock of the node."""
     cdef int64_t gone = n.world.now - n.clock_since

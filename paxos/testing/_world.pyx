@@ -12,6 +12,7 @@ with links models TCP instead (see _wires). Each connection begins with a HELLO,
 cimport cython
 from libc.errno cimport ENOSPC
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdio cimport snprintf
 from libc.stdlib cimport free, strtoull
 from libc.string cimport memcpy, memset, strstr
 
@@ -531,6 +532,16 @@ cdef void fatal(Host *h, const char *what, int error) noexcept nogil:
     process_end(&n.exit)
 
 
+cdef void broken(Host *h, const Replica *r) noexcept nogil:
+    cdef SimNode *n = <SimNode *>h.hooks.context
+    cdef char what[96]
+    if invariants_ignored:
+        return
+    snprintf(what, sizeof(what), "the invariant %s is broken", r.broken)
+    n.world.judge.off = False       # not even a forged frame may break an invariant
+    judge_found(judge_of(&n.world.judge, r.options.group), what, n.index, r.chosen)
+
+
 cdef void watch(void *context, Host *h, HostedGroup *g, const Effect *e) noexcept nogil:
     cdef SimNode *n = <SimNode *>context
     cdef Judge *j = judge_of(&n.world.judge, g.id if g != NULL else 0)
@@ -569,6 +580,7 @@ cdef void world_host(SimNode *n, Host *h) noexcept nogil:
     h.link.members = link_members
     h.hooks.context = n
     h.hooks.fatal = fatal
+    h.hooks.broken = broken
     h.hooks.watch = watch
     n.disk.persisted = persisted
     n.disk.context = n

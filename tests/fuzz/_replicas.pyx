@@ -82,6 +82,7 @@ cdef void _effects(Replica *r) noexcept nogil:
     cdef size_t k
     cdef Effect *e
     work += 1
+    require(r.broken == NULL, r.broken)         # also after a forgery
     for k in range(r.out.count):
         e = &r.out.effects[k]
         if e.type == EFFECT_SEND:
@@ -261,6 +262,8 @@ cdef int records(const uint8_t *data, size_t length) noexcept nogil:
             _seal_chain(r, type, body, size)
             result = replica_restore(r, type, instance, body, size)
             out_clear(&r.out)
+        if r != NULL:
+            require(r.broken == NULL, r.broken)
         free(body)
         type = take(&i, 1)
     if result == 0 and r != NULL:

@@ -22,7 +22,7 @@ cdef struct Parcel:
 cdef struct Wire:
     Parcel parcels[UNDER_WAY]
     size_t count
-    bint forged                     # true after a forgery, which is outside the fault model: only memory errors count
+    bint forged                     # true after a forgery. Then only memory errors and broken invariants count
 
 cdef inline void first_members(Membership *m) noexcept nogil:
     """The incarnations are those of tests/support/frames.py."""

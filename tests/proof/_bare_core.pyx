@@ -91,6 +91,13 @@ cdef list _effects(Outbox *out):
     return result
 
 
+cdef list _step(Replica *r):
+    """Returns the effects of a step of a replica, unless the step has broken an invariant."""
+    if r.broken != NULL:
+        raise AssertionError(f"the invariant {r.broken.decode()} is broken")
+    return _effects(&r.out)
+
+
 cdef int _membership(Membership *m, object members) except -1:
     cdef uint32_t i
     rows = sorted(members)
@@ -178,7 +185,7 @@ cdef class Core:
         records."""
         cdef int result = replica_restore(self.replica, type, instance, <const uint8_t *><const char *>body,
                                           <uint32_t>len(body))
-        out_clear(&self.replica.out)        # drop the effects: they only report chosen values that the log already has
+        _step(self.replica)         # drop the effects: they only report chosen values that the log already has
         return result == 0
 
     def restore_base(self, uint64_t first, bytes body not None):
@@ -190,7 +197,7 @@ cdef class Core:
 
     def start(self, int64_t now):
         replica_start(self.replica, now)
-        return _effects(&self.replica.out)
+        return _step(self.replica)
 
     def receive(self, int64_t now, bytes frame not None):
         """Takes a frame from the network. Bytes that are not a valid frame raise ValueError and change nothing."""
@@ -200,7 +207,7 @@ cdef class Core:
         if code != FRAME_OK or need != <size_t>len(frame):
             raise ValueError(f"not one whole valid frame: check says {code}")
         replica_receive(self.replica, now, <const Frame *>data)
-        return _effects(&self.replica.out)
+        return _step(self.replica)
 
     def link(self, uint32_t index, **fields):
         """Changes fields of the LinkState of the member at a place."""
@@ -223,33 +230,33 @@ cdef class Core:
         head.machine, head.incarnation_tag = machine, incarnation_tag_of(self.replica.inc_lo)
         memcpy(chunk.data + sizeof(ChunkHead), <const char *>body, len(body))
         replica_submit(self.replica, now, seq, chunk, deadline)
-        return _effects(&self.replica.out)
+        return _step(self.replica)
 
     def pump(self, int64_t now):
         replica_pump(self.replica, now)
-        return _effects(&self.replica.out)
+        return _step(self.replica)
 
     def read(self, int64_t now, uint64_t token):
         """Asks the leader for the read index of the read with number ``token``. The next pump() sends the request."""
         if token == 0:
             raise ValueError("the token of a read is not 0")
         replica_read(self.replica, now, token)
-        return _effects(&self.replica.out)
+        return _step(self.replica)
 
     def durable(self, int64_t now, uint64_t logged):
         replica_durable(self.replica, now, logged)
-        return _effects(&self.replica.out)
+        return _step(self.replica)
 
     def tick(self, int64_t now):
         replica_tick(self.replica, now)
-        return _effects(&self.replica.out)
+        return _step(self.replica)
 
     def deadline(self):
         return replica_deadline(self.replica)
 
     def peer(self, int64_t now, uint32_t index, bint up):
         replica_peer(self.replica, now, index, up)
-        return _effects(&self.replica.out)
+        return _step(self.replica)
 
     def transfer(self, int64_t now, uint32_t node=0):
         """Hands the leadership over to ``node``, or to the most suitable node if ``node`` is 0.
@@ -257,21 +264,21 @@ cdef class Core:
         Returns (whether the handover has begun, effects).
         """
         begun = replica_transfer(self.replica, now, node)
-        return bool(begun), _effects(&self.replica.out)
+        return bool(begun), _step(self.replica)
 
     def lease(self, int64_t now, uint64_t lease):
         """Proposes a new length of leases. Returns (whether this node can propose it, effects)."""
         begun = replica_lease(self.replica, now, lease)
-        return bool(begun), _effects(&self.replica.out)
+        return bool(begun), _step(self.replica)
 
     def resign(self, int64_t now, bint may_lead):
         replica_allow_leading(self.replica, now, may_lead)
-        return _effects(&self.replica.out)
+        return _step(self.replica)
 
     def replace(self, int64_t now, uint32_t node, incarnation):
         """Handles the request of a new incarnation (high, low) of ``node`` to take the place of the old one."""
         replica_replace(self.replica, now, node, incarnation[0], incarnation[1])
-        return _effects(&self.replica.out)
+        return _step(self.replica)
 
     def change(self, int64_t now, table, version=None):
         """Proposes a new table of members. Returns (whether this node can propose it, effects).
@@ -297,7 +304,7 @@ cdef class Core:
                 memcpy(m.address[i], <const char *>address, len(address))
         membership_derive(&m)
         done = replica_change(self.replica, now, &m)
-        return bool(done), _effects(&self.replica.out)
+        return bool(done), _step(self.replica)
 
     def membership(self):
         """Returns the present membership in its encoded form."""
@@ -312,12 +319,12 @@ cdef class Core:
         if membership_read(&m, <const uint8_t *><const char *>membership, len(membership)) != 0:
             raise ValueError("this is no membership")
         replica_members(self.replica, now, &m)
-        return _effects(&self.replica.out)
+        return _step(self.replica)
 
     def base(self, int64_t now, uint64_t first, uint32_t chain):
         """Moves the beginning of the log to instance ``first``. ``chain`` is the checksum of all earlier instances."""
         replica_base(self.replica, now, first, chain)
-        return _effects(&self.replica.out)
+        return _step(self.replica)
 
     def install(self, int64_t now, uint64_t instance, uint32_t chain, members=None, uint32_t version=0, leadership=None,
                 uint64_t as_of=0):
@@ -339,11 +346,11 @@ cdef class Core:
         if leadership is not None:
             m.leader, m.leadership, m.lease, m.leader_as_of = leadership
         replica_install(self.replica, now, instance, chain, &m)
-        return _effects(&self.replica.out)
+        return _step(self.replica)
 
     def seal(self):
         replica_seal(self.replica)
-        return _effects(&self.replica.out)
+        return _step(self.replica)
 
     def state(self):
         """Returns the state of the replica as a dict of plain values, which tests can compare."""

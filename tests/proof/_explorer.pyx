@@ -528,7 +528,15 @@ cdef class Explorer:
         }
 
     def wrong(self):
-        """The violation that was found, or None."""
+        """The violation that was found, or None.
+
+        A broken invariant does not end the search, and counts last. So the mutants test the explorer's own checks.
+        """
+        cdef Host *h
+        for i in range(NODES if self.search.wrong == RIGHT else 0):
+            h = &self.search.hosts[i]
+            if h.core.broken != NULL or h.disk.broken != NULL:
+                return f"the invariant {(h.core.broken if h.core.broken != NULL else h.disk.broken).decode()} is broken"
         return WRONGS[self.search.wrong]
 
     def _frame(self, uint32_t message):

@@ -4,6 +4,9 @@ from collections.abc import Mapping
 
 from paxos.testing._sim import SimEngine, World
 
+def ignore_invariants() -> None:
+    """From now on, a broken invariant fails no simulation of this process."""
+
 def log_bytes(world: World, index: int) -> list[tuple[int, bytes]]:
     """The segments of a node's log with their present content, as (segment number, bytes)."""
 

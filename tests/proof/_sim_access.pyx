@@ -9,8 +9,13 @@ from paxos.native.protocol._formation cimport STATE_FORMED
 from paxos.native.protocol._membership cimport membership_index
 from paxos.native.protocol._replica cimport Replica
 from paxos.native.protocol._types cimport FRAME_MAGIC, Forward, Frame, Hello, WIRE_VERSION, bit, xzalloc
+from paxos.testing cimport _world
 from paxos.testing._sim cimport SimEngine, World
 from paxos.testing._world cimport EVENT_FRAME, SimNode, heap_push, world_wake
+
+
+def ignore_invariants():
+    _world.invariants_ignored = True
 
 
 def log_bytes(World world not None, index):

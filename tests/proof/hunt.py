@@ -7,6 +7,9 @@
 KIND is cluster, groups, leases, moves, service, files, sql, clients, "events SCENE", idle or log; see ``Mutant.hunt``. One line
 on stdout has the result. The exit status is CAUGHT if something was found. The variable PAXOS_LIKELY_SEED names a seed of the
 range that is played first. PAXOS_MUTANT_CODE has the code that the mutant has put in.
+
+The simulator ignores the invariants of the core here, unless PAXOS_HUNT_INVARIANTS is set. Otherwise they would stop many mutants
+first, and nothing would test the judge.
 """
 
 from __future__ import annotations
@@ -122,7 +125,8 @@ def _test(name: str) -> int:
         print(run.stdout, file=sys.stderr)
         return 1
     if run.returncode:
-        return _caught(f"{name}: fails", run.stdout)
+        broken = re.search(r": the invariant [a-z-]+ is broken", run.stdout)
+        return _caught(f"{name}: fails{broken[0] if broken else ''}", run.stdout)
     print(f"{name}: nothing found", flush=True)
     return 0
 
@@ -157,4 +161,8 @@ def main(arguments: Sequence[str]) -> int:
 
 
 if __name__ == "__main__":
+    if "PAXOS_HUNT_INVARIANTS" not in os.environ:
+        from proof._sim_access import ignore_invariants
+
+        ignore_invariants()
     sys.exit(main(sys.argv[1:]))

@@ -21,6 +21,7 @@ from proof.mutants_events import EVENTS
 from proof.mutants_expiry import EXPIRY
 from proof.mutants_flow import FLOW
 from proof.mutants_groups import GROUPS
+from proof.mutants_invariants import INVARIANTS
 from proof.mutants_leadership import LEADERSHIP
 from proof.mutants_lock import LOCK
 from proof.mutants_marks import MARKS
@@ -738,4 +739,5 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *TLS,
     *GROUPS,
     *CAMPAIGN,
+    *INVARIANTS,
 )

@@ -330,6 +330,14 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         hunt="moves",
     ),
     Mutant(
+        "leader-passes-over-voters",
+        "8: a leader fetches a second change, and proposes without the promises of the voters before it",
+        "_core.pyx:_receive_learned",
+        "_step_down(r)",
+        "pass",
+        hunt="test native/protocol/test_schedules.py::test_a_leader_that_fetches_a_second_change_skips_no_voters",
+    ),
+    Mutant(
         "new-voters-reports-not-proposed-again",
         "8: the leader does not propose the values that new voters report",
         "native/protocol/_election.pyx:election_extend",

@@ -72,6 +72,7 @@ LEFT_OUT: Final[dict[str, str]] = {
     "Replica.self": "membership_self derives it from the members",
     "Replica.outsider": "membership_self derives it from the members",
     "Replica.out": "it is emptied after each event",
+    "Replica.broken": "it stays set until the search ends, and changes no step",
     "Replica.counters": "the core only writes them",
     "Replica.slot_room": "it only says how much memory `slots` has",
     "Replica.pending_room": "it only says how much memory `pending` has",

@@ -232,6 +232,8 @@ cdef void _show(Host *h, HostedGroup *g) noexcept nogil:
     cdef size_t i
     memset(&g.replica.out, 0, sizeof(Outbox))
     replica_show(g.replica)
+    if g.replica.broken != NULL:
+        h.hooks.broken(h, g.replica)
     for i in range(g.replica.out.count):
         e = &g.replica.out.effects[i]
         if e.type == EFFECT_SEND and e.after <= g.replica.durable:

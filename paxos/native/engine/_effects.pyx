@@ -132,6 +132,8 @@ cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil:
     if h.step_log and g != NULL:
         step_log(h, g)
     if g != NULL:
+        if g.replica.broken != NULL:
+            h.hooks.broken(h, g.replica)
         busy_wake(h, g)
     if out.count == 0:
         return

@@ -49,6 +49,8 @@ cdef class Replay:
     def restore(self, uint8_t type, uint64_t instance, bytes body not None):
         cdef int result = replica_restore(self.replica, type, instance, body, <uint32_t>len(body))
         out_clear(&self.replica.out)        # the effects only report the chosen values
+        if self.replica.broken != NULL:
+            raise AssertionError(f"the invariant {self.replica.broken.decode()} is broken at instance {instance}. Report this")
         return result == 0
 
     def membership(self):

@@ -148,6 +148,8 @@ cdef struct Host
 cdef struct HostHooks:              # functions that differ between the engine and the simulator
     # Ends the process after a read or write of the log has failed. Does not return.
     void (*fatal)(Host *h, const char *what, int error) noexcept nogil
+    # Ends the process after a step has broken an invariant. In the simulator, it fails the test and returns.
+    void (*broken)(Host *h, const Replica *r) noexcept nogil
     # Called with every effect before the effect is carried out. May be NULL.
     void (*watch)(void *context, Host *h, HostedGroup *g, const Effect *e) noexcept nogil
     void *context

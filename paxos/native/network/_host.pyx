@@ -19,7 +19,7 @@ from paxos.native.network._gate cimport gate_charge, gate_clock
 from paxos.native.engine._histogram cimport shared_set
 from paxos.native.engine._busy cimport busy_wake
 from paxos.native.protocol._election cimport election_start
-from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE
+from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE, Replica
 from paxos.native.engine._queues cimport Status, clock_now, queues_log, queues_peer_message, queues_room, queues_sleep
 from paxos.native.protocol._formation cimport (
     Formation, HELLO_FRAME_BYTES, HELLO_NEWER, MEMBERS_FRAME_BYTES, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_NOT_MEMBER,
@@ -67,10 +67,16 @@ cdef enum:
     ROUND_BYTES = 1048576           # maximum bytes that one round reads from one connection
     LOOK_EVERY_MS = 20              # ms between two checks of a connection with election frames in flight
     FAR_ANSWER_SECONDS = 3          # maximum extra seconds that a starting node waits if its peers may be far away
+    EXIT_INVARIANT = 70             # exit status EX_SOFTWARE; see _broken()
     EXIT_LOG = 74                   # exit status EX_IOERR; see fatal()
 
 
 # ---- the hooks of a Host ----
+
+cdef void _limit_last_message() noexcept nogil:
+    signal(SIGALRM, SIG_DFL)        # the alarm ends the process if the write to stderr blocks
+    alarm(2)
+
 
 cdef void fatal(Host *h, const char *what, int error) noexcept nogil:
     """Ends the process, because the log has failed or returned wrong data (rule 11).
@@ -78,14 +84,24 @@ cdef void fatal(Host *h, const char *what, int error) noexcept nogil:
     If the node continued, it could break a promise. Trying the sync again does not help: even if the second sync
     succeeds, it does not prove that the data is on the disk.
     """
-    signal(SIGALRM, SIG_DFL)        # the alarm ends the process if the write to stderr blocks
-    alarm(2)
+    _limit_last_message()
     fprintf(stderr, "paxos: node %u: %s: %s (errno %d). The log after position %llu is not trusted. This node has not "
             "acknowledged anything in that part. The process stops with status %d. Check the disk, then start the node "
             "again.\n",
             h.options.node, what, strerror(error), error, <unsigned long long>h.store.writer.durable, <int>EXIT_LOG)
     fflush(stderr)
     _exit(EXIT_LOG)
+
+
+cdef void _broken(Host *h, const Replica *r) noexcept nogil:
+    """Ends the process, because its memory is not trusted. The next start builds each replica from the log."""
+    _limit_last_message()
+    fprintf(stderr, "paxos: node %u: the invariant %s is broken (group %u, instance %llu). The cause is a bug in paxos, or damaged "
+            "memory. This node has sent and logged nothing of the wrong step. The process stops with status %d. Keep the data "
+            "directory, start the node again, and report this message.\n",
+            h.options.node, r.broken, r.options.group, <unsigned long long>r.chosen, <int>EXIT_INVARIANT)
+    fflush(stderr)
+    _exit(EXIT_INVARIANT)
 
 
 cdef void _report(void *context, Status *s) noexcept nogil:
@@ -116,6 +132,7 @@ cdef void _send(void *context, uint32_t peers, const uint8_t *head, size_t size,
 
 cdef void native_init(Native *n) noexcept nogil:
     n.host.hooks.fatal = fatal
+    n.host.hooks.broken = _broken
     n.host.link.context = &n.net
     n.host.link.send = _send
     n.host.link.flush = net_flush

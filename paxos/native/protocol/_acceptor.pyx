@@ -18,9 +18,10 @@ from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcmp
 
 from paxos.native.protocol._codec cimport out_effect, value_head
+from paxos.native.protocol._leadership cimport leadership_bound
 from paxos.native.protocol._membership cimport votes
 from paxos.native.protocol._replica cimport (
-    ROLE_FOLLOWER, Replica, Slot, accept_here, frame_begin, frame_end, in_ring, promise_here, record_add, send_reject,
+    ROLE_FOLLOWER, Replica, Slot, accept_here, frame_begin, frame_end, in_ring, invariant, promise_here, record_add, send_reject,
     slack, slot_of, slot_take,
 )
 from paxos.native.protocol._types cimport (
@@ -50,6 +51,7 @@ cdef void acceptor_prepare(Replica *r, uint32_t index, const Prepare *p) noexcep
         send_reject(r, index, &p.ballot)
         return
     if order > 0:
+        invariant(r, "promise-keeps-lease", not leadership_bound(r, &p.ballot, NULL))
         promise_here(r, &p.ballot)
     # This node reports only values above its watermark. The candidate finds the watermark in the frame header, and
     # first learns the chosen values below the watermark (rule 3).

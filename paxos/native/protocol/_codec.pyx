@@ -235,8 +235,7 @@ cdef bint _absurd(const Frame *frame, const uint8_t *body) noexcept nogil:
         return True
     if frame.type == FRAME_WELCOME or frame.type == FRAME_MEMBERS:
         memcpy(&head, body + sizeof(Form), sizeof(MembershipHead))
-        return (head.version > VERSION_MAX or head.leadership > INSTANCE_MAX or head.in_force > INSTANCE_MAX
-                or head.as_of > INSTANCE_MAX)
+        return head.version > VERSION_MAX or head.leadership > INSTANCE_MAX or head.as_of > INSTANCE_MAX
     return frame.chosen > INSTANCE_MAX or (
         _instance[frame.type] != 0 and _number(body, _instance[frame.type] - 1) > INSTANCE_MAX)
 
@@ -309,7 +308,7 @@ cdef int members_check(const uint8_t *data, size_t size) noexcept nogil:
     memcpy(&head, data, sizeof(MembershipHead))
     if head.lease > LEASE_MAX_NS or head.count > MAX_MEMBERS or head.before >> head.count:
         return -1
-    if head.alpha >= ALPHA:
+    if head.alpha >= ALPHA or head.in_force > INSTANCE_MAX:
         return -1
     return rows_check(data + sizeof(MembershipHead), size - sizeof(MembershipHead), head.count)
 

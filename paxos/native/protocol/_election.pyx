@@ -320,7 +320,7 @@ cdef void election_promise_value(Replica *r, uint32_t index, const PromiseValue 
     cdef Slot *s
     if not election_collects(r) or ballot_compare(&body.ballot, &r.ballot) != 0 or body.attempt != r.attempt:
         return
-    if body.accepted.round == 0 or not in_ring(r, body.instance):
+    if body.accepted.round == 0 or body.instance < r.prepare_from or not in_ring(r, body.instance):
         return
     s = slot_take(r, body.instance)
     if s.reported & bit(index):

@@ -29,15 +29,15 @@ from paxos.native.protocol._membership cimport (
     membership_write, votes,
 )
 from paxos.native.protocol._replica cimport (
-    CHUNK_FREE, Pending, ROLE_LEADER, Replica, Slot, answer_time, arriving, draw, frame_begin, frame_end, others,
+    CHUNK_FREE, Pending, ROLE_LEADER, Replica, Slot, answer_time, arriving, draw, frame_begin, frame_end, invariant, others,
     pending_at, record_add, slack, slack_of_voters, slot_free, slot_of, slot_take,
 )
 from paxos.native.protocol._batch_timestamps cimport proposed_count
 from paxos.native.protocol._types cimport (
     ALPHA, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_READ, Effect,
-    FRAME_LOG_TRUNCATED, FRAME_LEARN, Frame, LogTruncated, Learn, Learned, Membership, NO_ROW, RECORD_BASE,
+    FRAME_LOG_TRUNCATED, FRAME_LEARN, Frame, INSTANCE_MAX, LogTruncated, Learn, Learned, Membership, NO_ROW, RECORD_BASE,
     RECORD_LEARN, RECORD_WATERMARK, RING_INSTANCES, RecordBase, RecordLearn, RecordWatermark, VALUE_BATCH, VALUE_CHANGE,
-    VALUE_LEADER, Value, ValueHead, ballot_compare, bit, incarnation_tag_of, value_ref, value_unref,
+    VALUE_LEADER, Value, ValueHead, ballot_compare, bit, incarnation_tag_of, is_quorum, value_ref, value_unref,
 )
 
 cdef enum:
@@ -117,7 +117,10 @@ cdef void _choose(Replica *r, Slot *s) noexcept nogil:
 
 cdef void learner_advance(Replica *r) noexcept nogil:
     cdef Slot *s = slot_of(r, r.chosen)
+    cdef uint32_t durable_votes
     while s != NULL and s.chosen:
+        durable_votes = s.acks if s.record <= r.durable else s.acks & ~bit(r.self)
+        invariant(r, "chosen-by-quorum", is_quorum(&r.members, r.chosen, durable_votes))
         _choose(r, s)
         s = slot_of(r, r.chosen)
 
@@ -400,6 +403,7 @@ cdef void learner_install(Replica *r, uint64_t instance, uint32_t chain, const M
     cdef Effect *e
     cdef Slot *s
     cdef uint64_t i
+    invariant(r, "watermark-never-falls", instance >= r.chosen)
     for i in range(r.chosen, min(instance, r.chosen + r.slot_room)):
         s = slot_of(r, i)
         if s != NULL:
@@ -419,6 +423,7 @@ cdef void learner_base(Replica *r, uint64_t first, uint32_t chain) noexcept nogi
     this part of the log can be deleted (rule 15)."""
     cdef RecordBase *record = <RecordBase *>record_add(
         r, RECORD_BASE, first, sizeof(RecordBase) + membership_size(&r.members), NULL)
+    invariant(r, "log-keeps-open-instances", first <= r.chosen)
     record.promised = r.promised
     record.chain = chain
     record.was_member = r.was_member
@@ -438,7 +443,7 @@ cdef bint _same_nodes(const Membership *a, const Membership *b) noexcept nogil:
 cdef int learner_restore_base(Replica *r, uint64_t first, const uint8_t *body, uint32_t size) noexcept nogil:
     cdef RecordBase base
     cdef Membership members
-    if size < sizeof(RecordBase):
+    if size < sizeof(RecordBase) or first > INSTANCE_MAX:       # the watermark must not wrap around (rule 32)
         return -1
     memcpy(&base, body, sizeof(RecordBase))
     members = r.members

@@ -37,10 +37,10 @@ from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset, strcmp, strlen
 
 from paxos.native.protocol._codec cimport members_check, out_effect, rows_check
-from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, Slot, slot_of
+from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, Slot, invariant, slot_of
 from paxos.native.protocol._types cimport (
     WINDOW_CHUNKS, Change, EFFECT_LEADERSHIP, EFFECT_MEMBERSHIP, Effect, MEMBER_LEAVING, MEMBER_VOTER, Member,
-    Membership, MembershipHead, MembershipRow, NO_ROW, VALUE_CHANGE, Value, bit, is_majority, value_new, voters_at,
+    Membership, MembershipHead, MembershipRow, NO_ROW, VALUE_CHANGE, VERSION_MAX, Value, bit, is_majority, value_new, voters_at,
 )
 
 
@@ -208,6 +208,7 @@ cdef void _take(Replica *r, const Membership *next) noexcept nogil:
     """Makes `next` the present table, and tells the host which rows have changed."""
     cdef uint32_t moved = 0, changed = 0
     cdef uint32_t i
+    invariant(r, "membership-never-falls", next.version >= r.members.version)
     for i in range(max(r.members.count, next.count)):
         if not _same(&r.members.members[i], &next.members[i]):
             moved |= bit(i)
@@ -251,6 +252,8 @@ cdef void membership_chosen(Replica *r, uint64_t instance, const Value *value) n
     # before the last change was complete (rule 24).
     if change.version != r.members.version or instance < membership_settled(r):
         return
+    if change.version > VERSION_MAX:
+        return                      # the version must not wrap around (rule 32)
     next = r.members
     if membership_rows(&next, value.data, value.size) != 0 or not membership_follows(&next, &r.members):
         return

@@ -34,7 +34,7 @@ from paxos.native.protocol._membership cimport (
 )
 from paxos.native.protocol._replica cimport (
     CHUNK_FORWARDED, CHUNK_FREE, CHUNK_PROPOSED, CHUNK_QUEUED, Chunk, Origin, Pending, ROLE_LEADER, Replica, Slot,
-    accept_here, answer_time, disk_time, frame_begin, frame_end, link_to, moving, others, pending_at, pending_take,
+    accept_here, answer_time, disk_time, frame_begin, frame_end, invariant, link_to, moving, others, pending_at, pending_take,
     set_leader, slack, slack_of_voters, slot_of, slot_take,
 )
 from paxos.native.protocol._batch_timestamps cimport STAMP_BYTES, stamp_write
@@ -42,7 +42,7 @@ from paxos.native.protocol._types cimport (
     ALPHA, Accept, Accepted, Ballot, WINDOW_CHUNKS, ChunkHead, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_FORWARD,
     FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, Forward, ForwardRefused, Frame, Heartbeat, Membership, NO_ROW, RING_INSTANCES,
     SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, SETTLE_UNKNOWN, VALUE_BATCH, VALUE_NOOP, Value,
-    ballot_compare, bit, incarnation_tag_of, is_quorum, is_quorum_of_all, value_new, value_ref, value_unref, voters_at,
+    ballot_compare, bit, incarnation_tag_of, is_majority, is_quorum, is_quorum_of_all, value_new, value_ref, value_unref, voters_at,
     xalloc, xzalloc,
 )
 
@@ -187,9 +187,19 @@ cdef inline uint32_t _acceptors(const Replica *r, uint64_t instance) noexcept no
     return voters_at(&r.members, instance) & ~bit(r.self)
 
 
+cdef inline bint _may_propose(const Slot *s, const Value *value) noexcept nogil:
+    """Whether `value` is the value with the highest ballot in a slot, or the slot has no value (rule 4)."""
+    if s.report_value != NULL and ballot_compare(&s.report_ballot, &s.ballot) > 0:
+        return value == s.report_value
+    return s.ballot.round == 0 or value == s.value
+
+
 cdef void _propose(Replica *r, Value *value) noexcept nogil:
     """Proposes a value at the next instance. Takes ownership of the caller's reference to the value."""
     cdef Slot *s = slot_take(r, r.next_instance)
+    invariant(r, "reported-value-comes-first", _may_propose(s, value))
+    if s.instance >= r.members.in_force:        # below it, `promises` may lack the promise of a replaced incarnation
+        invariant(r, "voters-have-promised", is_majority(r.members.voters, r.promises | bit(r.self)))
     # The effect with the Accept comes first, so the host sends the Accept before it writes the log.
     value_unref(s.value)
     s.value = value
@@ -285,6 +295,8 @@ cdef void proposer_elected(Replica *r) noexcept nogil:
     cdef uint64_t i
     cdef Slot *s
     cdef Pending *p
+    cdef uint32_t own_promise = bit(r.self) if r.promise_record <= r.durable else 0
+    invariant(r, "elected-by-quorum", is_quorum(&r.members, r.chosen, r.promises | own_promise))
     r.role = ROLE_LEADER
     r.elected_at = r.now
     r.own_from = r.chosen

@@ -32,7 +32,7 @@ from libc.string cimport memset
 
 from paxos.native.protocol._codec cimport out_effect
 from paxos.native.protocol._membership cimport membership_led, remote_leader
-from paxos.native.protocol._replica cimport Asked, ROLE_LEADER, Replica, frame_begin, frame_end, slack, slack_of_voters
+from paxos.native.protocol._replica cimport Asked, ROLE_LEADER, Replica, frame_begin, frame_end, invariant, slack, slack_of_voters
 from paxos.native.protocol._types cimport (
     EFFECT_READ_INDEX, Effect, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, HeartbeatReply, NO_ROW, ReadIndex,
     ReadIndexReply, bit, is_quorum_of_all, incarnation_tag_of, xrealloc,
@@ -132,6 +132,7 @@ cdef bint read_index_due(const Replica *r) noexcept nogil:
 cdef void read_index_begin(Replica *r) noexcept nogil:
     cdef Asked *asked
     cdef uint32_t i
+    invariant(r, "read-follows-take-over", r.leader_settled and membership_led(r))
     if r.read_token != 0 and r.read_token != r.asked_reads[r.self].read.token:
         _renew(r, r.self).read.token = r.read_token
     for i in range(r.members.count):

@@ -103,6 +103,7 @@ cdef struct Replica:
     uint64_t late_at                # instance of the Accept that this node cannot vote on yet
     bint may_lead                   # false: this node must not lead (its Python code hangs or a state machine stopped)
     Outbox out                      # effects of the current step
+    const char *broken              # name of the first invariant that did not hold, or NULL
     uint64_t random                 # state of the random number generator
     int64_t now                     # time of the current step
     uint64_t logged                 # number of the newest log record; records are numbered from 1 at each start
@@ -244,6 +245,15 @@ cdef struct Replica:
     uint32_t priority[32]           # per member: priority in its last answer; 0: the member cannot take over
     Membership members              # last, because the addresses make it large: the other fields then share few pages
 
+
+cdef inline void invariant(Replica *r, const char *name, bint holds) noexcept nogil:
+    """States a fact that safety rests on. If it does not hold, the host ends the process before any effect of this step.
+
+    Only a bug or damaged memory may break an invariant. Refuse a wrong frame or record before it gets here, or one peer could end
+    all nodes. docs/internals/invariants.md lists the invariants.
+    """
+    if not holds and r.broken == NULL:
+        r.broken = name
 
 cdef inline Slot *slot_of(Replica *r, uint64_t instance) noexcept nogil:
     """Returns the slot of an instance, or NULL if the instance has no slot."""

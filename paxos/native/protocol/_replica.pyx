@@ -9,9 +9,9 @@ from libc.string cimport memset
 from paxos.native.protocol._codec cimport crc32c, crc_with_value, out_effect, out_head, value_head
 from paxos.native.protocol._links cimport DELAY_MAX_NS, link_crowded, link_sending
 from paxos.native.protocol._types cimport (
-    Ballot, WINDOW_CHUNKS, EFFECT_LOG, EFFECT_LEADER, EFFECT_SEND, Effect, FRAME_LEARN, FRAME_LEARNED,
-    FRAME_LOG_TRUNCATED, FRAME_MAGIC, FRAME_REJECT, Frame, RECORD_ACCEPT, RECORD_PROMISE, RING_INSTANCES, RecordAccept,
-    RecordPromise, Reject, Value, WIRE_VERSION, ballot_compare, bit, value_ref, value_unref, xzalloc,
+    Ballot, WINDOW_CHUNKS, EFFECT_LOG, EFFECT_LEADER, EFFECT_SEND, Effect, FRAME_HEARTBEAT, FRAME_LEARN, FRAME_LEARNED,
+    FRAME_LOG_TRUNCATED, FRAME_MAGIC, FRAME_PREPARE, FRAME_REJECT, Frame, RECORD_ACCEPT, RECORD_PROMISE, RING_INSTANCES,
+    RecordAccept, RecordPromise, Reject, Value, WIRE_VERSION, ballot_compare, bit, value_ref, value_unref, xzalloc,
 )
 
 
@@ -19,6 +19,7 @@ cdef Slot *slot_take(Replica *r, uint64_t instance) noexcept nogil:
     cdef Slot *old = r.slots
     cdef Slot *s
     cdef uint64_t i, room = r.slot_room
+    invariant(r, "chosen-slot-never-changes", instance >= r.chosen)
     while instance - r.chosen >= r.slot_room and r.slot_room < RING_INSTANCES:
         r.slot_room *= 2
     if r.slot_room != room:
@@ -29,6 +30,7 @@ cdef Slot *slot_take(Replica *r, uint64_t instance) noexcept nogil:
         free(old)
     s = &r.slots[instance & (r.slot_room - 1)]
     if not s.used or s.instance != instance:
+        invariant(r, "open-slot-is-kept", not s.used or s.instance < r.chosen)
         slot_free(s)
         s.used = True
         s.instance = instance
@@ -110,6 +112,8 @@ cdef bint arriving(const Replica *r, uint32_t index, int lane, int64_t queued_by
 cdef void *frame_begin(Replica *r, uint8_t type, uint32_t peers, uint64_t after, size_t body) noexcept nogil:
     cdef Effect *e = out_effect(&r.out, EFFECT_SEND)
     cdef Frame *frame = <Frame *>out_head(&r.out, e, sizeof(Frame) + body)
+    if FRAME_PREPARE <= type <= FRAME_HEARTBEAT:        # the frames of phases 1 and 2
+        invariant(r, "frame-waits-for-promise", after >= r.promise_record)
     # A node that is not a member may only ask for chosen values and send chosen values. Members ignore all other frames
     # from such a node.
     if not r.outsider or type == FRAME_LEARN or type == FRAME_LEARNED or type == FRAME_LOG_TRUNCATED:
@@ -171,10 +175,16 @@ cdef void set_leader(Replica *r, uint32_t node, const Ballot *ballot, bint settl
     e.end = settled
 
 
+cdef inline void _check_voter(Replica *r) noexcept nogil:
+    invariant(r, "new-voter-learns-first", not r.outsider and r.chosen >= r.members.since[r.self])
+
+
 cdef void promise_here(Replica *r, const Ballot *ballot) noexcept nogil:
     """Promises a higher ballot and logs the promise. Frames that mention this promise are sent only after the log
     record is durable (rule 1)."""
     cdef RecordPromise *record = <RecordPromise *>record_add(r, RECORD_PROMISE, 0, sizeof(RecordPromise), NULL)
+    _check_voter(r)
+    invariant(r, "promise-never-falls", ballot_compare(ballot, &r.promised) > 0)
     record.ballot = ballot[0]
     r.promised = ballot[0]
     r.promise_record = r.logged
@@ -187,6 +197,11 @@ cdef void accept_here(Replica *r, Slot *s, const Ballot *ballot, Value *value) n
     (rule 1). The record also contains the watermark (rule 23).
     """
     cdef RecordAccept *record
+    cdef int order = ballot_compare(ballot, &r.promised)
+    _check_voter(r)
+    invariant(r, "vote-keeps-promise", order >= 0)
+    invariant(r, "one-vote-per-ballot", ballot_compare(ballot, &s.ballot) > 0)
+    invariant(r, "voters-are-known", s.instance - r.chosen < r.alpha and not r.chosen < r.members.in_force <= s.instance)
     value_ref(value)
     value_unref(s.value)
     s.value = value
@@ -199,6 +214,6 @@ cdef void accept_here(Replica *r, Slot *s, const Ballot *ballot, Value *value) n
     record.chain = r.chain
     value_head(&record.value, value)
     s.record = r.logged
-    if ballot_compare(ballot, &r.promised) > 0:
+    if order > 0:
         r.promised = ballot[0]
         r.promise_record = r.logged

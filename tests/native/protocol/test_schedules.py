@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import pytest
+
 from frames import (
     ACCEPT,
     ACCEPTED,
     HEARTBEAT,
     LEARNED,
+    OBSERVER,
     PREPARE,
     PREVOTE,
     PREVOTE_REPLY,
     PROMISE,
     VALUE,
+    VOTER,
     ballot,
     chain,
     chunk,
@@ -21,6 +25,7 @@ from frames import (
     takeover,
 )
 from proof._bare_core import Core
+from steps import ALPHA, learned
 
 MS = 1_000_000
 T = 1000 * MS
@@ -84,3 +89,63 @@ def test_votes_survive_a_crash_and_ballots_are_not_reused() -> None:
     again.tick(again.deadline())
     again.receive(T, frame(PREVOTE_REPLY, 2, ballot=ballot(7, 1), granted=1))
     assert again.state()["ballot"] == ballot(7, 1)
+
+
+class Five:
+    """Five replicas. At first, nodes 1 to 3 vote. No frame is forged, but many are lost."""
+
+    def __init__(self) -> None:
+        self.cores = {node: Core(node, self.table(1, 2, 3)) for node in range(1, 6)}
+        self.chosen: dict[int, list[tuple[int, bytes]]] = {node: [] for node in self.cores}
+        self.now = T
+        for core in self.cores.values():
+            core.start(T)
+
+    def table(self, *voters: int) -> list[tuple[int, ...]]:
+        return [(*member, VOTER if member[0] in voters else OBSERVER) for member in members(5)]
+
+    def play(self, node: int, effects: Effects, among: tuple[int, ...], below: int = 1000) -> None:
+        """Lets some nodes talk until they are quiet. A frame arrives only if its watermark is lower than ``below``."""
+        steps = [(node, effects)]
+        for at, done in steps:
+            core = self.cores[at]
+            done.extend(core.pump(self.now) + core.durable(self.now, core.state()["logged"]))
+            self.chosen[at] += [(effect[2], effect[4]) for effect in done if effect[0] == "chosen"]
+            for to in among:
+                arriving = [raw for raw in sent_to(to, done) if parse(raw).chosen < below]
+                if arriving:
+                    steps.append((to, [each for raw in arriving for each in self.cores[to].receive(self.now, raw)]))
+
+    def fetch(self, node: int, source: int, end: int, among: tuple[int, ...]) -> None:
+        self.play(node, self.cores[node].receive(self.now, learned(0, self.chosen[source][:end], source)), among)
+
+    def stand(self, node: int, voter: int) -> None:
+        self.now += T
+        self.play(node, self.cores[node].tick(self.now), (node, voter))
+
+
+@pytest.mark.parametrize("pieces", [1, 2])
+def test_a_leader_that_fetches_a_second_change_skips_no_voters(pieces: int) -> None:
+    """Rule 8. The voters change from {1, 2, 3} to {1, 3, 4}, and then to {1, 3, 5}. Only the first set elects node 3."""
+    five = Five()
+    one, in_force = five.cores[1], 1 + ALPHA
+    five.stand(1, 2)
+    five.play(1, one.change(five.now, five.table(1, 3, 4))[1], (1, 2), below=in_force)
+    five.fetch(3, 2, in_force, ())
+    five.stand(3, 2)
+    assert five.cores[3].state()["role"] == "leader"
+
+    # Node 1 goes on with node 4, under its lower ballot. Node 4 does not hear that the last values are chosen.
+    five.fetch(4, 1, in_force, (1, 4))
+    five.play(1, one.peer(five.now, 3, True), (1, 4))
+    five.play(1, one.tick(five.now), (1, 4))
+    five.play(1, one.change(five.now, five.table(1, 3, 5))[1], (1, 4), below=in_force + 3)
+    known = len(five.chosen[4])
+    assert in_force + 1 < known < len(five.chosen[1])
+
+    if pieces == 2:
+        five.fetch(3, 4, in_force + 1, ())
+    five.cores[3].submit(five.now, 1, [b"other"], five.now + T)
+    five.fetch(3, 4, known, (3, 4))
+    five.stand(3, 4)
+    assert five.chosen[3][known] == five.chosen[1][known]
