@@ -279,7 +279,7 @@ cdef void _finish(Replica *r) noexcept nogil:
     if r.expecting:
         learner_serve_expected(r)
     learner_ask(r)
-    if election_won(r):
+    if r.role == ROLE_PREPARING and election_won(r):
         proposer_elected(r)
         read_index_elected(r)
         r.settle_old = True
@@ -368,7 +368,7 @@ cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept 
     if index == NO_ROW or index == r.self or election_leaps(r, frame):
         r.counters.refused_frames += 1
         return
-    if sleep_ends(r, frame):
+    if r.asleep and sleep_ends(r, frame):
         sleep_end(r)
     if (frame.inc_hi == r.members.members[index].inc_hi and frame.inc_lo == r.members.members[index].inc_lo
             and (frame.inc_hi != 0 or frame.inc_lo != 0)):
