@@ -69,7 +69,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "half-a-restore-is-a-state",
         "56: the files of a restore that was broken off count as a state",
         "group/system/folders.py:prepare",
-        "_flag(folder).exists()",
+        "self.is_restoring(folder)",
         "False",
         hunt="test group/system/test_marks.py::test_a_restore_that_was_broken_off_is_no_state",
     ),
