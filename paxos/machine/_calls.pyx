@@ -13,7 +13,7 @@ from paxos.machine._command_timer cimport CommandTimer, command_timer_used
 from paxos.machine.tables._transaction cimport TableTransaction
 
 from collections import defaultdict
-from traceback import clear_frames
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE
 from types import GenericAlias
 
 from paxos.alarm import ends_process
@@ -274,19 +274,31 @@ cdef object _all_or_nothing(TableTransaction transaction, CallPlan plan, list va
     return outcome
 
 
-cdef _free_variables(CallLimit limit, error):
-    """The frames of an error may hold all memory, or a generator whose `finally` must run before the next call."""
-    # A call that swallows its first interruption ends with another one.
-    for each in (error.__cause__, error.__context__) if error is limit.error else (error,):
-        if each is not None:
-            clear_frames(each.__traceback__)
+cdef _free_variables(error):
+    """The frames of an error and of its causes may hold all memory, or a generator whose `with` must end before the next call."""
+    cdef list chain = [error]
+    cdef set seen = set()
+    while chain:
+        error = chain.pop()
+        if error is None or id(error) in seen:
+            continue
+        traceback = error.__traceback__
+        while traceback is not None:
+            frame, traceback = traceback.tb_frame, traceback.tb_next
+            if not frame.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR):     # that would close a task of the host
+                try:
+                    frame.clear()
+                except RuntimeError:
+                    pass            # the frame still runs
+        seen.add(id(error))
+        chain += [error.__cause__, error.__context__]
 
 
 cdef _undo(TableTransaction transaction, CallPlan plan, machine, error, bint commits):
     """Undoes a command, and notes in its limit whether the error depends on the machine."""
     cdef CallLimit limit = transaction.limit
+    _free_variables(error)
     if isinstance(error, (OSError, RecursionError, MemoryError)):
-        _free_variables(limit, error)
         if commits or not is_declared(error, plan.method.raises):
             limit.error, limit.leaves_trace = error, limit.leaves_trace or commits
     if transaction.is_open():
@@ -378,8 +390,7 @@ cdef class Answerer:
                 if limit is not None:
                     limit.stop()
         except BaseException as error:
-            if limit is not None and error is limit.error:
-                _free_variables(limit, error)
+            _free_variables(error)
             if ends_process(error) or isinstance(error, DamagedState):
                 raise
             if method is not None and isinstance(machine, method.owner):    # the caller cannot catch a frozen copy's classes

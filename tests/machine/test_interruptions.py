@@ -1,6 +1,8 @@
 """Where the time limit interrupts: each endless call ends, and each short clean-up runs."""
 
+import asyncio
 import contextlib
+import decimal
 import itertools
 import random
 import sys
@@ -263,6 +265,59 @@ def test_the_error_of_a_query_keeps_no_generator_open(world: World, swallows: bo
     with pytest.raises(TimeoutError) as kept:
         run(twice if swallows else add_up, world.clock)
     assert world.held == 0, kept
+
+
+@pytest.mark.parametrize("wraps", [False, True])
+def test_an_ordinary_error_keeps_no_generator_open(wraps: bool) -> None:
+    """Otherwise the next command would round its payment, on this node alone."""
+
+    def terms() -> Iterator[int]:
+        with decimal.localcontext(prec=3):
+            yield from itertools.count()
+
+    def divide() -> None:
+        try:
+            sum(1 / term for term in terms())
+        except ZeroDivisionError as error:
+            kept.append(error)
+            if wraps:
+                raise ArithmeticError from None
+            raise
+
+    class Dividing(paxos.Replicated):
+        @paxos.command(raises=ArithmeticError)
+        def change(self) -> None:
+            divide()
+
+        @paxos.query
+        def look(self) -> None:
+            divide()
+
+    kept: list[Exception] = []
+    with decimal.localcontext(prec=20):
+        Dividing().apply_batch(0, [Dividing.change().data])
+        assert decimal.getcontext().prec == 20
+        with pytest.raises(ArithmeticError):
+            Dividing().read(Dividing.look())
+        assert (decimal.getcontext().prec, len(kept)) == (20, 2)
+
+
+def test_the_error_of_a_query_closes_no_task_of_the_host(world: World) -> None:
+    async def task() -> None:
+        try:
+            raise shared
+        except KeyError:
+            await asyncio.sleep(0)
+
+    shared = KeyError()
+    with contextlib.closing(task()) as waiting:
+        waiting.send(None)
+        try:
+            raise shared
+        except KeyError:
+            with pytest.raises(ZeroDivisionError):
+                run(lambda: 1 / 0, world.clock)
+        assert waiting.cr_suspended
 
 
 def test_a_late_call_without_a_long_loop_succeeds(world: World) -> None:
