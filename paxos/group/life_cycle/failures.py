@@ -250,7 +250,8 @@ class FailureHandler:
             way_out += (
                 f". Or run `paxos admin checkpoint{option}` at a node that works: this node then fetches its state"
             )
-        if not has_checksum:
+        voters = MembershipTable.decode(self._engine.membership()).voters
+        if not has_checksum and 2 * len(voters.difference(witnesses)) > len(voters):  # a removal needs a majority
             way_out += f". To give the write up, stop and remove {nodes} (`paxos member remove`), and then skip"
         return f"{proof}, so a skip could erase an acknowledged write. {way_out}"
 

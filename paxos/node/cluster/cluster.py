@@ -253,7 +253,7 @@ class ClusterRuntime:
                 )
             if voters is not None and set(voters) < set(row.voters):
                 answers = await self.locator.ask(row.voters, row.id, min(deadline, self._tasks.now() + ASK_AGAIN_NS))
-                check_survivors(name, voters, answers)
+                check_survivors(name, row.voters, voters, answers)
             answer = await self._commit(SetVoters(row.id, voters).encode(), deadline)
             if answer.group is None:
                 raise ChangeRefused(f"group {name!r}: {answer.refusal}")

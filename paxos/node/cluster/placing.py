@@ -193,7 +193,8 @@ class Placer:
         for move in moves:
             if (row := self._row(move)) is not None and not _has_begun(move, row, replicas):
                 if set(move.after) < set(move.before):
-                    check_survivors(move.name, move.after, await self._ask_all(move.before, move.id, deadline))
+                    answers = await self._ask_all(move.before, move.id, deadline)
+                    check_survivors(move.name, move.before, move.after, answers)
                 record = SetVoters(move.id, [*move.after] if replicas else None, replicas, move.placement)
                 answer: GroupAnswer = await self._commit(record.encode(), deadline)
                 if answer.refusal and self._row(move) is not None:
@@ -214,10 +215,14 @@ class Placer:
         return None if move.id in self._table.dropping else self._table.rows.get(move.id)
 
 
-def check_survivors(name: str, staying: Collection[int], answers: Mapping[int, Hosting]) -> None:
-    """Raises ChangeRefused if a working group would keep only broken voters. Rule 83 checks only new voters."""
+def check_survivors(
+    name: str, voters: Collection[int], staying: Collection[int], answers: Mapping[int, Hosting]
+) -> None:
+    """Raises ChangeRefused if a group might lose its last working voter. Rule 83 checks only new voters."""
     broken = {node for node, answer in answers.items() if answer.rank == FAILED}
-    if broken.issuperset(staying) and any(answer.rank > FAILED for answer in answers.values()):
+    working = {node for node, answer in answers.items() if answer.rank > FAILED}
+    leaving = set(voters).difference(staying)
+    if working.isdisjoint(staying) and not broken.isdisjoint(staying) and not broken.issuperset(leaving):
         raise ChangeRefused(
             f"group {name!r} would stop, because it does not work on {node_names(staying)}. "
             "`paxos status` says what to do. Then try again"

@@ -259,6 +259,7 @@ def test_a_node_is_a_witness_of_what_its_last_process_has_applied(code: Any, nam
             await sim.start(node)
         await sim.sleep(15)
         refusal = await sim.refusal(2, "applied by node")
+        assert "remove" not in refusal, "the cluster would lose its majority"
         witness = sim[3]._calls.group
         witness.skip_vote._reply(value := witness.applier.machines.failed, agree=True)
         assert witness.applier.machines.skips.decided(value) is None, "it agrees to no late question"
@@ -268,13 +269,20 @@ def test_a_node_is_a_witness_of_what_its_last_process_has_applied(code: Any, nam
     sim.play(story)
 
 
-def test_no_move_takes_a_group_from_its_only_working_voter() -> None:
+@pytest.mark.parametrize("down", [0, 2, 3])
+def test_no_move_takes_a_group_from_its_only_working_voter(down: int) -> None:
     sim = Hosts(Bytes, "shop")
 
     async def story() -> None:
         await sim.acknowledge(3)
+        if down:
+            await sim.crash(down)
+            await sim.sleep(5)
         with pytest.raises(paxos.ChangeRefused, match="would stop, because it does not work on nodes 1"):
             await sim.node(1).admin.set_voters("shop", [1, 2])
+        if down:
+            await sim.start(down)
+            await sim.sleep(5)
         await sim.node(1).admin.set_voters("shop", [1, 3])
 
     sim.play(story)
