@@ -23,6 +23,7 @@ from unittest.mock import patch
 import paxos
 from failing import Failing
 from paxos.group.checks.skip_vote import Reply
+from paxos.group.members.member_table import node_names
 from paxos.group.tasks.messages import AskFailures, AskSkip, Failures, ResultChecksums, SkipReply, decode
 from paxos.group.tasks.peers import Peers
 from paxos.testing import Violation
@@ -266,7 +267,7 @@ class Votes(Failing):
             if int(node) not in failed:
                 kind, text = paxos.ConfigError, "has not failed at the value"
             elif applied:
-                kind, text = paxos.Refused, f"nodes {str(sorted(applied))[1:-1]} have applied"
+                kind, text = paxos.Refused, f"applied by {node_names(applied)}, so"
             right = type(error) is kind and text in str(error)
             possible = int(node) in failed and all(self.majorities(failed)) and not applied
             require(self.due or (right and not possible), f"a skip ends with the wrong error: {error!r}")
