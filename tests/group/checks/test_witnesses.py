@@ -6,6 +6,7 @@ import re
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -284,5 +285,24 @@ def test_no_move_takes_a_group_from_its_only_working_voter(down: int) -> None:
             await sim.start(down)
             await sim.sleep(5)
         await sim.node(1).admin.set_voters("shop", [1, 3])
+
+    sim.play(story)
+
+
+def test_a_rescued_node_stops_looking_for_witnesses() -> None:
+    sim = Hosts(Bytes, "shop")
+
+    async def story() -> None:
+        await sim.acknowledge(3)
+        group = sim[1]._calls.group
+        value = group.applier.machines.failed
+        await sim[3].admin.checkpoint()
+        await sim.agree(100 + POISON, 1, 2, 3)
+        await sim.sleep(10)
+        with patch.object(type(group.skip_vote), "_ask") as ask, patch.object(type(group.alarms), "reword") as reword:
+            group.applier.machines.skips.note_witnesses(value, [2])  # a late answer
+            group.applier.failures.renew_advice(value)
+            await sim.sleep(10)
+        assert (ask.call_count, reword.call_count) == (0, 0)
 
     sim.play(story)
