@@ -558,7 +558,7 @@ def storing(machine: StateMachine) -> StateMachine:
 
 def new_object(root: StateMachine, kind: type) -> Replicated:
     """Returns a new object of a live or frozen class, with the arguments and callbacks of ``root``. Raises TypeError."""
-    new = new_like(kind, type(root), *_named_arguments(root))
+    new: Any = new_like(kind, type(root), *_named_arguments(root))
     for name in describe(kind).transient:
         if callable(callback := getattr(root, name, None)) and getattr(new, name, None) is None:
             object.__setattr__(new, name, callback)

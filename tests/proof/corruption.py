@@ -21,10 +21,12 @@ import logging
 import os
 import signal
 import sys
+import tempfile
 import traceback
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final
 
 from campaign.workload import Registers
@@ -444,7 +446,9 @@ def scan(scene: Scene, every: int) -> Counter[str]:
 def _child(scene: Scene, damage: Damage, out: int) -> None:
     signal.alarm(HANG_SECONDS)
     try:
-        verdict, message = scene.play(damage)
+        with tempfile.TemporaryDirectory(dir=scene.cluster.files.path) as folder:
+            scene.victim.folder.path = Path(folder)  # a fork copies the simulated disk, but shares these real files
+            verdict, message = scene.play(damage)
     except BaseException as error:
         verdict, message = "wrong", "".join(traceback.format_exception(error)[-3:])
     with os.fdopen(out, "wb") as pipe:

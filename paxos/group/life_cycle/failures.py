@@ -239,7 +239,9 @@ class FailureHandler:
         if not (witnesses or has_checksum):
             return ""
         nodes, option = node_names(witnesses), how_to_name(self._state.name)[0]
-        proof = "a checksum shows that the value was applied" if has_checksum else f"the value was applied by {nodes}"
+        proof = "a checksum shows that the value was applied" if has_checksum else "the value was applied"
+        if witnesses:
+            proof += f" by {nodes}"
         retry = f"run `paxos admin skip --retry {' '.join(map(str, value))}{option}`"
         way_out = f"Give this node what it lacks, and {retry if self.pause else 'restart it'}"
         if has_agreed:
