@@ -12,8 +12,8 @@ from paxos.machine._call_limit cimport CallLimit
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
 from paxos.machine.tables._transaction cimport TableTransaction
 
+import inspect
 from collections import defaultdict
-from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE
 from types import GenericAlias
 
 from paxos.alarm import ends_process
@@ -285,7 +285,7 @@ cdef _free_variables(error):
         traceback = error.__traceback__
         while traceback is not None:
             frame, traceback = traceback.tb_frame, traceback.tb_next
-            if not frame.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR):     # that would close a task of the host
+            if not frame.f_code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):     # spare the tasks of the host
                 try:
                     frame.clear()
                 except RuntimeError:
