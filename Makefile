@@ -1,10 +1,11 @@
 ## make demo          three nodes, a killed leader, and the proof that nothing is lost
-## make test          all that you need to trust a change: 4 to 7 minutes  TESTS=tests/kv or ARGS="-k name" picks some
+## make test          the quick tests: 2 to 5 minutes                      TESTS=tests/kv or ARGS="-k name" runs all of those
+## make test-all      the quick and the slow tests: 6 to 15 minutes
 ## make lint          style, types, and stubs against the compiled modules
 ## make format        corrects the style
 ## make site          the documentation site, in build/site
-## make check         what CI runs for each change: about half an hour
-## make nightly       all that is too long for that: hours
+## make check         what CI runs for each change: about half an hour     `.ci/run --help` says more
+## make nightly       all long proofs: hours. It continues after Ctrl-C
 ## make proof         one part of these two, such as the fuzzer            without KIND=, it lists the parts
 ## make bench         benchmarks, with round trips and syncs: 4 minutes    ARGS="-m long" runs the others
 ## make peers         the library beside dragonboat, etcd and others       ARGS=--help
@@ -12,7 +13,7 @@
 ## make wheel         a wheel, in wheelhouse/
 ##
 ## Each command first installs and compiles what it needs. `make build` does only that, and `make clean` deletes the build.
-## The times are those of two cores. The first build takes 2 to 4 minutes.
+## The times are those of two fast and of two slow cores. The first build takes 2 to 6 minutes.
 ## PYTHON=python3.14 makes the environment .venv anew, with that interpreter.
 
 PYTHON ?= python3
@@ -21,15 +22,16 @@ ARGS   ?=
 TESTS  ?= tests
 BIN    := $(VENV)/bin
 PY     := $(BIN)/python
-INSTALL = $(PY) -m pip install --quiet --disable-pip-version-check
+# Most modules of the packages are never imported, so pip need not compile them.
+INSTALL = $(PY) -m pip install --quiet --disable-pip-version-check --no-compile
 # Tests wait for disks and timers more than for processors, so there are more workers than those. With four workers, two
-# processors were idle for a quarter of `make test`. Proofs mostly compute.
-WORKERS ?= $(if $(filter test,$@),7,4)
+# processors were idle for a quarter of `make test-all`. Quick tests and proofs mostly compute, and each worker collects all tests.
+WORKERS ?= $(if $(filter test-all,$@),7,4)
 # Only the plugins that tests need. If pytest looked for plugins, it would also compile all of Hypothesis and of this package a
 # second time, to rewrite their assertions.
 PLUGINS := --disable-plugin-autoload $(addprefix -p ,xdist timeout random_order hypothesispytest paxos.testing.plugin)
-# In `make test`, one worker runs all tests of a file. So they share its clusters and its other fixtures.
-PYTEST   = $(PY) -m pytest -n $(WORKERS) --dist $(if $(filter test,$@),loadfile,worksteal) $(PLUGINS)
+# Except in proofs, one worker runs all tests of a file. So they share its clusters and its other fixtures.
+PYTEST   = $(PY) -m pytest -n $(WORKERS) --dist $(if $(filter proof,$@),worksteal,loadfile) $(PLUGINS)
 TOOL    := PYTHONPATH=tests:tests/support $(PY) -m
 
 # Tests start hundreds of interpreters. Without bytecode files each of them would compile all modules again.
@@ -39,12 +41,18 @@ unexport PYTHONDONTWRITEBYTECODE
 STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(shell find paxos -name "_*.pyi")))
 SOURCES := $(shell find paxos tests/proof -name "*.pyx" -o -name "*.pxd") setup.py
 
-.PHONY: help build demo test lint format site check nightly proof bench peers instructions wheel clean
+.PHONY: help build demo test test-all lint format site check nightly proof bench peers instructions wheel clean
 
 help:
 	@sed -n 's/^## \{0,1\}//p' Makefile
 
 # -- set-up: a stamp each, so that nothing is done twice
+
+# For these commands, pip and the compiler work side by side. Other commands could start pip twice at a time.
+ifeq ($(words $(MAKECMDGOALS))$(filter-out build demo test test-all,$(MAKECMDGOALS)),1)
+MAKEFLAGS += --jobs=2
+unexport MAKEFLAGS
+endif
 
 # Without PYTHON, the environment keeps its interpreter.
 WHICH := -c 'import sys; print(sys.base_prefix, sys.version)' 2>&1 || true
@@ -61,14 +69,14 @@ $(VENV)/.made:
 	@touch $@
 
 $(VENV)/.cython: $(VENV)/.made pyproject.toml
-	$(INSTALL) --no-compile "setuptools>=77.0.3" "Cython>=3.2.9"
+	$(INSTALL) "setuptools>=77.0.3" "Cython>=3.2.9"
 	@touch $@
 
-# pip would hide the progress of the build. So the build comes first, and pip finds its modules.
+# pip would hide the progress of the build. So it installs only the link to this tree.
 # Extras come in steps of their own, because a package without a wheel for this Python needs an isolated build.
-$(VENV)/.cli: $(VENV)/.cython | build/.package
-	$(INSTALL) --no-build-isolation --no-deps --editable .
-	$(INSTALL) --no-compile "cypaxos[cli]"
+$(VENV)/.cli: $(VENV)/.cython
+	PAXOS_NO_MODULES=1 $(INSTALL) --no-build-isolation --no-deps --editable .
+	$(INSTALL) "cypaxos[cli]"
 	@touch $@
 
 $(VENV)/.test: $(VENV)/.cli
@@ -96,7 +104,7 @@ $(VENV)/.peers: $(VENV)/.made benchmarks/peers/requirements.txt
 # Other people's programs have folders of their own, so they change no version that the other tests use.
 $(VENV)/.programs-%: $(VENV)/.made tests/programs/%.txt
 	rm -rf $(VENV)/programs/$*
-	$(INSTALL) --no-deps --no-compile --target $(VENV)/programs/$* \
+	$(INSTALL) --no-deps --target $(VENV)/programs/$* \
 	    --requirement tests/programs/$*.txt
 	@touch $@
 
@@ -122,7 +130,10 @@ demo: build/.package $(VENV)/.cli
 	$(PY) -m paxos demo $(ARGS)
 
 test: build
-	$(PYTEST) $(TESTS) -m "not proof and not mutants and not programs" $(ARGS)
+	$(PYTEST) $(TESTS) --tier=quick $(ARGS)
+
+test-all: build
+	$(PYTEST) $(TESTS) --tier=all $(ARGS)
 
 check:
 	bash .ci/run

@@ -16,6 +16,8 @@ from typing import Any
 import pytest
 from pytest_timeout import Settings
 
+pytest_plugins = ["ci.tiers"]
+
 TOP = Path(__file__).resolve().parent
 LEFT_OUT = pytest.StashKey[list[str]]()
 STDERR = pytest.StashKey[int]()

@@ -7,6 +7,8 @@ Without it, the shared library of the system is used. On macOS, this is that of 
 
 ``PAXOS_BUILD_JOBS`` is the number of modules that are built at a time. The default is one for each core.
 
+``PAXOS_NO_MODULES=1`` builds nothing. The Makefile sets it for its editable install, because it builds the modules itself.
+
 ``CC``, ``CPPFLAGS``, ``CFLAGS`` and ``LDFLAGS`` count as usual. ``CFLAGS`` override the flags of this file.
 
 ``PAXOS_DEBUG`` selects a variant:
@@ -63,8 +65,8 @@ SHARED = "paxos.native._cython_shared"
 
 KEPT = Path(os.environ.get("PAXOS_BUILD_KEPT", "build/kept")).absolute()
 
-# Warnings about C that Cython generates for the loop variables of range(). The sources cannot avoid them.
-GENERATED = ["-Wno-sign-compare"]
+# Warnings about how Cython writes C. The sources cannot avoid them, and the second takes a tenth of gcc's time.
+GENERATED = ["-Wno-sign-compare", "-Wno-misleading-indentation"]
 
 # The modules read what the network and the disk give them.
 HARDENED = ["-fstack-protector-strong", *([] if MACOS else ["-fstack-clash-protection"])]
@@ -75,8 +77,20 @@ HARDENED_LINK = [] if MACOS else ["-Wl,-z,relro,-z,now"]
 # These come last, so that they override other flags. Optimized C would merge many branches of the source.
 COUNTED = ["-O0", "-U_FORTIFY_SOURCE", "--coverage"]
 
-# No proposal or read passes these modules: they open files, or set up simulations. -O1 compiles them in half the time.
-COLD = {"_data_dir", "_join_request", "_python_files", "_replay", "_scrub", "_segments", "_sim"}
+# These modules get -O2, because `make instructions` or the profile of a benchmark shows a gain. All others get -O1, which
+# compiles in 0.6 of the time. Their code runs seldom, or spends its time in Python and in the kernel.
+HOT = {
+    "paxos": ("_core",),
+    "paxos/group/calls": ("_batches", "_caller", "_reads"),
+    "paxos/group/system": ("_callers", "_keystore"),
+    "paxos/group/tasks": ("_pending",),
+    "paxos/machine": ("_calls", "_checksums", "_fingerprints"),
+    "paxos/machine/codec": ("_cache", "_canonical", "_shapes", "_values"),
+    "paxos/machine/tables": ("_rows",),
+    "paxos/native/engine": ("_alive", "_effects", "_old_copies", "_queues", "_receiver", "_round", "_running", "_wakeups"),
+    "paxos/native/log": ("_log_writer", "_segment_pool", "_values"),
+    "paxos/native/protocol": ("_codec", "_learner", "_proposer", "_read_index", "_replica", "_starts"),
+}  # fmt: skip
 
 DIRECTIVES: dict[str, object] = {
     "language_level": 3,
@@ -248,7 +262,7 @@ def extensions() -> list[Extension]:
     def last_flags(source: Path) -> list[str]:
         if COVERAGE and "testing" not in source.parts:
             return COUNTED
-        return ["-O1"] if source.stem in COLD and not CFLAGS else []
+        return [] if CFLAGS or source.stem in HOT.get(source.parent.as_posix(), ()) else ["-O1"]
 
     modules = [
         Extension(
@@ -297,11 +311,17 @@ def translated(modules: list[Extension]) -> list[Extension]:
     return sorted(built, key=lambda module: -os.path.getsize(module.sources[0]))
 
 
+def wanted_modules() -> list[Extension]:
+    if os.environ.get("PAXOS_NO_MODULES"):
+        return []
+    return extensions() if "dist_info" in sys.argv else translated(extensions())  # metadata need no C
+
+
 # translated() starts processes. Where they are spawned, not forked, they import this file again.
 if __name__ == "__main__":
     gc.set_threshold(200_000)  # with the default, Cython spends a sixth of its time in the garbage collector
     setup(
-        ext_modules=extensions() if "dist_info" in sys.argv else translated(extensions()),  # metadata need no C
+        ext_modules=wanted_modules(),
         cmdclass={"build_ext": BuildExt},
         package_dir={"proof": "tests/proof"},
         options={"build": {"build_temp": f"build/temp-{VARIANT}"}},

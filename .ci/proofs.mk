@@ -3,7 +3,8 @@
 ##   long           the long tests: explorations and many simulated runs    "-k name"
 ##   programs       tests that need other programs, such as Prometheus      "-k name"
 ##   mutants        bugs put in on purpose: is each of them caught?         "-k name"
-##   mutant-sample  generated bugs: which of them does `make test` miss?    --help
+##   mutant-sample  generated bugs: which of them do the tests miss?        --help
+##   slow-tests     measures the tests, and chooses those of `make test`
 ##   campaign       simulated clusters under random faults                  --help
 ##   explore        every order of events in a small cluster                --list
 ##   faults         real processes under faults; needs Go                   --help
@@ -20,7 +21,8 @@
 ##   cross          compiles all modules for macOS and for musl             x86_64-macos
 ##   hints          what Cython and the C compiler say of slow or narrowing code
 ##
-## The first three take PART="not nightly" for the share of `make check`, and PART=nightly for the rest.
+## The first three take PART="not nightly" for the shorter or more important tests, and PART=nightly for the others.
+## `.ci/run list` shows what CI runs.
 
 MARKED = $(PYTEST) $(1) -m "$(2)$(if $(PART), and $(PART))" $(ARGS)
 
@@ -28,6 +30,7 @@ run.long          = $(call MARKED,$(TESTS),proof)
 run.programs      = sh .ci/programs && $(call MARKED,$(TESTS),programs)
 run.mutants       = $(call MARKED,tests/proof,mutants)
 run.mutant-sample = $(TOOL) proof.sampling $(ARGS)
+run.slow-tests    = $(TOOL) proof.slow_tests $(ARGS)
 run.campaign      = $(TOOL) campaign $(ARGS)
 run.explore       = $(TOOL) proof.explore $(ARGS)
 run.faults        = $(TOOL) faults $(ARGS)

@@ -46,7 +46,6 @@ def test_the_readme_is_short() -> None:
     assert len(README.split()) <= 900
 
 
-@pytest.mark.proof
 @pytest.mark.processes
 @pytest.mark.parametrize("example", [EXAMPLE, OF_BYTES], ids=["typed", "bytes"])
 def test_the_example_prints_what_its_comments_say(tmp_path: Path, example: str) -> None:

@@ -1,4 +1,4 @@
-"""Draws a sample of generated mutants, runs the related tests of `make test` on each, and lists the survivors."""
+"""Draws a sample of generated mutants, runs the related tests of `make test-all` on each, and lists the survivors."""
 
 from __future__ import annotations
 
@@ -25,6 +25,7 @@ from itertools import accumulate, islice
 from pathlib import Path
 from typing import Final, TypedDict
 
+from ci.tiers import is_quick, read_slow_tests
 from proof.mutations import PROBE_BYTES, Mutation, mutations, with_probes
 from proof.sampling_plugin import PLAN, RESULTS
 
@@ -37,9 +38,10 @@ _SPARE_SECONDS: Final = 60  # seconds for pytest to start and to end
 
 
 class Passed(TypedDict):
-    """The time of a test, and the bytes of `with_probes` after it, compressed and in hex."""
+    """The times of a test, and the bytes of `with_probes` after it, compressed and in hex."""
 
     seconds: float
+    processor_seconds: float
     probes: str
 
 
@@ -61,7 +63,7 @@ def run(project: Path, files: Iterable[str], limits: dict[str, float]) -> dict[s
     (project / RESULTS).write_text("")
     words = [sys.executable, "-m", "pytest", "--tb=no", f"--basetemp={project.parent}/t", "--disable-plugin-autoload"]
     words += [f"-p{plugin}" for plugin in _PLUGINS]
-    words += ["-m", "not proof and not mutants and not programs", f"--maxfail={int(bool(limits))}", *files]
+    words += ["--tier=all", f"--maxfail={int(bool(limits))}", *files]
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, [project, project / "tests"]))}
     quiet = subprocess.DEVNULL
     with subprocess.Popen(words, cwd=project, env=environment, stdout=quiet, stderr=quiet, process_group=0) as child:
@@ -72,8 +74,12 @@ def run(project: Path, files: Iterable[str], limits: dict[str, float]) -> dict[s
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(child.pid, signal.SIGKILL)
     if not limits and child.returncode not in (0, 1, 5):  # passed, failed, no tests
-        raise SystemExit(f"pytest has ended with status {child.returncode}. `make test` shows the reason")
+        raise SystemExit(f"pytest has ended with status {child.returncode}. `make test-all` shows the reason")
     return dict(map(json.loads, (project / RESULTS).read_text().splitlines()))
+
+
+def sources_of(project: Path) -> dict[str, str]:
+    return {str(path.relative_to(project)): path.read_text() for path in sorted(project.glob("paxos/**/*.py"))}
 
 
 def offsets(sources: dict[str, str]) -> dict[str, int]:
@@ -90,7 +96,7 @@ def record(project: Path, sources: dict[str, str], workers: int) -> dict[str, Pa
         file: folder / hashlib.sha256(file.encode() + (project / file).read_bytes()).hexdigest() for file in files
     }
     if missing := [file for file in files if not stored[file].exists()]:
-        print(f"recording what {len(missing)} files of tests reach; all files take longer than `make test`", flush=True)
+        print(f"recording what {len(missing)} files of tests reach; all take longer than `make test-all`", flush=True)
         with copied(project, {}) as copy:
             # Only the bytecode gets the probes, because the library and some tests read the sources.
             for name, offset in offsets(sources).items():
@@ -99,7 +105,7 @@ def record(project: Path, sources: dict[str, str], workers: int) -> dict[str, Pa
                 bytecode.parent.mkdir(exist_ok=True)
                 bytecode.write_bytes(MAGIC_NUMBER + _UNCHECKED + marshal.dumps(code))
             # To rewrite assertions, pytest would compile the package's own plugin again, without the probes.
-            results = run(copy, [f"-n{workers}", "--dist=worksteal", "--assert=plain", *missing], {})
+            results = run(copy, [f"-n{workers}", "--dist=loadfile", "--assert=plain", *missing], {})
         for file in missing:
             stored[file].write_text(json.dumps({name: each for name, each in results.items() if name.startswith(file)}))
     results = {name: each for path in stored.values() for name, each in json.loads(path.read_text()).items()}
@@ -158,23 +164,36 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=0, help="the same seed and sources give the same sample")
     parser.add_argument("--count", type=int, default=150, help="mutants in the sample")
     parser.add_argument("--only", default="", metavar="REGEX", help="draws from the mutants whose description matches")
-    parser.add_argument("--seconds", type=float, default=math.inf, help="a mutant survives after tests of this length")
+    parser.add_argument("--seconds", type=float, default=math.inf, help="limits the tests of each tier for a mutant")
     parser.add_argument("--workers", type=int, default=4)
     options = parser.parse_args()
     with copied(TOP, {}) as project, ThreadPoolExecutor(options.workers) as pool:
-        sources = {str(path.relative_to(project)): path.read_text() for path in sorted(project.glob("paxos/**/*.py"))}
+        sources = sources_of(project)
         tests = record(project, sources, options.workers)
         found = [each for source in sources.items() for each in mutations(*source)]
         random.Random(options.seed).shuffle(found)
         sample = list(islice((each for each in found if re.search(options.only, str(each))), options.count))
         print(f"the sample has {len(sample)} of {len(found)} mutants", flush=True)
 
-        def report(mutation: Mutation) -> bool:
-            caught, reason = judge(project, mutation, offsets(sources)[mutation.file], tests, options.seconds)
-            print(f"{'caught  ' if caught else 'SURVIVED'} {mutation}  [{reason}]", flush=True)
-            return caught
+        slow = read_slow_tests(project)
+        tiers = {
+            "quick": {name: test for name, test in tests.items() if is_quick(name, slow)},
+            "slow": {name: test for name, test in tests.items() if not is_quick(name, slow)},
+        }
 
-        print(f"{sum(pool.map(report, sample))} of {len(sample)} mutants are caught")
+        def report(mutation: Mutation) -> str | None:
+            """Returns the first tier that catches a mutant."""
+            reasons = []
+            for tier, its_tests in tiers.items():
+                caught, reason = judge(project, mutation, offsets(sources)[mutation.file], its_tests, options.seconds)
+                reasons.append(f"{tier}: {reason}")
+                if caught:
+                    break
+            print(f"{'caught  ' if caught else 'SURVIVED'} {mutation}  [{'; '.join(reasons)}]", flush=True)
+            return tier if caught else None
+
+        counts = Counter(pool.map(report, sample))
+        print(f"{len(sample) - counts[None]} of {len(sample)} mutants are caught, {counts['quick']} by `make test`")
 
 
 if __name__ == "__main__":

@@ -1,0 +1,90 @@
+"""The plugin of pytest that divides the tests: into the tiers of ``make test`` and ``make test-all``, and into parts for CI."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import tomllib
+from argparse import ArgumentTypeError
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+SLOW_TESTS: Final = "tests/slow_tests.toml"
+#: Tests with these markers are in no tier. `make proof` runs them.
+LONG_MARKERS: Final = {"proof", "mutants", "programs"}
+#: For each file and each of its slow tests, the cases that `make test` runs nevertheless.
+SlowTests = dict[str, dict[str, list[str]]]
+
+
+def read_slow_tests(top: Path) -> SlowTests:
+    return tomllib.loads((top / SLOW_TESTS).read_text())
+
+
+def split(nodeid: str) -> tuple[str, str, str]:
+    """The file, the function and the case of a test."""
+    file, _, name = nodeid.partition("::")
+    function, _, case = name.partition("[")
+    return file, function, case.removesuffix("]")
+
+
+def is_quick(nodeid: str, slow: SlowTests) -> bool:
+    """A test that the list does not know is quick. So `make test` runs each new test."""
+    file, function, case = split(nodeid)
+    cases = slow.get(file, {}).get(function)
+    return cases is None or case in cases
+
+
+def _part(text: str) -> tuple[int, int]:
+    found = re.fullmatch(r"(\d+)/(\d+)", text)
+    if not found or not 1 <= int(found[1]) <= int(found[2]):
+        raise ArgumentTypeError(f"{text!r} is no part. Write 2/5 for the second of five parts")
+    return int(found[1]), int(found[2])
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--tier",
+        choices=["quick", "slow", "all"],
+        help=f"leave out the tests of `make proof`, unless -m is given; {SLOW_TESTS} divides the others",
+    )
+    parser.addoption("--part", type=_part, metavar="K/N", help="run only part K of N; the name of a test decides")
+
+
+def _tier(config: pytest.Config) -> str | None:
+    """Who asks for certain tests gets all of them, also the slow ones."""
+    option = config.option
+    if option.markexpr:
+        return None
+    chooses = config.args != ["tests"] or option.keyword or getattr(option, "lf", False)
+    return "all" if option.tier == "quick" and chooses else option.tier
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    tier = _tier(config)
+    slow = read_slow_tests(config.rootpath) if tier in ("quick", "slow") else {}
+    part, parts = config.option.part or (1, 1)
+
+    def in_tier(item: pytest.Item) -> bool:
+        if tier is None:
+            return True
+        if any(mark.name in LONG_MARKERS for mark in item.iter_markers()):
+            return False
+        return tier in ("all", "quick" if is_quick(item.nodeid, slow) else "slow")
+
+    def in_part(item: pytest.Item) -> bool:
+        """Not by position: a new test would then move others into a part that `make nightly` has already run."""
+        return int.from_bytes(hashlib.sha256(item.nodeid.encode()).digest()) % parts == part - 1
+
+    wanted = {item for item in items if in_tier(item) and in_part(item)}
+    config.hook.pytest_deselected(items=[item for item in items if item not in wanted])
+    items[:] = [item for item in items if item in wanted]
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int, config: pytest.Config) -> None:
+    if _tier(config) == "quick":
+        terminalreporter.write_line("These were the quick tests. `make test-all` also runs the slow ones.")
+    elif _tier(config) == "all" and exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+        terminalreporter.write_line("Tests with the marker proof, programs or mutants need `make proof`.")
