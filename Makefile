@@ -75,7 +75,7 @@ $(VENV)/.cython: $(VENV)/.made pyproject.toml
 # pip would hide the progress of the build. So it installs only the link to this tree.
 # Extras come in steps of their own, because a package without a wheel for this Python needs an isolated build.
 $(VENV)/.cli: $(VENV)/.cython
-	PAXOS_NO_MODULES=1 $(INSTALL) --no-build-isolation --no-deps --editable .
+	PAXOS_BUILD_NOTHING=1 $(INSTALL) --no-build-isolation --no-deps --editable .
 	$(INSTALL) "cypaxos[cli]"
 	@touch $@
 

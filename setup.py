@@ -7,7 +7,7 @@ Without it, the shared library of the system is used. On macOS, this is that of 
 
 ``PAXOS_BUILD_JOBS`` is the number of modules that are built at a time. The default is one for each core.
 
-``PAXOS_NO_MODULES=1`` builds nothing. The Makefile sets it for its editable install, because it builds the modules itself.
+``PAXOS_BUILD_NOTHING=1`` builds nothing. The Makefile sets it for its editable install, because it builds the modules itself.
 
 ``CC``, ``CPPFLAGS``, ``CFLAGS`` and ``LDFLAGS`` count as usual. ``CFLAGS`` override the flags of this file.
 
@@ -312,7 +312,7 @@ def translated(modules: list[Extension]) -> list[Extension]:
 
 
 def wanted_modules() -> list[Extension]:
-    if os.environ.get("PAXOS_NO_MODULES"):
+    if os.environ.get("PAXOS_BUILD_NOTHING"):
         return []
     return extensions() if "dist_info" in sys.argv else translated(extensions())  # metadata need no C
 

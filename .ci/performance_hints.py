@@ -8,18 +8,15 @@ from __future__ import annotations
 import subprocess
 import sys
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 # "file:hint" texts that are known and accepted, each with its reason. Empty while there are none.
 EXPECTED: dict[str, str] = {}
 
 
-def main() -> int:
-    sources = sorted(Path("paxos").rglob("_*.pyx"))
-    if not sources:
-        print("no paxos/_*.pyx here: run from the top of the source tree", file=sys.stderr)
-        return 2
-    # All in one process: Cython takes longer to load its own files for the first module than to translate most of them.
+def translate(sources: list[Path]) -> list[str]:
+    """Returns what Cython says. It gets many modules, because it takes longer to start than to translate most of them."""
     with tempfile.TemporaryDirectory() as folder:
         command = [sys.executable, "-m", "cython", "-3", "-X", "show_performance_hints=True"]
         for directive in ("boundscheck=False", "wraparound=False", "initializedcheck=False", "cdivision=True"):
@@ -27,9 +24,18 @@ def main() -> int:
         run = subprocess.run([*command, "-o", folder, *map(str, sources)], capture_output=True, text=True, check=False)
         translated = {path.stem for path in Path(folder).glob("*.c")}
     if run.returncode != 0 or translated != {source.stem for source in sources}:
-        print(run.stderr, file=sys.stderr)
-        return run.returncode or 1
-    found = [line for line in run.stderr.splitlines() if "performance hint" in line.lower()]
+        raise SystemExit(f"Cython has not translated all modules:\n{run.stderr}")
+    return run.stderr.splitlines()
+
+
+def main() -> int:
+    sources = sorted(Path("paxos").rglob("_*.pyx"))
+    if not sources:
+        print("no paxos/_*.pyx here: run from the top of the source tree", file=sys.stderr)
+        return 2
+    with ThreadPoolExecutor() as pool:
+        outputs = pool.map(translate, [sources[::2], sources[1::2]])
+    found = [line for output in outputs for line in output if "performance hint" in line.lower()]
     unexpected = [line for line in found if not any(known in line for known in EXPECTED)]
     for line in unexpected:
         print(line, file=sys.stderr)

@@ -21,7 +21,7 @@ jobs:
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: "3.14"
-      - run: make test PYTHON=python
+      - run: make test-all PYTHON=python
 
   wheels:
     if: github.event_name == 'workflow_dispatch'

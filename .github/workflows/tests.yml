@@ -31,12 +31,12 @@ jobs:
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: ${{ matrix.python }}
-      - run: make test PYTHON=python
+      - run: make test-all PYTHON=python
 
   # As root in Debian, so that .ci/programs finds its packages, and the tests get network namespaces and mounts.
   check:
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 360
     container:
       image: python:3.11-bookworm
       options: --privileged --init

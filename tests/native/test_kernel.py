@@ -1,4 +1,4 @@
-"""Calls that only Linux has lie in one place, and have replacements. ``PAXOS_PORTABLE=1 make test`` runs all tests on those."""
+"""Calls that only Linux has lie in one place, and have replacements. ``PAXOS_PORTABLE=1 make test-all`` tests those."""
 
 from __future__ import annotations
 

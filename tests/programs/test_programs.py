@@ -79,7 +79,7 @@ def package(name: str) -> str:
 
 
 def cases(*names: str) -> list[object]:
-    """``make check`` runs only the programs of ``light.txt``."""
+    """``.ci/run programs`` runs only the programs of ``light.txt``."""
     return [pytest.param(name, marks=[] if package(name) in pins("light") else pytest.mark.nightly) for name in names]
 
 

@@ -38,8 +38,9 @@ def test_the_examples_and_the_two_commands_fit_their_boxes_on_the_site() -> None
 
 def test_the_times_of_the_build_and_of_the_tests_agree() -> None:
     pages = [(TOP / name).read_text() for name in ("README.md", "CONTRIBUTING.md", "Makefile")]
-    first, *others = [set(re.findall(r"\d+ to \d+ minutes", page)) for page in pages]
-    assert (len(first), others) == (2, [first, first])
+    readme, guide, makefile = [set(re.findall(r"\d+ to \d+ minutes", page)) for page in pages]
+    assert len(readme) == 2
+    assert readme < guide == makefile  # these two also have the time of `make test-all`
 
 
 def test_the_readme_is_short() -> None:
@@ -53,7 +54,7 @@ def test_the_example_prints_what_its_comments_say(tmp_path: Path, example: str) 
 
 
 def test_the_named_commands_and_files_exist() -> None:
-    targets = re.findall(r"^## make (\w+)", (TOP / "Makefile").read_text(), re.MULTILINE)
+    targets = re.findall(r"^## make ([\w-]+)", (TOP / "Makefile").read_text(), re.MULTILINE)
     assert set(re.findall(r"(?:^|`)make ([\w-]+)", README, re.MULTILINE)) <= set(targets)
     assert [
         name for name in re.findall(r"\b(?:tests|benchmarks)/[\w/]+\.py", README) if not (TOP / name).exists()

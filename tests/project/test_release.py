@@ -94,7 +94,7 @@ def test_the_workflows_use_fixed_actions_and_existing_targets() -> None:
     steps = [step for path in WORKFLOWS for job in jobs(path.name).values() for step in job.get("steps", ())]
     assert [step for step in steps if "uses" in step and not re.search(r"@[0-9a-f]{40}$", step["uses"])] == []
     used = {target for step in steps for target in re.findall(r"^make ([\w-]+)", step.get("run", ""))}
-    assert {"test", "check", "nightly", "site"} <= used
+    assert {"test-all", "check", "nightly", "site"} <= used
     assert used <= set(re.findall(r"^([\w-]+):", (TOP / "Makefile").read_text(), re.MULTILINE))
     assert jobs("tests.yml")["linux"]["strategy"]["matrix"]["python"] == PYTHONS
 

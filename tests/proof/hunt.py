@@ -117,7 +117,7 @@ def _log(seed: int) -> str | None:
 
 def _test(name: str) -> int:
     tests = Path(__file__).resolve().parent.parent
-    # Only tests that `make check` runs may catch a mutant. So that command fails if somebody really makes such a mistake.
+    # The longest tests run too seldom to guard a rule, so they may not catch a mutant.
     options = ["-q", "--exitfirst", "-m", "not nightly", "-p", "no:cacheprovider"]
     command = [sys.executable, "-m", "pytest", *options, str(tests / name)]
     run = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)

@@ -50,3 +50,12 @@ class Mutant:
     """Further replacements: (place, old, new). If several checks protect a rule, the mutant removes all of them."""
     imports: str = ""
     """Lines to add at the top of the file of ``place``, for names in the new piece."""
+
+    @property
+    def file(self) -> str:
+        return self.place.partition(":")[0]
+
+    @property
+    def label(self) -> str:
+        """The number of the rule that the mutant breaks, "liveness" or "repair"."""
+        return self.rule.partition(":")[0]

@@ -40,7 +40,7 @@ from proof.mutants_tls import TLS
 from proof.mutants_verdicts import VERDICTS
 from proof.mutants_vfs import VFS
 
-__all__ = ["MUTANTS", "Mutant"]
+__all__ = ["FIRST_OF_EACH_RULE", "MUTANTS", "Mutant"]
 
 MUTANTS: Final[tuple[Mutant, ...]] = (
     # -- rules 1 and 2: records must be durable before a node sends frames or counts votes that depend on them
@@ -741,3 +741,6 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *CAMPAIGN,
     *INVARIANTS,
 )
+
+#: CI hunts these whenever one of their files has changed. The others have the marker ``nightly``.
+FIRST_OF_EACH_RULE: Final = frozenset({mutant.label: mutant for mutant in reversed(MUTANTS)}.values())

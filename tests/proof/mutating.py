@@ -61,7 +61,7 @@ def build(mutant: Mutant, folder: Path) -> Path:
             raise ConfigError(f"mutant {mutant.name}: {body.count(old)} places in {place} fit, not 1: {old!r}")
         changed[file] = text[:begin] + body.replace(old, new) + text[end:]
     if mutant.imports:
-        file = mutant.place.partition(":")[0]
+        file = mutant.file
         first = re.search(r"^(from|cimport|import) ", changed[file], re.MULTILINE)
         assert first is not None
         changed[file] = changed[file][: first.start()] + mutant.imports + changed[file][first.start() :]

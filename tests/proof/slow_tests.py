@@ -16,11 +16,11 @@ from typing import Final
 from ci.tiers import SLOW_TESTS, split
 from proof.sampling import TOP, Passed, copied, record, sources_of
 
-QUICK_SHARE: Final = 0.22  # of the cost of all tests
+QUICK_SHARE: Final = 0.16  # of the cost of all tests
 #: A function keeps its cheapest cases up to this share of the cost of an average test.
-CHEAP_SHARE: Final = 0.4
+CHEAP_SHARE: Final = 0.25
 #: The same for tests/native. The probes do not see the compiled lines that these tests reach.
-CHEAP_NATIVE_SHARE: Final = 2.0
+CHEAP_NATIVE_SHARE: Final = 1.2
 #: A test may run a line without checking its effect. So a line keeps this share of its worth for the next test.
 REPEAT_SHARE: Final = 0.3
 #: These tests stay at any cost.

@@ -13,15 +13,9 @@ import pytest
 
 from paxos.errors import ConfigError
 from proof.hunt import CAUGHT, main
-from proof.mutants import MUTANTS, Mutant
+from proof.mutants import FIRST_OF_EACH_RULE, MUTANTS, Mutant
 from proof.mutating import LIKELY_SEEDS, build, extent, find, hunt, record_seed, without_comments
 from sources import TOP
-
-
-def label_of(mutant: Mutant) -> str:
-    """The number of the rule that the mutant breaks, "liveness" or "repair"."""
-    return mutant.rule.split(":")[0]
-
 
 # The explorer must find these mutants as well: the scope, the maximum number of states until then, and a part of the
 # violation.
@@ -66,12 +60,14 @@ FOUND_BY_THE_SERVICE = (
 )  # fmt: skip
 
 
-#: ``make check`` hunts the first mutant of each rule. ``make nightly`` hunts all others.
-FIRST = {label_of(mutant): mutant for mutant in reversed(MUTANTS)}
-CASES = [
-    pytest.param(mutant.name, marks=[] if FIRST[label_of(mutant)] is mutant else [pytest.mark.nightly])
-    for mutant in sorted(MUTANTS, key=lambda mutant: -mutant.seeds)
-]
+def case(mutant: Mutant) -> object:
+    marks = [] if mutant in FIRST_OF_EACH_RULE else [pytest.mark.nightly]
+    if mutant.file.endswith(".pyx"):
+        marks.append(pytest.mark.compiled)
+    return pytest.param(mutant.name, marks=marks)
+
+
+CASES = [case(mutant) for mutant in sorted(MUTANTS, key=lambda mutant: -mutant.seeds)]
 
 
 @pytest.mark.mutants
@@ -145,7 +141,7 @@ def test_a_comment_or_a_line_beside_it_does_not_disturb_a_mutant() -> None:
 def test_every_rule_that_is_built_has_mutants() -> None:
     """Rule 28 has no mutants, but other tests."""
     rules = set(re.findall(r"^## (\d+)\. ", (TOP / "docs/internals/rules.md").read_text(), re.MULTILINE)) - {"28"}
-    labels = {label_of(mutant) for mutant in MUTANTS}
+    labels = {mutant.label for mutant in MUTANTS}
     assert rules <= labels, f"without mutants: {sorted(rules - labels, key=int)}"
     assert labels <= rules | {"liveness", "repair"}
     assert len(MUTANTS) >= 20
@@ -154,7 +150,7 @@ def test_every_rule_that_is_built_has_mutants() -> None:
 
 def test_the_docs_have_the_number_of_mutants() -> None:
     text = (TOP / "docs/internals/simulation.md").read_text()
-    assert f"{len(MUTANTS)} mutants, all caught" in text
+    assert f"list {len(MUTANTS)} mutants" in text
 
 
 def test_a_mutant_whose_place_is_gone_says_so(tmp_path: Path) -> None:

@@ -108,7 +108,7 @@ _numbers = itertools.count()
 
 
 def rounds(short: int, long: int) -> Any:
-    """Gives a test its number of ``examples``: few in ``make test``, and more in ``make nightly``.
+    """Gives a test its number of ``examples``: few in ``make test-all``, and more in ``make nightly``.
 
     PAXOS_CODEC_ROUNDS multiplies the latter.
     """

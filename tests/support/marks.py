@@ -1,4 +1,4 @@
-"""Divides the cases of a slow test between ``make test``, ``make check`` and ``make nightly``."""
+"""Divides the cases of a slow test between ``make test-all`` and the long steps of CI."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ def proofs(*cases: object) -> list[object]:
 
 
 def nightly(*cases: object) -> list[object]:
-    """Like ``proofs``, for cases that are too long for ``make check``. ``make nightly`` runs them."""
+    """Like ``proofs``, for cases that take more than 20 seconds. ``make nightly`` runs them."""
     marks = [pytest.mark.proof, pytest.mark.nightly]
     return [pytest.param(*(case if isinstance(case, tuple) else [case]), marks=marks) for case in cases]
 
 
 def first_seeds(count: int) -> Callable[[Callable[[], None]], Callable[..., None]]:
-    """Put it above ``@simulate``. Then ``make test`` runs only ``count`` seeds, and ``make proof KIND=long`` runs all."""
+    """Put it above ``@simulate``. Then ``make test-all`` runs only ``count`` seeds, and ``make proof KIND=long`` runs all."""
 
     def decorate(simulation: Callable[[], None]) -> Callable[..., None]:
         @pytest.mark.parametrize("seeds", [count, *proofs(None)], ids=["first", "all"])

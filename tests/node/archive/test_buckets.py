@@ -189,7 +189,7 @@ def test_a_wrong_setup_is_named_and_stops_no_write(
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
     alarms: list[paxos.Alarm] = []
-    if proxy.port:  # the node takes too long for `make test`
+    if proxy.port:  # the node takes too long for `make test-all`
         run(tmp_path, story, machine=Notes, count=1, archive="s3://missing", on_alarm=alarms.append)
     if message == "ConnectionRefused":  # a reader waits for none of the others
         monkeypatch.setattr(stores, "OUTAGE_SECONDS", 0)

@@ -1,0 +1,128 @@
+"""All work of CI: the steps that each check runs, and the one list of the long steps."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from proof.mutants import FIRST_OF_EACH_RULE
+
+TOP: Final = Path(__file__).resolve().parents[2]
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    name: str
+    seconds: float
+    """The usual time on two slow cores, with the installation. A step that is longer than a slice is never drawn."""
+    command: str
+    """A line for bash. It installs all that it needs, so each step also runs alone."""
+    sources: tuple[str, ...] = ()
+    """Patterns of files. The check runs a long step if one of them has changed since the step passed."""
+    random: bool = False
+    """Whether the step draws new seeds. It may then find an old bug, so it must not decide on a change."""
+
+
+def parts(count: int, step: Step) -> list[Step]:
+    """Divides a step. Its time is that of one part, and ``{part}`` in its command becomes the option of pytest."""
+    return [
+        replace(step, name=f"{step.name}-{number}", command=step.command.format(part=f"--part={number}/{count}"))
+        for number in range(1, count + 1)
+    ]
+
+
+def compiled(*folders: str) -> tuple[str, ...]:
+    return tuple(f"{folder}/**/*.{suffix}" for folder in folders for suffix in ("pyx", "pxd"))
+
+
+def mutated(suffix: str) -> tuple[str, ...]:
+    """The files that the first mutants of the rules change, and those that define and hunt mutants."""
+    files = {f"paxos/{mutant.file}" for mutant in FIRST_OF_EACH_RULE if mutant.file.endswith(suffix)}
+    return *sorted(files), "tests/proof/*mutant*.py", "tests/proof/mutating.py", "tests/proof/hunt.py"
+
+
+INSTALL: Final = "sh .ci/programs --install"
+FAULTS: Final = f"{INSTALL} go ip && make proof KIND=faults"
+FUZZ: Final = f"{INSTALL} clang && make proof KIND=fuzz"
+PROOFS: Final = f"{INSTALL} go ip && make proof KIND=long"
+MUTANTS: Final = f"{INSTALL} go ip && make proof KIND=mutants"
+PROGRAMS: Final = f"{INSTALL} && make proof KIND=programs"
+BENCHMARKS: Final = f"{INSTALL} ip && make bench"
+TEST_OUTPUT: Final = "build/test.txt"
+
+# -- the steps of each check
+
+#: The README's command comes first, in a fresh environment. So it fails if it lacks a step of the installation.
+FIRST: Final = [
+    Step("test", 540, f"mkdir -p build && make test | tee -i {TEST_OUTPUT}"),
+    Step("tools", 90, f"{INSTALL} go ip valgrind && make .venv/.dev"),
+]
+#: These steps use one core, and change no file that others read. They run while those in the foreground wait.
+BACKGROUND: Final = [
+    Step("lint", 150, "make lint"),
+    Step("site", 45, "make site"),
+    Step("instructions", 90, f"{INSTALL} valgrind && make instructions"),
+]
+FOREGROUND: Final = [
+    Step("slow-tests", 570, f"{INSTALL} ip && make test-all ARGS=--tier=slow"),
+    Step("benchmarks", 60, f"{BENCHMARKS} ARGS=\"--benchmark-disable -m 'not long'\""),
+    Step("faults", 220, f'{FAULTS} ARGS="--seconds 180"'),
+]
+#: It runs alone, because it puts a copy of the sources into the tree for a moment.
+WHEEL: Final = Step("wheel", 100, "make wheel && bash wheels/try.sh .venv/bin/python")
+ALWAYS: Final = [*FIRST, *BACKGROUND, *FOREGROUND, WHEEL]
+
+# -- the long steps
+
+CYTHON: Final = ("setup.py", *compiled("paxos"))
+CORE: Final = ("paxos/_core.pyx", "paxos/_core.pxd", *compiled("paxos/native/protocol"))
+#: The code that depends on the internals of Python.
+INTERNALS: Final = (
+    *compiled("paxos/machine"), "paxos/machine/codec/hints.py", "paxos/machine/deploy/bytecode.py",
+    "paxos/machine/deploy/source.py", "paxos/group/tasks/_pending.pyx", "paxos/native/engine/_wakeups.pyx",
+    "paxos/sql/connection.py",
+)  # fmt: skip
+EXPLORED_CORE: Final = "tests/proof/test_explorer.py"
+EXPLORED_NODES: Final = "tests/proof/test_explore_groups.py"
+#: Their tests with the marker nightly are short enough for a slice. Others take many minutes each.
+MANY_CASES: Final = ("tests/machine", "tests/node/cluster/test_moved_groups.py")
+
+
+def without(*paths: str) -> str:
+    return " ".join(f"--ignore={path}" for path in paths)
+
+
+# fmt: off
+#: `make nightly` runs them all. A check runs those whose sources have changed, in this order, and then a slice.
+LONG: Final = [
+    Step("explore-core", 200, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_CORE}',
+         (*CORE, *compiled("tests/proof"), "tests/proof/explore.py", EXPLORED_CORE)),
+    Step("explore-nodes", 200, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_NODES}',
+         (*CORE, *compiled("paxos/native/engine", "paxos/native/log"), "paxos/group/checks/*.py",
+          "paxos/group/system/**/*.py", "tests/proof/bare_nodes.py", "tests/proof/explore_*.py", EXPLORED_NODES)),
+    Step("known-inputs", 90, f'{FUZZ} ARGS="--runs 0"', (*CYTHON, "tests/fuzz/*.*", "tests/fuzz/corpus/*")),
+    Step("cython-mutants", 150, f'{MUTANTS} PART="compiled and not nightly"', mutated(".pyx")),
+    Step("python-mutants", 150, f'{MUTANTS} PART="not compiled and not nightly"', mutated(".py")),
+    Step("cross", 60, "make proof KIND=cross", (*CYTHON, ".ci/cross.py")),
+    Step("hints", 120, "make proof KIND=hints", (*CYTHON, ".ci/performance_hints.py", ".ci/narrowed_numbers.py")),
+    Step("newest", 450, "make proof KIND=newest", (*INTERNALS, "setup.py", "pyproject.toml", ".ci/newest")),
+    *parts(14, Step("proofs", 160, f'{PROOFS} PART="not nightly" ARGS="{{part}} {without(EXPLORED_CORE, EXPLORED_NODES)}"')),
+    Step("programs", 480, f'{PROGRAMS} PART="not nightly"'),
+    *parts(20, Step("mutants", 160, f"{MUTANTS} PART=nightly ARGS={{part}}")),
+    *parts(8, Step("longer-proofs", 160, f'{PROOFS} PART=nightly TESTS="{" ".join(MANY_CASES)}" ARGS={{part}}')),
+    *parts(4, Step("long-benchmarks", 160, f'{BENCHMARKS} ARGS="--benchmark-disable -m long {{part}}"')),
+    *parts(4, Step("longest-proofs", 900, f'{PROOFS} PART=nightly ARGS="{{part}} {without(*MANY_CASES)}"')),
+    Step("heavy-programs", 1200, f"{PROGRAMS} PART=nightly"),
+    Step("pages", 900, "make proof KIND=pages"),
+    Step("lowest", 600, "make proof KIND=lowest"),
+    Step("sanitizers", 1800, "make proof KIND=sanitizers"),
+    Step("long-faults", 960, f'{FAULTS} ARGS="--seconds 900"', random=True),
+    Step("zones", 360, f'{FAULTS} ARGS="--zones --seconds 300"', random=True),
+    Step("properties", 120, "make test-all ARGS=\"-m 'hypothesis and not proof' --hypothesis-profile=paxos-random\"",
+         random=True),
+    *parts(5, Step("campaign", 900, 'make proof KIND=campaign ARGS="--seeds new:200"', random=True)),
+    Step("fuzz", 700, FUZZ, random=True),
+    Step("fuzz-large", 1000, f'{FUZZ} ARGS="--large --seconds 120"', random=True),
+]
+# fmt: on
