@@ -19,7 +19,7 @@
 PYTHON ?= python3
 VENV   ?= .venv
 ARGS   ?=
-TESTS  ?= tests
+TESTS  ?= $(if $(filter tests/%,$(firstword $(ARGS))),,tests)
 BIN    := $(VENV)/bin
 PY     := $(BIN)/python
 # Most modules of the packages are never imported, so pip need not compile them.

@@ -43,11 +43,11 @@ def sliced(top: Path) -> list[Step]:
 
 def run_long(run: Run, step: Step) -> bool:
     """Runs a step if there is time for it, and moves its base if it passes."""
-    # Before the step, because somebody may edit the sources while it runs.
     sources, commit = digest(run.top, step.sources, step.command), commit_of(run.top)
     moves = step in changed(run.top)
     passed = run.step(step, optional=True)
-    if passed and moves:
+    # If somebody has edited the sources meanwhile, nobody knows which of them the step has seen.
+    if passed and moves and sources == digest(run.top, step.sources, step.command):
         Passes(run.top / BASE).add(step.name, sources, commit)
         print(f"Commit {BASE}. It has a new line: {step.name} {sources} {commit}", flush=True)
     return passed
@@ -111,17 +111,17 @@ def named(top: Path, word: str) -> list[Step]:
 def main(top: Path, arguments: Sequence[str]) -> int:
     # No package is installed yet, so this command does without click.
     parser = argparse.ArgumentParser(".ci/run", description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("words", nargs="*", metavar="STEP", help="see above")
+    parser.add_argument("words", nargs="*", default=["check"], metavar="STEP", help="see above")
     words = parser.parse_args(arguments).words
     if words == ["list"]:
         show(top)
         return 0
-    run = Run(top) if words else Run(top, CHECK_SECONDS)
+    run = Run(top, CHECK_SECONDS) if words == ["check"] else Run(top)
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, run.interrupt)
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup
         signal.signal(signal.SIGHUP, run.interrupt)
-    if not words:
+    if words == ["check"]:
         check(run)
     elif words == ["nightly"]:
         nightly(run)
@@ -134,7 +134,7 @@ def main(top: Path, arguments: Sequence[str]) -> int:
         for step in chosen:
             run_long(run, step)
     status = run.report()
-    if not words and status == 0:
+    if words == ["check"] and status == 0:
         print((top / steps.TEST_OUTPUT).read_text(errors="replace").splitlines()[-1])
     return status
 

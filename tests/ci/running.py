@@ -108,7 +108,7 @@ class Run:
         if self.failed:
             print(f"FAILED after {seconds:.0f} s. Repeat the failed steps with: .ci/run {' '.join(self.failed)}")
         if self.interrupted:
-            print(f"interrupted after {seconds:.0f} s; unfinished steps: {len(self.unfinished)}")
+            print(f"interrupted after {seconds:.0f} s")
             return 130
         if self.failed:
             return 1

@@ -39,7 +39,7 @@ def compiled(*folders: str) -> tuple[str, ...]:
 def mutated(suffix: str) -> tuple[str, ...]:
     """The files that the first mutants of the rules change, and those that define and hunt mutants."""
     files = {f"paxos/{mutant.file}" for mutant in FIRST_OF_EACH_RULE if mutant.file.endswith(suffix)}
-    return *sorted(files), "tests/proof/*mutant*.py", "tests/proof/mutating.py", "tests/proof/hunt.py"
+    return *sorted(files), *JUDGES, "tests/proof/*mutant*.py", "tests/proof/mutating.py", "tests/proof/hunt.py"
 
 
 INSTALL: Final = "sh .ci/programs --install"
@@ -77,6 +77,7 @@ ALWAYS: Final = [*FIRST, *BACKGROUND, *FOREGROUND, WHEEL]
 
 CYTHON: Final = ("setup.py", *compiled("paxos"))
 CORE: Final = ("paxos/_core.pyx", "paxos/_core.pxd", *compiled("paxos/native/protocol"))
+JUDGES: Final = compiled("paxos/testing", "tests/proof")
 #: The code that depends on the internals of Python.
 INTERNALS: Final = (
     *compiled("paxos/machine"), "paxos/machine/codec/hints.py", "paxos/machine/deploy/bytecode.py",
@@ -85,6 +86,7 @@ INTERNALS: Final = (
 )  # fmt: skip
 EXPLORED_CORE: Final = "tests/proof/test_explorer.py"
 EXPLORED_NODES: Final = "tests/proof/test_explore_groups.py"
+DOCS: Final = ("tests/project/test_docs.py", "tests/project/test_examples.py")
 #: Their tests with the marker nightly are short enough for a slice. Others take many minutes each.
 MANY_CASES: Final = ("tests/machine", "tests/node/cluster/test_moved_groups.py")
 
@@ -96,19 +98,23 @@ def without(*paths: str) -> str:
 # fmt: off
 #: `make nightly` runs them all. A check runs those whose sources have changed, in this order, and then a slice.
 LONG: Final = [
-    Step("explore-core", 200, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_CORE}',
+    Step("explore-core", 130, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_CORE}',
          (*CORE, *compiled("tests/proof"), "tests/proof/explore.py", EXPLORED_CORE)),
-    Step("explore-nodes", 200, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_NODES}',
-         (*CORE, *compiled("paxos/native/engine", "paxos/native/log"), "paxos/group/checks/*.py",
-          "paxos/group/system/**/*.py", "tests/proof/bare_nodes.py", "tests/proof/explore_*.py", EXPLORED_NODES)),
+    Step("explore-nodes", 150, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_NODES}',
+         (*CORE, *JUDGES, *compiled("paxos/native/engine", "paxos/native/log"), "paxos/group/checks/*.py",
+          "paxos/group/members/*.py", "paxos/group/system/**/*.py", "paxos/group/tasks/*.py",
+          "tests/proof/bare_nodes.py", "tests/proof/explore_*.py", EXPLORED_NODES)),
     Step("known-inputs", 90, f'{FUZZ} ARGS="--runs 0"', (*CYTHON, "tests/fuzz/*.*", "tests/fuzz/corpus/*")),
     Step("cython-mutants", 150, f'{MUTANTS} PART="compiled and not nightly"', mutated(".pyx")),
     Step("python-mutants", 150, f'{MUTANTS} PART="not compiled and not nightly"', mutated(".py")),
-    Step("cross", 60, "make proof KIND=cross", (*CYTHON, ".ci/cross.py")),
-    Step("hints", 120, "make proof KIND=hints", (*CYTHON, ".ci/performance_hints.py", ".ci/narrowed_numbers.py")),
-    Step("newest", 450, "make proof KIND=newest", (*INTERNALS, "setup.py", "pyproject.toml", ".ci/newest")),
-    *parts(14, Step("proofs", 160, f'{PROOFS} PART="not nightly" ARGS="{{part}} {without(EXPLORED_CORE, EXPLORED_NODES)}"')),
-    Step("programs", 480, f'{PROGRAMS} PART="not nightly"'),
+    Step("docs", 120, f'{PROOFS} PART="not nightly" TESTS="{" ".join(DOCS)}"',
+         ("README.md", "docs/**/*.md", "examples/**/*.py", *DOCS)),
+    Step("cross", 80, "make proof KIND=cross", (*CYTHON, ".ci/cross.py")),
+    Step("hints", 100, "make proof KIND=hints", (*CYTHON, ".ci/performance_hints.py", ".ci/narrowed_numbers.py")),
+    Step("newest", 300, "make proof KIND=newest", (*INTERNALS, "setup.py", "pyproject.toml", ".ci/newest")),
+    *parts(14, Step("proofs", 160,
+                    f'{PROOFS} PART="not nightly" ARGS="{{part}} {without(EXPLORED_CORE, EXPLORED_NODES, *DOCS)}"')),
+    *parts(2, Step("programs", 300, f'{PROGRAMS} PART="not nightly" ARGS={{part}}')),
     *parts(20, Step("mutants", 160, f"{MUTANTS} PART=nightly ARGS={{part}}")),
     *parts(8, Step("longer-proofs", 160, f'{PROOFS} PART=nightly TESTS="{" ".join(MANY_CASES)}" ARGS={{part}}')),
     *parts(4, Step("long-benchmarks", 160, f'{BENCHMARKS} ARGS="--benchmark-disable -m long {{part}}"')),

@@ -58,9 +58,14 @@ def ran(top: Path, *words: str, status: int = 0, **scripts: str) -> list[str]:
 
 @pytest.mark.parametrize("change", ["echo >>paxos/a.pyx", "touch paxos/c.pyx", "mv paxos/{a,c}.pyx", "rm paxos/a.pyx"])
 def test_a_long_step_runs_once_after_a_change_of_its_sources(top: Path, change: str) -> None:
-    assert ran(top, cross=change) == [*ALWAYS, "cross", "newest"]  # even if the change came during the step
+    assert ran(top, newest=change) == [*ALWAYS, "cross", "newest"]
     assert ran(top) == [*ALWAYS, "cross"]
     assert ran(top) == ALWAYS
+
+
+def test_an_edit_during_a_step_moves_no_base(top: Path) -> None:
+    ran(top, "cross", cross="echo >>paxos/a.pyx")
+    assert not (top / BASE).exists()
 
 
 def test_a_new_command_or_a_damaged_base_counts_as_a_change(top: Path) -> None:

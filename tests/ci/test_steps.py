@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from ci.choosing import SLICE_SECONDS, slice_of
-from ci.steps import ALWAYS, EXPLORED_CORE, EXPLORED_NODES, LONG, MANY_CASES, Step
+from ci.steps import ALWAYS, DOCS, EXPLORED_CORE, EXPLORED_NODES, LONG, MANY_CASES, Step
 from sources import TOP
 
 STEPS = {"always": ALWAYS, "changed": [step for step in LONG if step.sources], "nightly": LONG}
@@ -72,7 +72,7 @@ def test_each_check_runs_both_tiers(commands: Commands) -> None:
         ("nightly", "tests", "programs nightly"),
         *[
             ("nightly", path, markers)
-            for path in ("tests", EXPLORED_CORE, EXPLORED_NODES, *MANY_CASES)
+            for path in ("tests", EXPLORED_CORE, EXPLORED_NODES, *DOCS, *MANY_CASES)
             for markers in ("proof", "proof nightly")
         ],
         ("nightly", "tests/proof", "mutants nightly"),
@@ -118,7 +118,7 @@ def test_each_other_tool_is_run(commands: Commands, when: str, pattern: str) -> 
 
 
 def test_each_step_has_its_own_name() -> None:
-    names = [step.name for step in ALWAYS + LONG] + ["changed", "list", "nightly", "slice"]
+    names = [step.name for step in ALWAYS + LONG] + ["changed", "check", "list", "nightly", "slice"]
     assert len(set(names)) == len(names)
 
 

@@ -26,10 +26,10 @@ def test_some(case): pass
 QUICK, SLOW = ["test_new", 'test_some["a]]'], ["test_slow", "test_some[b]"]
 
 
-def chosen(folder: Path, options: str) -> list[str]:
+def chosen(folder: Path, options: str, tests: str = TESTS) -> list[str]:
     (folder / "tests").mkdir(exist_ok=True)
     (folder / "pytest.ini").write_text("[pytest]\nmarkers = proof")
-    (folder / "tests/test_a.py").write_text(TESTS)
+    (folder / "tests/test_a.py").write_text(tests)
     quick, slow = ({f"tests/test_a.py::{name}" for name in names} for names in (QUICK[1:], [*SLOW, "test_deleted"]))
     (folder / SLOW_TESTS).write_text(slow_tests.listing(quick, slow))
     words = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-pci.tiers", "--collect-only", "-q"]
@@ -49,11 +49,17 @@ def chosen(folder: Path, options: str) -> list[str]:
         ("tests/test_a.py --tier=quick", QUICK + SLOW),
         ("tests --tier=quick -k test_slow", ["test_slow"]),
         ("tests --tier=quick --last-failed", QUICK + SLOW),
+        ("tests --tier=quick -m not(processes)", QUICK + SLOW),
         ("tests --tier=quick -m proof", ["test_some[c]"]),
     ],
 )
 def test_a_tier_hides_no_test_that_is_asked_for(tmp_path: Path, options: str, names: list[str]) -> None:
     assert chosen(tmp_path, options) == sorted(names)
+
+
+def test_a_function_with_renamed_cases_is_quick(tmp_path: Path) -> None:
+    names = chosen(tmp_path, "tests --tier=quick", TESTS.replace('"a]', "d"))
+    assert names == ["test_new", "test_some[b]", "test_some[d]"]
 
 
 def test_each_test_is_in_one_part(tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+import shlex
 import tomllib
 from argparse import ArgumentTypeError
 from pathlib import Path
@@ -47,7 +48,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--tier",
         choices=["quick", "slow", "all"],
-        help=f"leave out the tests of `make proof`, unless -m is given; {SLOW_TESTS} divides the others",
+        help=f"leave out the tests of `make proof`, unless -m names their marker; {SLOW_TESTS} divides the others",
     )
     parser.addoption("--part", type=_part, metavar="K/N", help="run only part K of N; the name of a test decides")
 
@@ -55,16 +56,26 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def _tier(config: pytest.Config) -> str | None:
     """Who asks for certain tests gets all of them, also the slow ones."""
     option = config.option
-    if option.markexpr:
+    if any(marker in option.markexpr for marker in LONG_MARKERS):
         return None
-    chooses = config.args != ["tests"] or option.keyword or getattr(option, "lf", False)
+    chooses = config.args != ["tests"] or option.keyword or option.markexpr or getattr(option, "lf", False)
     return "all" if option.tier == "quick" and chooses else option.tier
+
+
+def _forget_changed(slow: SlowTests, items: list[pytest.Item]) -> None:
+    """A function whose quick cases have got other names counts as new. Otherwise none of its cases would be quick."""
+    present = {split(item.nodeid) for item in items}
+    for file, functions in slow.items():
+        for function, cases in list(functions.items()):
+            if any((file, function, case) not in present for case in cases):
+                del functions[function]
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     tier = _tier(config)
     slow = read_slow_tests(config.rootpath) if tier in ("quick", "slow") else {}
+    _forget_changed(slow, items)
     part, parts = config.option.part or (1, 1)
 
     def in_tier(item: pytest.Item) -> bool:
@@ -83,8 +94,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items[:] = [item for item in items if item in wanted]
 
 
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int, config: pytest.Config) -> None:
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
     if _tier(config) == "quick":
         terminalreporter.write_line("These were the quick tests. `make test-all` also runs the slow ones.")
-    elif _tier(config) == "all" and exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
-        terminalreporter.write_line("Tests with the marker proof, programs or mutants need `make proof`.")
+    elif _tier(config) == "all":
+        command = shlex.join(["make", "proof", "KIND=long", f"TESTS={' '.join(config.args)}"])
+        terminalreporter.write_line(
+            f"If there are tests with the marker proof, they have not run. They need: {command}"
+        )
