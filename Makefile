@@ -13,7 +13,7 @@
 ## make wheel         a wheel, in wheelhouse/
 ##
 ## Each command first installs and compiles what it needs. `make build` does only that, and `make clean` deletes the build.
-## The times are those of two fast and of two slow cores. The first build takes 2 to 6 minutes.
+## The times are those of two cores, from fast to slow. The first build takes 2 to 6 minutes.
 ## PYTHON=python3.14 makes the environment .venv anew, with that interpreter.
 
 PYTHON ?= python3

@@ -57,5 +57,5 @@ proof: build $(addprefix $(VENV)/,$(needs.$(KIND)))
 else
 proof:
 	@sed -n 's/^## \{0,1\}//p' .ci/proofs.mk
-	@$(if $(KIND)$(ARGS)$(filter-out tests,$(TESTS)),echo "$(if $(KIND),There is no KIND=$(KIND),KIND= is missing). Take one from this list." >&2; exit 2)
+	@$(if $(KIND)$(ARGS)$(PART)$(filter-out tests,$(TESTS)),echo "$(if $(KIND),There is no KIND=$(KIND),KIND= is missing). Take one from this list." >&2; exit 2)
 endif

@@ -86,7 +86,7 @@ INTERNALS: Final = (
 )  # fmt: skip
 EXPLORED_CORE: Final = "tests/proof/test_explorer.py"
 EXPLORED_NODES: Final = "tests/proof/test_explore_groups.py"
-DOCS: Final = ("tests/project/test_docs.py", "tests/project/test_examples.py")
+DOCS: Final = ("tests/project/test_bytes_page.py", "tests/project/test_docs.py", "tests/project/test_examples.py")
 #: Their tests with the marker nightly are short enough for a slice. Others take many minutes each.
 MANY_CASES: Final = ("tests/machine", "tests/node/cluster/test_moved_groups.py")
 

@@ -134,6 +134,11 @@ def test_nightly_continues_until_all_steps_have_passed(top: Path, name: str) -> 
     assert ran(top, "nightly") == ["cross", "newest", "pages"]
 
 
+def test_ctrl_c_fails_no_step_and_begins_no_other(top: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    assert ran(top, status=130, test="trap exit INT; kill -INT $PPID; while sleep 0.01; do :; done") == ["test"]
+    assert "FAILED" not in capfd.readouterr().out
+
+
 def test_only_the_code_chooses_the_slice(top: Path, capfd: pytest.CaptureFixture[str]) -> None:
     steps.LONG[:] = [step(f"proofs-{number}", SLICE_SECONDS / 3) for number in range(30)]
     drawn = ran(top)[len(ALWAYS) :]

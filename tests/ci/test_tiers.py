@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import subprocess
 import sys
 import zlib
@@ -34,7 +35,7 @@ def chosen(folder: Path, options: str, tests: str = TESTS) -> list[str]:
     (folder / SLOW_TESTS).write_text(slow_tests.listing(quick, slow))
     words = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-pci.tiers", "--collect-only", "-q"]
     environment = os.environ | {"PYTHONPATH": str(TOP / "tests"), "PYTEST_ADDOPTS": ""}
-    output = subprocess.check_output([*words, *options.split()], cwd=folder, env=environment, text=True)
+    output = subprocess.check_output([*words, *shlex.split(options)], cwd=folder, env=environment, text=True)
     names = sorted(re.findall(r"::(.*)", output))
     assert ("`make test-all` also runs" in output) == (options == "tests --tier=quick")
     return names
@@ -49,7 +50,7 @@ def chosen(folder: Path, options: str, tests: str = TESTS) -> list[str]:
         ("tests/test_a.py --tier=quick", QUICK + SLOW),
         ("tests --tier=quick -k test_slow", ["test_slow"]),
         ("tests --tier=quick --last-failed", QUICK + SLOW),
-        ("tests --tier=quick -m not(processes)", QUICK + SLOW),
+        ("tests --tier=quick -m 'not mutants'", QUICK + SLOW),
         ("tests --tier=quick -m proof", ["test_some[c]"]),
     ],
 )
@@ -83,7 +84,7 @@ def test_the_time_goes_to_cheap_tests_and_to_new_lines(monkeypatch: pytest.Monke
         "tests/a.py::cheapest": test(1, 0, 1, 2),
         "tests/a.py::cheap[1]": test(2),
         "tests/a.py::most_lines": test(10, 3, 4, 5, 6),
-        "tests/a.py::other_lines": test(10, 7, 8),
+        "tests/a.py::other_lines": test(10, 6, 7, 8),
         "tests/a.py::kept": test(10),
         "tests/lone/a.py::only": test(10),
         "tests/native/a.py::first": test(9),

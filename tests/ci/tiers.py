@@ -48,7 +48,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--tier",
         choices=["quick", "slow", "all"],
-        help=f"leave out the tests of `make proof`, unless -m names their marker; {SLOW_TESTS} divides the others",
+        help=f"leave out the tests of `make proof`, unless -m asks for their marker; {SLOW_TESTS} divides the others",
     )
     parser.addoption("--part", type=_part, metavar="K/N", help="run only part K of N; the name of a test decides")
 
@@ -56,7 +56,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def _tier(config: pytest.Config) -> str | None:
     """Who asks for certain tests gets all of them, also the slow ones."""
     option = config.option
-    if any(marker in option.markexpr for marker in LONG_MARKERS):
+    if LONG_MARKERS.intersection(re.findall(r"(?<!not )\b\w+", option.markexpr)):
         return None
     chooses = config.args != ["tests"] or option.keyword or option.markexpr or getattr(option, "lf", False)
     return "all" if option.tier == "quick" and chooses else option.tier

@@ -16,7 +16,7 @@ from typing import Final
 from ci.tiers import SLOW_TESTS, split
 from proof.sampling import TOP, Passed, copied, record, sources_of
 
-QUICK_SHARE: Final = 0.16  # of the cost of all tests
+QUICK_SHARE: Final = 0.18  # of the cost of all tests
 #: A function keeps its cheapest cases up to this share of the cost of an average test.
 CHEAP_SHARE: Final = 0.25
 #: The same for tests/native. The probes do not see the compiled lines that these tests reach.
