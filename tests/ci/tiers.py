@@ -54,7 +54,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def _tier(config: pytest.Config) -> str | None:
-    """Who asks for certain tests gets all of them, also the slow ones."""
+    """The tier of this run. A command that selects tests gets all of them, also the slow ones."""
     option = config.option
     if LONG_MARKERS.intersection(re.findall(r"(?<!not )\b\w+", option.markexpr)):
         return None
