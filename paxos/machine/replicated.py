@@ -37,6 +37,7 @@ from paxos.machine.deploy.in_place import plan
 from paxos.machine.deploy.old_state import fill
 from paxos.machine.deploy.route import check_conversion, route
 from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, Schema, conversions_in, schema_of
+from paxos.machine.deploy.schema_changes import Changes
 from paxos.machine.deploy.steps import CONVERT, REVERSE, Steps
 from paxos.machine.events import LONGEST_TOPIC_BYTES, Record, Unfit, encoded, event_value, topic_bytes
 from paxos.machine.failed_calls import REPORTS
@@ -695,7 +696,24 @@ def free_rows(machine: StateMachine) -> None:
             shares.pop()
 
 
-def prepare_state(root: StateMachine, kind: type, schema: Schema, steps: Steps) -> Actions:
+def prepare_state(root: StateMachine, kind: type, schema: Schema) -> Callable[[], None]:
+    """Checks the stored data against ``kind``, and changes nothing. Raises TypeError. The returned function switches."""
+    assert isinstance(root, Replicated)
+    drop = tuple(Changes(schema, state_in(new_object(root, kind))).gone)
+    convert_state(root, kind, schema, Steps(drop=drop), trial=True)
+
+    def switch() -> None:
+        convert_state(root, kind, schema, Steps(drop=drop))
+
+    return switch
+
+
+def reads_rows(root: StateMachine, kind: type, schema: Schema) -> bool:
+    """Whether :func:`prepare_state` would scan rows."""
+    return not moves_in_place(root, kind)
+
+
+def prepare_steps(root: StateMachine, kind: type, schema: Schema, steps: Steps) -> Actions:
     """Converts a state, but changes nothing. Returns the actions that emit the events, and let the new object take over."""
     running = _running_of(cast("Replicated", root))
     record, actions = running.record, Actions()

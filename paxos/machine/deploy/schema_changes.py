@@ -507,3 +507,9 @@ def _has_default(kind: type, name: str) -> bool:
     if name in defaults_of(kind):
         return True
     return name not in describe(kind).fields and not hasattr(inspect.getattr_static(kind, name, property), "__get__")
+
+
+def check_release(stored: Mapping[str, str], after: StateSpec) -> None:
+    """Raises TypeError if the schemas show that a class cannot follow the one with the schema ``stored``."""
+    if obstacles := Changes(stored, after, by_rows=True).obstacles:
+        raise TypeError("; ".join(each.why for each in obstacles))

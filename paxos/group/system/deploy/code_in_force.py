@@ -43,7 +43,7 @@ from paxos.machine.replicated import (
     convert_state,
     free_rows,
     moves_in_place,
-    prepare_state,
+    prepare_steps,
     serve_new,
     serve_with,
     serving,
@@ -318,7 +318,7 @@ class CodeInForce:
             for id_, (found, _) in choices.items():
                 if found is not None and type(serving(machine := self.machines[id_])) is not found:
                     steps = self._steps(version, id_, found)
-                    prepared.actions += prepare_state(machine, found, self._layouts[id_], steps)
+                    prepared.actions += prepare_steps(machine, found, self._layouts[id_], steps)
         except Exception as error:
             if is_local(error) or isinstance(error, UnknownVersion) or any(each.stands_in for each in choices.values()):
                 raise
