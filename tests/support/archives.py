@@ -18,19 +18,16 @@ from paxos.testing.cluster import EPOCH_NS
 
 
 class Notes(paxos.Replicated):
-    items: list[int]
-
-    def __init__(self) -> None:
-        self.items = []
+    items: paxos.Table[int, int]
 
     @paxos.command
     def add(self, item: int, ballast: bytes = b"") -> int:
-        self.items.append(item)
+        self.items[len(self.items)] = item
         return self.paxos.instance
 
     @paxos.query
     def all(self) -> list[int]:
-        return self.items
+        return list(self.items.values())
 
 
 def notes_in(archive: Any, group: str = "", before: Moment | None = None, factory: Any = Notes) -> list[Any]:
@@ -38,7 +35,7 @@ def notes_in(archive: Any, group: str = "", before: Moment | None = None, factor
         group_in_archive(archive, group, before) as source,
         replayed(source, factory, 0, None, Rehearsal(group)) as copy,
     ):
-        return copy.machines[0].items
+        return copy.machines[0].all()
 
 
 class Archiving(SimCluster):

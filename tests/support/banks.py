@@ -26,11 +26,7 @@ class Bank(paxos.Replicated):
 class FeeBank(Bank):
     """In version 2, each deposit costs 1."""
 
-    fees: int
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.fees = 0
+    fees: int = 0
 
     @paxos.command
     def deposit(self, amount: int) -> int:

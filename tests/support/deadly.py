@@ -8,7 +8,6 @@ import re
 import resource
 import signal
 import time
-from typing import Any
 
 import paxos
 
@@ -36,7 +35,6 @@ def harm(how: str) -> None:
 class Risky(paxos.Replicated):
     time_limit = 1.0
     count: int = 0
-    anything: Any = None  # so the class is not transactional, and the node interrupts no call
 
     @paxos.command
     def do(self, how: str) -> int:

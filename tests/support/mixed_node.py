@@ -57,25 +57,30 @@ class Order:
     status: http.HTTPStatus = http.HTTPStatus.UNPROCESSABLE_ENTITY
 
 
-class Shop(paxos.Replicated):
-    orders: list[Order]
+@dataclasses.dataclass
+class Traffic:
     tags: paxos.OrderedSet[str]
     visits: defaultdict[str, Counter[str]]
     times: deque[float]
     rng: random.Random
 
+
+class Shop(paxos.Replicated):
+    orders: paxos.Table[int, Order]
+    traffic: paxos.Table[str, Traffic]
+
     def __init__(self) -> None:
-        self.orders, self.tags, self.visits = [], paxos.OrderedSet(), defaultdict(Counter)
-        self.times, self.rng = deque(maxlen=5), random.Random(1)
+        self.traffic["all"] = Traffic(paxos.OrderedSet(), defaultdict(Counter), deque(maxlen=5), random.Random(1))
 
     @paxos.command
     def place(self, order: Order, tags: set[str]) -> tuple[int, Order, set[str], list[http.HTTPStatus], float]:
-        self.orders.append(order)
-        self.tags |= tags
-        self.visits[order.customer.name].update(tags)
-        self.times.append(self.paxos.now)
+        self.orders[len(self.orders)] = order
+        traffic = self.traffic["all"]
+        traffic.tags |= tags
+        traffic.visits[order.customer.name].update(tags)
+        traffic.times.append(self.paxos.now)
         statuses = [*map(http.HTTPStatus, (200, 413, 414, 416, 422))]
-        return len(self.orders), order, set(tags), statuses, math.fsum(self.rng.random() for _ in range(10))
+        return len(self.orders), order, set(tags), statuses, math.fsum(traffic.rng.random() for _ in range(10))
 
     @paxos.command(raises=(re.error, ZeroDivisionError))
     def fail(self, pattern: str) -> float:

@@ -17,23 +17,17 @@ class VeryPoor(Poor):
     """Less than nothing."""
 
 
-@dataclass
+@dataclass(frozen=True)
 class Entry:
     account: str
     amount: int
 
 
 class Bank(paxos.Replicated):
-    accounts: dict[str, int]
-    entries: list[Entry]
-    frozen: paxos.OrderedSet[str]
-    last: Entry | None
-
-    def __init__(self) -> None:
-        self.accounts = {}
-        self.entries = []
-        self.frozen = paxos.OrderedSet()
-        self.last = None
+    accounts: paxos.Table[str, int]
+    entries: paxos.Table[int, Entry]
+    frozen: paxos.Table[str, None]
+    last: Entry | None = None
 
     @paxos.command(raises=Poor)
     def transfer(self, source: str, target: str, amount: int = 1) -> int:
@@ -48,8 +42,11 @@ class Bank(paxos.Replicated):
     def deposit(self, account: str, amount: int) -> Entry:
         self.accounts[account] = self.balance(account) + amount
         self.last = Entry(account, amount)
-        self.entries.append(self.last)
-        self.frozen ^= {account}
+        self.entries[len(self.entries)] = self.last
+        if account in self.frozen:
+            del self.frozen[account]
+        else:
+            self.frozen[account] = None
         return self.last
 
     @paxos.command
@@ -62,4 +59,4 @@ class Bank(paxos.Replicated):
 
     @paxos.query
     def all(self) -> dict[str, int]:
-        return self.accounts
+        return dict(self.accounts)
