@@ -9,7 +9,7 @@ cdef class Layout:
     cdef bytes text
     cdef tuple names, setters, defaults, resets, positions, tags
     cdef Py_ssize_t fields_set
-    cdef bint rebuilds, is_struct, is_value
+    cdef bint is_struct, is_value
 
 cdef class Codec:
     cdef dict _written

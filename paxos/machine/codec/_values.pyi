@@ -20,7 +20,6 @@ class Layout:
       ``__dict__`` that a descriptor hides. A str entry describes a field that the class lacks, and needs ``adapt``.
     - ``defaults`` has the encoded default for each name, or None.
     - ``resets`` names the attributes that a new object gets as None.
-    - ``rebuilds`` says whether ``after_restore`` of a new object is called.
     - ``adapt(target, values)`` sets the attributes, if the writer had other fields than this class.
     - ``positions`` has the new index of each item, if the writer had other fields in a named tuple. ``blank(filler)`` returns the
       items of a new tuple then, with the filler at these positions. An item with the index -1 is left out.
@@ -35,7 +34,6 @@ class Layout:
         setters: tuple[object, ...],
         defaults: tuple[bytes | None, ...] | None,
         resets: tuple[str, ...],
-        rebuilds: bool,
         adapt: Callable[[Any, dict[str, Any]], None] | None = None,
         positions: tuple[int, ...] | None = None,
         blank: Callable[[object], list[object]] | None = None,

@@ -97,11 +97,11 @@ cdef class Layout:
     """See the stub _values.pyi."""
 
     def __init__(self, kind, container, bytes text not None, tuple names not None, tuple setters not None, tuple defaults,
-                 tuple resets not None, bint rebuilds, adapt=None, tuple positions=None, blank=None):
+                 tuple resets not None, adapt=None, tuple positions=None, blank=None):
         if len(setters) != len(names) or (defaults is not None and len(defaults) != len(names)):
             raise ValueError("a layout needs an entry for each name")
         self.kind, self.container, self.text, self.names, self.setters = kind, container, text, names, setters
-        self.defaults, self.resets, self.rebuilds, self.adapt = defaults, resets, rebuilds, adapt
+        self.defaults, self.resets, self.adapt = defaults, resets, adapt
         self.positions, self.blank = positions, blank
         self.fields_set = names.index(FIELDS_SET) if FIELDS_SET in names else -1
         self.is_struct = issubclass(kind, msgspec.Struct)
@@ -764,7 +764,6 @@ cdef class Reader:
     cdef bint at_once           # true while reading the items of an immutable container
     cdef object waiting
     cdef list hashed            # containers whose keys must be complete before they are hashed, with their items
-    cdef list rebuilt
     cdef bint in_fields_set     # whether the next value is pydantic's set of fields
     cdef int in_default         # 0, or the level at which this reader begins within the outermost default
     cdef Py_ssize_t inner       # the bytes of the defaults that were read within the outermost one
@@ -910,15 +909,11 @@ cdef class Reader:
         return 0
 
     cdef int complete(self) except -1:
-        """Does the work that runs code of the declared classes: it hashes keys, and calls `after_restore`."""
-        if self.hashed is None and self.rebuilt is None:
+        """Does the work that runs code of the declared classes: it hashes keys."""
+        if self.hashed is None:
             return 0
         try:
-            if self.hashed is not None:
-                self.hash_keys()
-            if self.rebuilt is not None:
-                for each in self.rebuilt:
-                    type(each).after_restore(each)      # the bytes may give the object an attribute with this name
+            self.hash_keys()
         except Exception as error:
             _raise_malformed(error, self.mode)
         return 0
@@ -1272,10 +1267,6 @@ cdef class Reader:
             raise Malformed("an object has more fields than its class")
         for name in layout.resets:
             PyObject_GenericSetAttr(target, name, None)
-        if layout.rebuilds:
-            if self.rebuilt is None:
-                self.rebuilt = []
-            self.rebuilt.append(target)
         return 0
 
 

@@ -18,7 +18,7 @@ import typing_extensions
 
 from paxos.machine.codec._shapes import Shape
 from paxos.machine.codec.classes import MISPLACED_TABLE, Description, describe, is_foreign, is_table, type_name
-from paxos.machine.codec.errors import OR_TRANSIENT, Unstorable
+from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.hints import alias_value, annotations_of, bounds_of, is_alias, is_unpacked
 from paxos.machine.codec.leaves import leaf_of
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
@@ -198,7 +198,7 @@ class Annotations:
     def _of_class(self, kind: type, arguments: tuple[Any, ...], site: AnnotationSite) -> Shape:
         if kind is abc.Callable or issubclass(kind, abc.Iterator | abc.Awaitable):  # type: ignore[comparison-overlap]
             instead = "a list" if issubclass(kind, abc.Iterator) else "plain data"
-            raise TypeError(_cannot(site, f"is a {kind.__name__}, which cannot be stored. Use {instead}"))
+            raise TypeError(f"{site} is a {kind.__name__}, which cannot be stored. Use {instead}")
         if is_table(kind):
             raise TypeError(f"{site} {MISPLACED_TABLE}")
         if site.in_state and issubclass(kind, set | frozenset):
@@ -270,7 +270,7 @@ class Annotations:
         try:
             description = describe(kind)
         except Unstorable as error:
-            raise TypeError(_cannot(site, str(error))) from None
+            raise TypeError(f"{site} {error}") from None
         _check_class(description, site)
         for base in getattr(kind, "__orig_bases__", ()):  # class Orders(dict[str, Order])
             for each in typing.get_args(base):
@@ -308,10 +308,6 @@ def _is_base_of_leaves(kind: type) -> bool:
     return not _is_leaf(kind) and any(map(_is_leaf, kind.__subclasses__()))
 
 
-def _cannot(site: AnnotationSite, why: str) -> str:
-    return f"{site} {why}" + f". {OR_TRANSIENT}" * site.in_state
-
-
 def _check_class(description: Description, site: AnnotationSite) -> None:
     kind, name = description.kind, description.kind.__name__
     if is_foreign(kind):
@@ -320,13 +316,8 @@ def _check_class(description: Description, site: AnnotationSite) -> None:
         raise TypeError(
             f"{site}: {name} is a built-in set, whose order differs. Derive it from paxos.OrderedSet instead"
         )
-    if description.transient and not hasattr(kind, "after_restore"):
+    if site.in_state and not description.frozen and description.cached:
         raise TypeError(
-            f"{name}.{min(description.transient)} is Transient, so a copy of the object lacks it. Give {name} a method "
-            "after_restore(self) that sets it"
-        )
-    if site.in_state and not description.frozen and (cached := description.cached - description.transient):
-        raise TypeError(
-            f"{name}.{min(cached)} is a cached_property, which would be out of date on some nodes. Use a property, or make "
+            f"{name}.{min(description.cached)} is a cached_property, which would be out of date on some nodes. Use a property, or make "
             f"{name} frozen"
         )

@@ -156,7 +156,7 @@ class ClassCodec(Codec):
             raise Unstorable(value, "has an attribute whose name is not valid Unicode") from None
         made = description.defaults
         defaults = tuple(self.encoded_default(made[each]()) if each in made else None for each in names)
-        return Layout(kind, description.container, text, names, names, defaults if any(defaults) else None, (), False)
+        return Layout(kind, description.container, text, names, names, defaults if any(defaults) else None, ())
 
     # -- the compiled reader calls these methods
 
@@ -198,7 +198,7 @@ class ClassCodec(Codec):
             if (*theirs,) != getattr(kind, "_fields", ()):
                 if kind in tolerant and own and own.keys() < theirs.keys() and not names:
                     positions = tuple([*own].index(each) if each in own else -1 for each in theirs)
-                    layout = functools.partial(Layout, kind, description.container, text, (), (), None, (), False)
+                    layout = functools.partial(Layout, kind, description.container, text, (), (), None, ())
                     return layout(positions=positions, blank=lambda filler: [filler] * len(own))
                 raise Unknown(f"{kind.__name__} has other fields than {', '.join(theirs):.200}")
             own = theirs
@@ -216,15 +216,10 @@ class ClassCodec(Codec):
         refusals = {each: None if ignores else f"field {kind.__name__}.{each:.80}" for each in unknown}
         setters = [refusals[each] if each in unknown else setter_of(description, each) for each in names]
         resets = resets_of(description)
-        rebuilds = bool(description.transient) and self._rebuilds(kind)
         adapt = None
         if unknown or missing or changed or issubclass(kind, OrderedSet | FrozenOrderedSet):
             adapt = functools.partial(self._adapt, description, unknown, missing, changed)
-        return Layout(kind, description.container, text, names, tuple(setters), None, resets, rebuilds, adapt)
-
-    def _rebuilds(self, kind: type) -> bool:
-        """Whether the reader calls ``after_restore`` of a class with transient fields."""
-        return kind is not self._root
+        return Layout(kind, description.container, text, names, tuple(setters), None, resets, adapt)
 
     def _adapt(
         self, description: Description, unknown: Collection[str], missing: list[str], changed: list[str], target: object,
@@ -294,7 +289,7 @@ class TolerantCodec(ClassCodec):
         except Unknown as error:
             _, theirs, names, base = read_layout(text)
             kind, names = _stand_in(str(error), base), (*theirs,) if names is None else names
-            return Layout(kind, describe(kind).container, text, names, (True,) * len(names), None, (), False)
+            return Layout(kind, describe(kind).container, text, names, (True,) * len(names), None, ())
 
 
 @cached

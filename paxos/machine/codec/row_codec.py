@@ -98,7 +98,7 @@ def _new_forms(classes: ClassCodec, kind: Any) -> dict[str, Form]:
 def comes_back_alike(kind: type, names: tuple[str, ...]) -> bool:
     """Whether a decoded copy of an object with these names in its ``__dict__`` has all its attributes, in the same order."""
     description = describe(kind)
-    if description.transient or description.cached & {*description.slots} or description.skipped.intersection(names):
+    if description.cached & {*description.slots} or description.skipped.intersection(names):
         return False
     fields = () if issubclass(kind, tuple) else [each for each in description.fields if each not in description.slots]
     first = tuple(each for each in fields if each in names or each in description.defaults)
@@ -159,7 +159,7 @@ class RowCodec(Codec):
             text += msgspec.msgpack.encode((lacking, further))
         order = tuple(each for each in _attributes(form, text) if each in index)
         positions = None if order == names else tuple(index[each] for each in order)
-        return _for_row(Layout(type(value), None, text, order, order, None, (), False, None, positions), form, order)
+        return _for_row(Layout(type(value), None, text, order, order, None, (), None, positions), form, order)
 
     def _has_default(self, kind: type, field: str, form: Form) -> bool:
         """Whether an object without an attribute gets the default from its class. A subclass may override that value."""

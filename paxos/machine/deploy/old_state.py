@@ -232,10 +232,6 @@ class OldReader(ClassCodec):
             self._classes[name] = kind
         return super().name_of(kind, value)
 
-    def _rebuilds(self, kind: type) -> bool:
-        # after_restore cannot work with placeholders, so it runs only after the conversion has replaced them.
-        return self._changes.is_complete(type_name(kind))
-
     def defaults(self, old: OldClass) -> dict[str, object]:
         """Returns the class-level defaults of an old class. An object stores such an attribute only once it is assigned."""
         found = {name: value for name, text in old.defaults.items() if (value := literal(text)) is not ...}
@@ -338,15 +334,10 @@ class OldReader(ClassCodec):
         names = (*theirs,) if stored is None else stored
         kind, old = self._classes.get(name), self._changes.old[name]
         if kind is not None and kind is self._root:
-            return Layout(kind, None, text, names, (None,) * len(names), None, (), False, self._take)
+            return Layout(kind, None, text, names, (None,) * len(names), None, (), self._take)
         if kind is not None and is_foreign(kind):
             return self._new.layout_to_read(text)
-        if (
-            self._newer
-            and name in self._own
-            and not (old.renamed or old.unset)
-            and not describe(self._own[name]).transient
-        ):
+        if self._newer and name in self._own and not (old.renamed or old.unset):
             return self._newer.layout_to_read(text)
         why = self._changes.changed.get(name, "")
         if kind is not None and not why:
@@ -366,7 +357,6 @@ class OldReader(ClassCodec):
             setters,
             None,
             (),
-            False,
             _fill_record if FIELDS_SET in names else None,
         )
 
@@ -374,11 +364,10 @@ class OldReader(ClassCodec):
         self, kind: Any, old: OldClass, text: bytes, names: tuple[str, ...], theirs: tuple[str, ...]
     ) -> Layout:
         description, name = describe(kind), type_name(kind)
-        rebuilds = bool(description.transient) and self._rebuilds(kind)
         moves = old.dropped or old.renamed or old.unset
         setters = tuple(None if moves and old.container is not tuple else _setter(kind, each) for each in names)
         layout = functools.partial(
-            Layout, kind, description.container, text, names, setters, None, resets_of(description), rebuilds
+            Layout, kind, description.container, text, names, setters, None, resets_of(description)
         )
         if issubclass(kind, tuple):
             is_same = getattr(kind, "_fields", ()) == theirs and not moves
