@@ -84,7 +84,6 @@ class Closed(LookupError):
 
 class Bank(paxos.Replicated):
     total: int = 0
-    other: object = None  # so the class is not transactional
 
     @paxos.command
     def add(self) -> int:
@@ -115,37 +114,37 @@ class Plain(paxos.StateMachine):
 
 
 def test_a_node_and_its_client_tell_the_outcome(tmp_path: Path) -> None:
-    async def applied(at: Any, value: object, machine: int) -> None:
+    async def ends_with(kind: type[Exception], at: Any, value: object) -> None:
         for call in (at.propose, at.execute):
-            with pytest.raises(paxos.Applied):
-                await call(value, machine=machine)
-        with pytest.raises((paxos.PartialOutcome, paxos.Applied)) as caught:
-            await at.propose_many([value], machine=machine)
-        assert [*map(type, getattr(caught.value, "outcomes", [caught.value]))] == [paxos.Applied]
+            with pytest.raises(kind):
+                await call(value)
+        with pytest.raises((paxos.PartialOutcome, kind)) as caught:
+            await at.propose_many([value])
+        assert [*map(type, getattr(caught.value, "outcomes", [caught.value]))] == [kind]
 
     async def story() -> None:
-        given: dict[str, Any] = {"state_machine": {0: Bank, 1: Plain}, "serve": f"unix:{tmp_path}/s"}
+        given: dict[str, Any] = {"state_machine": Bank, "kinds": {"plain": Plain}, "serve": f"unix:{tmp_path}/s"}
         async with (
             paxos.Node.open(tmp_path / "1", node_id=1, cluster=book(1), **given) as node,
             paxos.connect(given["serve"]) as client,
         ):
             await node.wait_ready(DEADLINE)
+            await node.create_group("plain", kind="plain", timeout=DEADLINE)
             for at in (node, client):
-                before = await at.read(Bank.count())
-                await applied(at, Bank.add(), 0)
-                assert await at.read(Bank.count()) == before + 3
+                await ends_with(paxos.CommandFailed, at, Bank.add())
+                assert await at.read(Bank.count()) == 0
                 with pytest.raises(TypeError, match="has run"):
                     await at.read(Bank.odd())
                 with pytest.raises(Closed, match="ann is closed") as closed:
                     await at.read_many([Bank.count(), Bank.closed(Account("ann"))])
                 assert vars(closed.value) == {"account": Account("ann"), "since": 7}
                 with pytest.raises(FileNotFoundError) as missing:
-                    await at.read(b"file", machine=1)
+                    await at.group("plain").read(b"file")
                 assert (missing.value.errno, missing.value.filename) == (2, "/no/such/file")
             for value in (b"dict", b"refusal", b"nested"):
-                await applied(client, value, 1)
+                await ends_with(paxos.Applied, client.group("plain"), value)
             with pytest.raises(TypeError, match="dict objects are not sent"):
-                await client.read(b"dict", machine=1)
+                await client.group("plain").read(b"dict")
 
     asyncio.run(story())
 

@@ -92,15 +92,18 @@ class Batched(Plain):
         return [self.read(query) for query in queries]
 
 
-MACHINES = {0: Typed, 1: Plain, 2: Batched}
+MACHINES = {"typed": Typed, "bytes": {1: Plain, 2: Batched}}
+each_code = pytest.mark.parametrize("code", MACHINES)
 #: Each call gets a handle and its number.
-CALLS: dict[str, Callable[[Any, int], Any]] = {
+TYPED_CALLS: dict[str, Callable[[Any, int], Any]] = {
     "command": lambda at, n: at.propose(Typed.fail(n)),
     "command, submit": lambda at, n: getattr(at, "submit", at.propose)(Typed.fail(n)),
     "command, key": lambda at, n: at.execute(Typed.fail(n), key=uuid.uuid4().hex),
     "command, many": lambda at, n: at.propose_many([Typed.fail(n)]),
     "command, execute": lambda at, n: at.execute(Typed.fail(n)),
     "read, query": lambda at, n: at.read(Typed.ask(n)),
+}
+BYTES_CALLS: dict[str, Callable[[Any, int], Any]] = {
     "read": lambda at, n: at.read(b"%d" % n, machine=1),
     "read, stale": lambda at, n: at.read(b"%d" % n, machine=1, consistency="stale"),
     "read, batch": lambda at, n: at.read_many([b"%d" % n], machine=2),
@@ -116,9 +119,10 @@ CLIENT_CALLS: dict[str, Callable[[Any, int], Any]] = {
 }
 
 
-def cases(client: bool) -> Iterator[tuple[str, Callable[[Any, int], Any], int]]:
+def cases(code: str, client: bool) -> Iterator[tuple[str, Callable[[Any, int], Any], int]]:
     RUNS.clear()
-    for row, (name, call) in enumerate((CALLS | CLIENT_CALLS if client else CALLS).items()):
+    calls = TYPED_CALLS if code == "typed" else BYTES_CALLS | (CLIENT_CALLS if client else {})
+    for row, (name, call) in enumerate(calls.items()):
         for index in range(len(KINDS)):
             yield name, call, row * len(KINDS) + index
 
@@ -144,7 +148,7 @@ def judge(name: str, number: int, error: BaseException | None, threads: bool) ->
         assert type(error) is kind, what
 
 
-async def with_asyncio(handle: Callable[[], Any], client: bool) -> None:
+async def with_asyncio(handle: Callable[[], Any], code: str, client: bool) -> None:
     async def error_in(call: Callable[[Any, int], Awaitable[object]], number: int) -> BaseException | None:
         try:
             await call(handle(), number)
@@ -152,15 +156,15 @@ async def with_asyncio(handle: Callable[[], Any], client: bool) -> None:
             return error
         return None
 
-    for name, call, number in cases(client):
+    for name, call, number in cases(code, client):
         task = asyncio.ensure_future(error_in(call, number))
         await asyncio.wait([task], timeout=DEADLINE)
         assert task.done(), f"{name} hangs with {KINDS[number % len(KINDS)]}"
         judge(name, number, task.result(), False)
 
 
-def with_threads(handle: Callable[[], Any], client: bool) -> None:
-    for name, call, number in cases(client):
+def with_threads(handle: Callable[[], Any], code: str, client: bool) -> None:
+    for name, call, number in cases(code, client):
         found = None
         try:
             if isinstance(future := call(handle(), number), concurrent.futures.Future):
@@ -175,44 +179,47 @@ def handles(owner: Any, group: str) -> Callable[[], Any]:
     return lambda: owner.group(group) if group else owner
 
 
-def options(path: Path) -> dict[str, Any]:
+def options(path: Path, code: str) -> dict[str, Any]:
     serve = f"unix:{path}/node.sock"
-    return {"node_id": 1, "cluster": book(1), "state_machine": MACHINES, "kinds": {"k": MACHINES}, "serve": serve}
+    return {"node_id": 1, "cluster": book(1), "state_machine": MACHINES[code], "kinds": MACHINES, "serve": serve}
 
 
 @pytest.mark.proof
 @pytest.mark.parametrize(("group", "new_loop"), [("", asyncio.new_event_loop), ("a", uvloop.new_event_loop)])
-def test_asyncio(tmp_path: Path, group: str, new_loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
+@each_code
+def test_asyncio(tmp_path: Path, code: str, group: str, new_loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
     async def story(given: dict[str, Any]) -> None:
         async with paxos.Node.open(tmp_path / "1", **given) as node, paxos.connect(given["serve"]) as client:
             await node.wait_ready(DEADLINE)
-            await node.create_group("a", kind="k", timeout=DEADLINE)
-            await with_asyncio(handles(node, group), False)
-            await with_asyncio(handles(client, group), True)
+            await node.create_group("a", kind=code, timeout=DEADLINE)
+            await with_asyncio(handles(node, group), code, False)
+            await with_asyncio(handles(client, group), code, True)
 
     with asyncio.Runner(loop_factory=new_loop) as runner:
-        runner.run(story(options(tmp_path)))
+        runner.run(story(options(tmp_path, code)))
 
 
 @pytest.mark.proof
 @pytest.mark.parametrize("group", ["", "a"])
-def test_threads(tmp_path: Path, group: str) -> None:
-    given = options(tmp_path)
+@each_code
+def test_threads(tmp_path: Path, code: str, group: str) -> None:
+    given = options(tmp_path, code)
     with paxos.SyncNode.open(tmp_path / "1", **given) as node, paxos.connect_sync(given["serve"]) as client:
         node.wait_ready(DEADLINE)
-        node.create_group("a", kind="k", timeout=DEADLINE)
-        with_threads(handles(node, group), False)
-        with_threads(handles(client, group), True)
+        node.create_group("a", kind=code, timeout=DEADLINE)
+        with_threads(handles(node, group), code, False)
+        with_threads(handles(client, group), code, True)
 
 
-def test_the_simulator() -> None:
+@each_code
+def test_the_simulator(code: str) -> None:
     async def story(world: SimCluster) -> None:
         await world.settle()
-        await with_asyncio(lambda: world.node(1), False)
+        await with_asyncio(lambda: world.node(1), code, False)
         with pytest.raises(RuntimeError, match="StopIteration"):
             await asyncio.to_thread(next, iter(()))
 
-    with SimCluster(MACHINES, nodes=1) as world:
+    with SimCluster(MACHINES[code], nodes=1) as world:
         world.run(story(world))
 
 

@@ -43,18 +43,17 @@ from releases import follows
 NOISE = "what the code of a user prints must not get into the JSON"
 
 
-@dataclasses.dataclass
+@dataclasses.dataclass(frozen=True)
 class Item:
     name: str
     price: decimal.Decimal
 
 
 class OldShop(paxos.Replicated):
-    stock: dict[str, int]
-    items: list[Item]
+    stock: paxos.Table[str, int]
+    items: tuple[Item, ...] = ()
 
     def __init__(self) -> None:
-        self.stock, self.items = {}, []
         if threading.current_thread().name.startswith("asyncio"):  # the thread of the tool
             print(NOISE)
 
@@ -64,19 +63,14 @@ class OldShop(paxos.Replicated):
 
     @paxos.command
     def offer(self, item: Item) -> None:
-        self.items.append(item)
+        self.items += (item,)
 
 
 @follows(OldShop)
 class Shop(paxos.Replicated):
-    total: int
-
-    def __init__(self) -> None:
-        self.total = 0
-
-    @paxos.conversion(drops=["items", "stock"])
-    def upgrade_from_1(self, old: Any) -> None:
-        self.total = sum(old.stock.values()) + len(old.items)
+    stock: paxos.Table[str, int]
+    items: tuple[Item, ...] = ()
+    total: int = 0
 
     @paxos.command
     def deliver(self, count: int) -> None:
@@ -244,23 +238,24 @@ def test_commands_and_states_of_an_older_version(tmp_path: Path, tool: Tool, mon
     async def story() -> None:
         async with cluster(tmp_path, 1, machine=OldShop, addresses=addresses) as nodes:
             await nodes[1].execute(OldShop.add("a", 4))
-        assert await tool.state(*shop) == {"stock": {"a": 4}, "items": []}
+        before = {"stock": {"a": 4}, "items": []}
+        assert await tool.state(*shop) == before
         closed_at = int(tool.err.split()[-1])
         async with cluster(tmp_path, 1, machine=Shop, addresses=addresses) as nodes:
             await nodes[1].admin.upgrade(timeout=DEADLINE)
             await nodes[1].execute(Shop.deliver(1))
-        assert await tool.state(*shop) == {"total": 5}
+        assert await tool.state(*shop) == before | {"total": 1}
         assert await tool.calls(*shop) == [("add", {"name": "a", "count": 4}), ("deliver", {"count": 1})]
-        assert await tool.state(*shop, "--before", closed_at + 1, "stock") == {"a": 4}
+        assert await tool.state(*shop, "--before", closed_at + 1) == before
         monkeypatch.setitem(EARLIER_CLASSES, Shop, ())  # the frozen copy is pruned
         assert "the state needs the code of version 1" in await tool(
             "state", *shop, "--before", closed_at + 1, status=1
         )
-        assert await tool.state(*shop) == {"total": 5}
+        assert await tool.state(*shop) == before | {"total": 1}
         old, new = await tool.history(*shop)
         assert old["arguments"] == {"name": "a", "count": 4}
         assert (old["notes"], new["notes"]) == (["does not fit this code"], [])
-        assert await tool.state(*shop, "--before", new["instance"]) == {"total": 4}
+        assert await tool.state(*shop, "--before", new["instance"]) == before | {"total": 0}
         assert "version 2" in await tool("state", *app("OldShop"), *shop[2:], status=1)
 
     asyncio.run(story())
@@ -278,7 +273,6 @@ def test_recipes_bytes_large_values_and_a_failed_group(tmp_path: Path, tool: Too
             await asyncio.gather(*(nodes[1].execute(Dict.set(key, 1), key=key) for key in "abc"))
             await nodes[1].execute(Counter.add("visits", 2))
             assert await tool.state(*recipes, 1) == {"_totals": {"visits": 2}}
-            assert "_keys" not in await tool.state(*recipes, 0), "a transient attribute is no state"
             assert [each["key"] for _, each in await tool.calls(*recipes, "--command", "set")] == ["a", "b", "c"]
             assert 'machine 1: add(name="visits", amount=2)' in await tool("history", *recipes)
 
@@ -453,7 +447,6 @@ def test_a_default_that_no_command_has_replaced_is_in_the_state() -> None:
     class Venue(paxos.Replicated):
         own_thread: bool = True
         LIMIT: ClassVar[int] = 9
-        cache: paxos.Transient[int] = 0
         sold: int = 0
         name: str | None = None
 

@@ -12,7 +12,7 @@ from decimal import Decimal
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
-from uuid import UUID, uuid4
+from uuid import UUID
 
 import pytest
 
@@ -21,7 +21,7 @@ from nodes import book, cluster
 from paxos.cli import main
 from paxos.machine.tables._transaction import store_of
 from paxos.offline.json_data import part_of, state_of, to_json
-from releases import follows
+from releases import follows, named
 
 KEYS: list[tuple[Any, list[Any]]] = [
     (str, ["", "1", '["a"]', "ä \\x41"]),
@@ -73,19 +73,20 @@ class Shop(paxos.Replicated):
 
 
 @follows(Shop)
-class Doubled(Shop):
-    @paxos.conversion(changes=["Product.stock"])
-    def upgrade_from_1(self, old: Any) -> None:
-        for product in self.products.values():
-            product.stock *= 2
+class Indexed(Shop):
+    by_stock = paxos.Index[Product]("products", "stock", unique=True)
+
+
+@named("Product")
+@dataclass
+class PricedProduct:
+    stock: int
+    price: int
 
 
 @follows(Shop)
-class ByChance(Shop):
-    @paxos.conversion(changes=["Product.stock"])
-    def upgrade_from_1(self, old: Any) -> None:
-        for product in self.products.values():
-            product.stock = uuid4().int  # paxos: allow
+class Priced(Shop):
+    products: paxos.Table[str, PricedProduct]  # type: ignore[assignment]
 
 
 def test_only_the_printed_rows_are_decoded() -> None:
@@ -105,7 +106,7 @@ def test_the_tools_see_the_rows(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     at, data, backup = book(1)[1], tmp_path / "1", tmp_path / "backup"
-    named = ["--group", name] if name else []
+    in_group = ["--group", name] if name else []
 
     def run(*words: object, status: int = 0) -> str:
         capsys.readouterr()
@@ -114,14 +115,14 @@ def test_the_tools_see_the_rows(
         return out + err if status else out
 
     def inspect(what: str, code: type, *words: object, status: int = 0) -> str:
-        return run("inspect", what, "--app", f"{__name__}:{code.__name__}", *named, *words, status=status)
+        return run("inspect", what, "--app", f"{__name__}:{code.__name__}", *in_group, *words, status=status)
 
     def look(*place: object) -> None:
-        for code in Shop, Doubled:  # the second one has the state in its frozen copy
+        for code in Shop, Indexed:  # the second one has the state in its frozen copy
             state = json.loads(inspect("state", code, *place, "--rows", 1))
             assert state == {"deliveries": 2, "products": {"hat": {"stock": 2}, "<further rows>": "<1 item>"}}
         assert inspect("state", Shop, *place, "products", "tea", "stock") == "1\n"
-        assert "two conversions of the same state differ" in inspect("rehearse", ByChance, *place, status=1)
+        assert "Product.price" in inspect("rehearse", Priced, *place, status=1)
 
     async def story() -> None:
         async with cluster(tmp_path, 1, machine=Shop, kinds={"shop": Shop}, serve=at, mirror=False) as nodes:
@@ -139,7 +140,7 @@ def test_the_tools_see_the_rows(
     look("--backup", backup)
     run("backup", "restore", backup, "--copy", "--cluster", f"1={at}", "--to", tmp_path / "new")
     look("--path", tmp_path / "new" / "1")
-    assert "Product.stock: 2 of 2 rows changed" in inspect("rehearse", Doubled, "--path", data)
+    assert "by_stock" in inspect("rehearse", Indexed, "--path", data)
     run("inspect", "verify", data)
     monkeypatch.setenv("FAULT", "only a row differs")
     assert "differ" in inspect("rehearse", Shop, "--path", data, status=1)

@@ -30,36 +30,47 @@ from paxos.testing import Violation
 from proof.explore_groups import Result, Schedule
 
 NODES = (1, 2, 3, 4)
-#: The outcomes "a", "b" and "c" are results. "K" and "L" leave different states behind. "M" is an error of the host.
-RAISES = {"K": KeyError, "L": KeyError, "M": MemoryError}
+#: The outcomes "a", "b" and "c" are results. "K" and "L" leave different states behind. "M" is an error of the host
+#: that stops its node. The errors on which the nodes vote are the subject of ``explore_undone``.
+RAISES = {"K": KeyError, "L": KeyError, "M": SystemError}
 #: A node that has acknowledged the call may be overruled if it misses a question after so many seconds: the last before 3 s.
 SILENT_SECONDS = 2.7
 MESSAGES = {"verdict": (AskFailures, Failures), "skip": (AskSkip, SkipReply), "check": (ResultChecksums,)}
+#: What a call does at the node of each state machine. It differs between the nodes, so it is no part of the state.
+HOSTS: dict[object, Callable[..., str]] = {}  # paxos: allow
+#: The outcome of the last call of each state machine, until the next command has noted it.
+UNNOTED: dict[object, str] = {}  # paxos: allow
 
 
 class Note(paxos.Replicated):
+    """A failed ``call`` leaves no trace. So ``note`` follows it in the same instance, and lets the state show its outcome."""
+
     emits = str
-    outcome: Any = ""  # not transactional, so the state shows how a failed call has ended
-    compute: paxos.Transient[Callable[[], str]] = str
+    outcomes: paxos.Table[int, str]
 
     def __init__(self, compute: Callable[[], str] = str) -> None:
-        self.compute = compute
+        HOSTS[self] = compute
 
     @paxos.command
     def call(self) -> str:
-        self.outcome += self.compute()
-        self.emit("outcome", self.outcome)
-        if self.outcome in RAISES:
-            raise RAISES[self.outcome](self.outcome)
-        return self.outcome
+        outcome = UNNOTED[self] = HOSTS[self]()
+        if outcome in RAISES:
+            raise RAISES[outcome](outcome)
+        return outcome
+
+    @paxos.command
+    def note(self) -> None:
+        if self in UNNOTED:  # not after a skip
+            self.outcomes[len(self.outcomes)] = UNNOTED.pop(self)
+            self.emit("outcome", self.show())
 
     @paxos.command
     def other(self) -> str:
-        return self.outcome
+        return self.show()
 
     @paxos.query
     def show(self) -> str:
-        return self.outcome
+        return "".join(self.outcomes.values())
 
 
 class ThreadNote(Note):
@@ -90,9 +101,11 @@ class Votes(Failing):
         self.acknowledged = self.silent = self.skipped = self.ended = False
         self.tasks: list[asyncio.Task[None]] = []
         self.patches = ExitStack()
+        self.patches.callback(HOSTS.clear)
+        self.patches.callback(UNNOTED.clear)
         super().__init__(self.code, nodes=len(NODES), check_results=kind != "unchecked")
         self.cluster.compare = lambda *anything: None  # type: ignore[method-assign]
-        self.cluster.may_raise += (KeyError, MemoryError)
+        self.cluster.may_raise += (KeyError, MemoryError, SystemError)
 
     def _below(self, nodes: int, options: Any) -> Any:
         for node in NODES:
@@ -220,9 +233,22 @@ class Votes(Failing):
 
     async def do_call(self, node: str, way: str = "execute") -> None:
         self.taker, self.called, self.tables = int(node), self.now, self.tables[-1:]
-        call = partial(self[node].execute, key="k") if way == "key" else getattr(self[node], way)
-        self.begin(self.see(partial(call, Note.call(), timeout=60), answer=True))
+        self.begin(self.see(partial(self.call_and_note, self[node], way), answer=True))
         await self.sleep(0.4)
+
+    async def call_and_note(self, at: Any, way: str) -> str:
+        calls = Note.call(), Note.note()
+        if way == "key":
+            keyed = [at.execute(call, key=key, timeout=60) for call, key in zip(calls, "kn", strict=True)]
+            outcome, _ = await asyncio.gather(*keyed, return_exceptions=True)
+        else:
+            try:
+                outcome, _ = await getattr(at, f"{way}_many")(calls, timeout=60)
+            except paxos.PartialOutcome as error:
+                outcome, _ = error.outcomes
+        if isinstance(outcome, BaseException):
+            raise outcome
+        return outcome
 
     async def do_retry(self, node: str) -> None:
         require(await self.see(partial(self[node].execute, Note.call(), key="k", timeout=20)), "a key has no outcome")
@@ -239,7 +265,7 @@ class Votes(Failing):
 
     async def do_checkpoint(self, node: str) -> str:
         await self[node].admin.checkpoint()
-        return self.machine(int(node), group=self.name).outcome
+        return self.machine(int(node), group=self.name).show()
 
     async def do_look(self, node: str) -> None:
         reads = [
@@ -305,7 +331,8 @@ class Votes(Failing):
 
     async def do_close(self) -> None:
         # A checkpoint would leave nothing to replay.
-        with patch("paxos.node.checkpoints.last_checkpoints.SMALL_STATE_BYTES", 0):
+        module = "paxos.node.checkpoints.last_checkpoints"
+        with patch(f"{module}.SMALL_STATE_BYTES", 0), patch(f"{module}._has_tables", return_value=False):
             await asyncio.gather(*[node.close() for node in self.nodes])
 
     async def do_forget(self) -> None:

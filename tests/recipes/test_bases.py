@@ -10,9 +10,9 @@ import pytest
 from typing_extensions import override
 
 import paxos
-from paxos.machine.deploy.steps import implied_reverses
 from paxos.recipes import Counter, Dict, Effect, Lock, Outbox, Queue, run_outbox
 from paxos.testing import SimCluster, simulate
+from releases import named
 
 
 class Forgetful(paxos.Replicated):
@@ -77,7 +77,7 @@ def test_a_name_that_a_recipe_needs_is_refused() -> None:
                 self._newest += 1
 
 
-@pytest.mark.parametrize("hint", ["list[str]", "paxos.Transient[int]"])
+@pytest.mark.parametrize("hint", ["list[str]", "dict[str, int]"])
 def test_a_subclass_learns_why_the_rules_for_tables_hold(hint: str) -> None:
     with pytest.raises(TypeError, match=r"Mine\.names .*paxos\.Table.*The recipe Queue keeps its data in tables"):
         type("Mine", (Queue,), {"__annotations__": {"names": hint}, "__module__": __name__})
@@ -136,6 +136,7 @@ def test_a_state_machine_with_events_or_a_timer_cannot_be_in_the_state(inner: st
     holder("list[Quiet]")._paxos_check()
 
 
+@named("Sale")
 @dataclass
 class OldSale:
     percent: int
@@ -143,7 +144,8 @@ class OldSale:
 
 @dataclass
 class Sale:
-    share: float
+    percent: int
+    reason: str = "none"
 
 
 class OldShop(Dict[OldSale]):
@@ -156,33 +158,17 @@ class OldShop(Dict[OldSale]):
 
 
 class Shop(Outbox[str], Dict[Sale]):
-    @paxos.conversion(drops=["OldSale.percent", "unsent"])
-    def upgrade_from_1(self, old: Any) -> None:
-        self.upgrade_items(lambda sale: Sale(sale.percent / 100))
-        self.set("default", Sale(0))
-        for name in old.unsent:
+    unsent: tuple[str, ...] = ()
+
+    @paxos.command
+    def send_all(self) -> None:
+        for name in self.unsent:
             self.add_effect(name)
-            self.touch(name, None)
-
-
-def test_a_rename_implies_no_reverse_if_the_items_may_have_changed() -> None:
-    def reverses(method: Any) -> list[str]:
-        body = {"upgrade_from_1": paxos.conversion(renames={"a": "b"})(method)}
-        return [*implied_reverses(type("Mine", (Dict,), body))]
-
-    class Empty:
-        def upgrade_from_1(self, old: Any) -> None:
-            """Only renames."""
-
-    class Converting:
-        def upgrade_from_1(self: Any, old: Any) -> None:
-            self.upgrade_items(abs)
-
-    assert (reverses(Empty.upgrade_from_1), reverses(Converting.upgrade_from_1)) == (["downgrade_to_1"], [])
+        self.unsent = ()
 
 
 @simulate(OldShop, faults="none", seeds=1)
-async def test_a_conversion_converts_values_and_calls_commands(world: SimCluster) -> None:
+async def test_a_release_adds_a_recipe_and_a_field_of_the_items(world: SimCluster) -> None:
     client, sent = await world.connect(), asyncio.Queue[str]()
 
     async def send(effect: Effect[str]) -> None:
@@ -194,19 +180,11 @@ async def test_a_conversion_converts_values_and_calls_commands(world: SimCluster
     sending = asyncio.create_task(run_outbox(client, Shop, send))
     await world.sleep(5)
     await world.node(1).admin.upgrade()
+    await client.execute(Shop.send_all())
     assert await sent.get() == "tea"
-    assert await Shop.on(client).items() == [("default", Sale(0)), ("tea", Sale(0.5))]
+    assert await Shop.on(client).items() == [("tea", Sale(50, "none"))]
     await client.close()
     await sending
-
-
-def test_a_forgotten_return_erases_no_item() -> None:
-    (queue := Queue()).put("a", None)
-    queue.upgrade_items(lambda item: None)
-    job = queue.put("a", [2, 1])
-    with pytest.raises(TypeError, match=r"None for the item \[2, 1\]"):
-        queue.upgrade_items(lambda item: item and [*item].sort())
-    assert queue.job_item(job) == [2, 1]
 
 
 def test_a_call_of_a_recipe_is_replaced_only_on_purpose() -> None:

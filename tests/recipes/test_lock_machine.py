@@ -124,7 +124,7 @@ STEPS = st.lists(
 @given(STEPS)
 def test_the_state_machine_follows_the_model(steps: list[tuple[Any, ...]]) -> None:
     locks, model = Lock(), Model()
-    for number, (name, *arguments) in enumerate(steps):
+    for name, *arguments in steps:
         expected = getattr(model, name)(*arguments)
         if name == "pass_time":
             pass_time(locks, *arguments)
@@ -137,8 +137,6 @@ def test_the_state_machine_follows_the_model(steps: list[tuple[Any, ...]]) -> No
         assert locks.wake_at() == min((each.until for each in model.line if each.until), default=None)
         locks.paxos.emitted.clear()
         model.events.clear()
-        if number % 7 == 0:
-            locks.after_restore()
     while model.line:
         model.pass_time(50)
         pass_time(locks, 50)

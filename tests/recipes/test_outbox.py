@@ -67,9 +67,7 @@ class Mail:
 
 
 class Seats(Outbox[Mail]):
-    @paxos.conversion(drops=["hold"])
-    def upgrade_from_1(self, old: Any) -> None:
-        pass
+    hold: float | None = None
 
     @paxos.command
     def book(self, to: str) -> None:

@@ -20,7 +20,6 @@ from marks import proofs
 from nodes import DEADLINE, book
 from paxos.group.applying.deaths import Deaths
 from paxos.group.life_cycle.failures import DiedTwice
-from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.native.engine._running import SIZE, TIMER, VALUE, CallSlots, RunningCall
 from paxos.native.log._data_dir import DataDir
 from paxos.testing import SimCluster
@@ -240,26 +239,6 @@ class Retimed(Timed):
         self.count = 10
 
 
-class Tabled(Typed):
-    rows: paxos.Table[int, int]
-
-
-def conversions(base: Any) -> tuple[type, type, type]:
-    @follows(base)
-    class Bad(base):  # type: ignore[misc]
-        @paxos.conversion(changes=["count"])
-        def upgrade_from_1(self, old: Any) -> None:
-            meet(b"bad")  # paxos: allow
-
-    @follows(base, Bad)
-    class Good(base):  # type: ignore[misc]
-        @paxos.conversion(changes=["count"])
-        def upgrade_from_1(self, old: Any) -> None:
-            self.count = old.count * 10
-
-    return base, Bad, Good
-
-
 class Real:
     """A real node. A death leaves the file of running calls as it was in the call."""
 
@@ -295,40 +274,21 @@ class Real:
 
 @pytest.mark.proof
 @pytest.mark.parametrize("name", ["", "a"])
-@pytest.mark.parametrize(("old", "bad", "good"), [(Timed, Timed, Retimed), conversions(Typed), conversions(Tabled)])
-def test_accept_code_replaces_a_timer_or_a_conversion(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, old: Any, bad: Any, good: Any
-) -> None:
-    monkeypatch.setattr(CodeInForce, "needs_trial", lambda *arguments: False)
+def test_accept_code_replaces_a_timer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     real = Real(tmp_path, name)
     with monkeypatch.context() as patch:  # a dead process notes no failure
         patch.setattr("paxos.node.cluster.deploy.schema_guard.SchemaChecks.note_stop", Mock())
-        with real.open(old) as group:
-            group.execute(old.add(b""), timeout=DEADLINE)
-            if old is bad:
-                real.dies()
-        for _ in range(2 - (old is bad)):
-            with real.open(bad, auto_upgrade=True):
-                real.dies()
+        with real.open(Timed) as group:
+            group.execute(Timed.add(b""), timeout=DEADLINE)
+            real.dies()
+        with real.open(Timed, auto_upgrade=True):
+            real.dies()
     for _ in range(2):
-        with real.open(bad):
+        with real.open(Timed):
             real.stops()
     assert "acknowledged writes stay" in printed(0, "admin", "accept-code", tmp_path)
-    with real.open(good) as group:
-        assert group.execute(good.add(b""), timeout=DEADLINE) == 11
-
-
-@pytest.mark.proof
-def test_a_trial_is_refused_after_two_deaths_until_the_code_is_corrected(tmp_path: Path) -> None:
-    real, (old, bad, good) = Real(tmp_path, ""), conversions(Typed)
-    with real.open(old) as node:
-        node.execute(Typed.add(b""), timeout=DEADLINE)
-    for text in "Killed", "Killed", "has ended twice in a conversion":
-        with real.open(bad, auto_upgrade=False) as node, pytest.raises(paxos.VersionRefused, match=text):
-            node.admin.upgrade(timeout=DEADLINE)
-    with real.open(good) as node:
-        node.admin.upgrade(timeout=DEADLINE)
-        assert node.execute(Typed.add(b""), timeout=DEADLINE) == 11
+    with real.open(Retimed) as group:
+        assert group.execute(Retimed.add(b""), timeout=DEADLINE) == 11
 
 
 class Joining(paxos.StateMachine):

@@ -29,8 +29,7 @@ def short_memory(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Bank(paxos.Replicated):
-    def __init__(self) -> None:
-        self.total = 0
+    total: int = 0
 
     @paxos.command
     def deposit(self, amount: int) -> None:

@@ -157,6 +157,9 @@ class NoSnapshots(paxos.StateMachine):
         self.items.append(value)
         return b""
 
+    def all(self) -> list[bytes]:
+        return self.items
+
 
 @pytest.mark.proof
 @scene(window=WINDOW, nodes=1, kinds={"plain": NoSnapshots})

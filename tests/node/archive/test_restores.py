@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from weakref import WeakSet
 
 import pytest
 
@@ -23,7 +23,7 @@ def states(made: NewCluster, factory: Any = Notes) -> dict[str, list[Any]]:
     with StoppedNode(made.directories[1]) as node:
         for name in ["", *StoredGroup(node).kinds]:
             with replayed(StoredGroup(node, name), factory, 0, None, Rehearsal(name)) as copy:
-                found[name] = copy.machines[0].items
+                found[name] = copy.machines[0].all()
     return found
 
 
@@ -64,7 +64,7 @@ async def test_the_new_members_have_a_higher_version_than_all_old_ones(sim: Arch
 class Doubled(Notes):
     @paxos.command
     def add(self, item: int, ballast: bytes = b"") -> int:
-        self.items.append(2 * item)
+        self.items[len(self.items)] = 2 * item
         return 0
 
 
@@ -85,6 +85,9 @@ class Picky(paxos.StateMachine):
             raise LookupError(value)
         self.items.append(value)
 
+    def all(self) -> list[bytes]:
+        return self.items
+
 
 @scene(factory=Picky, nodes=1)
 async def test_a_skipped_value_stays_skipped(sim: Archiving, tmp_path: Path) -> None:
@@ -100,27 +103,26 @@ async def test_a_skipped_value_stays_skipped(sim: Archiving, tmp_path: Path) -> 
     assert states(made, Picky)[""] == notes_in(sim.archive, "", alarm.instance + 1, Picky) == [b"good"]
 
 
+#: The state machines whose host has little memory.
+CRAMPED: WeakSet[object] = WeakSet()  # paxos: allow
+
+
 class Roomy(paxos.Replicated):
     rows: paxos.Table[int, None]
-    host: paxos.Transient[Callable[[int], object]] = int
 
     @paxos.command
     def add(self, item: int) -> None:
         self.rows[item] = None
-        self.host(item)
+        # AddressSanitizer would end the process at a real allocation of this size.
+        if self in CRAMPED and item >= 1 << 40:
+            raise MemoryError
 
-    @property
-    def items(self) -> list[int]:
+    def all(self) -> list[int]:
         return list(self.rows)
 
 
 def cramped() -> Roomy:
-    def allocate(size: int) -> None:
-        if size >= 1 << 40:  # AddressSanitizer would end the process at a real allocation of this size
-            raise MemoryError
-
-    machine = Roomy()
-    machine.host = allocate
+    CRAMPED.add(machine := Roomy())
     return machine
 
 

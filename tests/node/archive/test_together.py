@@ -11,6 +11,7 @@ import pytest
 
 import paxos
 from archives import Archiving, Notes, notes_in, scene
+from failing import Sum
 from campaign.brought_back import call
 from paxos.errors import StorageError
 from paxos.group.system.deploy.schemas import Schemas
@@ -51,7 +52,7 @@ async def test_a_time_after_a_reset_of_the_time_has_all_earlier_writes(sim: Arch
         for time, items in (early, [1]), (shown, [1, 2]), (late, [1, 2, 3, 4]):
             cut(stored := StoredGroup(node), time)
             with replayed(stored, Notes, 0, None, Rehearsal("")) as copy:
-                assert notes_in(sim.archive, "", time) == copy.machines[0].items == items
+                assert notes_in(sim.archive, "", time) == copy.machines[0].all() == items
 
 
 @pytest.mark.parametrize("restart", [False, True])
@@ -278,10 +279,11 @@ class SelfStoring(paxos.StateMachine):
         return values
 
 
-MIXED = {0: Notes, 1: SelfStoring}
+MIXED = {0: Sum, 1: SelfStoring}
 
 
 @scene(factory=MIXED, nodes=1)
 async def test_a_group_with_a_storage_of_its_own_is_restored(sim: Archiving, tmp_path: Path) -> None:
-    await sim.add(1, pause=3)
+    await sim.node(1).execute(b"1", machine=0)
+    await sim.sleep(3)
     assert restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=False, code=lambda kind: MIXED).code

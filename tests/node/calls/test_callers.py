@@ -323,8 +323,7 @@ def test_threads_and_their_clients_get_their_own_results(tmp_path: Path, machine
 
 
 class Till(paxos.Replicated):
-    def __init__(self) -> None:
-        self.total: int = 0
+    total: int = 0
 
     @paxos.command(raises=ValueError)
     def add(self, amount: int) -> int:

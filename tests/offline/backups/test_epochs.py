@@ -23,17 +23,14 @@ LIMIT = 60.0
 class Epochs(paxos.Replicated):
     """Remembers the epoch of each command."""
 
-    seen: list[int]
-    padding: bytes
-
-    def __init__(self) -> None:
-        self.seen, self.padding = [], b""
+    seen: tuple[int, ...] = ()
+    padding: bytes = b""
 
     @paxos.command
     def note(self, padding: int = 0) -> list[int]:
-        self.seen.append(self.paxos.epoch)
+        self.seen += (self.paxos.epoch,)
         self.padding += bytes(padding) + self.paxos.uuid4().bytes  # a mirror must get this id, too
-        return self.seen[:]
+        return list(self.seen)
 
 
 MACHINES: dict[int, Any] = {0: Epochs, 1: Lock, 2: Queue, 3: Dict}

@@ -30,10 +30,7 @@ def blocks(heading: str) -> list[str]:
 
 
 class Seats(paxos.Replicated):
-    owners: dict[str, str]
-
-    def __init__(self) -> None:
-        self.owners = {}
+    owners: paxos.Table[str, str]
 
     @paxos.command
     def book(self, seat: str, name: str) -> str:

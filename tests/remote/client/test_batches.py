@@ -35,8 +35,7 @@ KEYS = pytest.mark.parametrize("keys", [False, True], ids=["no keys", "keys"])
 
 
 class Till(paxos.Replicated):
-    def __init__(self) -> None:
-        self.total: int = 0
+    total: int = 0
 
     @paxos.command(raises=ValueError)
     def add(self, amount: int) -> int:

@@ -29,10 +29,7 @@ class Overdrawn(Exception):
 
 
 class Bank(paxos.Replicated):
-    accounts: dict[str, int]
-
-    def __init__(self) -> None:
-        self.accounts = {}
+    accounts: paxos.Table[str, int]
 
     @paxos.command(raises=Overdrawn)
     def deposit(self, account: str, amount: int) -> int:
