@@ -111,7 +111,7 @@ def _findings(reports: list[Rehearsal]) -> Iterator[str]:
                 f"Replayed instances with values among them: {found.with_values:,}."
             )
         else:
-            yield "A sample of the state has differed. The cause may lie in earlier instances, or in the restore."
+            yield "A digest of the state has differed. The cause may lie in earlier instances, or in the restore."
         given = click.get_current_context().params | {"group": group}
         args = given_again() + [
             arg for key in ("at", "path", "group") if given[key] for arg in (f"--{key}", str(given[key]))
@@ -123,8 +123,8 @@ def _findings(reports: list[Rehearsal]) -> Iterator[str]:
 def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
     replayed, compared = sum(each.replayed for each in reports), sum(each.compared for each in reports)
     yield f"groups: {len(reports):,}; instances with values replayed: {replayed:,}"
-    samples = sum(each.samples for each in reports)
-    yield f"found equal: the results of {compared:,} instances, and {samples:,} samples of the state"
+    digests = sum(each.digests for each in reports)
+    yield f"found equal: the results of {compared:,} instances, and {digests:,} digests of the state"
     if lacking := [each for each in reports if each.problem is None and each.compared < each.replayed]:
         counts = [f"{each.replayed - each.compared:,} in {group_title(each.group)}" for each in lacking]
         yield f"instances not compared, because no checksum covers them: {listed(counts)}"

@@ -446,7 +446,7 @@ class GroupRuntime:
     def _do_due_work(self) -> None:
         """Does the work that belongs to no single event."""
         self.guard(self.members.refresh)
-        if not self.applier.own_thread:  # else a sample would be taken during the reads
+        if not self.applier.own_thread:  # else a digest would be taken during the reads
             self.checks.follow_objections()
         self.reads.answer()
         self._end_late()

@@ -6,7 +6,6 @@ import contextlib
 import io
 import math
 import struct
-import sys
 import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -19,7 +18,7 @@ from paxos.logger import logger, replay_filter
 from paxos.machine import outcomes
 from paxos.machine._call_limit import CallClock, CallLimit
 from paxos.machine._calls import ANSWERING, Answerer, Emitting
-from paxos.machine.codec._checksum import ChecksumWalk
+from paxos.machine.codec._checksum import whole_checksum
 from paxos.machine.codec._objects import attributes
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import describe
@@ -49,7 +48,6 @@ from paxos.machine.statemachine import (
     SnapshotReader,
     SnapshotWriter,
     StateMachine,
-    has_marks,
     read_exactly,
     stores_state,
 )
@@ -260,15 +258,10 @@ class Replicated(StateMachine):
         self.after_restore()
 
     def digest(self) -> str:
-        """Returns a checksum of the whole state. :func:`paxos.testing.simulate` compares it between the nodes.
-
-        Running nodes compare samples of the state instead. If you override this method, they compare its result, and writes
-        wait while it runs. A state on disk is compared only if you override it.
-        """
-        if has_marks(self):
-            return ""
+        """Returns a checksum of the attributes and the tables. It reads no row. The nodes compare it every few seconds."""
         machine = serving(self)
-        return f"{ChecksumWalk(machine, sys.maxsize, exact=True).whole(machine) ^ checksum_of_tables(machine):016x}"
+        values = sorted(attributes(machine).items())
+        return f"{whole_checksum(values) ^ checksum_of_tables(machine):016x}"
 
 
 def checksum_of_tables(machine: StateMachine) -> int:

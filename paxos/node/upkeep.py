@@ -1,4 +1,4 @@
-"""A shared time budget for background work: checks, trial snapshots, balancing and figures."""
+"""A shared time budget for background work: checks, balancing and figures."""
 
 from __future__ import annotations
 

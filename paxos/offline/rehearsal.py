@@ -15,7 +15,7 @@ from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import has_checkpoints
 from paxos.group.system.answers import Runs
 from paxos.group.system.deploy.schemas import code_of
-from paxos.group.system.records import BATCHES, CALLS_ID, SYSTEM_ID, Check, JoinParts, Samples, decode
+from paxos.group.system.records import BATCHES, CALLS_ID, SYSTEM_ID, Check, JoinParts, decode
 from paxos.group.system.results import OtherResults
 from paxos.machine.deploy.comparison import summed
 from paxos.machine.deploy.nondeterminism import refusal_of
@@ -30,7 +30,7 @@ class Difference:
     """The first range of instances whose checksum differs from the recorded one. The log has no checksum per instance."""
 
     what: str
-    """``results``, or ``state`` for the sample of the state after the range."""
+    """``results``, or ``state`` for the digest of the state after the range."""
     first: int
     last: int
     with_values: int
@@ -59,8 +59,8 @@ class Rehearsal:
     """The number of instances with values for the state machines."""
     compared: int = 0
     """The number of instances whose results match the recorded checksum."""
-    samples: int = 0
-    """The number of samples of the state that match the recorded checksum."""
+    digests: int = 0
+    """The number of digests of the state that match the recorded checksum."""
     other_revisions: list[int] = field(default_factory=list)
     """The other values of results_revision in the log. Their checksums were not compared."""
     difference: Difference | None = None
@@ -85,7 +85,7 @@ class _Replay:
         self._checkpoint = None if start is None else start.instance
         self._open: list[int] = []  # the instances with values that no checksum has covered yet
         self._replayed = self._compared = 0
-        self._samples: set[tuple[int, int, int]] = set()
+        self._digests: set[tuple[int, int, int]] = set()
 
     def run(self, instances: Iterable[tuple[int, Runs]], tail: Check | None) -> None:
         copy, report = self._copy, self._report
@@ -105,19 +105,19 @@ class _Replay:
         finally:  # take the maximum, not the sum, because the replays of one group overlap
             report.replayed = max(report.replayed, self._replayed)
             report.compared = max(report.compared, self._compared)
-            report.samples = max(report.samples, len(self._samples))
+            report.digests = max(report.digests, len(self._digests))
 
     def _compare_tail(self, tail: Check | None) -> None:
         if tail is not None and tail.checksums[-1].end == self._copy.next:
             self._compare(tail)
 
     def _compare(self, check: Check) -> None:
-        """Compares checksums as a node does, but also counts the instances and samples that had a checksum to compare."""
+        """Compares checksums as a node does, but also counts the instances and digests that had a checksum to compare."""
         state, report = self._copy.state, self._report
         if check.revision != state.results.revision:
             report.other_revisions = sorted({*report.other_revisions, check.revision})
             return
-        own = {each.key: each for each in state.own_check(self._copy.next, check.samples).checksums}
+        own = {each.key: each for each in state.own_check(self._copy.next, check.scope).checksums}
         for theirs in check.checksums:
             mine = own.get(theirs.key, theirs.unknown())
             inside = sum(mine.first <= each < mine.end for each in self._open)
@@ -128,22 +128,22 @@ class _Replay:
                     report.difference = Difference(what, mine.first, mine.end - 1, inside, self._checkpoint)
                     state.compare(self._copy.next, check)  # raises the error that a node would raise
                 if what == "state":
-                    self._samples.add(mine.key)
+                    self._digests.add(mine.key)
                 else:
                     self._compared += inside
             if None not in (mine.results, theirs.results):
                 self._open = [each for each in self._open if each >= mine.end]
 
 
-class _Sample:
-    """A sample of a state. Nodes stop if their samples differ (rule 19)."""
+class _Digest:
+    """A digest of a state. Nodes stop if their digests differ (rule 19)."""
 
     def __init__(self, copy: OfflineReplica) -> None:
-        self._chosen: Samples = copy.state.results.choose(copy.next)
-        self._checksum = copy.state.checksums(copy.next, self._chosen).state
+        self._scope = copy.state.results.scope()
+        self._checksum = copy.state.checksums(copy.next, self._scope).state
 
     def expect_in(self, copy: OfflineReplica, otherwise: str) -> None:
-        found = copy.state.checksums(copy.next, self._chosen).state
+        found = copy.state.checksums(copy.next, self._scope).state
         if None not in (found, self._checksum) and found != self._checksum:
             raise StateMachineFailed(otherwise)
 
@@ -236,11 +236,11 @@ def _go_on(
     """Simulates a node's steps after the rollout: a replay, checkpoints, the conversion, and restarts."""
     with scratch_files() as files:
         store = CheckpointStore(files)
-        saved: list[tuple[Manifest, _Sample]] = []  # before the conversion, and after it
+        saved: list[tuple[Manifest, _Digest]] = []  # before the conversion, and after it
 
         def save(copy: OfflineReplica) -> None:
             if copy.next and has_checkpoints(copy.machines):
-                saved.append((copy.checkpoint(store), _Sample(copy)))
+                saved.append((copy.checkpoint(store), _Digest(copy)))
 
         with _replay(source, factory, revision, start, None, report) as copy:
             save(copy)
@@ -254,10 +254,10 @@ def _go_on(
             # For a named group, use the schemas that include the version after the conversion.
             schemas = source.schemas if source.row is None else agreed.typed.schemas()
         while saved:
-            manifest, sample = saved.pop(0)
+            manifest, digest = saved.pop(0)
             with replica(factory, source.row, schemas, source.skips, revision) as again:
                 again.restore(store, manifest, "its own checkpoint")
-                sample.expect_in(
+                digest.expect_in(
                     again, "a checkpoint of the new code gives back another state. Check how it is restored"
                 )
                 if saved:

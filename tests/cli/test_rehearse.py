@@ -144,7 +144,7 @@ async def _live(path: Path) -> None:
 def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
     path = tmp_path_factory.mktemp("rehearse")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(shutdown_checksums, "SAMPLES_NS", 10**12)  # a slow machine must not leave out the last sample
+        patch.setattr(shutdown_checksums, "DIGESTS_NS", 10**12)  # a slow machine must not leave out the last digest
         asyncio.run(_live(path))
     return path / "1"
 
@@ -176,7 +176,7 @@ def test_right_code_passes_and_the_state_is_converted(rehearse: Rehearse) -> Non
     report = rehearse(0, "Bank")
     (group,) = report["groups"]
     assert (group["replayed"], group["compared"], group["problem"]) == (2, 2, None)
-    assert group["samples"]
+    assert group["digests"]
     assert (group["upgrade"]["old"], group["upgrade"]["new"]) == (1, 2)
     assert report["not_rehearsed"] == {"bank": 3, "notes": 1}
     assert rehearse(0, "OldBank")["groups"][0]["upgrade"] is None
@@ -300,13 +300,13 @@ def test_the_text(original: Path, app_with_fault: Any) -> None:
         `paxos inspect history --app ~:Bank --path ~/1 --from ~ --to ~` shows the commands.
         The cause may also be an installed library or a setting: see docs/how-to/repair.md.
         groups: 1; instances with values replayed: 2
-        found equal: the results of 1 instances, and ~ samples of the state
+        found equal: the results of 1 instances, and ~ digests of the state
         groups not rehearsed (see --kind and --group): 3 of kind 'bank', 1 of kind 'notes'
         code: Bank in ~/test_rehearse.py
         FAILED
         $ {command} --kind bank --results-revision 1  # 3
         groups: 3; instances with values replayed: 2
-        found equal: the results of 0 instances, and 0 samples of the state
+        found equal: the results of 0 instances, and 0 digests of the state
         instances not compared, because no checksum covers them: 1 in group 'one', 1 in group 'three'
         no values to replay after the checkpoints of group 'idle'
         the log has checksums of another revision: --results-revision 0 compares them
@@ -316,7 +316,7 @@ def test_the_text(original: Path, app_with_fault: Any) -> None:
         NOT COMPARED: nothing has failed, but no result could be compared
         $ {command} --group one --app {__name__}:OldBank
         groups: 1; instances with values replayed: 1
-        found equal: the results of 1 instances, and ~ samples of the state
+        found equal: the results of 1 instances, and ~ digests of the state
         no conversion: this code is in force
         groups not rehearsed (see --kind and --group): the main state machine, 2 of kind 'bank', 1 of kind 'notes'
         code: OldBank in ~/test_rehearse.py

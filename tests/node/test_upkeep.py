@@ -55,7 +55,7 @@ class Host:
 
 @pytest.mark.parametrize("urgent", [0, 100])
 def test_all_kinds_and_groups_share_one_budget_even_beside_urgent_work(urgent: int) -> None:
-    host, costs = Host(), {"samples": 5 * MS, "figures": MS // 2}
+    host, costs = Host(), {"digests": 5 * MS, "figures": MS // 2}
     for name, cost in costs.items():
         host.upkeep.add(host.work(name, cost), range(100))
     hurry = host.work("urgent", MS)
@@ -65,16 +65,16 @@ def test_all_kinds_and_groups_share_one_budget_even_beside_urgent_work(urgent: i
     assert host.steps.pop("urgent", Counter()).total() == 200 * urgent
     assert 0.98 < sum(cost * host.steps[name].total() for name, cost in costs.items()) / 200 / BUDGET_NS < 1.02
     assert all(len(each) == 100 and max(each.values()) - min(each.values()) <= 1 for each in host.steps.values())
-    assert host.longest <= SLICE_NS + costs["samples"]
+    assert host.longest <= SLICE_NS + costs["digests"]
 
 
 def test_cheap_work_does_not_wait_for_expensive_work_and_leaves_it_the_rest() -> None:
     host = Host()
-    host.upkeep.add(host.work("samples", 40 * MS), range(100))
+    host.upkeep.add(host.work("digests", 40 * MS), range(100))
     host.upkeep.add(host.work("balancing", 2 * MS), [0])
     for _ in range(100):
         host.second()
-    assert (host.steps["balancing"].total(), host.steps["samples"].total()) == (100, 21)
+    assert (host.steps["balancing"].total(), host.steps["digests"].total()) == (100, 21)
 
 
 def test_a_pause_of_the_process_within_a_step_is_soon_forgiven() -> None:

@@ -34,7 +34,6 @@ NO_PARTS = {
     "paxos.group.system.results": {"self.tally"},  # its native part
     "paxos.machine.replicated": {"emitting", "running.emitting"},  # its native part
     "paxos.remote.server.events": {"news"},  # the message that it is writing
-    "paxos.machine.samples": {"walk", "self._walk"},  # its native part
     "paxos.group.system.agreed": {"self._context"},  # plain data that the state machines read as `self.paxos`
 }
 #: The names of several classes, and the number of these classes. Each class is public, or its name is part of a message.

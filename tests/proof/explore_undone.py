@@ -16,11 +16,12 @@ from typing import Any
 from unittest.mock import patch
 
 import paxos
+from hosts import host_of, set_host
 from paxos.group.checks import skip_vote
 from paxos.group.system.records import Failed
 from paxos.group.system.skip_list import record_in
 from paxos.group.tasks.messages import AskSkip, SkipReply
-from proof.explore_votes import HOSTS, KINDS, NODES, Scope, Votes, all_outcomes, require
+from proof.explore_votes import KINDS, NODES, Scope, Votes, all_outcomes, require
 
 #: The outcome "a" is a success, "K" is a bug (rule 64), and "M" is an error of the host. "O" is such an error only at the first
 #: attempt, so each wrong repetition changes the state. "T" is the same with the time limit.
@@ -35,13 +36,13 @@ class Word(paxos.Replicated):
     letters: paxos.Table[int, str]
 
     def __init__(self, compute: Callable[..., str] = str) -> None:
-        HOSTS[self] = compute
+        set_host(self, compute)
 
     @paxos.command
     def call(self, name: str) -> str:
         self.letters[len(self.letters)] = name
         self.emit("word", self.show())
-        outcome = HOSTS[self](name, self.paxos.instance)
+        outcome = host_of(self)(name, self.paxos.instance)
         for _ in range(5000 * (outcome == "T")):
             pass
         if outcome != "a":

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import paxos
+from hosts import host_of, set_host
 
 
 class Journal(paxos.StateMachine):
@@ -155,13 +156,12 @@ class Prices(paxos.Replicated):
     """Needs a table that the processes ``without`` lack: "node", "mirror", both or none."""
 
     sold: int = 0
-    lacks: paxos.Transient[bool] = False
 
     def __init__(self, node: int = 0, without: tuple[str, ...] = ()) -> None:
-        self.lacks = ("node" if os.getpid() == node else "mirror") in without
+        set_host(self, ("node" if os.getpid() == node else "mirror") in without)
 
     @paxos.command
     def sell(self) -> None:
         self.sold += 1
-        if self.lacks:
+        if host_of(self):
             raise KeyError

@@ -22,7 +22,7 @@ from paxos.group.system.answers import AnswerCode, FastStep, Runs
 from paxos.group.system.failed_calls import OtherOutcome
 from paxos.group.system.machines import Begun, Machines, ValueHeld
 from paxos.group.system.marks import MarkedMachines, apply_watched, watched
-from paxos.group.system.records import Check
+from paxos.group.system.records import NO_STATE, Check
 from paxos.machine.failed_calls import CallUndone
 from paxos.machine.replicated import expect_replay
 from paxos.machine.statemachine import StateMachine, unwrapped
@@ -34,8 +34,8 @@ T = TypeVar("T")
 
 #: After this many ns of applying, the event loop gets its turn, between two instances. A simulated clock stands still meanwhile.
 TURN_NS: Final = 10_000_000
-#: Sample the state for a mirror only if that costs less than this many ns: the purpose of a mirror is to avoid pauses.
-QUICK_SAMPLE_NS: Final = 25_000_000
+#: Take the digests for a mirror only if that costs less than this many ns: the purpose of a mirror is to avoid pauses.
+QUICK_DIGEST_NS: Final = 25_000_000
 
 LEFT_BEHIND: Final = (
     "the node closes, but %s has not returned within %g s. It still runs in its thread: do not use this state "
@@ -449,7 +449,7 @@ class Applier(Receiver):
         results, end = self.machines.results, self.applied + 1
         if results.revision is None:
             return None
-        return self.machines.own_check(end, results.choose(self.checksum) if results.cost < QUICK_SAMPLE_NS else [])
+        return self.machines.own_check(end, results.scope() if results.cost < QUICK_DIGEST_NS else NO_STATE)
 
     @property
     def stopped(self) -> bool:

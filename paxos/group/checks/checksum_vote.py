@@ -21,12 +21,11 @@ from paxos.group.applying.applier import Applier
 from paxos.group.calls.proposals import Proposals
 from paxos.group.checks.divergence import OPEN_ROUNDS, Agreement, decide
 from paxos.group.checks.voters import electorate
-from paxos.group.system.records import Check, Checksums, Samples
-from paxos.group.system.results import NO_SAMPLE, OtherResults, describe, ways_on
+from paxos.group.system.records import NO_STATE, Check, Checksums, Scope
+from paxos.group.system.results import OtherResults, describe, ways_on
 from paxos.group.tasks.messages import AskResults, Objection, ResultChecksums
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Future
-from paxos.machine.samples import LARGEST_BYTES
 from paxos.native.engine._node_engine import GroupEngine
 
 #: A group is idle after this many ns without an instance.
@@ -37,12 +36,12 @@ BUSY_NS: Final = 900_000_000
 #: A check record waits to piggyback on another proposal. After this many instances, or this many ns, it is proposed alone.
 ALONE_INSTANCES: Final = 64
 ALONE_NS: Final = 10 * 10**9
-#: The minimum interval between two samples, as a multiple of the time that a sample takes: for a busy group, and for an idle one.
+#: The minimum interval between two digests, as a multiple of the time that a digest takes: for a busy group, and for an idle one.
 SPACING_FACTOR: Final = 100
 IDLE_SPACING_FACTOR: Final = 10
 #: The time limit for a record, in seconds.
 RECORD_SECONDS: Final = 10.0
-#: An upper bound on the size of a record without its samples, in bytes.
+#: An upper bound on the size of a record, in bytes.
 OVERHEAD_BYTES: Final = 512
 _FIELDS: Final = ("results", "state")
 #: For each objecting node: its objection if not evaluated yet, otherwise the difference that was found, or None if there is none.
@@ -65,8 +64,8 @@ class _Round:
         self.proposed: Future[Any] | None = None
         #: The number of consecutive comparisons in which the nodes differed, but no majority agreed.
         self.undecided = 0
-        #: The samples for the record of a busy group.
-        self.samples: Samples = []
+        #: The scope for the record of a busy group.
+        self.scope: Scope = NO_STATE
         #: Whether the record is proposed at once, instead of waiting to piggyback on another proposal.
         self.hurried = False
 
@@ -77,13 +76,13 @@ class Checks:
     __slots__ = (
         "_applier",
         "_cost",
+        "_digested",
         "_engine",
         "_objections",
         "_peers",
         "_proposals",
         "_results",
         "_round",
-        "_sampled",
     )
 
     def __init__(
@@ -99,7 +98,7 @@ class Checks:
         self._proposals = proposals
         self._results = applier.machines.results
         self._round: _Round | None = None
-        self._sampled = 0  # the time at which this node has last chosen a sample
+        self._digested = 0  # the time at which this node has last asked for a digest
         self._cost = 0
         self._objections: _Objections | None = None
         peers.on(Objection, self._on_objection)
@@ -124,11 +123,7 @@ class Checks:
 
     def confirms(self, end: int) -> bool:
         """Returns whether the checks have confirmed the state after ``end`` instances, or are not enabled (rule 75)."""
-        return not self.enabled or self._results.confirms(end, self._room())
-
-    def _room(self) -> int:
-        """Returns how many bytes of samples fit into one record, allowing for their base64 encoding."""
-        return min(LARGEST_BYTES, (self._proposals.max_value - OVERHEAD_BYTES) * 3 // 4)
+        return not self.enabled or self._results.confirms(end)
 
     # -- the leader
 
@@ -150,7 +145,7 @@ class Checks:
         round_.hurried = hurried
         if round_.applied != applier.applied:
             round_.applied, round_.moved = applier.applied, now
-        idle = now - round_.moved >= IDLE_NS and (not hurried or self._may_sample(IDLE_SPACING_FACTOR))
+        idle = now - round_.moved >= IDLE_NS and (not hurried or self._may_digest(IDLE_SPACING_FACTOR))
         if round_.proposed is not None and not round_.proposed.done():
             if not (
                 idle or hurried or applier.applied - round_.first >= ALONE_INSTANCES or now - round_.begun >= ALONE_NS
@@ -162,8 +157,8 @@ class Checks:
                 self._propose(round_, rider, ride=False)
                 return True
         round_.proposed = None
-        if idle:  # this may be the last record for a long time, so wait until a new sample is allowed
-            due = round_.asked is not None or self._may_sample(IDLE_SPACING_FACTOR)
+        if idle:  # this may be the last record for a long time, so wait until a new digest is allowed
+            due = round_.asked is not None or self._may_digest(IDLE_SPACING_FACTOR)
         else:
             due = hurried or (round_.moved == now and now - round_.begun >= BUSY_NS)
         if (
@@ -174,35 +169,35 @@ class Checks:
             self._ask(round_, idle)
         return True
 
-    def _may_sample(self, spacing: int) -> bool:
-        spacing = IDLE_SPACING_FACTOR if self._results.sample_wanted else spacing
-        return self._engine.now() - self._sampled >= spacing * self._results.cost
+    def _may_digest(self, spacing: int) -> bool:
+        spacing = IDLE_SPACING_FACTOR if self._results.digest_wanted else spacing
+        return self._engine.now() - self._digested >= spacing * self._results.cost
 
     def take_cost(self) -> int:
-        """Returns the ns that the sample of the last step will cost when its record is applied. Resets this cost to 0."""
+        """Returns the ns that the digest of the last step will cost when its record is applied. Resets this cost to 0."""
         cost, self._cost = self._cost, 0
         return cost
 
-    def _choose(self) -> Samples:
+    def _next_scope(self) -> Scope:
         if not self._results.tally.used:
-            return []
-        self._sampled = self._engine.now()
-        return self._results.choose(self._applier.checksum, self._room())
+            return NO_STATE
+        self._digested = self._engine.now()
+        return self._results.scope()
 
     def _ask(self, round_: _Round, idle: bool) -> None:
         end = self._applier.applied + 1 if idle else 0
         if round_.asked is None or round_.asked.end != end:
             assert self._results.revision is not None
-            round_.asked = AskResults(self._results.revision, [], end, self._choose() if idle else [])
-        if not (idle or round_.hurried or round_.samples) and self._may_sample(SPACING_FACTOR):
-            round_.samples = self._choose()  # choose now, so that the time is charged to the upkeep budget
+            round_.asked = AskResults(self._results.revision, [], end, self._next_scope() if idle else NO_STATE)
+        if not (idle or round_.hurried or round_.scope) and self._may_digest(SPACING_FACTOR):
+            round_.scope = self._next_scope()
             self._cost = self._results.cost
         self._compute(round_.asked, partial(self._send_question, round_, round_.asked))
 
     def _send_question(self, round_: _Round, question: AskResults) -> None:
         if round_.asked is question:
             own = [each for each in self._computed() if each.end in (round_.first, question.end)]
-            round_.asked = AskResults(question.revision, list(own), question.end, question.samples)
+            round_.asked = AskResults(question.revision, list(own), question.end, question.scope)
             if own:
                 self._tell_all(round_.asked)
             self._judge(round_, asked=True)
@@ -221,14 +216,14 @@ class Checks:
                 known = [value for each in counted if (value := getattr(each, field)) is not None]
                 value = max(known, key=known.count, default=None)
                 count = known.count(value)
-                exists = field == "results" or own.sample != NO_SAMPLE
+                exists = field == "results" or own.scope != NO_STATE
                 if exists and count < majority and (count < len(known) or not complete):
                     return
                 values.append(value if count >= majority else None)
             agreed.append(Checksums(*own.key, *values))
         round_.asked = None
-        samples = question.samples if question.end else round_.samples
-        record = Check(round_.first, question.revision, samples, agreed)
+        scope = question.scope if question.end else round_.scope
+        record = Check(round_.first, question.revision, scope, agreed)
         self._propose(round_, record.encode(), ride=not (question.end or round_.hurried))
 
     def _propose(self, round_: _Round, record: bytes, *, ride: bool) -> None:
@@ -250,8 +245,8 @@ class Checks:
         if question.end != applier.applied + 1 or applier.halted or question.revision != self._results.revision:
             then()
             return
-        work = partial(applier.machines.checksums, question.end, question.samples)
-        if question.samples:
+        work = partial(applier.machines.checksums, question.end, question.scope)
+        if question.scope:
             applier.run(work, lambda checksums, error: then() if error is None else None)  # the leader will retry
         else:
             work()
@@ -326,7 +321,7 @@ class Checks:
     def send_objection(self) -> None:
         """Warns the peers if the replay contradicts the last run's checksums. They may run the same code, but have saved none."""
         if self._results.objects and (tail := self._results.tail) is not None:
-            self._tell_all(Objection(tail.revision, [tail.checksums[-1]], tail.checksums[-1].end, tail.samples))
+            self._tell_all(Objection(tail.revision, [tail.checksums[-1]], tail.checksums[-1].end, tail.scope))
 
     def _on_objection(self, node: int, objection: Objection) -> None:
         if objection.revision == self._results.revision and objection.checksums:
@@ -341,7 +336,7 @@ class Checks:
         for node, objection in objections.items():
             if isinstance(objection, Objection) and objection.end <= applier.applied + 1 and not applier.applying:
                 tail = Checksums(*objection.checksums[-1])
-                work = partial(applier.machines.contradicts, tail, objection.samples, applier.applied + 1)
+                work = partial(applier.machines.contradicts, tail, objection.scope, applier.applied + 1)
                 applier.run(work, partial(self._judged, objections, node, tail.first))
 
     def _judged(self, objections: _Objections, node: int, first: int, what: str | None, _: object) -> None:
@@ -355,7 +350,7 @@ class Checks:
         self.follow_objections()
 
     def _is_sent(self, question: AskResults) -> bool:
-        """Returns whether the request already includes all of this node's checksums. Another thread may still be sampling."""
+        """Returns whether the request already includes all of this node's checksums. Another thread may still take a digest."""
         return not question.end or any([each[1] == question.end for each in question.checksums])
 
     @staticmethod

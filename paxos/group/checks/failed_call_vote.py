@@ -32,14 +32,12 @@ from paxos.group.members.known_leader import Leadership
 from paxos.group.members.member_table import ALPHA, NOBODY, MembershipTable
 from paxos.group.system.deploy.initial import other_initial
 from paxos.group.system.failed_calls import OtherInitial, OtherOutcome, as_verdict, comparisons_in, first_difference
-from paxos.group.system.records import SYSTEM_ID, Check, Checksums, Samples, Verdict
+from paxos.group.system.records import NO_STATE, SYSTEM_ID, Check, Checksums, Scope, Verdict
 from paxos.group.system.results import difference
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.messages import MOST_FAILURES, AskFailures, Failures
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Future
-from paxos.machine._checksums import checksum_of
-from paxos.machine.samples import LARGEST_BYTES
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine.engine_events import Chosen, EngineEvent
 
@@ -51,7 +49,7 @@ CATCH_UP_RETRIES: Final = 8
 OVERDUE_RETRIES: Final = 40
 #: Once a majority agrees, the verdict waits up to this many ns for answers from the nodes at which the calls were made.
 SILENT_NS: Final = 3 * 10**9
-#: The minimum interval between two samples, as a multiple of the time that a sample takes. Choosing a sample is spaced likewise.
+#: The minimum interval between two digests, as a multiple of the time that a digest takes.
 SPACING_FACTOR: Final = 40
 #: The same exception of the same method raises at most one alarm in this many ns.
 QUIET_NS: Final = 60 * 10**9
@@ -70,7 +68,7 @@ class _Round:
         #: Whether this node must send a request at its next step, and whether it first applies its whole backlog.
         self.asks = self.catches_up = leads
         self.question: AskFailures | None = None
-        #: The checksums of this node, keyed by (end instance, checksum of the samples).
+        #: The checksums of this node, keyed by (end instance, scope).
         self.checksums: dict[tuple[int, int], Checksums] = {}
         #: The newest answer of each node, including this node.
         self.heard: dict[int, Failures] = {}
@@ -86,9 +84,26 @@ class Verdicts:
     """
 
     __slots__ = (
-        "_alarmed", "_alarms", "_applier", "_background", "_backlog", "_calls", "_engine", "_leadership", "_peers",
-        "_proposals", "_questions", "_read", "_reads", "_records", "_released", "_replayed", "_results", "_round",
-        "_sample", "_sampled", "busy",
+        "_alarmed",
+        "_alarms",
+        "_applier",
+        "_background",
+        "_backlog",
+        "_calls",
+        "_digested",
+        "_engine",
+        "_leadership",
+        "_peers",
+        "_proposals",
+        "_questions",
+        "_read",
+        "_reads",
+        "_records",
+        "_released",
+        "_replayed",
+        "_results",
+        "_round",
+        "busy",
     )  # fmt: skip
 
     def __init__(
@@ -112,8 +127,7 @@ class Verdicts:
         self._records: list[tuple[int, Check | Verdict]] = []  # (instance, record) for the records in the backlog
         self._read = 0  # `_records` is complete below this instance
         self._questions: dict[int, AskFailures] = {}  # the requests that this node cannot answer yet, by sender
-        self._sampled = 0  # the time at which this node has last asked for a sample
-        self._sample: tuple[Samples, int] = [], 0  # the last chosen sample, and the time until which it may be reused
+        self._digested = 0  # the time at which this node has last asked for a digest
         self._alarmed: dict[str, int] = {}  # the time of the last alarm for each text
         self._replayed = engine.recovered().chosen
         #: Whether all events must go through :meth:`next_event`. A plain flag, so that successful calls have no overhead.
@@ -193,7 +207,7 @@ class Verdicts:
         round_.goal = max([round_.goal, *(each.end for each in questions)])
         if end < round_.goal and self._backlog:
             return False
-        if any(each.end == end and self._computes(round_, each.samples) for each in questions):
+        if any(each.end == end and self._computes(round_, each.scope) for each in questions):
             return True
         self._answer_questions()
         if (
@@ -203,10 +217,10 @@ class Verdicts:
             return True
         return False
 
-    def _computes(self, round_: _Round, samples: Samples) -> bool:
+    def _computes(self, round_: _Round, scope: Scope) -> bool:
         """Begins to compute the checksums of the present state, perhaps on another thread. False: they are known already."""
         applier = self._applier
-        if (key := (applier.applied + 1, checksum_of(samples))) in round_.checksums:
+        if (key := (applier.applied + 1, scope)) in round_.checksums:
             return False
 
         def done(checksums: Checksums | None, error: BaseException | None) -> None:
@@ -215,7 +229,7 @@ class Verdicts:
             elif error is not None:
                 applier.fail(error)
 
-        applier.run(partial(applier.machines.checksums, key[0], samples), done)
+        applier.run(partial(applier.machines.checksums, key[0], scope), done)
         return True
 
     # -- a chosen verdict
@@ -237,7 +251,7 @@ class Verdicts:
             return False
         self._calls.compare(verdict, end)
         if (theirs := verdict.checksums) is not None and verdict.revision == self._results.revision:
-            if theirs.end == end and self._computes(round_, verdict.samples):
+            if theirs.end == end and self._computes(round_, theirs.scope):
                 return True
             if (found := difference(round_.checksums.values(), [theirs])) is not None:
                 raise OtherOutcome(found[0], round_.first)
@@ -301,7 +315,7 @@ class Verdicts:
             return Failures(question.first, results.tail_end, results.tail_end, [], False, None, None)
         failures = [each.key for each in calls.open.values() if each.instance >= question.first]
         known = failures[MOST_FAILURES][0] if len(failures) > MOST_FAILURES else end
-        own = None if self._round is None else self._round.checksums.get((question.end, checksum_of(question.samples)))
+        own = None if self._round is None else self._round.checksums.get((question.end, question.scope))
         sure, stopped = min(calls.sure(end), known), self._applier.stopped and not self._applier.paused
         initial = calls.open[question.first].initial if question.first in calls.open else ()
         unconverted = [at for at, _ in failures[:MOST_FAILURES] if calls.open[at].unconverted]
@@ -332,27 +346,20 @@ class Verdicts:
         self._background.later(self._peers.stretch(ASK_AGAIN_SECONDS), partial(self._tick, first))
         self._engine.poke()
 
-    def _room(self) -> int:
-        """Returns how many bytes of a record the failures may use. The samples may use the same amount."""
-        return max(self._proposals.max_value - OVERHEAD_BYTES, 0) // 2
-
-    def _due_sample(self) -> Samples:
-        """Returns the sample for a question, if one is due. Choosing a sample costs several times more than computing it."""
-        now, (samples, until) = self._engine.now(), self._sample
-        if self._results.revision is None or now - self._sampled < SPACING_FACTOR * self._results.cost:
-            return []
-        self._sampled = now
-        if now >= until:
-            samples = self._results.choose(self._applier.checksum, min(LARGEST_BYTES, self._room() * 3 // 4))  # base64
-            self._sample = samples, now + SPACING_FACTOR * (self._engine.now() - now)
-        return samples
+    def _due_scope(self) -> Scope:
+        """Returns the scope for a question. It covers the state only if a digest is due."""
+        now = self._engine.now()
+        if self._results.revision is None or now - self._digested < SPACING_FACTOR * self._results.cost:
+            return NO_STATE
+        self._digested = now
+        return self._results.scope()
 
     def _ask(self, round_: _Round, end: int) -> None:
         if round_.question is None or round_.question.end != end:
             if end > round_.first + 1 or self._applier.own_thread:  # otherwise `_on_doubt` has already called `prompt`
                 self._reads.prompt()  # otherwise the other nodes would learn some ms later that the instance is chosen
-            round_.question = AskFailures(round_.first, end, self._due_sample())
-        if not self._computes(round_, round_.question.samples):
+            round_.question = AskFailures(round_.first, end, self._due_scope())
+        if not self._computes(round_, round_.question.scope):
             round_.asks = False
             self._peers.tell(self._engine.node.peers(), round_.question)
             self._on_answer(self._applier.state.node_id, self._own_answer(round_.question))
@@ -392,7 +399,8 @@ class Verdicts:
             why = max(other_initial(own.initial, answer.initial) for answer in round_.heard.values())
             self._applier.failures.overruled(self._applier.applied, OtherInitial(why, round_.first) if why else None)
         elif len(ends) >= majority:
-            most = min(self._room() // FAILURE_BYTES + 1, MOST_FAILURES)
+            room = max(self._proposals.max_value - OVERHEAD_BYTES, 0) // 2
+            most = min(room // FAILURE_BYTES + 1, MOST_FAILURES)
             unconverted = {at for node, each in round_.heard.items() if node in voters.nodes for at in each.unconverted}
             failures = [
                 each._replace(unconverted=each.instance in unconverted)
@@ -401,8 +409,7 @@ class Verdicts:
             ]
             end = failures[most].instance if len(failures) > most else ends[majority - 1]
             checksums = Checksums(*own.checksums) if own.checksums and end == question.end else None
-            samples = question.samples if checksums else []
-            verdict = Verdict(round_.first, end, failures[:most], own.revision, samples, checksums)
+            verdict = Verdict(round_.first, end, failures[:most], own.revision, checksums)
             round_.agreed = verdict, self._engine.now()
 
     def _propose(self, round_: _Round, verdict: Verdict) -> None:

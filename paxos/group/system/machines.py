@@ -16,7 +16,7 @@ from paxos.group.system.agreed import is_stamp
 from paxos.group.system.answers import DONE, AnswerCode, Runs, Step
 from paxos.group.system.failed_calls import OtherOutcome, comparisons_in
 from paxos.group.system.group_table import GroupTable
-from paxos.group.system.records import CALLS_ID, SKIPS_ID, SYSTEM_ID, Check, Checksums, Samples, Skip
+from paxos.group.system.records import CALLS_ID, SKIPS_ID, SYSTEM_ID, Check, Checksums, Scope, Skip
 from paxos.group.system.results import Results
 from paxos.group.system.skip_list import SkipList, ValueId, record_in, value_of
 from paxos.group.system.storage import Storage
@@ -163,22 +163,22 @@ class Machines(Storage):
         in_force = self.agreed.typed.begun and not self.agreed.typed.waits
         return in_force and max(self._last.values()) < end and not self.skips.contains_skipped(end)
 
-    def checksums(self, end: int, samples: Samples) -> Checksums:
+    def checksums(self, end: int, scope: Scope) -> Checksums:
         """Returns the checksums of the open range. ``end`` is the next instance."""
-        return self.results.until(end, samples, self._comparable(end))
+        return self.results.until(end, scope, self._comparable(end))
 
-    def own_check(self, end: int, samples: Samples) -> Check:
+    def own_check(self, end: int, scope: Scope) -> Check:
         """Returns all checksums that are not in the log yet, to be passed to :meth:`compare` on another copy of this state."""
-        self.checksums(end, samples)
-        return Check(self.results.first, self.results.revision or 0, samples, self.results.computed())
+        self.checksums(end, scope)
+        return Check(self.results.first, self.results.revision or 0, scope, self.results.computed())
 
     def compare(self, end: int, check: Check) -> None:
         """Raises OtherResults if this state's checksums differ from ``check``, an ``own_check`` result for the same ``end``."""
         self.results.compare(end, check, self._comparable(end), own=True)
 
-    def contradicts(self, tail: Checksums, samples: Samples, end: int) -> str | None:
+    def contradicts(self, tail: Checksums, scope: Scope, end: int) -> str | None:
         """Returns the name of a checksum in another node's ``tail`` that differs from ours. ``end`` is the next instance."""
-        return self.results.contradicts(tail, samples, end, self._comparable(tail.end) and self._comparable(end))
+        return self.results.contradicts(tail, scope, end, self._comparable(tail.end) and self._comparable(end))
 
     def _apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         step, agreed, total = None, self.agreed, self.results.tally.total

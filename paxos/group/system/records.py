@@ -45,8 +45,11 @@ _Unsigned32 = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 _Epoch = Annotated[int, msgspec.Meta(ge=0, lt=1 << 41)]
 
 
-#: For some state machines: the id, and the bytes that name a sample of its state; see :mod:`paxos.machine.samples`.
-Samples = list[tuple[_Unsigned32, bytes]]
+#: Names the state machines whose digests are compared: a checksum of their ids. A release may give one of them a ``digest()``,
+#: so a node takes no digests for a scope that differs from its own.
+Scope = _Unsigned32
+#: The scope of a comparison of results alone.
+NO_STATE: Final = 0
 #: The names and checksums of attributes; see :mod:`paxos.group.system.deploy.initial`.
 Initial = tuple[tuple[str, _Unsigned32], ...]
 
@@ -56,15 +59,14 @@ class Checksums(NamedTuple):
 
     first: int
     end: int
-    sample: _Unsigned32
-    """The checksum of the ``Samples`` that were taken."""
+    scope: Scope
     results: _Unsigned32 | None
     state: _Unsigned32 | None
 
     @property
     def key(self) -> tuple[int, int, int]:
         """Only checksums with the same key can be compared."""
-        return self.first, self.end, self.sample
+        return self.first, self.end, self.scope
 
     def unknown(self) -> Checksums:
         """Returns the same range without checksums."""
@@ -354,8 +356,8 @@ class Check(_Tagged, frozen=True):
     """The first instance of the range. If the open range begins elsewhere, the record has no effect."""
     revision: _Unsigned32
     """The option results_revision of the nodes that have computed the checksums."""
-    samples: Samples
-    """Each copy of the state takes these samples before the instance of this record."""
+    scope: Scope
+    """Each copy of the state takes these digests before the instance of this record."""
     checksums: list[Checksums]
     """The checksums of the previous range, of this range, or of both."""
 
@@ -374,8 +376,7 @@ class Verdict(_Tagged, frozen=True, omit_defaults=True):
     end: int
     failures: list[Failure] = []
     revision: _Unsigned32 | None = None
-    """This and the next fields are as in :class:`Check`. None: the proposer compares no results."""
-    samples: Samples = []
+    """This and the next field are as in :class:`Check`. None: the proposer compares no results."""
     checksums: Checksums | None = None
 
 

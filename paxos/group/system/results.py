@@ -4,7 +4,7 @@ The chain checksum finds values that differ. This check finds equal values whose
 is not deterministic, changed code, or another setting of the process.
 
 :class:`paxos.group.system.records.Check` records divide the log into ranges. Each range has two checksums: one of all its
-results, and one of a sample of the state at its end. A record carries the checksums on which a majority of the voters has
+results, and one of the digests of the state at its end. A record carries the checksums on which a majority of the voters has
 agreed, for the range that it ends or for the one before. :mod:`paxos.group.checks.checksum_vote` writes the records. This
 module applies them, in a node, a mirror and a replay alike.
 
@@ -14,19 +14,17 @@ A checksum is None if this copy of the state cannot know it. None is never compa
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from paxos.errors import DamagedState, Diverged
-from paxos.group.system.records import Check, Checksums, Samples, sized, take_sized
+from paxos.group.system.records import NO_STATE, Check, Checksums, Scope, sized, take_sized
 from paxos.logger import logger
-from paxos.machine import samples
 from paxos.machine._checksums import Tally, checksum_of
+from paxos.machine.replicated import checksum_of_tables, serving
 from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
 
-#: The field ``sample`` of the checksums of a range whose state is not compared.
-NO_SAMPLE: Final = checksum_of([])
 _LONGEST_JSON_BYTES: Final = 1024  # bytes of the JSON text in a snapshot
 #: A replay keeps the checksum after each instance that is within this distance of the end of its log; see ``Results.kept``.
 NEAR_RESTART_INSTANCES: Final = 64
@@ -86,8 +84,26 @@ class Results:
     """
 
     __slots__ = (
-        "_changed", "_damage", "_failed", "_machines", "_near_restart", "_newest", "_now", "_sampled", "_unsampled", "_warned",
-        "before_failure", "closed", "cost", "first", "kept", "objects", "revision", "sample_wanted", "tail", "tally",
+        "_changed",
+        "_damage",
+        "_digested",
+        "_failed",
+        "_machines",
+        "_near_restart",
+        "_newest",
+        "_now",
+        "_undigested",
+        "_warned",
+        "before_failure",
+        "closed",
+        "cost",
+        "digest_wanted",
+        "first",
+        "kept",
+        "objects",
+        "revision",
+        "tail",
+        "tally",
     )  # fmt: skip
 
     def __init__(
@@ -113,14 +129,14 @@ class Results:
         self.kept: dict[tuple[int, int], int] = {}
         self._near_restart = range(0)  # the instances after which the checksum is kept
         self._changed = 0  # within _near_restart, the state has not changed from this instance on
-        #: The ns that the last samples took.
+        #: The ns that the last digests took.
         self.cost = 0
-        #: Whether a checkpoint waits for the next sample.
-        self.sample_wanted = False
-        self._newest: Checksums | None = None  # avoids sampling the same state twice
-        self._sampled = 0  # the end of the last range whose sample a record has confirmed
-        self._unsampled = False  # whether the last range with values has ended without a sample
-        self._failed = False  # whether the last sample failed to produce a majority checksum
+        #: Whether a checkpoint waits for the next digest.
+        self.digest_wanted = False
+        self._newest: Checksums | None = None  # avoids two digests of the same state
+        self._digested = 0  # the end of the last range whose digest a record has confirmed
+        self._undigested = False  # whether the last range with values has ended without a digest
+        self._failed = False  # whether the last digest failed to produce a majority checksum
         self._warned = False
         self._damage: DamagedState | None = None
 
@@ -129,30 +145,30 @@ class Results:
         """Whether there are values whose checksums the log does not have."""
         return self.tally.used or self.closed is not None
 
-    def confirms(self, end: int, room: int) -> bool:
+    def confirms(self, end: int) -> bool:
         """Returns whether the records have confirmed all applied instances below ``end`` (rule 75).
 
-        They must also have confirmed a sample of the state after these instances, if a sample fits into ``room`` bytes.
+        They must also have confirmed a digest of the state after these instances, if the state has one.
         """
         if not self.unrecorded:
-            return not (self._unsampled and self.choose(end, room))
+            return not (self._undigested and self.scope())
         recorded = self.first if self.closed is None else self.closed.first
-        return end <= recorded and (end <= self._sampled or not self.choose(end, room))
+        return end <= recorded and (end <= self._digested or not self.scope())
 
     def has_compared(self, end: int) -> bool:
         """Whether a record has compared the state after ``end`` or more instances. Also True if no record ever will."""
-        if end <= self._sampled or not self.unrecorded:
+        if end <= self._digested or not self.unrecorded:
             return True
-        return end <= self.first and not any([samples.has_samples(unwrapped(each)) for each in self._machines.values()])
+        return end <= self.first and not self.scope()
 
     def totals(self, end: int) -> tuple[int | None, int | None, int | None]:
-        """Returns the unrecorded checksums: of the closed range, of its sample, and of the open range up to ``end``."""
+        """Returns the unrecorded checksums: of the closed range, of its state, and of the open range up to ``end``."""
         closed, total = self.closed, self.tally.total_before(end)  # another thread may apply meanwhile
         return (None, None, total) if closed is None else (closed.results, closed.state, total)
 
-    def want_sample(self) -> None:
-        """Requests a check with a sample, even if no value was applied since the last check."""
-        self.sample_wanted = True
+    def want_digest(self) -> None:
+        """Requests a check with a digest, even if no value was applied since the last check."""
+        self.digest_wanted = True
         self.add_total(0)
 
     def void(self) -> None:
@@ -169,39 +185,33 @@ class Results:
             self.tally.forget_totals()
             self.tally.total = (self.tally.total + total) & 0xFFFF_FFFF
 
-    # -- samples
+    # -- digests
 
-    def choose(self, seed: int, room: int = samples.LARGEST_BYTES) -> Samples:
-        """Chooses a sample for each state machine that supports sampling, up to a total of ``room`` bytes."""
-        chosen: Samples = []
-        ids = sorted(self._machines)
-        for turn in range(len(ids)):
-            id_ = ids[(seed + turn) % len(ids)]  # if there is too little room, the state machines take turns
-            try:
-                sample = samples.choose(unwrapped(self._machines[id_]), seed)
-            except Exception as error:
-                self._warn(id_, error)
-                continue
-            if sample is not None and len(sample) <= room:
-                chosen.append((id_, sample))
-                room -= len(sample) + 16
-        return chosen
+    def _with_digests(self) -> dict[int, Any]:
+        machines = {id_: serving(unwrapped(self._machines[id_])) for id_ in sorted(self._machines)}
+        return {id_: each for id_, each in machines.items() if callable(getattr(each, "digest", None))}
 
-    def _take(self, chosen: Samples) -> int | None:
-        if not chosen or self.revision is None or any([id_ not in self._machines for id_, _ in chosen]):
+    def scope(self) -> Scope:
+        """Returns the scope that covers each state machine with a ``digest()``."""
+        ids = [*self._with_digests()]
+        return checksum_of(ids) | 1 if ids else NO_STATE
+
+    def _take(self, scope: Scope) -> int | None:
+        if scope == NO_STATE or self.revision is None or scope != self.scope():
             return None
         begun, taken = self._now(), []
-        for id_, sample in chosen:
+        for id_, machine in self._with_digests().items():
             try:
-                taken.append(samples.take(unwrapped(self._machines[id_]), sample))
+                # The tables count even if a typed class overrides digest().
+                taken += [checksum_of(machine.digest()), checksum_of_tables(machine)]
             except Exception as error:  # a check must not stop a node whose state may be right
                 self._warn(id_, error)
                 return None
         self.cost = self._now() - begun
-        return None if None in taken else checksum_of(taken)
+        return checksum_of(taken)
 
     def take_damage(self) -> DamagedState | None:
-        """Returns the damage that a sample of a stored state has found since the last call, or None."""
+        """Returns the damage that a digest of a stored state has found since the last call, or None."""
         damage, self._damage = self._damage, None
         return damage
 
@@ -211,29 +221,31 @@ class Results:
         elif not self._warned:
             self._warned = True
             logger.warning(
-                "the state of %s is not compared, because a sample of it has raised %r",
+                "the state of %s is not compared, because its digest() has raised %r",
                 type(unwrapped(self._machines[id_])).__name__, error,
             )  # fmt: skip
 
     # -- checksums
 
-    def until(self, end: int, chosen: Samples, comparable: bool) -> Checksums:
+    def until(self, end: int, scope: Scope, comparable: bool) -> Checksums:
         """Returns the checksums of the open range. The state machines must have applied exactly the instances below ``end``.
 
-        Samples the state only if ``comparable`` is true.
+        Takes the digests only if ``comparable`` is true.
         """
-        key = self.first, end, checksum_of(chosen)
+        key = self.first, end, scope
         if self._newest is None or self._newest.key != key:
             total = self.tally.total if self.tally.known else None
-            self._newest = Checksums(*key, total, self._take(chosen) if comparable else None)
+            self._newest = Checksums(*key, total, self._take(scope) if comparable else None)
         return self._newest
 
     def so_far(self, end: int) -> Check | None:
-        """Returns the checksums that the log lacks, without a new sample, or None. ``end`` is the next instance."""
+        """Returns the checksums that the log lacks, without a new digest, or None. ``end`` is the next instance."""
         if not self.unrecorded or self.revision is None:
             return None
-        last = Checksums(self.first, end, NO_SAMPLE, self.tally.total if self.tally.known else None, None)
-        return Check(self.first, self.revision, [], [each for each in (self.closed, last) if each and each.first < end])
+        last = Checksums(self.first, end, NO_STATE, self.tally.total if self.tally.known else None, None)
+        return Check(
+            self.first, self.revision, NO_STATE, [each for each in (self.closed, last) if each and each.first < end]
+        )
 
     def note_failure(self, instance: int, total: int) -> None:
         """Call this if an instance has failed. ``total`` is ``tally.total`` without the results of this instance."""
@@ -248,7 +260,7 @@ class Results:
 
     def compare(self, end: int, check: Check, comparable: bool, *, own: bool = False) -> None:
         """Raises OtherResults if the checksums in ``check`` differ. For ``end`` and ``comparable``, see :meth:`until`."""
-        self.until(end, check.samples, comparable)
+        self.until(end, check.scope, comparable)
         if check.revision == self.revision and (found := difference(self.computed(), check.checksums)) is not None:
             raise OtherResults(*found, own=own)
 
@@ -261,21 +273,21 @@ class Results:
         if any([each.end == instance and each.results is not None for each in record.checksums]):
             self.kept.clear()  # the record covers these instances
         if self.tally.used:
-            self._unsampled = not record.samples
-            self.sample_wanted &= self._unsampled
-        for each in [each for each in record.checksums if each.sample != NO_SAMPLE]:
-            self._note_sample(each, instance)
+            self._undigested = not record.scope
+            self.digest_wanted &= self._undigested
+        for each in [each for each in record.checksums if each.scope != NO_STATE]:
+            self._note_digest(each, instance)
         recorded = any([each.end == instance for each in record.checksums])
         self.closed = self._newest if self.tally.used and not recorded else None
         self._begin(instance, False, 0)
 
-    def _note_sample(self, agreed: Checksums, instance: int) -> None:
-        """A failed sample confirms nothing. If a majority fails twice in a row, the state is treated as having no samples."""
+    def _note_digest(self, agreed: Checksums, instance: int) -> None:
+        """A failed digest confirms nothing. If a majority fails twice in a row, the state is treated as having no digest."""
         taken = any([own.key == agreed.key and own.state is not None for own in self.computed()])
         if self._failed if agreed.state is None else taken:
-            self._sampled = max(self._sampled, agreed.end)
+            self._digested = max(self._digested, agreed.end)
         elif agreed.end == instance or not self.tally.used:
-            self._unsampled = True
+            self._undigested = True
         self._failed = agreed.state is None
 
     def begin_at(self, first: int) -> None:
@@ -322,7 +334,7 @@ class Results:
                 self.kept[self.first, end] = self.tally.total
         self._plan(end)
         if self.tail is not None and end == self.tail_end:
-            self.until(end, self.tail.samples, comparable)
+            self.until(end, self.tail.scope, comparable)
             self._compare_tail()
 
     def _compare_tail(self) -> None:
@@ -333,12 +345,12 @@ class Results:
             self.closed = self._newest = None  # these suspect checksums must not contribute to a majority
             raise OtherResults(*found, own=True)
 
-    def contradicts(self, tail: Checksums, chosen: Samples, end: int, comparable: bool) -> str | None:
+    def contradicts(self, tail: Checksums, scope: Scope, end: int, comparable: bool) -> str | None:
         """Names a checksum in another node's ``tail`` that differs from the local one, if any. ``end`` is the next instance."""
         if tail.results is not None and self.kept.get((tail.first, tail.end), tail.results) != tail.results:
             return describe(tail, "results")
         unchanged = end - 1 in self._near_restart and self._changed <= tail.end <= end
-        if tail.state is not None and unchanged and comparable and self._take(chosen) not in (None, tail.state):
+        if tail.state is not None and unchanged and comparable and self._take(scope) not in (None, tail.state):
             return describe(tail, "state")
         return None
 
@@ -355,5 +367,5 @@ class Results:
         saved = msgspec.json.decode(take_sized(take, _LONGEST_JSON_BYTES, "checksums"), type=_Saved)
         same = saved.revision == self.revision
         self.closed = saved.closed if same or saved.closed is None else saved.closed.unknown()
-        self._unsampled = self.closed is not None and self.closed.sample == NO_SAMPLE
+        self._undigested = self.closed is not None and self.closed.scope == NO_STATE
         self._begin(saved.first, saved.used, (saved.total if same else None) if saved.used else 0)

@@ -203,7 +203,7 @@ class SystemMachine(StateMachine):
                 self.events.set_limit(record.size)
                 return DONE
             case r.CheckAgain():
-                self.results.want_sample()
+                self.results.want_digest()
                 return DONE
             case r.Check() | r.Verdict():
                 return DONE  # Machines.apply already applied this record, which concerns the state before the instance

@@ -114,7 +114,6 @@ class Chain(Message, frozen=True):
 # -- the comparison of results and states: group/checks/checksum_vote.py
 
 _Checksums = tuple[U64, U64, U32, U32 | None, U32 | None]
-_Samples = Annotated[list[tuple[U32, Annotated[bytes, Meta(max_length=1 << 16)]]], Meta(max_length=1 << 13)]
 
 
 class ResultChecksums(Message, frozen=True):
@@ -127,8 +126,8 @@ class ResultChecksums(Message, frozen=True):
 class AskResults(ResultChecksums, frozen=True):
     """Carries the checksums of the leader, and asks each member to send its own to all members."""
 
-    end: U64  # nonzero if the group is idle: a node then takes the samples if it has applied exactly the instances below `end`
-    samples: _Samples
+    end: U64  # nonzero if the group is idle: a node then takes the digests if it has applied exactly the instances below `end`
+    scope: U32  # see `records.Scope`
 
 
 class Objection(AskResults, frozen=True):
@@ -161,7 +160,7 @@ class AskFailures(Message, frozen=True):
 
     first: U64
     end: U64
-    samples: _Samples
+    scope: U32  # see `records.Scope`
 
 
 class Failures(Message, frozen=True):
@@ -171,7 +170,7 @@ class Failures(Message, frozen=True):
     failures: Annotated[list[tuple[U64, U32]], Meta(max_length=MOST_FAILURES)]  # from `first` on; see `records.Failure`
     stopped: bool  # whether the sender has stopped applying values
     revision: U32 | None  # the sender's option results_revision
-    checksums: _Checksums | None  # computed for the `end` and `samples` of AskFailures
+    checksums: _Checksums | None  # computed for the `end` and `scope` of AskFailures
     initial: Annotated[tuple[tuple[Text, U32], ...], Meta(max_length=1 << 16)] = ()  # of the instance `first`
     unconverted: Annotated[list[U64], Meta(max_length=MOST_FAILURES)] = []  # the instances whose conversion has failed
 

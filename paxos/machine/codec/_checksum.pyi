@@ -24,6 +24,9 @@ class Checksum:
     def left(self) -> int:
         """The steps that are left. If it is above 0, the checksum covers all values, down to 128 levels."""
 
+def whole_checksum(value: object) -> int:
+    """Returns a :class:`Checksum` without a limit of steps. It ignores the order of attributes, which no schema records."""
+
 class TooLarge(Exception):
     """A :class:`ChecksumWalk` has too few steps left."""
 

@@ -11,6 +11,7 @@ from paxos.machine.codec._leaves cimport encode_leaf
 from paxos.machine.codec._objects cimport ContentAccess, access_of, int_bytes
 
 import array
+import sys
 from collections import defaultdict
 from decimal import Decimal
 from fractions import Fraction
@@ -40,6 +41,7 @@ cdef class Checksum:
 
     cdef readonly uint64_t value
     cdef readonly Py_ssize_t left
+    cdef bint sorts_attributes
     cdef PyObject *path[MOST_LEVELS]    # the containers and objects that lead to the present value
 
     def __init__(self, Py_ssize_t steps):
@@ -164,7 +166,8 @@ cdef class Checksum:
                 self.visit_set(value, access, depth)
             else:
                 self.visit_all(access.container.items(value), depth)
-        for name, each in zip(access.gather(value, values), values):
+        pairs = zip(access.gather(value, values), values)
+        for name, each in sorted(pairs) if self.sorts_attributes else pairs:
             self.visit(name, depth + 1)
             self.visit(each, depth + 1)
         self.mix(17)                                    # marks the end of the attributes
@@ -185,6 +188,13 @@ cdef class Checksum:
         self.value, self.left = before, left
         self.mix(total)
         return 0
+
+
+def whole_checksum(value):
+    cdef Checksum checksum = Checksum(sys.maxsize)
+    checksum.sorts_attributes = True
+    checksum.visit(value, 0)
+    return checksum.value
 
 
 # -- states

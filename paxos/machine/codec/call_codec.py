@@ -23,7 +23,7 @@ from paxos.machine.codec.texts import parts_of
 #: Characters. A call has the name of an attribute once, but a row and a fingerprint repeat it for each object.
 MAX_NAME_CHARS: Final = 128
 _MOST_RIVALS: Final = 64  # keys with one hash
-#: The sampler and each lookup call the factory of a defaultdict. These only make an empty value.
+#: Each lookup calls the factory of a defaultdict. These only make an empty value.
 _PLAIN_FACTORIES: Final = (
     None, *FACTORIES, bytearray, set, frozenset, OrderedSet, FrozenOrderedSet, Counter, OrderedDict, defaultdict, deque,
 )  # fmt: skip

@@ -177,12 +177,12 @@ class CheckpointUploads:
             raise StorageError(error_repr(error))
 
     async def _await_checks(self, group: GroupRuntime, instance: int, *, ask: bool) -> None:
-        """Waits until checks confirm ``instance``, and requests a sample whenever no check is due. ``ask``: request one at once
-        too, because busy groups take few samples."""
+        """Waits until checks confirm ``instance``, and requests a digest whenever no check is due. ``ask``: request one at once
+        too, because busy groups take few digests."""
         applier = group.applier
 
         def confirmed() -> bool | None:
-            """None: the sample is missing, and no further check is due."""
+            """None: the digest is missing, and no further check is due."""
             if applier.stopped or applier.suspended or applier.unproven() or applier.applied + 1 < instance:
                 return False
             return group.checks.confirms(instance) or (False if applier.machines.results.unrecorded else None)

@@ -10,7 +10,6 @@ from typing import Final
 from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.group import GroupRuntime
 from paxos.native.engine._node_engine import NodeEngine
-from paxos.node.checkpoints.trial_snapshots import TrialSnapshots
 from paxos.node.upkeep import Upkeep
 
 #: Checkpoints are due if the replay time that they would save exceeds their total cost by this many ns.
@@ -58,7 +57,6 @@ class CheckpointScheduler:
         #: The ids of the groups whose checkpoint waits until others are made, and whether it needs a mirror. The
         #: group that has waited longest comes first.
         self.waiting: dict[int, bool] = {}
-        self._trials = TrialSnapshots()
         self._savings: dict[int, float] = {}  # by group; see `CheckpointManager.saving`
 
     def oldest_log_user(self) -> CheckpointManager:
@@ -80,12 +78,11 @@ class CheckpointScheduler:
             self.start_waiting()
 
     def start_timed(self, changed: Collection[int]) -> None:
-        """Queues the checkpoints that may be due although the log is short, and the trials. Call this every second."""
+        """Queues the checkpoints that may be due although the log is short. Call this every second."""
         self._seconds += 1
         self._forget_finished()  # or the state of a dropped group would stay in memory
         if not self._seconds % SHRINK_CHECK_SECONDS:
             self._upkeep.add(_follow_shrinking, [id_ for id_, group in self._running.items() if group.applier.marked])
-        self._upkeep.add(self._trials.step, changed)
         if self._running[0].checkpoints.timed:  # all groups have the same policy
             unsaved = [id_ for id_, group in self._running.items() if group.checkpoints.newest <= group.applied]
             self._upkeep.add(_start_if_due, unsaved, urgent=True)  # the upkeep budget must not delay timed checkpoints

@@ -25,7 +25,7 @@ from paxos.group.leader_calls import has_majority
 from paxos.group.life_cycle.state import State
 from paxos.group.members.member_table import true_from
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import Check
+from paxos.group.system.records import NO_STATE, Check
 from paxos.group.tasks.messages import Closes
 from paxos.logger import logger
 from paxos.machine.replicated import serving
@@ -160,7 +160,7 @@ class Closing:
         job = MirrorJob(
             str(self._directory), node.node_id, node.incarnation, cut, factory, group=group.id,
             first_epoch=failed.first_epoch, node_code=typed.for_mirror(), failures=[*failed.system.failed_calls.open.values()],
-            check=None if revision is None else failed.results.before_failure or Check(0, revision, [], []),
+            check=None if revision is None else failed.results.before_failure or Check(0, revision, NO_STATE, []),
         )  # fmt: skip
         return replayed(job, group.engine.files(), copy.step)
 

@@ -16,7 +16,7 @@ from paxos.group.tasks.messages import MOST_CHECKSUMS, GroupChecksums, LatestChe
 from paxos.machine._checksums import REMEMBERED_INSTANCES
 from paxos.node.upkeep import Upkeep
 
-#: The checks of a group stay urgent for this many ns after a difference, or after a request for a sample.
+#: The checks of a group stay urgent for this many ns after a difference, or after a request for a digest.
 URGENT_NS: Final = 10 * 10**9
 #: The estimated ns that a node spends on the messages and the record that follow a step.
 ANSWER_COST_NS: Final = 300_000
@@ -29,7 +29,7 @@ class Comparisons:
         self._running, self._upkeep, self._first = running, upkeep, running[0]
         self._untold: dict[int, None] = {}
         self._differing: dict[int, int] = {}  # by group: until when its checks are urgent
-        self._awaited: dict[int, int] = {}  # the same for groups whose sample the archive needs (rule 75)
+        self._awaited: dict[int, int] = {}  # the same for groups whose digest the archive needs (rule 75)
         self._found: set[int] = set()  # the groups with a mismatch that was not yet reported to the other nodes
         self._uncompared: dict[int, tuple[int, int]] = {}  # by group, oldest first: a state's time and end instance
         #: The seconds for which the oldest state has waited for its comparison. Any thread may read it.
@@ -73,7 +73,7 @@ class Comparisons:
             results, end = group.applier.machines.results, group.applier.applied + 1
             if id_ in self._uncompared and results.has_compared(self._uncompared[id_][1]):
                 del self._uncompared[id_]
-            if results.sample_wanted:
+            if results.digest_wanted:
                 self._awaited[id_] = now + URGENT_NS
             if results.unrecorded:
                 self._uncompared.setdefault(id_, (now, end))

@@ -4,7 +4,7 @@ The log gets the checksums some seconds after the values, or never if the group 
 with different code, they may all agree on changed results. So each node stores its own checksums, and its next replay must match
 them.
 
-- A closing node writes them durably, with a sample of each state.
+- A closing node writes them durably, with a digest of each state.
 - A running node writes the checksums of its failed groups, and of its typed states in memory, to a second file. It does so in the
   background, and without a sync. This file outlasts ``kill -9``. A loss of power may damage it, but not the first file.
 """
@@ -21,7 +21,7 @@ import msgspec
 from paxos.errors import Diverged
 from paxos.group.group import GroupRuntime
 from paxos.group.life_cycle.state import StateChange
-from paxos.group.system.records import Check
+from paxos.group.system.records import NO_STATE, Check
 from paxos.group.tasks.background import Background, Serial
 from paxos.logger import logger
 from paxos.native.log import quarantine_mark
@@ -30,8 +30,8 @@ from paxos.native.protocol._codec import checksum
 
 FILE: Final = "shutdown_checksums"
 RECENT: Final = "shutdown_checksums.recent"
-#: After this many ns, a closing node takes no more samples of states. The results of all groups are still covered.
-SAMPLES_NS: Final = 250_000_000
+#: After this many ns, a closing node takes no more digests of states. The results of all groups are still covered.
+DIGESTS_NS: Final = 250_000_000
 #: Seconds between two writes of a running node: a fixed part, and a part for each group in the file.
 PAUSE_SECONDS: Final = 0.1
 SECONDS_PER_GROUP: Final = 0.001
@@ -175,7 +175,7 @@ class ShutdownChecksums:
     def note(self, running: Mapping[int, GroupRuntime], dropped: Callable[[int], bool], now: Callable[[], int]) -> None:
         """Takes the checksums of the groups. Call this after the last instance."""
         self._next = {id_: tail for id_, tail in self._next.items() if not dropped(id_)}
-        until = now() + SAMPLES_NS
+        until = now() + DIGESTS_NS
         for id_, group in running.items():
             applier, end = group.applier, group.applied + 1
             results = applier.machines.results
@@ -183,9 +183,9 @@ class ShutdownChecksums:
                 continue  # the next replay is checked against the old checksums
             self._next.pop(id_, None)
             if results.unrecorded and results.revision is not None:
-                # Take no sample of a state machine with its own thread: its methods may hang.
-                samples = results.choose(end) if not applier.own_thread and now() + results.cost < until else []
-                self._next[id_] = applier.machines.own_check(end, samples)
+                # Take no digest of a state machine with its own thread: its methods may hang.
+                scope = results.scope() if not applier.own_thread and now() + results.cost < until else NO_STATE
+                self._next[id_] = applier.machines.own_check(end, scope)
 
     def write(self) -> None:
         """Makes the noted checksums durable. May be called on any thread, after the background has closed."""

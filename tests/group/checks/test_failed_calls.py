@@ -21,6 +21,7 @@ from typing_extensions import override
 
 import paxos
 from failing import Failing
+from hosts import host_of, set_host
 from marks import proofs
 from mirror_machines import Prices
 from nodes import Cluster
@@ -43,19 +44,18 @@ class Bank(paxos.Replicated):
     ada: int = 100
     bob: int = 0
     #: Stands for a difference between the machines: the name of an exception, or "late" for a KeyError at another place.
-    lacks: paxos.Transient[str] = ""
 
     def __init__(self, lacks: str = "") -> None:
-        self.lacks = lacks
+        set_host(self, lacks)
 
     @paxos.command
     def transfer(self, amount: int) -> int:
         self.ada -= amount
         self.emit("moved", amount)
-        if self.lacks not in ("", "late"):
-            raise getattr(builtins, self.lacks)("zone")
+        if host_of(self) not in ("", "late"):
+            raise getattr(builtins, host_of(self))("zone")
         self.bob += amount
-        if self.lacks:
+        if host_of(self):
             raise KeyError("zone")
         return self.bob
 

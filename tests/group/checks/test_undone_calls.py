@@ -13,22 +13,22 @@ import pytest
 
 import paxos
 from failing import Failing
+from hosts import host_of, set_host
 from paxos.group.checks.skip_vote import PATIENCE_SECONDS
 
 
 class Shop(paxos.Replicated):
     emits = str
     stock: paxos.Table[str, int]
-    host: paxos.Transient[Callable[[str], object]] = str
 
     def __init__(self, host: Callable[[str], object] = str) -> None:
-        self.host = host
+        set_host(self, host)
 
     @paxos.command
     def add(self, name: str) -> int:
         self.stock[name] = self.stock.get(name, 0) + 1
         self.emit("added", name)
-        self.host(name)
+        host_of(self)(name)
         for _ in range(100 * name.startswith("long")):
             pass
         if name == "bug":

@@ -12,6 +12,7 @@ import pytest
 
 import paxos
 from failing import POISON, Failing, Sum
+from hosts import host_of, set_host
 from marks import proofs
 
 
@@ -41,14 +42,13 @@ class Undone(paxos.Replicated):
     """Its node pauses at the error (rule 78)."""
 
     total: int = 0
-    host: paxos.Transient[Callable[[int], object]] = int
 
     def __init__(self, host: Callable[[int], object] = int) -> None:
-        self.host = host
+        set_host(self, host)
 
     @paxos.command
     def add(self, number: int) -> int:
-        self.host(number)
+        host_of(self)(number)
         self.total += number
         return self.total
 

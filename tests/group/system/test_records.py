@@ -72,8 +72,8 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.NodeJoining(1, 2, 3), tagged('{"type":"NodeJoining","group":1,"version":2,"node":3}')),
     (r.ReportVoters(1, 2, [3], [4]), tagged('{"type":"ReportVoters","group":1,"version":2,"voters":[3],"learners":[4]}')),
     (
-        r.Check(4, 1, [(0, b"k")], [r.Checksums(0, 4, 7, 8, None)]),
-        tagged('{"type":"Check","first":4,"revision":1,"samples":[[0,"aw=="]],"checksums":[[0,4,7,8,null]]}'),
+        r.Check(4, 1, 7, [r.Checksums(0, 4, 7, 8, None)]),
+        tagged('{"type":"Check","first":4,"revision":1,"scope":7,"checksums":[[0,4,7,8,null]]}'),
     ),
     (r.AbandonKey(4, 5, 6, b"k" * 16), fixed("01180000", "0400000000000000", "0500000000000000", "06000000", "6b" * 16)),
     (r.Calls(1, 2, 3, b"c" * 16, 4, 5, 6, b"v"), fixed(

@@ -12,7 +12,7 @@ import pytest
 
 from failing import Sum
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import SYSTEM_ID, Check, Verdict
+from paxos.group.system.records import NO_STATE, SYSTEM_ID, Check, Verdict
 from paxos.group.system.results import OtherResults, Results
 from paxos.group.system.skip_list import SkipList, ValueId
 from paxos.machine._checksums import Tally, checksum_of
@@ -83,6 +83,9 @@ class Digested(Sum):
         return self.total
 
 
+SCOPE = Results({0: Digested()}).scope()
+
+
 def copy(machine: Sum, revision: int | None = 0, skips: SkipList | None = None, last: int = -1) -> Machines:
     return Machines({0: machine}, {0: last}, skips or SkipList(), Results({0: machine}, revision))
 
@@ -95,7 +98,7 @@ def run(machines: Machines, first: int, *values: bytes | Check) -> None:
 def recorded(*values: bytes) -> Check:
     """Returns the record that an idle group writes after these values."""
     run(machines := copy(Digested()), 0, *values)
-    return machines.own_check(len(values), [(0, b"")])
+    return machines.own_check(len(values), SCOPE)
 
 
 def test_a_record_names_the_range_and_what_differs() -> None:
@@ -113,7 +116,7 @@ def test_a_record_names_the_range_and_what_differs() -> None:
 @pytest.mark.parametrize("cut", [1, 2, 3])
 def test_the_checksums_of_a_busy_group_survive_a_checkpoint(cut: int) -> None:
     def restored(second: bytes) -> Machines:
-        log: list[bytes | Check] = [b"1", second, Check(0, 0, [], [])]
+        log: list[bytes | Check] = [b"1", second, Check(0, 0, NO_STATE, [])]
         run(old := copy(before := Sum()), 0, *log[:cut])
         old.system.snapshot(file := io.BytesIO())
         new = copy(after := Sum())
@@ -123,23 +126,22 @@ def test_the_checksums_of_a_busy_group_survive_a_checkpoint(cut: int) -> None:
         return new
 
     right = restored(b"2")
-    record = Check(2, 0, [], right.results.computed())
+    record = Check(2, 0, NO_STATE, right.results.computed())
     run(right, 3, record)
     with pytest.raises(OtherResults):
         run(restored(b"3"), 3, record)
 
 
-@pytest.mark.parametrize("sampled", [False, True])
-def test_only_the_sample_of_a_range_with_values_confirms_a_state(sampled: bool) -> None:
+@pytest.mark.parametrize("digested", [False, True])
+def test_only_the_digest_of_a_range_with_values_confirms_a_state(digested: bool) -> None:
     """Rule 75. The first record closes the range. The second one has its checksums, and itself closes no values."""
-    sample = [(0, b"")]
-    run(machines := copy(Digested()), 0, b"1", Check(0, 0, sample * sampled, []))
-    run(machines, 2, Check(1, 0, sample * (not sampled), machines.results.computed()))
-    assert machines.results.confirms(1, room=1000) == sampled
+    run(machines := copy(Digested()), 0, b"1", Check(0, 0, SCOPE * digested, []))
+    run(machines, 2, Check(1, 0, SCOPE * (not digested), machines.results.computed()))
+    assert machines.results.confirms(1) == digested
 
 
 def test_a_repeated_record_does_not_end_another_range() -> None:
-    first = Check(0, 0, [], [])
+    first = Check(0, 0, NO_STATE, [])
     run(machines := copy(Sum()), 0, b"1", first, b"2", first)
     assert [each.key[:2] for each in machines.results.computed()] == [(0, 1)]
 
@@ -155,16 +157,16 @@ def test_a_skip_voids_the_checksums_up_to_its_record() -> None:
     skips = SkipList()
     skips.add(ValueId(1, 0, "00000000"), 5)
     run(applied := copy(Digested()), 0, b"1", b"2", early := recorded(b"1", b"2"), b"3")
-    run(skipped := copy(Digested(), skips=skips), 0, b"1", b"2", early, b"3", applied.own_check(4, [(0, b"")]))
-    run(skipped, 5, b"4", Check(4, 0, [], []), b"5")
-    assert None not in skipped.checksums(8, [(0, b"")])
+    run(skipped := copy(Digested(), skips=skips), 0, b"1", b"2", early, b"3", applied.own_check(4, SCOPE))
+    run(skipped, 5, b"4", Check(4, 0, NO_STATE, []), b"5")
+    assert None not in skipped.checksums(8, SCOPE)
 
 
 def test_a_state_machine_is_not_compared_where_it_has_stored_the_instances() -> None:
     machine = Digested()
     machine.total = 6
     run(stored := copy(machine, last=3), 0, b"1", b"2", recorded(b"1", b"2"), b"3")
-    assert stored.checksums(4, [(0, b"")]).state is not None
+    assert stored.checksums(4, SCOPE).state is not None
 
 
 @pytest.mark.parametrize("revision", [1, None])
@@ -172,7 +174,7 @@ def test_checksums_of_another_revision_are_not_compared(revision: int | None) ->
     run(other := copy(Digested(), revision), 0, b"2", b"2", recorded(b"1", b"2"), b"3")
     other.system.snapshot(file := io.BytesIO())
     (new := copy(Sum())).system.restore(io.BytesIO(file.getvalue()))
-    assert new.checksums(4, []).results is None
+    assert new.checksums(4, NO_STATE).results is None
 
 
 def test_a_digest_that_raises_stops_nobody(caplog: pytest.LogCaptureFixture) -> None:
@@ -182,3 +184,11 @@ def test_a_digest_that_raises_stops_nobody(caplog: pytest.LogCaptureFixture) -> 
 
     run(copy(Broken()), 0, b"1", recorded(b"1"))
     assert "the state of Broken is not compared" in caplog.text
+
+
+def test_a_release_that_adds_a_digest_accuses_nobody() -> None:
+    old, new = Results({0: Digested(), 1: Sum()}), Results({0: Digested(), 1: Digested()})
+    for leader, follower in (old, new), (new, old):
+        own, other = (each.until(1, leader.scope(), True) for each in (leader, follower))
+        assert own.state is not None
+        assert other == own._replace(state=None)

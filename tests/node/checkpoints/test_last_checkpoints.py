@@ -15,6 +15,7 @@ import pytest
 
 import paxos
 from failing import Failing
+from hosts import host_of, set_host
 from marks import proofs
 from nodes import DEADLINE, book
 from paxos.node.checkpoints import last_checkpoints
@@ -25,14 +26,13 @@ from paxos.offline.stopped_node import StoppedNode
 class Till(paxos.Replicated):
     total: int = 0
     due: float | None = None
-    outside: paxos.Transient[Any]
 
     def __init__(self, outside: Callable[[int], int] = int) -> None:
-        self.outside = outside  # no checksum of the code shows what it does
+        set_host(self, outside)
 
     @paxos.command
     def add(self, amount: int) -> None:
-        self.total += self.outside(amount)
+        self.total += host_of(self)(amount)
 
     @paxos.command
     def tick(self) -> None:

@@ -6,12 +6,11 @@ The checksums are part of the outcome of the instance at which a version begins.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 
 from paxos.errors import listed
 from paxos.group.system.records import Initial
-from paxos.machine.codec._checksum import ChecksumWalk
+from paxos.machine.codec._checksum import whole_checksum
 from paxos.machine.codec._objects import attributes
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import FIELDS_SET
@@ -35,9 +34,7 @@ def initial_checksums(id_: int, root: StateMachine, old: Schema, new: Schema) ->
     if names and _takes_arguments(kind := type(serving(root))):
         machine = new_object(root, kind) if old else serving(root)  # a converted state may be large
         for name in names:
-            walk = ChecksumWalk(machine, sys.maxsize, exact=False)
-            walk.enter(machine)  # a reference to the state machine must not bring in the other attributes
-            total = walk.whole((attributes(machine) | checksums_in(machine)).get(name))
+            total = whole_checksum((attributes(machine) | checksums_in(machine)).get(name))
             yield f"self.{name}" + (f" of state machine {id_}" if id_ else ""), total & 0xFFFF_FFFF
 
 
