@@ -17,11 +17,13 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from itertools import product
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
 import paxos
 from failing import Failing
+from hosts import host_of, set_host
 from paxos.group.checks.skip_vote import Reply
 from paxos.group.members.member_table import node_names
 from paxos.group.tasks.messages import AskFailures, AskSkip, Failures, ResultChecksums, SkipReply, decode
@@ -36,41 +38,37 @@ RAISES = {"K": KeyError, "L": KeyError, "M": SystemError}
 #: A node that has acknowledged the call may be overruled if it misses a question after so many seconds: the last before 3 s.
 SILENT_SECONDS = 2.7
 MESSAGES = {"verdict": (AskFailures, Failures), "skip": (AskSkip, SkipReply), "check": (ResultChecksums,)}
-#: What a call does at the node of each state machine. It differs between the nodes, so it is no part of the state.
-HOSTS: dict[object, Callable[..., str]] = {}  # paxos: allow
-#: The outcome of the last call of each state machine, until the next command has noted it.
-UNNOTED: dict[object, str] = {}  # paxos: allow
 
 
 class Note(paxos.Replicated):
     """A failed ``call`` leaves no trace. So ``note`` follows it in the same instance, and lets the state show its outcome."""
 
     emits = str
-    outcomes: paxos.Table[int, str]
+    outcome: str = ""
 
     def __init__(self, compute: Callable[[], str] = str) -> None:
-        HOSTS[self] = compute
+        set_host(self, SimpleNamespace(compute=compute, unnoted=""))
 
     @paxos.command
     def call(self) -> str:
-        outcome = UNNOTED[self] = HOSTS[self]()
+        outcome = host_of(self).unnoted = host_of(self).compute()
         if outcome in RAISES:
             raise RAISES[outcome](outcome)
         return outcome
 
     @paxos.command
     def note(self) -> None:
-        if self in UNNOTED:  # not after a skip
-            self.outcomes[len(self.outcomes)] = UNNOTED.pop(self)
-            self.emit("outcome", self.show())
+        if (host := host_of(self)).unnoted:  # not after a skip
+            self.outcome, host.unnoted = self.outcome + host.unnoted, ""
+            self.emit("outcome", self.outcome)
 
     @paxos.command
     def other(self) -> str:
-        return self.show()
+        return self.outcome
 
     @paxos.query
     def show(self) -> str:
-        return "".join(self.outcomes.values())
+        return self.outcome
 
 
 class ThreadNote(Note):
@@ -101,8 +99,6 @@ class Votes(Failing):
         self.acknowledged = self.silent = self.skipped = self.ended = False
         self.tasks: list[asyncio.Task[None]] = []
         self.patches = ExitStack()
-        self.patches.callback(HOSTS.clear)
-        self.patches.callback(UNNOTED.clear)
         super().__init__(self.code, nodes=len(NODES), check_results=kind != "unchecked")
         self.cluster.compare = lambda *anything: None  # type: ignore[method-assign]
         self.cluster.may_raise += (KeyError, MemoryError, SystemError)
@@ -265,7 +261,7 @@ class Votes(Failing):
 
     async def do_checkpoint(self, node: str) -> str:
         await self[node].admin.checkpoint()
-        return self.machine(int(node), group=self.name).show()
+        return self.machine(int(node), group=self.name).outcome
 
     async def do_look(self, node: str) -> None:
         reads = [
@@ -331,8 +327,7 @@ class Votes(Failing):
 
     async def do_close(self) -> None:
         # A checkpoint would leave nothing to replay.
-        module = "paxos.node.checkpoints.last_checkpoints"
-        with patch(f"{module}.SMALL_STATE_BYTES", 0), patch(f"{module}._has_tables", return_value=False):
+        with patch("paxos.node.checkpoints.last_checkpoints.SMALL_STATE_BYTES", 0):
             await asyncio.gather(*[node.close() for node in self.nodes])
 
     async def do_forget(self) -> None:

@@ -148,10 +148,10 @@ TABLES = (
         hunt=_CHECK,
     ),
     Mutant(
-        "sample-lacks-tables",
+        "digest-lacks-tables",
         "77: a row that differs from the start goes unnoticed",
-        "machine/samples.py:take",
-        "checksum_of_tables(root)",
+        "machine/replicated.py:checksum_of_tables",
+        "TRANSACTIONS[id(machine)].checksum()",
         "0",
         hunt=_CHECK,
     ),

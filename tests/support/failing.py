@@ -82,7 +82,6 @@ class Failing(SimCluster):
         super().__init__(
             code,
             kinds={"shop": code, "sum": Sum},
-            allow_half_done=True,
             on_alarm=self.alarms.append,
             **merged(small, options),
         )

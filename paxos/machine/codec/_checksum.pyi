@@ -25,7 +25,10 @@ class Checksum:
         """The steps that are left. If it is above 0, the checksum covers all values, down to 128 levels."""
 
 def whole_checksum(value: object) -> int:
-    """Returns a :class:`Checksum` without a limit of steps. It ignores the order of attributes, which no schema records."""
+    """Returns a :class:`Checksum` without a limit of steps or depth. It ignores the order of attributes, as a schema does.
+
+    The value must have no cycle. Each commit checks this for the attributes of a state machine.
+    """
 
 class TooLarge(Exception):
     """A :class:`ChecksumWalk` has too few steps left."""

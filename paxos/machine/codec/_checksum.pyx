@@ -41,7 +41,7 @@ cdef class Checksum:
 
     cdef readonly uint64_t value
     cdef readonly Py_ssize_t left
-    cdef bint sorts_attributes
+    cdef list waiting                   # only for `whole_checksum`: the values that lay too deep for the stack
     cdef PyObject *path[MOST_LEVELS]    # the containers and objects that lead to the present value
 
     def __init__(self, Py_ssize_t steps):
@@ -105,6 +105,8 @@ cdef class Checksum:
             self.mix(6 if value is None else 7 if value else 8)
         elif not self.enters(value, depth):
             self.mix(9)
+            if depth >= MOST_LEVELS and self.waiting is not None:
+                self.waiting.append(value)
         elif kind is list or kind is tuple:
             self.mix(10 if kind is list else 11)
             self.mix(<uint64_t>len(value))
@@ -123,7 +125,7 @@ cdef class Checksum:
             try:
                 self.visit_object(value, depth)
             except Unstorable:
-                self.mix(14)                            # the next checkpoint reports this value
+                self.mix(14)                            # its codec reports this value
         return 0
 
     cdef bint enters(self, object value, int depth) noexcept:
@@ -167,7 +169,7 @@ cdef class Checksum:
             else:
                 self.visit_all(access.container.items(value), depth)
         pairs = zip(access.gather(value, values), values)
-        for name, each in sorted(pairs) if self.sorts_attributes else pairs:
+        for name, each in pairs if self.waiting is None else sorted(pairs):
             self.visit(name, depth + 1)
             self.visit(each, depth + 1)
         self.mix(17)                                    # marks the end of the attributes
@@ -192,8 +194,9 @@ cdef class Checksum:
 
 def whole_checksum(value):
     cdef Checksum checksum = Checksum(sys.maxsize)
-    checksum.sorts_attributes = True
-    checksum.visit(value, 0)
+    checksum.waiting = [value]
+    while checksum.waiting:
+        checksum.visit(checksum.waiting.pop(), 0)
     return checksum.value
 
 

@@ -13,8 +13,7 @@ PASS: list[Callable[[float], object]] = []  # paxos: allow
 
 
 class Worker(paxos.Replicated):
-    def __init__(self) -> None:
-        self.data = b""
+    data: bytes = b""
 
     @paxos.command
     def work(self, seconds: float) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
@@ -15,15 +15,16 @@ from typing import Any
 import pytest
 
 import paxos
-from failing import Bug, Failing, Sum
+from failing import Failing, Sum
 from handles import leads
+from hosts import host_of, set_host
 from leftovers import Leftovers, value
 from marks import proofs
 from mirror_machines import Rounding
 from nodes import DEADLINE, Cluster, book
 from paxos.group.checkpoints import maker
-from paxos.group.system.records import SYSTEM_ID, Check, CheckAgain, Checksums
-from paxos.group.system.results import NO_SAMPLE, Results
+from paxos.group.system.records import NO_STATE, SYSTEM_ID, Check, CheckAgain, Checksums
+from paxos.group.system.results import Results
 from paxos.group.tasks.messages import LatestChecksums
 from paxos.group.tasks.runner import Future
 from paxos.node.upkeep import Upkeep
@@ -144,44 +145,37 @@ def test_a_node_that_differs_stops_alone(group: str, busy: bool, leads: bool, wh
 
 
 class Polls(paxos.Replicated):
-    polls: dict[str, defaultdict[int, int]]
+    votes: tuple[int, ...] = ()
 
-    def __init__(self) -> None:
-        self.polls = {"a": defaultdict(int)}
+    def __init__(self, weight: int = 1) -> None:
+        set_host(self, weight)
 
     @paxos.command
     def fill(self, size: int) -> None:
-        self.polls["a"].update(dict.fromkeys(range(size), self.weight))
+        self.votes = (*range(size), host_of(self))
 
     @paxos.query
-    def votes(self, choice: int) -> int:
-        return self.polls["a"][choice]
-
-    weight: paxos.Transient[int] = 1
-
-
-def heavy_polls() -> Polls:
-    """Makes a change that no checksum of the code shows."""
-    polls = Polls()
-    polls.weight = 2
-    return polls
+    def last(self) -> int:
+        return self.votes[-1]
 
 
 @groups
-@pytest.mark.parametrize("size", [3, 20_000])
-def test_samples_of_a_typed_state_stop_only_the_node_that_differs(group: str, size: int) -> None:
+@pytest.mark.parametrize(("size", "replay"), [(3, False), (100_000, False), (3, True)])
+def test_one_different_attribute_stops_its_node(group: str, size: int, replay: bool) -> None:
     c = Checked(Polls, group=group)
 
     async def story() -> None:
-        await c.code(heavy_polls, 3)
-        for node in (1, 2):
-            assert await c.at(node).read(Polls.votes(-node), timeout=20) == 0
+        await c.code(Polls if replay else partial(Polls, 2), 3)
         await c.at(1).execute(Polls.fill(size), timeout=20)
         await c.sleep(10)
+        if replay:
+            assert not c.stopped()
+            await c.code(partial(Polls, 2), 3)
+            await c.sleep(5)
         assert list(c.stopped()) == [3]
         assert "the state after instances" in c.stopped()[3]
-        await c.code(Polls, 1, 2)  # the replays have no trace of the queries
-        assert await c.at(1).read(Polls.votes(1), timeout=20) == 1
+        await c.code(Polls, 1, 2)
+        assert await c.at(1).read(Polls.last(), timeout=20) == 1
 
     c.play(story)
 
@@ -189,7 +183,9 @@ def test_samples_of_a_typed_state_stop_only_the_node_that_differs(group: str, si
 class Prices(paxos.Replicated):
     rows: paxos.Table[int, int]
     due: float | None = None
-    price: paxos.Transient[Callable[[], int]] = int
+
+    def __init__(self) -> None:
+        set_host(self, 0)
 
     @paxos.command
     def fill(self, count: int) -> None:
@@ -206,7 +202,7 @@ class Prices(paxos.Replicated):
         return self.due
 
     def wake(self) -> None:
-        self.rows[0], self.due = self.price(), None
+        self.rows[0], self.due = host_of(self), None
 
 
 def other_prices(place: str) -> Prices:
@@ -214,7 +210,7 @@ def other_prices(place: str) -> Prices:
     if place == "start":
         prices.rows[-1] = 1
     else:
-        prices.price = lambda: 1
+        set_host(prices, 1)
     return prices
 
 
@@ -353,7 +349,7 @@ class Deposits(paxos.Replicated):
 
     def wake_at(self) -> None:
         if self.total > int(os.environ.get("MOST", "1000")):  # paxos: allow
-            raise Bug  # the result of the failed instance is there already
+            raise SystemError  # the result of the failed instance is there already
 
     def wake(self) -> None: ...
 
@@ -369,13 +365,10 @@ class ThreadDeposits(Deposits):
 def test_a_hidden_change_undoes_no_acknowledged_write(
     group: str, nodes: int, code: type[Deposits], end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    class Strict(code):  # type: ignore[valid-type,misc]
-        stop_on_error = True
-
-    code = Strict
     c, ids = Checked(code, group=group, nodes=nodes, first=nodes), range(1, nodes + 1)
 
     async def story() -> None:
+        c.cluster.may_raise += (SystemError,)
         await c.sleep(1)
         await c.at(1).execute(code.deposit(100))
         await c.sleep(5 if end == "kill" else 0)
@@ -442,7 +435,7 @@ def test_a_recovery_keeps_only_the_checksums_of_values_that_were_certainly_chose
     tmp_path: Path, certain: bool
 ) -> None:
     old = Leftovers(tmp_path / "old", 3)
-    record = batch_value(SYSTEM_ID, [Check(0, 0, [], [Checksums(0, 2, NO_SAMPLE, 12345, None)]).encode()])
+    record = batch_value(SYSTEM_ID, [Check(0, 0, NO_STATE, [Checksums(0, 2, NO_STATE, 12345, None)]).encode()])
     old.chosen |= {0: value("10"), 1: value("7"), 2: (record.number, record.count, record.data)}
     for instance, data in old.chosen.items():
         old[3].accept(instance, (1 + instance // 2, 1), data)
@@ -562,16 +555,16 @@ def test_the_checkpoint_of_a_mirror_that_differs_is_discarded(
 
 
 @pytest.mark.parametrize(("count", "ms", "wanted"), [(1, 20, range(12, 26)), (6, 20, range(4, 14))])
-def test_busy_groups_share_the_time_for_samples(
+def test_busy_groups_share_the_time_for_digests(
     count: int, ms: int, wanted: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A sample takes ``ms``. Each group gets its first one at once, and the ``wanted`` number in 50 seconds."""
-    c, samples, take = Checked(silent(Sum)), Counter[Results](), Results._take
+    """A digest takes ``ms``. Each group gets its first one at once, and the ``wanted`` number in 50 seconds."""
+    c, digests, take = Checked(silent(Sum)), Counter[Results](), Results._take
 
-    def slow(results: Results, chosen: Any) -> int | None:
-        taken = take(results, chosen)
-        if chosen:
-            samples[results] += 1
+    def slow(results: Results, scope: int) -> int | None:
+        taken = take(results, scope)
+        if scope:
+            digests[results] += 1
             results.cost = ms * 10**6
         return taken
 
@@ -582,8 +575,8 @@ def test_busy_groups_share_the_time_for_samples(
         await c.sleep(20)  # the leaders take their places
         for _ in range(100):
             await asyncio.gather(c.sleep(0.5), *[group.propose(b"1") for group in made])
-        assert len(samples) == 3 * count
-        assert set(samples.values()) <= set(wanted)
+        assert len(digests) == 3 * count
+        assert set(digests.values()) <= set(wanted)
 
     monkeypatch.setattr(Results, "_take", slow)
     c.play(story)
@@ -646,7 +639,7 @@ def test_a_node_that_lags_does_not_take_newer_checksums_for_a_difference() -> No
     c.play(story)
 
 
-def test_a_sample_for_the_archive_needs_no_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_digest_for_the_archive_needs_no_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     c = Checked(silent(Sum), group="a")
 
     async def story() -> None:

@@ -16,20 +16,17 @@ CLOCK = itertools.count()
 
 
 class Timestamps(paxos.Replicated):
-    timestamps: list[float]
-
-    def __init__(self) -> None:
-        self.timestamps = []
+    timestamps: tuple[float, ...] = ()
 
     def now(self) -> float:
         return next(CLOCK)  # paxos: allow
 
     @paxos.command
     def stamp(self) -> None:
-        self.timestamps.append(self.now())
+        self.timestamps += (self.now(),)
 
     @paxos.query
-    def all(self) -> list[float]:
+    def all(self) -> tuple[float, ...]:
         return self.timestamps
 
 

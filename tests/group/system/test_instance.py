@@ -22,11 +22,8 @@ class NumberedOnThread(Numbered):
 
 
 class Diary(paxos.Replicated):
-    seen: list[int]
-    at: float | None
-
-    def __init__(self) -> None:
-        self.seen, self.at = [], None
+    seen: tuple[int, ...] = ()
+    at: float | None = None
 
     @paxos.command
     def note(self) -> int:
@@ -35,14 +32,14 @@ class Diary(paxos.Replicated):
 
     @paxos.query
     def wakes(self) -> list[int]:
-        return self.seen
+        return [*self.seen]
 
     def wake_at(self) -> float | None:
         return self.at
 
     def wake(self) -> None:
         self.at = None
-        self.seen.append(self.paxos.instance)
+        self.seen += (self.paxos.instance,)
 
 
 @pytest.mark.parametrize(

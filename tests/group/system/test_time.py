@@ -24,31 +24,28 @@ from support.alarm_causes import causes
 
 
 class Timer(paxos.Replicated):
-    times: list[float]
-    at: float | None
-    late: list[float]
-
-    def __init__(self) -> None:
-        self.times, self.at, self.late = [], None, []
+    times: tuple[float, ...] = ()
+    at: float | None = None
+    late: tuple[float, ...] = ()
 
     @paxos.command
     def note(self, ring_after: float | None = None) -> float:
         assert self.paxos.now >= (self.times[-1] if self.times else 1e9), "each value has a time, which never goes back"
-        self.times.append(self.paxos.now)
+        self.times += (self.paxos.now,)
         if ring_after is not None:
             self.at = self.paxos.steady + ring_after
         return self.paxos.now
 
     @paxos.query
     def state(self) -> tuple[float, list[float], list[float]]:
-        return self.paxos.now, self.times, self.late
+        return self.paxos.now, [*self.times], [*self.late]
 
     def wake_at(self) -> float | None:
         return self.at
 
     def wake(self) -> None:
         assert self.at is not None
-        self.late.append(self.paxos.steady - self.at)
+        self.late += (self.paxos.steady - self.at,)
         self.at = None
 
 

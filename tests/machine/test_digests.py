@@ -1,0 +1,163 @@
+"""The digest of a typed state finds each difference, and never accuses a correct node (rule 19)."""
+
+from __future__ import annotations
+
+import enum
+import io
+import uuid
+from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
+from fractions import Fraction
+from functools import cached_property
+from typing import Any
+
+import attrs
+import pydantic
+import pytest
+from typing_extensions import override
+
+import paxos
+from other_pythons import OTHERS, output_of
+from paxos.group.system.results import Results
+from paxos.machine.replicated import serve_with, serving
+from paxos.testing import check_determinism
+
+
+class Color(enum.Enum):
+    RED = 1
+    BLUE = 2
+
+
+@dataclass(frozen=True)
+class Link:
+    number: int
+    rest: Link | None = None
+
+    @cached_property
+    def double(self) -> int:
+        return 2 * self.number
+
+
+@attrs.frozen(cache_hash=True)
+class Name:
+    text: str
+
+
+class Model(pydantic.BaseModel, frozen=True):
+    number: int
+    text: str = "a"
+
+
+Item = (
+    int | float | str | bytes | Decimal | Fraction | date | uuid.UUID | Color | Link | Name | Model
+    | tuple[int, ...] | paxos.FrozenOrderedSet[int]
+)  # fmt: skip
+
+
+class Holder(paxos.Replicated):
+    rows: paxos.Table[int, int]
+    items: tuple[Item, ...] = ()
+    count: int = 0
+
+    @paxos.command
+    def split(self, text: str) -> None:
+        self.items = tuple(set(text.split()))  # paxos: allow
+
+
+def holding(*items: Any, kind: type[Holder] = Holder) -> Holder:
+    machine = kind()
+    machine.items, machine.count = items, 1
+    return machine
+
+
+def saved(machine: Holder) -> io.BytesIO:
+    machine.snapshot(snapshot := io.BytesIO())
+    snapshot.seek(0)
+    return snapshot
+
+
+def compared(machine: Holder) -> int:
+    """Returns the checksum that a node sends for this state."""
+    results = Results({0: machine})
+    state = results.until(1, results.scope(), True).state
+    assert state is not None
+    return state
+
+
+def chain(last: int) -> Link:
+    link = Link(last)
+    for number in range(2000):
+        link = Link(number, link)
+    return link
+
+
+def different() -> list[Holder]:
+    items = [1, 1.0, "1", b"1", Decimal(1), float("nan"), (1, 2), (2, 1), *Color, Model(number=1, text="a")]
+    for n in 1, 2:
+        items += [Fraction(1, n), date(2000, 1, n), uuid.UUID(int=n), Name(str(n)), Model(number=n), chain(n)]
+        items += [(*range(100_000), n), bytes(10**7) + bytes([n]), n << 100_000, paxos.FrozenOrderedSet([n, 3 - n])]
+    return [*map(holding, items)]
+
+
+def test_each_difference_counts_at_any_size_and_depth() -> None:
+    machines = [*different(), other_row := holding(1), other_count := holding(1)]
+    other_row.rows[0] = other_count.count = 2
+    assert len({*map(compared, machines)}) == len({each.digest() for each in machines}) == len(machines)
+
+
+def test_a_restored_state_has_the_digest_of_the_live_one() -> None:
+    for machine in different():
+        machine.rows[1] = 2
+        (copy := Holder()).restore(saved(machine))
+        assert compared(copy) == compared(machine)
+
+
+@pytest.mark.proof
+def test_another_process_has_the_same_digests() -> None:
+    program = f"from {__name__} import compared, different; print(*map(compared, different()))"
+    for python in OTHERS:
+        assert output_of(python, program).split() == [str(compared(each)) for each in different()], python
+
+
+def test_caches_sharing_and_the_order_of_attributes_do_not_count() -> None:
+    one, other = holding(link := Link(1), link, name := Name("a")), holding(Link(1), Link(1), Name("a"))
+    assert link.double
+    hash(name)
+    vars(link)["number"] = vars(link).pop("number")
+    vars(one)["items"] = vars(one).pop("items")
+    assert compared(one) == compared(other)
+
+
+class Renamed(Holder):
+    pass
+
+
+def test_the_state_machine_may_be_renamed() -> None:
+    assert compared(holding(1, kind=Renamed)) == compared(holding(1))
+
+
+def test_the_digest_follows_the_class_in_force() -> None:
+    old, new = holding(1), Renamed()
+    old.rows[1] = 2
+    serve_with(new, Holder)
+    serving(new).restore(saved(old))
+    assert (compared(new), new.digest()) == (compared(old), old.digest())
+
+
+def test_an_own_digest_replaces_the_attributes_but_not_the_tables() -> None:
+    class Own(Holder):
+        @override
+        def digest(self) -> str:
+            return str(len(self.items))
+
+    one, other = holding(1, kind=Own), holding(2, kind=Own)
+    assert compared(one) == compared(other) != compared(holding(kind=Own))
+    other.rows[1] = 1
+    assert compared(one) != compared(other)
+
+
+@pytest.mark.proof
+def test_check_determinism_finds_the_order_of_a_set_in_an_attribute() -> None:
+    with pytest.raises(AssertionError, match="digest"):
+        check_determinism(Holder, [Holder.split("a b c d e f g h i j k l")])
