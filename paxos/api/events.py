@@ -18,8 +18,9 @@ from paxos.group.tasks.completion import NOBODY, nanoseconds
 from paxos.group.tasks.runner import Future, run_call
 from paxos.logger import logger
 from paxos.machine.choice import machine_id
-from paxos.machine.events import LONGEST_TOPIC_BYTES, event_value, topic_bytes, topic_text
+from paxos.machine.events import event_value
 from paxos.machine.replicated import Replicated
+from paxos.machine.topics import LONGEST_TOPIC_BYTES, topic_bytes, topic_text
 
 _UNREAD: Final = object()
 #: A subscriber waits at least this many seconds for a blocked node. A working node signals liveness every second.
@@ -31,7 +32,7 @@ class Event:
 
     __slots__ = ("_class_of", "_entry", "_origin", "_value")
 
-    def __init__(self, entry: Entry, origin: str, class_of: Callable[[int], type]) -> None:
+    def __init__(self, entry: Entry, origin: str, class_of: Callable[[int], type | None]) -> None:
         self._entry, self._origin, self._class_of = entry, origin, class_of
         self._value = _UNREAD
 
@@ -42,13 +43,14 @@ class Event:
 
     @property
     def value(self) -> Any:
-        """A copy of the object that was given to ``emit``. Each subscriber has its own copy.
+        """A copy of the object or the bytes that were given to ``emit``. Each subscriber has its own copy.
 
         :raises TypeError: this process has not imported the class of the state machine.
         :raises VersionRefused: the code of this process is incompatible with the event.
         """
         if self._value is _UNREAD:
-            self._value = event_value(self._class_of(self._entry[2]), self._entry[4])
+            owner, data = self._class_of(self._entry[2]), self._entry[4]
+            self._value = data if owner is None else event_value(owner, data)
         return self._value
 
     @property

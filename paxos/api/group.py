@@ -349,7 +349,7 @@ class Group:
         timeout: float = 5.0,
         machine: int | type[Replicated] | None = None,
     ) -> Subscription:
-        """Subscribes to the events whose topics begin with ``prefix``; see :meth:`Replicated.emit`.
+        """Subscribes to the events whose topics begin with ``prefix``; see :meth:`Replicated.emit` and :meth:`StateMachine.emit`.
 
         The subscription delivers each event once, in the order of the log, or it raises an error. It never skips an event
         silently. A client fails over to its next node automatically. A waiting subscriber causes no write, and a slow one delays
@@ -364,7 +364,7 @@ class Group:
             The subscription may also deliver a few earlier events.
         :param timeout: how long the subscription waits for a node that knows a leader. ``math.inf``: it waits for
             ever. A topic without events never causes a timeout.
-        :param machine: the id or the class of a state machine, to get only its events. None: the events of the whole group.
+        :param machine: the id of a state machine, or a typed class, to get only its events. None: those of the whole group.
         :raises EventsLost: the group no longer has the next event, or the cursor is of another epoch, or an event was refused.
         :raises ConfigError: the cursor is garbled, or belongs to another group.
         :raises NotAvailable: the node is cut off, or its state machine has failed or is blocked. Retry, or use another node.

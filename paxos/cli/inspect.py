@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
+import msgspec
 
 from paxos import ConfigError, StateMachine, StateMachineFailed
 from paxos.cli import inspect_log, inspect_rehearse
@@ -198,16 +199,22 @@ def _after(first: Moment, last: Moment | None) -> Moment | None:
     return last + 1 if isinstance(last, int) else last and last + timedelta(milliseconds=1)
 
 
-def _without_pages(entry: HistoryEntry) -> HistoryEntry:
-    """Replaces the raw pages of a SQL write with a summary of its statements, and with page counts that show its size."""
-    match entry.command, entry.arguments:
-        case "write", {"onto": bytes(), "packed": bytes(packed), "size": size, "owner": owner}:
-            from paxos.sql.protocol import summary_of  # lazy: only databases need SQLite
+def _as_sql(entry: HistoryEntry) -> HistoryEntry:
+    """Decodes a value of a database. In place of its pages, a write shows a summary of its statements, and its size."""
+    if entry.command is not None:
+        return entry
+    from paxos.sql.protocol import MALFORMED, Write, read_value, summary_of  # lazy: a typed class needs no SQLite
 
-            shown: dict[str, object] = {} if size is None else {"statements": summary_of(packed)}
-            shown |= {"pages_changed": int.from_bytes(packed[:4], "little"), "pages_after": size, "owner": owner}
-            return replace(entry, arguments=shown, notes=entry.notes + ["its transaction goes on"] * (size is None))
-    return entry
+    try:
+        call = read_value(entry.value)
+    except MALFORMED:
+        return entry
+    if not isinstance(call, Write):
+        return replace(entry, command=call.method, arguments=msgspec.structs.asdict(call))
+    shown: dict[str, object] = {} if call.size is None else {"statements": summary_of(call.packed)}
+    shown |= {"pages_changed": int.from_bytes(call.packed[:4], "little"), "pages_after": call.size, "owner": call.owner}
+    notes = entry.notes + ["its transaction goes on"] * (call.size is None)
+    return replace(entry, command=call.method, arguments=shown, notes=notes)
 
 
 @command.command(
@@ -258,7 +265,7 @@ def history_(
         group_before(locations, group, end, progress, since=first) as source,
     ):
         app = app or app_of(source.kind, required=False)
-        for entry in map(_without_pages, history(source, first, end or BEYOND_ALL_INSTANCES, app, _describe, _gap)):
+        for entry in map(_as_sql, history(source, first, end or BEYOND_ALL_INSTANCES, app, _describe, _gap)):
             seen.add(entry.command)
             if wanted and (entry.command or "").lower() not in wanted:
                 continue

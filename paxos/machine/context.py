@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from paxos.machine.agreed_random import AgreedRandom, rewind
 from paxos.machine.inspection import known_versions
+from paxos.machine.topics import topic_text
 
 #: The numbers of an epoch begin at ``epoch << COUNTER_BITS``. Epochs are milliseconds, and no group uses 2**22 numbers per ms.
 COUNTER_BITS: Final = 22
@@ -88,12 +89,16 @@ class Context:
 class GroupContext(Context):
     """The context that a node keeps up to date for the state machines of a group."""
 
-    __slots__ = ("_stamp", "_views")
+    __slots__ = ("_record", "_stamp", "_views")
 
     def share(self, machines: Mapping[int, object], stamp: Callable[[], bytes]) -> None:
         """Gives each state machine its context. ``stamp()`` identifies the last timestamp, and is unique to this group."""
         self._stamp = stamp
         self._views = [attach(machine, _View(self, id_) if id_ else self) for id_, machine in machines.items()]
+
+    def send_events_to(self, record: Callable[[int, bytes, bytes], None]) -> None:
+        """Sets the method that gets each event of a state machine of bytes, after the id of that state machine."""
+        self._record = weakref.WeakMethod(record)  # otherwise `_contexts` would keep a dropped group in memory
 
     def rewind(self) -> None:
         """Call this at a restore. The last instance may be applied again, and must then get the same random numbers."""
@@ -143,6 +148,15 @@ def attach(machine: object, context: Context) -> Context:
 def context_of(machine: object) -> Context:
     """Returns the context of a state machine. A state machine without a node gets a context of its own."""
     return _contexts.get(id(machine)) or attach(machine, _WithoutNode(known_versions(type(machine))[1]))
+
+
+def record_event(context: Context, topic: bytes, data: bytes) -> None:
+    """Gives an event of a state machine of bytes to its group, or to ``emitted`` if it has none."""
+    group, machine = (context._group, context._machine) if isinstance(context, _View) else (context, 0)
+    if isinstance(group, GroupContext) and (record := group._record()) is not None:
+        record(machine, topic, data)
+    else:
+        context.emitted.append((topic_text(topic), data))
 
 
 def read_without_node(machine: object) -> bool:

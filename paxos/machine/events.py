@@ -13,14 +13,11 @@ from paxos.errors import VersionRefused
 from paxos.machine import outcomes
 from paxos.machine.codec.classes import type_name
 from paxos.machine.codec.errors import Unstorable
-from paxos.machine.codec.texts import brief, path_to
+from paxos.machine.codec.texts import path_to
 from paxos.machine.commands import classes_of, with_copies
 from paxos.machine.declarations import ClassRules, own_events, rules_of, subclasses
 from paxos.machine.statemachine import StateMachine
-
-#: The maximum sizes, in bytes, of an event's value and of its topic.
-LARGEST_EVENT_BYTES: Final = 256 << 10
-LONGEST_TOPIC_BYTES: Final = 8 << 10
+from paxos.machine.topics import Unfit, checked_data, checked_topic
 
 #: ``record(topic, data)`` adds an event to the log of a group. Empty data stands for an event that was refused.
 Record: TypeAlias = Callable[[bytes, bytes], None]
@@ -30,27 +27,9 @@ ClassNames: TypeAlias = Sequence[tuple[str, str]]
 _SCRIPT: Final = "__main__", "__mp_main__"
 
 
-class Unfit(Exception):
-    """An event cannot be emitted. The message completes a sentence that begins with "the event"."""
-
-
-def topic_bytes(topic: str) -> bytes:
-    """Returns a topic or a prefix in bytes. A caller may put any text into a topic, even one that is not valid Unicode."""
-    return topic.encode("utf-8", "surrogatepass")
-
-
-def topic_text(topic: bytes) -> str:
-    """Reverses :func:`topic_bytes`."""
-    return topic.decode("utf-8", "surrogatepass")
-
-
 def encoded(rules: ClassRules, topic: object, event: object) -> tuple[bytes, bytes]:
     """Returns the bytes of a topic and of an event. Raises Unfit."""
-    if not isinstance(topic, str):
-        raise Unfit(f"has the topic {brief(topic)}, which is not a str")
-    name = topic_bytes(topic)
-    if len(name) > LONGEST_TOPIC_BYTES:
-        raise Unfit(f"has the topic {brief(topic)} of {len(name):,} bytes, but the limit is {LONGEST_TOPIC_BYTES:,}")
+    name = checked_topic(topic)
     if type(event) not in rules.events:
         kinds = *own_events(rules.owner), type(event)  # a base, such as a recipe, may have classes that are not public
         wanted = " | ".join(["None" if each is type(None) else each.__name__ for each in kinds])
@@ -61,12 +40,7 @@ def encoded(rules: ClassRules, topic: object, event: object) -> tuple[bytes, byt
         data = rules.results.encode_result(event, True)
     except Unstorable as error:
         raise Unfit(f"cannot be stored: event{path_to(error.value, event)} {error}") from None
-    if len(data) > LARGEST_EVENT_BYTES:
-        raise Unfit(
-            f"has {len(data):,} bytes, but the limit is {LARGEST_EVENT_BYTES:,}. Emit a key, and let the subscribers "
-            "read the rest"
-        )
-    return name, data
+    return name, checked_data(data)
 
 
 def event_value(owner: type, data: bytes) -> object:

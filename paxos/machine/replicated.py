@@ -38,7 +38,7 @@ from paxos.machine.deploy.route import check_conversion, route
 from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, Schema, conversions_in, schema_of
 from paxos.machine.deploy.schema_changes import Changes
 from paxos.machine.deploy.steps import CONVERT, REVERSE, Steps
-from paxos.machine.events import LONGEST_TOPIC_BYTES, Record, Unfit, encoded, event_value, topic_bytes
+from paxos.machine.events import Record, encoded, event_value
 from paxos.machine.failed_calls import REPORTS
 from paxos.machine.hooks import check_attributes, check_hooks
 from paxos.machine.inspection import NEWEST_VERSION
@@ -56,6 +56,7 @@ from paxos.machine.tables._transaction import TRANSACTIONS, TableTransaction
 from paxos.machine.tables.binding import bind
 from paxos.machine.tables.declared import check_tables
 from paxos.machine.tables.stored import pinned, read_tables, restore_tables, stores_in, tables_in, write_tables
+from paxos.machine.topics import LONGEST_TOPIC_BYTES, Unfit, topic_bytes
 
 M = TypeVar("M", bound=StateMachine)
 T = TypeVar("T")

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import inspect
 import io
+import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Never, Protocol, TypeAlias, get_args
 from weakref import WeakSet
 
 from paxos.errors import ConfigError
+from paxos.machine.agreed_random import VALIDATING
 from paxos.machine.codec.hints import annotated_names, signature_of
-from paxos.machine.context import Context, context_of, read_without_node
+from paxos.machine.codec.texts import brief
+from paxos.machine.context import Context, context_of, read_without_node, record_event
 from paxos.machine.inspection import known_versions, of_library
+from paxos.machine.topics import Unfit, checked_data, checked_topic
 
 #: State machine ids from this number on are reserved for the library.
 FIRST_RESERVED_ID: Final = 0xFFFF_FF00
@@ -216,6 +220,27 @@ class StateMachine:
         apply = self.apply
         return [apply(instance, value) for value in values]
 
+    def emit(self, topic: str, data: bytes, /) -> None:
+        """Tells the subscribers of a topic about a change; see :meth:`Group.events`. Call it in ``apply`` or in ``wake``.
+
+        The subscribers get ``data`` after the instance has been applied. Without a node, it goes to ``self.paxos.emitted``.
+
+        :param topic: text of up to 8 KiB, such as ``f"seats/{seat}"``. Subscribers select topics by prefix.
+        :param data: up to 256 KiB.
+        :raises TypeError: nothing was emitted, because the event is bad, or another method has made the call, or the class has
+            :meth:`last_applied`. Like any exception that leaves ``apply``, this one stops the state machine.
+        """
+        try:
+            if has_last_applied(self):
+                raise Unfit(
+                    "would be lost at a restart, because the class has last_applied(). Use open_files() instead"
+                )
+            if threading.get_ident() in VALIDATING:  # another thread may be in `apply` now
+                raise Unfit("comes from validate(), which only one node runs. Emit it in apply()")
+            record_event(self.paxos, checked_topic(topic), checked_data(data))
+        except Unfit as why:
+            raise TypeError(f"the event {brief(data)} of {type(self).__name__} {why}") from None
+
     def validate(self, value: bytes) -> object:
         """Checks a value before it is proposed. Returns None to keep the value, or ``bytes`` to propose in its place.
 
@@ -303,7 +328,7 @@ class StateMachine:
         again. The class must define :meth:`apply_batch`, because only that method sees where an instance ends.
 
         Prefer :meth:`open_files`. With ``last_applied``, the node cannot check that the state belongs to its log, and cannot
-        repair the state. A restart also loses the stored results of calls with a key.
+        repair the state. A restart also loses the stored results of calls with a key, and the class cannot :meth:`emit`.
         """
         return -1
 

@@ -14,20 +14,28 @@ from typing import Final
 import msgspec
 
 import paxos
-from paxos.errors import DamagedState, NotAvailable, StorageError
+from paxos.errors import DamagedState, InvalidValue, NotAvailable, StorageError
 from paxos.kernel import byte_is_locked
 from paxos.sql.open_stores import Seat
 from paxos.sql.page_store import PAGES_AT_ONCE, Opener, PageStore, create
 from paxos.sql.presence import BOOT, GRACE_SECONDS, LINGER_SECONDS, WatchedOwner, Watcher, local_owners
 from paxos.sql.protocol import (
     LEASE_SECONDS,
+    MALFORMED,
     MOST_PAGES,
     MOST_WAITERS,
     PAGE_BYTES,
     PART_SECONDS,
+    SEEN,
+    UNSEEN,
+    Call,
+    Leave,
+    Renew,
     WriteLock,
     WriteOutcome,
     following,
+    read_query,
+    read_value,
     topic,
     unpack,
 )
@@ -107,15 +115,24 @@ def _read(reader: paxos.SnapshotReader, size: int) -> bytes:
     return data
 
 
-class Database(paxos.Replicated):
+def _call_in(data: bytes, read: Callable[[bytes], Call]) -> Call:
+    try:
+        return read(data)
+    except MALFORMED as error:
+        raise InvalidValue(
+            f"{data[:40]!r} is not a call of a paxos.sql.Database ({error}). A database takes only those of paxos.sql.connect()"
+        ) from None
+
+
+class Database(paxos.StateMachine):
     """A replicated SQLite database. Give the class to a node, as in ``kinds={"sql": paxos.sql.Database}``.
 
-    Programs use a group of this kind with :func:`paxos.sql.connect`. The commands and queries are the protocol of that function,
+    Programs use a group of this kind with :func:`paxos.sql.connect`. The values and queries are the protocol of that function,
     and are not meant for other callers. The pages are on disk, so a database may be larger than the memory. This class must be
     the only state machine of its group.
     """
 
-    emits = WriteLock
+    versions = (1,)
     _paxos_on_all_nodes = True
     _paxos_upkeep = True  # a dead writer must lose the write lock in a paused group, too
 
@@ -143,9 +160,21 @@ class Database(paxos.Replicated):
         self._store.resume()
         return self._store
 
+    def validate(self, value: bytes) -> None:
+        _call_in(value, read_value)
+
+    def apply(self, instance: int, value: bytes) -> bytes:
+        # `validate` keeps malformed values out. So one in the log belongs to another class, and ignoring it would lose data.
+        return msgspec.msgpack.encode(self._run(_call_in(value, read_value)))
+
+    def read(self, query: bytes) -> object:
+        return self._run(_call_in(query, read_query))
+
+    def _run(self, call: Call) -> object:
+        return getattr(self, call.method)(*msgspec.structs.astuple(call))
+
     # -- the write lock. Safety does not depend on it; it only saves writers from retries.
 
-    @paxos.command
     def take(
         self, owner: int, seconds: float, limit: float = LEASE_SECONDS[1], name: str = "", site: str = ""
     ) -> WriteLock:
@@ -163,14 +192,12 @@ class Database(paxos.Replicated):
             # The name and the site have separate limits, because a later call replaces only the site. See _LONGEST_STATE_BYTES.
             if sound and (name + site).isprintable() and len(name.encode()) <= 90 and len(site.encode()) <= 50:
                 if not self._renew(owner, False) and len(state.line) <= MOST_WAITERS:
-                    # Convert the numbers, because the type check accepts True as an int.
-                    state.line.append(_Lease(int(owner), float(seconds), math.inf, float(limit), name))
+                    state.line.append(_Lease(owner, seconds, math.inf, limit, name))
                 state.busy = False  # nobody should be refused for a transaction that has just ended
                 self._hear(owner, False, site)
                 self._renew(owner, False)
         return self._write_lock()
 
-    @paxos.command
     def renew(self, owner: int, busy: bool) -> WriteLock:
         """Renews the lease of ``owner``. ``busy`` signals a long transaction, so that writers who cannot wait give up."""
         with self._changing() as state:
@@ -179,7 +206,6 @@ class Database(paxos.Replicated):
                 self._remove(lambda lease: lease.wanted_at + lease.limit <= self.paxos.steady)
         return self._write_lock()
 
-    @paxos.command
     def leave(self, owner: int, serial: int | None = None) -> WriteLock:
         """Releases the lock, or leaves the queue. Ignored if ``owner`` sent a command or got the lock after ``serial``."""
         with self._changing():
@@ -230,7 +256,7 @@ class Database(paxos.Replicated):
             state.line[0].until = min(state.line[0].until, self.paxos.steady + state.line[0].seconds)
         # Notify only affected owners: each event wakes two threads, so a broadcast would slow hand-overs as the queue grows.
         if before and (after := self._views()) != before:
-            write_lock = self._write_lock()
+            write_lock = msgspec.msgpack.encode(self._write_lock())
             for owner, view in before.items():
                 if owner != caller and after.get(owner) != view:
                     self.emit(topic(owner), write_lock)
@@ -253,8 +279,8 @@ class Database(paxos.Replicated):
         self, later: Callable[[float, Callable[[], None]], object], propose: Callable[[bytes], Callable[[], bool]]
     ) -> None:
         def report(each: WatchedOwner, present: bool) -> Callable[[], bool]:
-            command = Database.renew(each.owner, True) if present else Database.leave(each.owner, each.serial)
-            return propose(command.data)
+            command = Renew(each.owner, True) if present else Leave(each.owner, each.serial)
+            return propose(command.encode())
 
         self._watcher, self._propose, self._stops_at = Watcher(self._watched, later, report), propose, None
         self._watch()
@@ -269,7 +295,7 @@ class Database(paxos.Replicated):
         for owner, present in owners.items() if self._watcher else ():
             # Leave the lock with a holder that is still in the same long transaction, which may outlast the restart.
             if not (present and owner == self._write_lock().holder and self._state.position == self._stops_at):
-                self._propose(Database.leave(owner).data)
+                self._propose(Leave(owner).encode())
         return False
 
     def _watched(self) -> tuple[list[str], list[WatchedOwner]]:
@@ -285,20 +311,20 @@ class Database(paxos.Replicated):
         if self._watcher is not None and self._state.line and self._state.line[0].until < math.inf:
             self._watcher.wake()
 
-    @paxos.query
-    def holder(self) -> str:
+    def holder(self) -> bytes:
         """Returns a readable description of the holder of the write lock. Empty if there is none."""
         if not (line := self._state.line):
-            return ""
-        return f"{line[0].name} has had the write lock for {self.paxos.steady - line[0].held_at:.1f} s"
+            return b""
+        return f"{line[0].name} has had the write lock for {self.paxos.steady - line[0].held_at:.1f} s".encode()
 
     def _lock_warning(self) -> str | None:
         if not (line := self._state.line) or self.paxos.steady < line[0].wanted_at + _ALARM_AFTER_SECONDS:
             return None
+        holder = self.holder().decode()
         if not self._state.busy:
-            return f"{self.holder()}, and its node is silent. Other writers go on within {line[0].seconds:.0f} s"
+            return f"{holder}, and its node is silent. Other writers go on within {line[0].seconds:.0f} s"
         return (
-            f"{self.holder()}, and its transaction keeps other writers waiting. If it hangs, end that process. Otherwise "
+            f"{holder}, and its transaction keeps other writers waiting. If it hangs, end that process. Otherwise "
             f"it loses the transaction after its lock_timeout of {line[0].limit:g} s"
         )
 
@@ -320,9 +346,10 @@ class Database(paxos.Replicated):
 
     # -- writes
 
-    @paxos.command
-    def write(self, owner: int, onto: bytes, packed: bytes, size: int | None, keep: bool) -> tuple[int, WriteLock]:
-        """Changes pages, and returns a :class:`WriteOutcome`.
+    def write(
+        self, owner: int, onto: bytes, packed: bytes, size: int | None, keep: bool
+    ) -> tuple[WriteOutcome, WriteLock]:
+        """Changes pages.
 
         :param onto: the base that the writer has read. For the later parts of a large transaction: the result of
         :func:`following` for the parts so far.
@@ -338,7 +365,7 @@ class Database(paxos.Replicated):
                     self._remove(lambda lease: lease.owner == owner)
             self._hear(owner, keep)
             self._renew(owner, size is None)
-        return int(outcome), self._write_lock()
+        return outcome, self._write_lock()
 
     def _write(self, owner: int, onto: bytes, packed: bytes, size: int | None) -> WriteOutcome:
         state = self._state
@@ -375,7 +402,6 @@ class Database(paxos.Replicated):
 
     # -- queries
 
-    @paxos.query
     def locate(self) -> bytes:
         """Returns the store's path, the :class:`WriteLock` and a boot id. Cached, because each transaction calls it."""
         if self._stops_at is not None:  # a transaction that began now could not commit
@@ -392,12 +418,11 @@ class Database(paxos.Replicated):
             self._seat.rest()
         return self._located
 
-    @paxos.query
-    def sees(self, owner: int) -> bool:
+    def sees(self, owner: int) -> bytes:
         """Returns whether this node sees the lock by which ``owner`` shows its presence."""
-        return 0 < owner < 1 << 63 and any([byte_is_locked(folder, owner) for folder in self._folders])
+        seen = 0 < owner < 1 << 63 and any([byte_is_locked(folder, owner) for folder in self._folders])
+        return SEEN if seen else UNSEEN
 
-    @paxos.query
     def verify(self, number: int) -> None:
         """Makes the node repair itself if a page is damaged. -1 stands for the head of the store."""
         # Use a new reader. The store's descriptor would hide a deleted or replaced file, and its cache a damaged inner block.

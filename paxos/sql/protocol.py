@@ -6,10 +6,10 @@ import enum
 import hashlib
 import struct
 import threading
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
+import msgspec
 import zstandard
 
 from paxos.sql._tree import differences
@@ -26,6 +26,9 @@ LEASE_SECONDS: Final = 0.1, 86400.0
 PART_SECONDS: Final = 30.0
 #: In the summary of a commit, this word means that the list of writes may be incomplete.
 UNKNOWN: Final = "unknown"
+#: The answers to :class:`Sees`. Unlike True and False, they show that the group is a database.
+SEEN: Final = b"sql.seen"
+UNSEEN: Final = b"sql.unseen"
 
 _LONGEST_SUMMARY_BYTES: Final = 2000
 _COUNT: Final = struct.Struct("<I")
@@ -56,8 +59,7 @@ class WriteOutcome(enum.IntEnum):
     OVER_QUOTA = 5
 
 
-@dataclass(frozen=True, slots=True)
-class WriteLock:
+class WriteLock(msgspec.Struct, array_like=True, frozen=True):
     """The owner that may write, and the state that it writes on. An owner is a random number that names a process."""
 
     serial: int
@@ -76,6 +78,68 @@ class WriteLock:
     def order(self) -> tuple[int, int]:
         """Returns a key that is higher for a later write lock. A restore sets ``serial`` back, but raises the epoch."""
         return int.from_bytes(self.base[:8], "little"), self.serial
+
+
+class Call(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=lambda name: f"sql.{name.lower()}"):
+    """A value or a query. It has the name and the arguments of a method of the database, which describes it."""
+
+    @property
+    def method(self) -> str:
+        return type(self).__name__.lower()
+
+    def encode(self) -> bytes:
+        return msgspec.msgpack.encode(self)
+
+
+class Take(Call):
+    owner: int
+    seconds: float
+    limit: float = LEASE_SECONDS[1]
+    name: str = ""
+    site: str = ""
+
+
+class Renew(Call):
+    owner: int
+    busy: bool
+
+
+class Leave(Call):
+    owner: int
+    serial: int | None = None
+
+
+class Write(Call):
+    owner: int
+    onto: bytes
+    packed: bytes
+    size: int | None
+    keep: bool
+
+
+class Locate(Call):
+    pass
+
+
+class Holder(Call):
+    pass
+
+
+class Sees(Call):
+    owner: int
+
+
+class Verify(Call):
+    number: int
+
+
+#: The errors of the decoders below.
+MALFORMED: Final = msgspec.DecodeError, UnicodeDecodeError
+read_value: Final[Callable[[bytes], Call]] = msgspec.msgpack.Decoder(Take | Renew | Leave | Write).decode
+read_query: Final[Callable[[bytes], Call]] = msgspec.msgpack.Decoder(Locate | Holder | Sees | Verify).decode
+read_lock: Final = msgspec.msgpack.Decoder(WriteLock).decode
+read_written: Final = msgspec.msgpack.Decoder(tuple[WriteOutcome, WriteLock]).decode
+read_located: Final = msgspec.msgpack.Decoder(tuple[bytes, WriteLock, str]).decode
 
 
 def topic(owner: int) -> str:

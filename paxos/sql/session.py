@@ -18,15 +18,12 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeVar
 
-import msgspec
-
 import paxos
 from paxos.api.client import stay_at_node
 from paxos.errors import WHY_LITTLE_ROOM, ConfigError, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
 from paxos.kernel import has_greenlets
 from paxos.remote.rpc.missing_rights import SHARE, missing_right
 from paxos.sql.commit_chain import CommitChain
-from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted, reason
 from paxos.sql.presence import BOOT, Presence
 from paxos.sql.protocol import (
@@ -34,13 +31,20 @@ from paxos.sql.protocol import (
     MOST_PAGES,
     PAGE_BYTES,
     PART_SECONDS,
+    SEEN,
+    UNSEEN,
     ZEROS,
     Change,
-    WriteLock,
+    Locate,
+    Sees,
+    Verify,
+    Write,
     WriteOutcome,
     following,
     pack,
     pack_summary,
+    read_located,
+    read_written,
 )
 from paxos.sql.write_lock import UNASKED_PAGES, WriteLocks
 
@@ -66,8 +70,7 @@ _MISTAKES: Final = (
     "make a new client",
 )
 _RUN_A_NODE: Final = "Run a node on this machine, for example an observer"
-_LOCATE: Final = Database.locate()
-_located: Final = msgspec.msgpack.Decoder(tuple[bytes, WriteLock, str]).decode
+_LOCATE: Final = Locate().encode()
 
 logger = logging.getLogger("paxos.sql")
 
@@ -117,16 +120,27 @@ class _Shared:
         self._last = b"", Location("", 0)
         self._found = b"", ""  # the store's path as the node sees it, and as this process sees it
         self.boot = ""  # the boot id as the node sees it
-        try:
-            try:
-                self.group.read(Database.sees(0), consistency="stale")  # a stale reader needs no majority
-            except (UnknownGroup, NotAvailable):  # this node may not have heard of a new group yet
-                self.group.read(Database.sees(0))
-        except (TypeError, NotImplementedError, ConfigError) as error:
+        if (why := self._no_database()) is not None:
             kind = next((f" of the kind {each.kind!r}" for each in client.groups() if each.name == name), "")
-            raise ConfigError(f"the group {name!r}{kind} at {address} is not a paxos.sql.Database: {error}") from error
+            raise ConfigError(f"the group {name!r}{kind} at {address} is not a paxos.sql.Database: {why}")
         with contextlib.suppress(NotAvailable):  # the node is repairing its store; the first statement will wait
             self.locate(True)
+
+    def _no_database(self) -> str | None:
+        """Returns what shows that the group has another state machine, or None. Such a group must get no value of a session."""
+        query = Sees(0).encode()
+        try:
+            try:
+                answer = self.group.read(query, consistency="stale")  # a stale reader needs no majority
+            except (UnknownGroup, NotAvailable):  # this node may not have heard of a new group yet
+                answer = self.group.read(query)
+        except (ConfigError, paxos.InvalidValue) as error:
+            return str(error)
+        except PaxosError:
+            raise
+        except Exception as error:  # `read` of another class may raise anything
+            return repr(error)
+        return None if answer == UNSEEN else f"it answers {answer!r:.80}"
 
     @property
     def closed(self) -> bool:
@@ -145,9 +159,8 @@ class _Shared:
 
     def _ask(self, stale: bool, lease: bool = False) -> bytes:
         try:
-            # Send the query as raw bytes: that is the fast path, and an unchanged answer then needs no decoding.
             answer: bytes = self.group.read(
-                _LOCATE.data, consistency="stale" if stale else "lease" if lease else "linearizable"
+                _LOCATE, consistency="stale" if stale else "lease" if lease else "linearizable"
             )
         except UnknownGroup:
             if stale:  # a node with a new disk knows no group at first, so only the cluster can confirm a drop
@@ -160,7 +173,7 @@ class _Shared:
         answer = self._ask(stale, lease)
         known, location = self._last
         if answer != known:
-            name, write_lock, boot = _located(_LOCATE.method.result(answer))
+            name, write_lock, boot = read_located(answer)
             known_name, path = self._found
             if name != known_name:
                 if (found := self._find(os.fsdecode(name))) is None:
@@ -193,8 +206,8 @@ class _Shared:
         """Returns the path at which this process can read a file of the node, or None if the node has just replaced it."""
         if found := _seen_at(path, self._socket):
             return found
-        self.group.read(Database.verify(-1), consistency="stale")  # makes the node repair the file if it is lost
-        if _located(_LOCATE.method.result(self._ask(True)))[0] != os.fsencode(path):
+        self.group.read(Verify(-1).encode(), consistency="stale")  # makes the node repair the file if it is lost
+        if read_located(self._ask(True))[0] != os.fsencode(path):
             return None
         if found := _seen_at(path, self._socket):  # retry: the link is missing while the node reopens the file
             return found
@@ -216,7 +229,7 @@ class _Shared:
         presence = Presence(owner)
         try:
             presence.show(folder, boot)
-            seen = self.group.read(Database.sees(owner), consistency="stale")
+            seen = self.group.read(Sees(owner).encode(), consistency="stale") == SEEN
         except OSError as error:
             raise NotAvailable(f"cannot lock the folder of {self.title}: {error}") from error
         finally:
@@ -458,10 +471,10 @@ class SqlSession:
                     self._patiently(shared.check_room, size, added, written, frees)
                 packed, new_size = pack(part), size if len(part) == len(waiting) else None
                 packed += b"" if new_size is None else pack_summary(names)
-                command = Database.write(write_locks.owner, onto, packed, new_size, write_locks.keeps())
+                command = Write(write_locks.owner, onto, packed, new_size, write_locks.keeps())
                 sent = new_size is not None
                 try:
-                    outcome, after = shared.group.execute(command, timeout=timeout)
+                    outcome, after = read_written(shared.group.execute(command.encode(), timeout=timeout))
                 except ValueTooLarge:
                     if len(part) <= 1:
                         raise
@@ -476,7 +489,7 @@ class SqlSession:
                 elif outcome == WriteOutcome.OVER_QUOTA:
                     raise _full(_OVER_QUOTA)
                 elif outcome != WriteOutcome.AGAIN:
-                    raise NotCommitted(f"not committed: {_REFUSALS[WriteOutcome(outcome)]}")
+                    raise NotCommitted(f"not committed: {_REFUSALS[outcome]}")
                 sent = False
         except PaxosError as error:
             if sent and not isinstance(error, Refused):
@@ -537,7 +550,7 @@ class SqlSession:
     def report_damage(self, number: int) -> bool:
         """Makes the node verify a page (-1: the head or the file) and repair any damage. Returns whether the page is intact."""
         try:
-            self._live().group.read(Database.verify(number), consistency="stale")
+            self._live().group.read(Verify(number).encode(), consistency="stale")
         except PaxosError as error:
             logger.warning("%s: the node has checked page %d: %s", self._shared.title, number, error)
             return False

@@ -21,14 +21,17 @@ import paxos
 from paxos.errors import NotAvailable, PaxosError
 from paxos.kernel import show_in_top
 from paxos.sql.commit_chain import CommitChain
-from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted
 from paxos.sql.presence import GRACE_SECONDS, LINGER_SECONDS, LONG_SECONDS, Presence
 from paxos.sql.protocol import (
     MOST_WAITERS,
     PART_SECONDS,
     Change,
+    Holder,
+    Leave,
+    Take,
     WriteLock,
+    read_lock,
     topic,
 )
 
@@ -196,7 +199,7 @@ class WriteLocks:
         if self._queued():
             if self._events is None:
                 self._waited_at = monotonic()
-                self._events = self._shared.group.events(topic(self.owner), machine=Database)
+                self._events = self._shared.group.events(topic(self.owner))
                 self._tidy_later()
                 self._shared.locate(True)
             self._await(who, is_decided, monotonic() + (0 if waited else _SILENT_SECONDS + self._delay()))
@@ -205,8 +208,8 @@ class WriteLocks:
     def _join(self, timeout: float) -> None:
         begun, site = monotonic(), self._presence.site
         seconds = min(max(_LEASE_SECONDS, self._limit / 30), PART_SECONDS)
-        command = Database.take(self.owner, seconds, self._limit, _process_name(), site)
-        self.learn(self._shared.group.execute(command, timeout=timeout))
+        command = Take(self.owner, seconds, self._limit, _process_name(), site)
+        self.learn(read_lock(self._shared.group.execute(command.encode(), timeout=timeout)))
         took = monotonic() - begun
         self._quickest = min(self._quickest or took, took)
         self._linger = min(max(2 * took, _HAND_OVER_SECONDS[0]), _HAND_OVER_SECONDS[1])
@@ -214,7 +217,8 @@ class WriteLocks:
 
     def _leave(self, timeout: float) -> None:
         self._missed = True  # a call that fails may still be applied
-        self.learn(self._shared.group.propose(Database.leave(self.owner, self.write_lock.serial), timeout=timeout))
+        command = Leave(self.owner, self.write_lock.serial)
+        self.learn(read_lock(self._shared.group.propose(command.encode(), timeout=timeout)))
 
     def _await(self, who: object, has_come: Callable[[], bool], until: float) -> None:
         """Waits for ``has_come``. One of the waiting connections receives the events, so a hand-over needs no extra thread."""
@@ -228,7 +232,7 @@ class WriteLocks:
                         continue
                     self._listener, self._waited_at = who, until
                 if (event := events.get(left)) is not None:
-                    self.learn(event.value)
+                    self.learn(read_lock(event.value))
             except PaxosError as error:  # the next attempt resubscribes and reads the current state
                 logger.debug("%s: the events of the write lock have ended: %s", self._shared.title, error)
                 self._unsubscribe()
@@ -353,7 +357,8 @@ class WriteLocks:
             age = monotonic() - self._begun_at
             return f"another connection of this {_process_name()} has had the write lock for {age:.1f} s"
         try:
-            return self._shared.group.read(Database.holder(), consistency="stale", timeout=_RELEASE_SECONDS)
+            text: bytes = self._shared.group.read(Holder().encode(), consistency="stale", timeout=_RELEASE_SECONDS)
+            return text.decode()
         except PaxosError as error:
             return f"the node does not name the holder: {error}"
 

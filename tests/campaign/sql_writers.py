@@ -17,7 +17,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-import msgspec
 from typing_extensions import override
 
 from campaign.callers import Caller, Callers, CallersCluster
@@ -30,7 +29,25 @@ from paxos.api.group import Group
 from paxos.errors import DamagedState, NotAvailable, OutcomeUnknown, Refused
 from paxos.sql.database import Database
 from paxos.sql.page_store import PageReader
-from paxos.sql.protocol import MOST_PAGES, PAGE_BYTES, ZEROS, Change, WriteLock, WriteOutcome, following, pack
+from paxos.sql.protocol import (
+    MOST_PAGES,
+    PAGE_BYTES,
+    ZEROS,
+    Change,
+    Leave,
+    Locate,
+    Renew,
+    Take,
+    Verify,
+    Write,
+    WriteLock,
+    WriteOutcome,
+    following,
+    pack,
+    read_located,
+    read_lock,
+    read_written,
+)
 from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
 from paxos.testing.simlinks import Links
@@ -257,15 +274,13 @@ class SqlWriters:
         with suppress(TimeoutError):
             async with asyncio.timeout(1), handle.events("write_lock") as events:
                 async for event in events:
-                    history.heard(event.value)
+                    history.heard(read_lock(event.value))
                     self.hits["events"] += 1
 
     async def _read(self, handle: Group, history: History) -> tuple[bytes, State]:
         """Makes a linearizable read, and returns the base and the state in the store of the node."""
         known = history.known
-        path, write_lock, _ = msgspec.msgpack.decode(
-            await handle.read(Database.locate(), timeout=1), type=tuple[bytes, WriteLock, str]
-        )
+        path, write_lock, _ = read_located(await handle.read(Locate().encode(), timeout=1))
         if history.heard(write_lock).position < known:
             raise Violation(
                 f"a read of a database shows position {write_lock.position}, but a caller had seen {known} before"
@@ -282,7 +297,7 @@ class SqlWriters:
                     pages.append(store.read(root, number, 1))
         except DamagedState as error:
             self.hits["damage reported"] += 1
-            await handle.read(Database.verify(len(pages)), consistency="stale")
+            await handle.read(Verify(len(pages)).encode(), consistency="stale")
             raise NotAvailable(f"a reader has found damage: {error}") from error
         history.saw(position, base, pages)
         self.hits["read"] += 1
@@ -294,16 +309,16 @@ class SqlWriters:
         """Waits for the write lock, and makes some transactions. Returns whether the last one was committed."""
         dice, owner, lease = self._dice, next(self._numbers), self._dice.choice(LEASE_SECONDS)
         end = self._sim.now + patience
-        write_lock = history.heard(await handle.execute(Database.take(owner, lease), timeout=1))
+        write_lock = history.heard(read_lock(await handle.execute(Take(owner, lease).encode(), timeout=1)))
         while owner in write_lock.queue and self._sim.now < end:
             self.hits["waits"] += 1
             await asyncio.sleep(lease / 4)
-            write_lock = history.heard(await handle.execute(Database.renew(owner, False), timeout=1))
+            write_lock = history.heard(read_lock(await handle.execute(Renew(owner, False).encode(), timeout=1)))
         committed = False
         for left in reversed(range(dice.choice([1, 1, 3]) if write_lock.holder == owner else 0)):
             committed = await self._transact(handle, history, owner, keep=left > 0)
         if dice.random() < 0.7:  # otherwise it keeps the write lock until its time is over
-            history.heard(await handle.execute(Database.leave(owner), timeout=1))
+            history.heard(read_lock(await handle.execute(Leave(owner).encode(), timeout=1)))
         return committed
 
     async def _out_of_turn(self, handle: Group, history: History) -> None:
@@ -342,7 +357,7 @@ class SqlWriters:
             if restless and dice.random() < 0.1:
                 await asyncio.sleep(dice.choice(LEASE_SECONDS) * 1.2)
             packed, last = pack(changes[start : start + step]), start + step >= len(changes)
-            command = Database.write(owner, onto, packed, size if last else None, keep)
+            command = Write(owner, onto, packed, size if last else None, keep).encode()
             onto = following(onto, packed, size if last else None)
             if last:
                 self._sim.pages[onto] = tuple(pages.values())
@@ -360,12 +375,10 @@ class SqlWriters:
         self.hits["huge commits"] += len(changes) > MOST_PAGES
         return True
 
-    async def _write(
-        self, execute: Callable[[], Awaitable[tuple[int, WriteLock]]], history: History, name: bytes
-    ) -> WriteOutcome:
+    async def _write(self, execute: Callable[[], Awaitable[bytes]], history: History, name: bytes) -> WriteOutcome:
         while True:
             try:
-                outcome, write_lock = await execute()
+                outcome, write_lock = read_written(await execute())
             except Refused:
                 history.refused(name)
                 raise
@@ -373,7 +386,7 @@ class SqlWriters:
             if outcome != WriteOutcome.AGAIN:
                 if outcome != WriteOutcome.DONE:
                     history.refused(name)
-                return WriteOutcome(outcome)
+                return outcome
 
     # -- after the last fault
 

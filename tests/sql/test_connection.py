@@ -33,6 +33,7 @@ from paxos.offline import restore
 from paxos.sql import Database, MayBeCommitted, NotCommitted, Unavailable, file, session, write_lock
 from paxos.sql.open_stores import Seat
 from paxos.sql.page_store import PageReader, PageStore
+from paxos.sql.protocol import Take
 from paxos.sql.session import SqlSession
 from process_cluster import wait_until
 from sql_site import LONG_TURN_SECONDS, Site, in_child
@@ -501,7 +502,7 @@ def test_a_waiting_writer_makes_no_reads(site: Site) -> None:
 
 
 def test_a_silent_holder_does_not_lengthen_the_timeout(site: Site) -> None:
-    site.node.group("shop").execute(Database.take(7, LONG_TURN_SECONDS))
+    site.node.group("shop").execute(Take(7, LONG_TURN_SECONDS).encode())
     site.patch.setattr(write_lock, "_SILENT_SECONDS", 0.01)
     for timeout in (0, 0.05):
         with pytest.raises(sqlite3.OperationalError, match="database is locked"):

@@ -29,12 +29,17 @@ from paxos.sql.protocol import (
     MOST_WAITERS,
     PAGE_BYTES,
     ZEROS,
+    Locate,
+    Take,
+    Write,
     WriteOutcome,
     following,
     pack,
+    read_located,
+    read_lock,
+    read_written,
     topic,
 )
-from paxos.sql.session import _located
 from paxos.testing import SimCluster
 from stored_pages import read_slot, seen_in, slots_of, write_slot
 
@@ -268,7 +273,7 @@ def test_true_in_place_of_a_number_leaves_a_state_that_can_be_read(bare: Bare) -
     bare.run("take", True, True)
     assert bare.write({0: page(2)}, True) == WriteOutcome.DONE
     bare.reopen()
-    assert _located(bare.machine.locate())[1].size == 1
+    assert read_located(bare.machine.locate())[1].size == 1
 
 
 # -- turns
@@ -289,7 +294,7 @@ def test_turns_come_in_order_and_an_idle_database_wants_no_instance(bare: Bare) 
     assert bare.run("leave", 2).holder == 3
     assert bare.write({0: page(3)}, 2, owner=3) is WriteOutcome.DONE
     assert (bare.write_lock.holder, bare.machine.wake_at()) == (3, None)
-    holders = [write_lock.holder for _, write_lock in bare.machine.paxos.emitted]
+    holders = [read_lock(data).holder for _, data in bare.machine.paxos.emitted]
     assert list(dict.fromkeys(holders)) == [1, 2, 3]
 
 
@@ -432,13 +437,13 @@ def test_writers_without_a_turn_lose_no_update_under_faults(seed: int) -> None:
 
     async def increase(client: paxos.Client) -> None:
         group = client.group("shop")
-        await group.execute(Database.take(1, 2.0))
-        write_lock = _located(await group.read(Database.locate()))[1]
+        await group.execute(Take(1, 2.0).encode())
+        write_lock = read_located(await group.read(Locate().encode()))[1]
         changes = [(number, counter(write_lock.position), counter(write_lock.position + 1)) for number in range(3)]
         first = pack(changes[:2])
-        await group.execute(Database.write(1, write_lock.base, first, None, True))
+        await group.execute(Write(1, write_lock.base, first, None, True).encode())
         onto = following(write_lock.base, first, None)
-        outcome, _ = await group.execute(Database.write(1, onto, pack(changes[2:]), 3, True))
+        outcome, _ = read_written(await group.execute(Write(1, onto, pack(changes[2:]), 3, True).encode()))
         assert outcome != WriteOutcome.MISFIT
         if outcome == WriteOutcome.DONE:
             acknowledged.append(write_lock.position + 1)

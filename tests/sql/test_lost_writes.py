@@ -9,20 +9,19 @@ from pathlib import Path
 from paxos import Tuning
 from paxos.sql.database import Database
 from paxos.sql.page_store import PAGES_AT_ONCE, PageReader
-from paxos.sql.protocol import PAGE_BYTES, ZEROS, WriteLock, pack
-from paxos.sql.session import _located
+from paxos.sql.protocol import PAGE_BYTES, ZEROS, Locate, Write, WriteLock, pack, read_located
 from paxos.testing import SimCluster
 
 
 def test_the_scrub_finds_damage_and_repairs_keep_one_old_store() -> None:
     async def locate() -> tuple[Path, WriteLock]:
-        path, lock, _ = _located(await sim.node(1).read(Database.locate()))
+        path, lock, _ = read_located(await sim.node(1).read(Locate().encode()))
         return Path(path.decode()), lock
 
     async def story() -> None:
         for first in range(0, 300, 100):
             packed = pack([(number, ZEROS, b"x" * PAGE_BYTES) for number in range(first, first + 100)])
-            await sim.node(1).execute(Database.write(1, (await locate())[1].base, packed, first + 100, False))
+            await sim.node(1).execute(Write(1, (await locate())[1].base, packed, first + 100, False).encode())
         path, _ = await locate()
         await sim.crash(1)
         path.write_bytes(b"nobody knows what this store had, so it stays")

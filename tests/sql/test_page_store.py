@@ -23,8 +23,7 @@ from paxos.group.system.folders import is_full_disk
 from paxos.sql import page_store, protocol
 from paxos.sql._tree import hash64
 from paxos.sql.page_store import PageReader, PageStore
-from paxos.sql.protocol import PAGE_BYTES, ZEROS, WriteOutcome, following, pack, unpack
-from paxos.sql.session import _located
+from paxos.sql.protocol import PAGE_BYTES, ZEROS, WriteOutcome, following, pack, read_located, unpack
 from paxos.sql.store_file import StoreFile
 from stored_pages import damage_page, read_slot, seen_in, slots_of, write_slot
 
@@ -49,7 +48,7 @@ def test_the_bytes_are_those_of_the_reference(tmp_path: Path) -> None:
     bare.machine.paxos.epoch = 5
     base, packed = struct.pack("<Q16x", 5), pack([(0, ZEROS, page(0)), (1, ZEROS, page(1))])
     assert packed[:12] == struct.pack("<III", 2, 0, google_crc32c.value(bytes(4) + page(0)))
-    assert _located(bare.machine.locate())[1].base == base
+    assert read_located(bare.machine.locate())[1].base == base
     bare.run("write", 1, base, packed, 2, False)
     name = base[:8] + hashlib.sha256(base + struct.pack("<q", 2) + packed).digest()[:16]
     hashes, places = struct.pack("<QQ2032x", hash64(page(0), 0), hash64(page(1), 8)), struct.pack("<QQ2032x", 3, 4)

@@ -18,7 +18,7 @@ from nodes import DEADLINE, PATIENT, book
 from paxos.metrics import Collector
 from paxos.node.cluster.groups import Groups
 from paxos.sql import Database, MayBeCommitted, NotCommitted, session, write_lock
-from paxos.sql.protocol import MOST_PAGES, PAGE_BYTES, ZEROS
+from paxos.sql.protocol import MOST_PAGES, PAGE_BYTES, ZEROS, Leave, Take
 from paxos.sql.session import SqlSession
 from process_cluster import wait_until
 from scraping import figure
@@ -113,7 +113,7 @@ def test_the_connections_of_a_process_get_their_turns_in_order(site: Site) -> No
 
 def test_dead_processes_lose_their_turns(site: Site) -> None:
     for owner in (1, 2, 3):
-        site.node.group("shop").execute(Database.take(owner, 0.2))
+        site.node.group("shop").execute(Take(owner, 0.2).encode())
     assert increase(site.session()) == 1
 
 
@@ -134,7 +134,7 @@ def test_the_lock_stays_with_a_busy_interpreter_and_ends_with_it_although_its_ch
         try:
             assert holder.stdout is not None
             assert holder.stdout.readline()
-            site.node.group("shop").execute(Database.take(7, LONG_TURN_SECONDS))
+            site.node.group("shop").execute(Take(7, LONG_TURN_SECONDS).encode())
             wait_until(lambda: site.write_lock().busy, "a renewal")
             assert f"process {holder.pid} on" in site.session().holder()
         finally:
@@ -207,7 +207,7 @@ def test_a_commit_without_a_difference_needs_the_newest_state(site: Site) -> Non
     increase(each)
     base, (page,) = view(each)
     assert each.commit(base, 1, [(0, page, page)]) == base
-    site.node.group("shop").execute(Database.leave(site.write_lock().holder))
+    site.node.group("shop").execute(Leave(site.write_lock().holder).encode())
     increase(site.session(1))
     with pytest.raises(NotCommitted, match="has changed since"):
         each.commit(base, 1, [(0, page, page)])
@@ -343,7 +343,7 @@ def test_a_process_keeps_its_turns_if_its_node_has_not_heard_of_the_group(site: 
     site.patch.setattr(Groups, "get", unknown)
     assert each.locate(True).position == 1
     assert Groups.get is get
-    site.node.group("shop").execute(Database.take(7, LONG_TURN_SECONDS))
+    site.node.group("shop").execute(Take(7, LONG_TURN_SECONDS).encode())
     wait_until(lambda: site.write_lock().holder == 7, "the hand-over")
 
 

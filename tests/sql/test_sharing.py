@@ -30,6 +30,7 @@ from paxos.cli.app import cli
 from paxos.cli.run_settings import load
 from paxos.group.system.shared_folders import SharedFolder, prepare_shared
 from paxos.sql import Database, Unavailable, presence, session
+from paxos.sql.protocol import Locate, Take
 from paxos.sql.session import SqlSession
 from process_cluster import wait_until
 from sql_nodes import SqlNodes
@@ -225,8 +226,8 @@ def test_a_client_of_the_socket_has_only_the_data_of_its_database(site: Site) ->
     with paxos.connect_sync(f"unix:{folder_of(site)}/sock") as client:
         assert [each.name for each in client.groups()] == ["shop"]
         for call in (
-            lambda: client.group("private").read(Database.locate()),
-            lambda: client.group("private").execute(Database.take(1, 1.0)),
+            lambda: client.group("private").read(Locate().encode()),
+            lambda: client.group("private").execute(Take(1, 1.0).encode()),
             lambda: client.propose(b"for the first group"),
             lambda: client.create_group("shop", kind="sql"),
             lambda: client.drop_group("shop"),

@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos.sql import Database, database, file, presence, session, write_lock
-from paxos.sql.protocol import PAGE_BYTES, ZEROS, WriteLock, WriteOutcome, pack
+from paxos.sql import Database, file, presence, session, write_lock
+from paxos.sql.protocol import PAGE_BYTES, ZEROS, WriteLock, WriteOutcome, pack, read_query, read_value
 from stored_pages import seen_in
 
 START = float(1 << 30)  # later than the real clock, by which the compiled code ends the trust of a stale reader
@@ -88,23 +88,12 @@ def bare(tmp_path: Path) -> Iterator[Bare]:
     made.machine.close_files()
 
 
-class _Call(tuple[object, ...]):
-    data = property(tuple)
-
-
-class _Calls:
-    """Makes the commands and queries of a database as tuples."""
-
-    def __getattr__(self, name: str) -> Callable[..., tuple[object, ...]]:
-        return lambda *arguments: _Call((name, *arguments))
-
-
 class _Events:
     """A subscription."""
 
     def __init__(self, stage: Stage, topic: str) -> None:
         self.stage, self.topic = stage, topic
-        self.waiting: list[WriteLock] = []
+        self.waiting: list[bytes] = []
 
     def get(self, timeout: float) -> object:
         self.stage.meet_fault("get")
@@ -162,14 +151,10 @@ class Stage:
         fakes = {"Condition": Condition, "Timer": timer}
         patch.setattr(write_lock, "threading", SimpleNamespace(**vars(threading) | fakes))
         patch.setattr(presence, "monotonic", lambda: self.now)
-        patch.setattr(database, "Database", _Calls())
         bare.machine._paxos_start(self.later, self._propose_at_node)
         patch.setattr(write_lock, "monotonic", lambda: self.now)
         patch.setattr(file, "time", SimpleNamespace(monotonic=lambda: self.now, sleep=sleep))
         patch.setattr(session, "time", file.time)
-        patch.setattr(session, "Database", _Calls())
-        patch.setattr(write_lock, "Database", _Calls())
-        patch.setattr(session, "_LOCATE", SimpleNamespace(data=("locate",), method=SimpleNamespace(result=bytes)))
         patch.setattr(session, "stay_at_node", lambda client: None)
         patch.setattr(paxos, "connect_sync", lambda at, **options: self.clients.append((at, options)) or self)
 
@@ -219,11 +204,11 @@ class Stage:
                 self.now = min(end, alarm, planned)
         pytest.fail("the node spins")
 
-    def _propose_at_node(self, command: Any) -> Callable[[], bool]:
+    def _propose_at_node(self, value: bytes) -> Callable[[], bool]:
         end = self.now + self.delay
         with contextlib.suppress(paxos.PaxosError):
-            self._note(command[0].upper())
-            self.later(self.delay, self.run, *command)
+            self._note(read_value(value).method.upper())
+            self.later(self.delay, self.run, "apply", 0, value)
         return lambda: self.now >= end
 
     # -- for the sessions
@@ -245,15 +230,17 @@ class Stage:
         self._note("status")
         return SimpleNamespace(quota=0, room_to_grow=1 << 40, room_to_change=1 << 40)
 
-    def read(self, query: tuple[Any, ...], consistency: str = "linearizable", timeout: float = 0) -> Any:
-        self._note(f"stale {query[0]}" if consistency == "stale" else query[0])
-        return getattr(self.bare.machine, query[0])(*query[1:])
+    def read(self, query: bytes, consistency: str = "linearizable", timeout: float = 0) -> Any:
+        name = read_query(query).method
+        self._note(f"stale {name}" if consistency == "stale" else name)
+        return self.bare.machine.read(query)
 
-    def execute(self, command: tuple[Any, ...], timeout: float) -> Any:
-        self.timeouts[command[0]] = timeout
-        self._note(command[0])
+    def execute(self, value: bytes, timeout: float) -> Any:
+        name = read_value(value).method
+        self.timeouts[name] = timeout
+        self._note(name)
         self.now += self.delay
-        return self.run(*command)
+        return self.run("apply", 0, value)
 
     propose = execute
 

@@ -18,7 +18,7 @@ import paxos
 import paxos.sql
 from nodes import DEADLINE, book
 from paxos.sql import Database, session, write_lock
-from paxos.sql.protocol import WriteLock, following, summary_of
+from paxos.sql.protocol import Locate, WriteLock, following, read_located, summary_of
 from paxos.sql.session import SqlSession
 
 C = TypeVar("C", bound=sqlite3.Connection)
@@ -86,7 +86,7 @@ class Site:
         return found
 
     def write_lock(self) -> WriteLock:
-        return session._located(self.node.group("shop").read(Database.locate(), timeout=DEADLINE))[1]
+        return read_located(self.node.group("shop").read(Locate().encode(), timeout=DEADLINE))[1]
 
     def position(self) -> int:
         return self.write_lock().position

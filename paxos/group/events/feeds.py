@@ -60,8 +60,8 @@ class Feed:
         #: The origin of the cursors. If the subscriber gave no cursor, it is empty until the source sets it.
         self.origin, self._number = ("", 0) if after is None else parse_cursor(after)
         self.entries: deque[Entry] = deque()
-        #: Returns the class of a state machine by its id. The source sets this before the first event.
-        self.class_of: Callable[[int], type]
+        #: Returns the class of a state machine by its id, or None if it emits bytes. The source sets this before the first event.
+        self.class_of: Callable[[int], type | None]
         #: Whether a source is responsible for this feed. The subscriber sets this, and the source clears it.
         self.attached = False
         #: Whether a source has ever accepted the feed.
@@ -102,7 +102,7 @@ class Feed:
 
     # -- the side of the source; it calls `wake` after `put` and `follow`
 
-    def start(self, origin: str, number: int, class_of: Callable[[int], type]) -> None:
+    def start(self, origin: str, number: int, class_of: Callable[[int], type | None]) -> None:
         """Notes that a source has accepted the feed. The feed continues after event ``number``."""
         self._number, self.class_of = number, class_of
         self.origin, self.started = origin, True

@@ -24,6 +24,7 @@ from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import Completion, complete_with
 from paxos.group.tasks.runner import Future, run_call
 from paxos.machine.choice import Choice
+from paxos.machine.statemachine import NoMachine, unwrapped
 from paxos.native.engine._node_engine import GroupEngine
 
 _START_AGAIN: Final = "Read the state again with with_cursor=True, and subscribe after the cursor of that read"
@@ -204,13 +205,11 @@ class Publisher:
             self._background.later(_PAUSE_SECONDS, self._run_slice)
 
     def _start(self, feed: Feed, machine: int | None, arrival: Arrival) -> None:
-        if not self.classes():
-            raise ConfigError(
-                f"{group_title(self._state.name)} has no paxos.Replicated, and only such a class emits events"
-            )
+        if any(isinstance(unwrapped(each), NoMachine) for each in self._applier.by_id.values()):
+            raise ConfigError(NoMachine.WHY)
         self._publish()
         number = self._checked_number(feed) if feed.origin else self._present_number(arrival)
-        feed.start(self.origin(), number, self.classes().__getitem__)
+        feed.start(self.origin(), number, self.classes().get)
         if feed.full:  # the feeds of a client share a budget
             feed.detach()
             return

@@ -166,7 +166,7 @@ class Agreed:
         return bool(self._with_timers)
 
     @property
-    def context(self) -> Context:
+    def context(self) -> GroupContext:
         """The facts that the state machines read from ``self.paxos``."""
         return self._context
 

@@ -25,7 +25,8 @@ from paxos.machine.failed_calls import CallUndone, Decided, Unlimited
 from paxos.machine.outcomes import refused
 from paxos.machine.statemachine import StateMachine, stores_state, unwrapped
 from paxos.machine.tables.stored import tables_in
-from paxos.native.engine._running import TrackedValues
+from paxos.machine.topics import Unfit
+from paxos.native.engine._running import TIMER, VALUE, TrackedValues
 from paxos.native.protocol._codec import checksum
 
 #: Stands for the outcome of a skipped command until its batch has ended.
@@ -89,6 +90,7 @@ class Machines(Storage):
         self.results = self.system.results
         self.agreed = self.system.agreed
         self.running = self.agreed.typed.running
+        self.agreed.context.send_events_to(self._take_event)
         #: The epoch at instance 0.
         self.first_epoch = first_epoch
         if first_epoch:
@@ -157,6 +159,16 @@ class Machines(Storage):
         if instance == self.results.tally.stop_at:
             self.results.note(instance + 1, not runs, self._comparable(instance + 1))
         return results
+
+    def _take_event(self, id_: int, topic: bytes, data: bytes) -> None:
+        if self.running.phase not in (VALUE, TIMER):
+            raise Unfit(
+                "comes from outside of apply() and wake(). All nodes must have the same events, so emit it there"
+            )
+        self._emit(id_, topic, data)
+
+    def _emit(self, id_: int, topic: bytes, data: bytes) -> None:
+        self.system.events.add(id_, topic, data)
 
     def _comparable(self, end: int) -> bool:
         """Returns whether all correct nodes have this state after the instances below ``end``."""

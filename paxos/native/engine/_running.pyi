@@ -36,6 +36,9 @@ class RunningCall:
     inquiry: Any
     def attach(self, slots: CallSlots, group: int, title: bytes, typed: bool, limit: float) -> None:
         """``limit``: the seconds that the classes allow for a call."""
+    @property
+    def phase(self) -> int:
+        """The phase of the call that has begun, or 0."""
     def prove(self, end: int) -> None:
         """Notes that the instances below ``end`` have succeeded, so that they may take any time."""
     def run(self, instance: int, work: Callable[..., _T], arguments: tuple[Any, ...] = (), apart: bool = False) -> _T:

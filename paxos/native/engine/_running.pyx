@@ -71,12 +71,16 @@ cdef class RunningCall:
         self.slots, self.blank.group, self.typed, self.limit = slots, group, typed, limit
         snprintf(self.blank.title, sizeof(self.blank.title), "%s", <const char *>title)
 
+    @property
+    def phase(self):
+        return self.blank.phase     # not that of the slot, which several groups may share
+
     def prove(self, int64_t end):
         self.proven = max(self.proven, end)
 
     cdef int enter(self, int64_t instance, bint apart) noexcept:
         cdef int outer = self.at
-        self.at, self.blank.instance, self.blank.apart = 0, instance, apart
+        self.at, self.blank.instance, self.blank.apart, self.blank.phase = 0, instance, apart, 0
         while self.at < CALL_SLOTS and self.slots.watch.slots[self.at].taken:
             self.at += 1
         self.slots.watch.slots[self.at] = self.blank
@@ -99,7 +103,7 @@ cdef class RunningCall:
         cdef Slot *s = &self.slots.watch.slots[self.at]
         _note(self, -1, None)
         s.limit = INFINITY if phase == CONVERSION or 0 <= s.instance < self.proven else <double>calls * self.limit
-        s.part, s.phase = part, phase
+        s.part, s.phase, self.blank.phase = part, phase, phase
         return 0
 
     cdef int begin_queries(self, object queries) except -1:
@@ -111,7 +115,7 @@ cdef class RunningCall:
         return 0
 
     cpdef void end(self) noexcept:
-        self.slots.watch.slots[self.at].phase = 0
+        self.slots.watch.slots[self.at].phase = self.blank.phase = 0
 
     cpdef object track(self, int64_t machine, list values):
         self.begin(VALUE, machine)

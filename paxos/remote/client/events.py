@@ -64,9 +64,11 @@ class _Classes:
         self._names: dict[int, ClassNames] = names
         self._found: dict[int, type] = {}
 
-    def __call__(self, machine: int) -> type:
+    def __call__(self, machine: int) -> type | None:
+        if machine not in self._names:
+            return None
         if machine not in self._found:
-            self._found[machine] = loaded_class(self._names.get(machine, ()))
+            self._found[machine] = loaded_class(self._names[machine])
         return self._found[machine]
 
 
@@ -81,7 +83,7 @@ class _Channel:
         self._group = TargetGroup(*key)
         self._ids = itertools.count()
         self._members: dict[int, _Member] = {}
-        self._class_of: Callable[[int], type] = _Classes({})
+        self._class_of: Callable[[int], type | None] = _Classes({})
         self._sending = False  # whether `_send` will be called
         self._swept_at = link.loop.time()
         self._reset()

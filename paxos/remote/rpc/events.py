@@ -66,7 +66,7 @@ class News(msgspec.Struct, array_like=True):
     number: int = 0
     """All feeds that are still attached have received their events up to this number."""
     classes: dict[int, list[tuple[str, str]]] | None = None
-    """In the first result: the names of the classes of the state machines, by their ids."""
+    """In the first result: the names of the classes of the typed state machines, by their ids."""
 
 
 read_request: Final = msgspec.msgpack.Decoder(Request).decode

@@ -15,7 +15,8 @@ from paxos.group.events.publisher import Arrival
 from paxos.group.group import GroupRuntime
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import Completion, complete, complete_with
-from paxos.machine.events import LONGEST_TOPIC_BYTES, names_of
+from paxos.machine.events import names_of
+from paxos.machine.topics import LONGEST_TOPIC_BYTES
 from paxos.remote.rpc.events import HOLD_SECONDS, MOST_NEW_FEEDS, Added, FeedNews, News, Request, read_request
 from paxos.remote.server.budgets import SUBSCRIPTION_SECONDS, Account, Budget
 

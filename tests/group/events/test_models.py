@@ -21,8 +21,9 @@ from paxos.group.events.event_log import EventLog
 from paxos.group.events.feeds import FEED_BYTES, Entry, Feed, size_of
 from paxos.machine._checksums import Tally
 from paxos.machine.declarations import rules_of
-from paxos.machine.events import Unfit, encoded
+from paxos.machine.events import encoded
 from paxos.machine.statemachine import read_exactly
+from paxos.machine.topics import Unfit
 
 ORIGIN = origin_of("g", 1)
 

@@ -17,6 +17,7 @@ from paxos.group.system.records import NewEpoch
 from paxos.offline import restore
 from paxos.recipes import Effect, Lock, Outbox, Queue, run_outbox
 from paxos.sql import Database
+from paxos.sql.protocol import Holder, Take
 
 
 class Office(Outbox[str], Lock):
@@ -113,8 +114,8 @@ async def test_a_paused_database_frees_its_write_lock_and_a_queue_waits(tmp_path
     async with opened(tmp_path, "again") as node:
         db, queue = node.group("db"), node.group("q")
         assert await queue.execute(Queue.take_job("q", "t" * 32, 60, None, True), timeout=DEADLINE) is None
-        await db.execute_many([Database.take(1, 1.0), Database.take(2, 1.0)], timeout=DEADLINE)
-        await reads(db, Database.holder(), "")
+        await db.execute_many([Take(1, 1.0).encode(), Take(2, 1.0).encode()], timeout=DEADLINE)
+        await reads(db, Holder().encode(), b"")
         await queue.admin.resume()
         await reads(queue, Queue.ticket_waits("t" * 32), False)
         assert await queue.execute(Queue.take_job("q", "t" * 32, 60, None, True)) is not None
