@@ -74,7 +74,7 @@ async def bring_back(
 
 
 async def _restore(sim: ServiceCluster, node: int, name: str, hits: Counter[str]) -> None:
-    old = sim.node(node).group(name) if name else sim.node(node)
+    old = sim.ledger(sim.node(node), name)
     await asyncio.wait_for(old.admin.checkpoint(), 2)  # this one may have been under way already
     least = await old.read(AnyLedger.length(), timeout=1)
     await asyncio.wait_for(old.admin.checkpoint(), 2)
@@ -89,7 +89,7 @@ async def _restore(sim: ServiceCluster, node: int, name: str, hits: Counter[str]
     state = None
     for each in sim.nodes:
         with suppress(PaxosError):
-            new = each.group(NAME)
+            new = sim.ledger(each, NAME)
             (entries, _), epoch = await new.read_many((AnyLedger.state(), AnyLedger.epoch()), timeout=1)
             state = entries if state is None else state
             if entries != state or entries != history[: max(len(entries), least)] or epoch != made.epoch:

@@ -48,7 +48,6 @@ class CallersCluster(SimCluster):
         super().__init__(
             kinds[first_kind],
             kinds=kinds,
-            allow_half_done=True,
             on_alarm=self._reopen_if_asked,
             log_budget=1 << 20,
             tuning=Tuning(segment_bytes=1 << 17) | options.pop("tuning", Tuning()),

@@ -21,7 +21,7 @@ import msgspec
 
 from campaign.callers import FIRST, MAX_VALUE_BYTES, PART_BYTES, Caller, Callers, CallersCluster
 from campaign.member_changes import REQUEST_SECONDS
-from paxos import Tuning
+from paxos import Table, Tuning
 from paxos.errors import Applied, Fenced, KeyReused, OutcomeUnknown, PartialOutcome, PaxosError, Refused
 from paxos.group.system.answers import MAX_RESULT_BYTES
 from paxos.machine.commands import command, query
@@ -43,38 +43,38 @@ _SHORT, _LONG, _DECLINED, _DOUBTFUL = b"s", b"l", b"d", b"v"
 
 
 class Declined(Exception):
-    """The declared exception of a command. Its argument is the result."""
+    """The declared exception of a command. Its argument is the result, but the entry is undone."""
 
 
 def _kind_of(value: bytes) -> bytes:
     return value.partition(b">")[2][:1]
 
 
-def _enter(entries: list[int], value: bytes) -> bytes:
-    """Adds a request. The result has its number and its place."""
-    number = value[1:].partition(b">")[0]
-    entries.append(int(number))
-    return b"%b %d " % (number, len(entries) - 1) + b" " * (MAX_RESULT_BYTES if _kind_of(value) == _LONG else 0)
+def _number_of(value: bytes) -> int:
+    return int(value[1:].partition(b">")[0])
+
+
+def _result(value: bytes, place: int) -> bytes:
+    """The result of a request has its number and its place."""
+    return b"%d %d " % (_number_of(value), place) + b" " * (MAX_RESULT_BYTES if _kind_of(value) == _LONG else 0)
 
 
 class Journal(Replicated):
     """Lists the requests that it has applied."""
 
-    entries: list[int]
-
-    def __init__(self) -> None:
-        self.entries = []
+    entries: Table[int, int]
 
     @command(raises=Declined)
     def enter(self, value: bytes) -> bytes:
-        result = _enter(self.entries, value)
+        result = _result(value, place := len(self.entries))
+        self.entries[place] = _number_of(value)
         if _kind_of(value) == _DECLINED:
             raise Declined(result.decode())
         return result
 
     @query
     def since(self, place: int) -> list[int]:
-        return [len(self.entries), *self.entries[place:]]
+        return [len(self.entries), *self.entries.values(start=place)]
 
 
 class ThreadJournal(Journal):
@@ -88,7 +88,8 @@ class PlainJournal(StateMachine):
         self.entries: list[int] = []
 
     def apply(self, instance: int, value: bytes) -> bytes:
-        return _enter(self.entries, value)
+        self.entries.append(_number_of(value))
+        return _result(value, len(self.entries) - 1)
 
     def read(self, query: bytes) -> list[int]:
         return [len(self.entries), *self.entries[int(query) :]]
@@ -184,9 +185,10 @@ def _judge_keys(notes: Notes, places: dict[int, int]) -> None:
             continue
         if (other := applied.setdefault(request.key, request)) is not request:
             raise Violation(f"two values with one key were applied: {other} and {request}")
+    traceless = {request.key for request in notes.requests if _kind_of(request.value) == _DECLINED}
     for key, said in notes.abandoned:
         found = applied.get(key)
-        if said != (found is not None):
+        if said != (found is not None) and not (said and key in traceless):
             raise Violation(f"abandon({key!r}) has answered applied={said}, but the group has applied {found}")
 
 
@@ -199,7 +201,12 @@ def judge(notes: Notes, entries: Sequence[int]) -> None:
             raise Violation(f"request {number} was applied in the wrong group")
         if places.setdefault(number, place) != place:
             raise Violation(f"a value was applied twice, at {places[number]} and {place}: {requests[number]}")
+        if _kind_of(requests[number].value) == _DECLINED:
+            raise Violation(f"a call that has raised was not undone: {requests[number]}")
     for request in notes.requests:
+        for outcome in request.outcomes:  # only its exception shows where a declined call has run
+            if isinstance(outcome, Declined) and (shown := _place_in(outcome, request)) is not None:
+                places.setdefault(request.number, shown)
         _judge_request(request, places)
     _judge_keys(notes, places)
 
@@ -343,7 +350,7 @@ class ClientCalls:
     def _new_request(self, caller: Caller, group: str, method: str, key: str | None = None) -> Request:
         """The larger values travel in parts, and the largest ones are refused."""
         dice, number, notes = self._dice, next(self._numbers), self._notes[group]
-        (kind,) = dice.choices([_SHORT, _LONG, _DECLINED, _DOUBTFUL], [15, 1, 1, 3])
+        (kind,) = dice.choices([_SHORT, _LONG, _DECLINED, _DOUBTFUL], [15, 1, self._is_typed(group), 3])
         (size,) = dice.choices([0, 20, 700, MAX_VALUE_BYTES], [150, 100, 49, 1])
         value = b"<%d>%b%b" % (number, kind, b"." * size)
         request = Request(number, value, f"{method} at {caller.name}", key, notes.length)
@@ -373,7 +380,7 @@ class ClientCalls:
             if isinstance(outcome, PaxosError) and "no room for more clients" in str(outcome):
                 self.hits[f"full tables ended with {type(outcome).__name__}"] += 1
             if place is not None:
-                notes.length = max(notes.length, place + 1)
+                notes.length = max(notes.length, place if isinstance(outcome, Declined) else place + 1)
         if isinstance(outcomes[0], asyncio.CancelledError):
             raise outcomes[0]
 

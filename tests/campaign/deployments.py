@@ -14,9 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from campaign.failing_conversions import NEXT_FAIL
 from campaign.ledgers import Entry, Release
-from campaign.table_ledgers import ADDED
 from paxos.errors import NotAvailable, OutcomeUnknown, Refused, UnknownVersion, VersionRefused
 from paxos.testing.cluster import SimReplica, Violation
 
@@ -77,7 +75,8 @@ class Deployments:
         self._plan = dice.choice([[2], [3], [2, 3], [3, 2], [2, 3, 2]]) if self.varied else [2]
         if sim.tables:  # only a rollback may give up the field that release 3 adds
             self._plan = sorted({*self._plan})
-        self._failures = random.Random(f"failing conversions {sim.seed}")
+        if sim.on_disk:  # the versions of a state machine of bytes only rise
+            self._plan = [*range(2, max(self._plan) + 1)]
         self._seen = {1}  # the releases that any node has had
         self.versions = [Version(1)]
         self.done = False
@@ -93,73 +92,42 @@ class Deployments:
         for release in self._plan:
             if self.varied and self._dice.random() < 0.6:
                 await self._make_detour(release)
-            stops = self.varied and self._dice.random() < 0.3
+            is_free = self.varied and not self._sim.on_disk
+            stops = is_free and self._dice.random() < 0.3
             await (self._stop_and_start(release) if stops else self._roll_out(release))
-            goes_back = self.varied and not stops and self._dice.random() < 0.5
-            await self._put_in_force(release, may_fail=not stops, may_give_up=goes_back)
-            if goes_back:
-                if await self._roll_back(self.versions[-2].release):
-                    await self._roll_out(release)
-                else:
-                    self.versions.append(Version(release, self._now()))
+            await self._put_in_force(release)
+            if is_free and not stops and self._dice.random() < 0.5:
+                await self._roll_back(self.versions[-2].release)
+                await self._roll_out(release)
                 await self._put_in_force(release)
         self.done = True
 
-    async def _convert(
-        self, what: str, attempt: Callable[[], Awaitable[Any]], may_fail: bool, may_give_up: bool
-    ) -> Any:
-        """Repeats an upgrade or a rollback, while some of its conversions fail. Returns None if the operator gives it up."""
-
-        async def once() -> Any:
-            try:
-                return await attempt()
-            except VersionRefused as error:
-                if f"the {what} has failed" not in str(error):
-                    raise
-                self._hits[f"failed {what}s"] += 1
-                await self._pause()  # the clients go on with the code that has stayed
-                if not may_give_up or self._failures.random() < 0.5:
-                    raise
-                self._hits[f"failed {what}s given up"] += 1
-                return None
-
-        NEXT_FAIL[:] = [may_fail and self._failures.random() < 0.4 for _ in range(5)]
-        result = await self._repeat("upgrade()" if what == "conversion" else "rollback()", once)
-        NEXT_FAIL.clear()
-        return result
-
-    async def _put_in_force(self, release: int, *, may_fail: bool = True, may_give_up: bool = False) -> None:
-        version = await self._convert("conversion", partial(self._try_upgrade, 2), may_fail, may_give_up)
+    async def _put_in_force(self, release: int) -> None:
+        version = await self.upgrade()
         self._hits["upgrades" if len(self.versions) == 2 else "further upgrades"] += 1
-        if version is None:
-            return
         if version != len(self.versions):
             raise Violation(f"upgrade() has returned version {version}, but the versions are {self.versions}")
         self.versions[-1].latest = self._now()
         self._hits["upgrades to earlier code"] += release in [each.release for each in self.versions[:-1]]
 
-    async def _roll_back(self, previous: int) -> bool:
-        """Takes the last release back, and starts the previous build, which has no copy of it. False: a reverse has failed."""
+    async def _roll_back(self, previous: int) -> None:
+        """Takes the last release back, and starts the previous build, which has no copy of it."""
         await self._pause()
         self.versions.append(Version(previous, self._now()))
-        drop = ADDED if self._sim.tables else ["page_size"]
-        versions = await self._convert(
-            "reverse", lambda: self._sim.node(self._shuffled()[0].id).admin.rollback(drop=drop, timeout=3), True, True
+        versions = await self._repeat(
+            "rollback()", lambda: self._sim.node(self._shuffled()[0].id).admin.rollback(timeout=3)
         )
-        if versions is None:
-            return False
         if versions[""] != len(self.versions):
             raise Violation(f"rollback() has returned {versions}, but the versions are {self.versions}")
         self.versions[-1].latest = self._now()
-        self._hits["rollbacks across a conversion" if previous == 1 else "rollbacks"] += 1
-        # Release 1 rightly refuses a disk that has missed the reverse: an older one, or that of a node that was no member.
+        self._hits["rollbacks to release 1" if previous == 1 else "rollbacks"] += 1
+        # Release 1 rightly refuses a disk that has missed the rollback: an older one, or that of a node that was no member.
         may_miss = previous == 1 and (self._changing or self._sim.disks_go_back)
         # A node that joins a group now replays its log. With the previous build, it stops until it has fetched a checkpoint.
         self._sim.cluster.may_raise += (UnknownVersion,)
         for replica in () if may_miss else self._shuffled():
             await self._pause()
             self._restart(replica, Release(previous, copies=previous == 1))
-        return True
 
     async def upgrade(self) -> int:
         """Upgrades the cluster, and returns the version."""

@@ -1,24 +1,25 @@
-"""The workload ``files``: the service with its ledgers in SQLite databases."""
+"""The workload ``files``: the service with its ledgers in SQLite databases. They are state machines of bytes."""
 
 from __future__ import annotations
 
 import random
 import sqlite3
-from collections.abc import Callable, MutableSequence, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Final
 from zlib import crc32
 
 from msgspec import msgpack
-from typing_extensions import override
 
-from campaign.ledgers import AnyLedger, AnyNewLedger, Entry, releases
+from campaign.as_bytes import TOO_EARLY, BytesMethods
+from campaign.ledgers import EMITS, POISON, TIMER_SECONDS, TOPIC, Code, Entry, Release
+from campaign.poisoned_values import Poisoned
 from paxos.errors import DamagedState
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
 from paxos.testing.cluster import Violation
 
-__all__ = ["ON_DISK", "damage_ledger", "with_companion"]
+__all__ = ["ON_DISK", "DiskLedger", "damage_ledger", "with_companion"]
 
 FILE: Final = "ledger.db"
 #: This file stands for damage. It has the name of the method that finds it. Each query and each snapshot finds it, too.
@@ -35,12 +36,9 @@ _TABLES: Final = """
 """
 
 
-class DiskLedger(AnyLedger):
-    """The old code. It keeps the entries and the timers in a database, in which a transaction is always open."""
+class DiskLedger(BytesMethods):
+    """Has the calls of ``AnyNewLedger``. The entries and the timers are in a database, in which a transaction is always open."""
 
-    RELEASE = 1
-
-    @override
     def open_files(self, directory: Path) -> None:
         self.folder = directory
         self.db = sqlite3.connect(directory / FILE, isolation_level=None, check_same_thread=False)
@@ -56,16 +54,13 @@ class DiskLedger(AnyLedger):
         if (damage := self.folder / DAMAGE).exists() and damage.read_text() in finders:
             raise DamagedState(f"a fault has damaged {FILE}")
 
-    @override
     def close_files(self) -> None:
         self.db.close()
 
-    @override
     def marks(self) -> list[tuple[int, bytes]]:
         self._notice("marks")
         return self.db.execute("select instance, mark from marks order by instance").fetchall()
 
-    @override
     def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
         self._notice("commit_instance")
         self.db.execute("delete from timers")
@@ -75,7 +70,6 @@ class DiskLedger(AnyLedger):
         self.db.execute("commit")
         self.db.execute("begin")
 
-    @override
     def snapshot(self, writer: SnapshotWriter) -> Callable[[], None]:
         self._notice(*FINDERS)
         pinned = sqlite3.connect(self.folder / FILE, isolation_level=None, check_same_thread=False)
@@ -88,7 +82,6 @@ class DiskLedger(AnyLedger):
 
         return copy
 
-    @override
     def restore(self, reader: SnapshotReader) -> None:
         """Commits the marks of the node that has made the checkpoint. The node must not trust them after a crash."""
         self.db.execute("rollback")
@@ -101,8 +94,10 @@ class DiskLedger(AnyLedger):
 
     def note(self, request: str, payload: bytes) -> Entry:
         self._notice("note")
+        if self.paxos.version not in self.versions:
+            raise Violation(f"a ledger with the versions {self.versions} runs in version {self.paxos.version}")
         ((place,),) = self.db.execute("select coalesce(max(place) + 1, 0) from entries")
-        entry = Entry(place, request, crc32(payload), self.RELEASE, self.paxos.now, self.paxos.steady)
+        entry = Entry(place, request, crc32(payload), self.paxos.version, self.paxos.now, self.paxos.steady)
         self.db.execute("insert into entries values (?, ?, ?, ?, ?, ?)", entry)
         return entry
 
@@ -110,32 +105,51 @@ class DiskLedger(AnyLedger):
         self._notice(*FINDERS)
         return [Entry(*row) for row in self.db.execute("select * from entries order by place")]
 
-    def timers(self) -> MutableSequence[float]:
-        return self.due
-
-
-class NewDiskLedger(DiskLedger, AnyNewLedger):
-    """The new code. Its conversion fails if it runs twice, and its commands fail without it."""
-
-    RELEASE = 2
-
-    def upgrade_from_1(self, old: object) -> None:
-        self.db.execute("create table later (place)")
-
-    def downgrade_to_1(self, old: object) -> None:
-        self.db.execute("drop table later")
-
-    def note(self, request: str, payload: bytes) -> Entry:
-        entry = super().note(request, payload)
-        self.db.execute("insert into later values (?)", (entry.place,))
+    def enter(self, request: str, payload: bytes, timer: bool) -> Entry:
+        if timer:
+            self.due.append(self.paxos.steady + TIMER_SECONDS)
+        entry = self.note(request, payload)
+        if request.startswith(EMITS):
+            self.emit(TOPIC, msgpack.encode(entry))
         return entry
 
+    def enter_new(self, request: str, payload: bytes) -> Entry | str:
+        return self.enter(request, payload, False) if self.paxos.version > 1 else TOO_EARLY
 
-class CorrectedDiskLedger(NewDiskLedger):
-    RELEASE = 3
+    def poison(self) -> None:
+        self.emit(TOPIC, msgpack.encode(self.note(POISON, b"")))
+        raise Poisoned
+
+    def length(self) -> int:
+        return len(self.entries())
+
+    def epoch(self) -> int:
+        return self.paxos.epoch
+
+    def state(self) -> tuple[list[Entry], list[float]]:
+        return self.entries(), self.due
+
+    def wake_at(self) -> float | None:
+        return next(iter(self.due), None)
+
+    def wake(self) -> None:
+        self.due = [at for at in self.due if at > self.paxos.steady]
+        self.note("", b"")
 
 
-ON_DISK: Final = releases(DiskLedger, NewDiskLedger, CorrectedDiskLedger)
+def _classes(release: Release) -> Code:
+    class Plain(DiskLedger):
+        versions = range(1 if release.copies else release.number, release.number + 1)
+
+    class WithThread(Plain):
+        own_thread = True
+
+    return Code(Plain, WithThread)
+
+
+ON_DISK: Final = {
+    each: _classes(each) for number in (1, 2, 3) for each in (Release(number), Release(number, copies=False))
+}
 
 
 def damage_ledger(folder: Path, dice: random.Random) -> None:
@@ -174,6 +188,6 @@ class Companion(StateMachine):
         self._count = int(reader.read(20))
 
 
-def with_companion(ledger: type[AnyLedger]) -> dict[int, type[StateMachine]]:
+def with_companion(ledger: type[StateMachine]) -> dict[int, type[StateMachine]]:
     """Returns the state machines of a group with this ledger and a companion."""
     return {0: ledger, 1: Companion}

@@ -1,25 +1,21 @@
-"""The state machines of the workloads ``service`` and ``files``. A ledger lists all that it has applied."""
+"""The state machines of the workload ``service``. A ledger lists all that it has applied."""
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import MutableSequence
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
-from typing_extensions import override
-
 from campaign.poisoned_values import Poisoned
 from campaign.stumbling_calls import Stumble
-from paxos import conversion
-from paxos.machine.codec.classes import Transient
 from paxos.machine.commands import command, query
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.machine.replicated import Replicated
+from paxos.machine.statemachine import StateMachine
+from paxos.testing.cluster import Violation
 
 __all__ = [
     "EMITS",
-    "IN_MEMORY",
+    "IN_ATTRIBUTES",
     "POISON",
     "TOPIC",
     "AnyLedger",
@@ -27,6 +23,7 @@ __all__ = [
     "Code",
     "Entry",
     "Release",
+    "expect",
     "releases",
 ]
 
@@ -37,8 +34,6 @@ TOPIC: Final = "entries"
 POISON: Final = "poison"
 #: Seconds from a command until its timer is due.
 TIMER_SECONDS: Final = 0.3
-#: The entries on one page of the new ledger.
-PAGE_ENTRIES: Final = 8
 
 
 class Entry(NamedTuple):
@@ -55,19 +50,22 @@ class Entry(NamedTuple):
     steady: float = 0.0
 
 
+def expect(what: str, found: object, model: object) -> None:
+    if found != model:
+        raise Violation(f"a ledger has the {what} {found}, but its model has {model}")
+
+
 class AnyLedger(Replicated):
     """The commands and queries of all releases. Each subclass has its own layout of the state."""
 
     emits = Entry
+    due: tuple[float, ...] = ()
 
     def note(self, request: str, payload: bytes) -> Entry:
         """Adds an entry."""
         raise NotImplementedError
 
     def entries(self) -> list[Entry]:
-        raise NotImplementedError
-
-    def timers(self) -> MutableSequence[float]:
         raise NotImplementedError
 
     def announce(self, entry: Entry) -> Entry:
@@ -78,7 +76,7 @@ class AnyLedger(Replicated):
     @command
     def enter(self, request: str, payload: bytes, timer: bool) -> Entry:
         if timer:
-            self.timers().append(self.paxos.steady + TIMER_SECONDS)
+            self.due += (self.paxos.steady + TIMER_SECONDS,)
         return self.announce(self.note(request, payload))
 
     @command
@@ -89,8 +87,13 @@ class AnyLedger(Replicated):
 
     @command
     def stumble(self, request: str, payload: bytes) -> None:
-        """Fails its call on every node. Its entry stays, unless the ledger has tables."""
+        """Fails its call on every node, after it has made an entry."""
         raise Stumble(self.announce(self.note(request, payload)))
+
+    @command(raises=Stumble)
+    def decline(self, request: str, payload: bytes) -> None:
+        """Is ``stumble`` with a declared exception. A nested command makes the changes."""
+        raise Stumble(self.enter(request, payload, True))
 
     @query
     def length(self) -> int:
@@ -102,15 +105,13 @@ class AnyLedger(Replicated):
 
     @query
     def state(self) -> tuple[list[Entry], list[float]]:
-        return self.entries(), list(self.timers())
+        return self.entries(), list(self.due)
 
     def wake_at(self) -> float | None:
-        return next(iter(self.timers()), None)
+        return next(iter(self.due), None)
 
     def wake(self) -> None:
-        timers = self.timers()
-        while timers and timers[0] <= self.paxos.steady:
-            del timers[0]
+        self.due = tuple(at for at in self.due if at > self.paxos.steady)
         self.note("", b"")
 
 
@@ -123,70 +124,37 @@ class AnyNewLedger(AnyLedger):
 
 
 class Ledger(AnyLedger):
-    """Release 1."""
+    """Release 1 of a ledger without tables."""
 
-    listed: list[Entry]
-    due: list[float]
-
-    def __init__(self) -> None:
-        self.listed, self.due = [], []
+    RELEASE = 1
+    listed: tuple[Entry, ...] = ()
 
     def note(self, request: str, payload: bytes) -> Entry:
-        self.listed.append(Entry(len(self.listed), request, crc32(payload), 1, self.paxos.now, self.paxos.steady))
-        return self.listed[-1]
+        entry = Entry(len(self.listed), request, crc32(payload), self.RELEASE, self.paxos.now, self.paxos.steady)
+        self.listed += (entry,)
+        return entry
 
     def entries(self) -> list[Entry]:
-        return self.listed
-
-    def timers(self) -> MutableSequence[float]:
-        return self.due
+        return list(self.listed)
 
 
-class NewLedger(AnyNewLedger):
-    """Release 2 has one more command and another layout, with a shared object and a transient attribute."""
+class NewLedger(Ledger, AnyNewLedger):
+    """Release 2 has one more command, and counts its own entries. That count must survive a rollback."""
 
     RELEASE = 2
-    pages: list[list[Entry]]
-    last_page: list[Entry]  # it is also in `pages`
-    due: deque[float]
-    page_size: int  # it comes from an argument, so the upgrade needs a verdict
-    count: Transient[int] = 0
-
-    def __init__(self, page_size: int = PAGE_ENTRIES) -> None:
-        self.page_size = page_size
-        self.last_page, self.due = [], deque()
-        self.pages = [self.last_page]
-
-    @conversion(changes=["due", "pages", "last_page"], drops=["listed"])
-    def upgrade_from_1(self, old: Any) -> None:
-        self.pages.insert(0, old.listed)
-        self.due = deque(old.due)
-
-    def downgrade_to_1(self, old: Any) -> None:
-        old.listed, old.due = self.entries(), list(self.due)
-
-    @override
-    def after_restore(self) -> None:
-        self.count = sum(map(len, self.pages))
+    newer: int = 0
 
     def note(self, request: str, payload: bytes) -> Entry:
-        if len(self.last_page) == self.page_size:
-            self.last_page = []
-            self.pages.append(self.last_page)
-        context = self.paxos
-        self.last_page.append(Entry(self.count, request, crc32(payload), self.RELEASE, context.now, context.steady))
-        self.count += 1
-        return self.last_page[-1]
+        self.newer += 1
+        return super().note(request, payload)
 
     def entries(self) -> list[Entry]:
-        return [entry for page in self.pages for entry in page]
-
-    def timers(self) -> MutableSequence[float]:
-        return self.due
+        expect("count", self.newer, sum(entry.release > 1 for entry in self.listed))
+        return super().entries()
 
 
 class CorrectedLedger(NewLedger):
-    """Release 3 has the layout of release 2, and its ``upgrade_from_1``. That method fails if it runs twice."""
+    """Release 3 has the schema of release 2."""
 
     RELEASE = 3
 
@@ -196,14 +164,14 @@ class Release(NamedTuple):
 
     number: int
     copies: bool = True
-    """Whether it has frozen copies of the other releases. Release 1 never has any."""
+    """Whether it has frozen copies of the other releases, or their rules on disk. Release 1 never has any."""
 
 
 class Code(NamedTuple):
     """The classes of one release of the service."""
 
-    plain: type[AnyLedger]
-    with_thread: type[AnyLedger]
+    plain: type[StateMachine]
+    with_thread: type[StateMachine]
 
 
 def _release(ledger: Any, *copies: Code) -> Code:
@@ -227,4 +195,4 @@ def releases(*ledgers: type[AnyLedger]) -> dict[Release, Code]:
     return bare | later | {Release(1): bare[Release(1, copies=False)]}
 
 
-IN_MEMORY: Final = releases(Ledger, NewLedger, CorrectedLedger)
+IN_ATTRIBUTES: Final = releases(Ledger, NewLedger, CorrectedLedger)

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any, cast
 
+from campaign.disk_ledgers import DiskLedger
 from campaign.ledgers import POISON, AnyLedger, Entry
 from campaign.poisoned_values import Poisoned
 from campaign.sql_writers import SimDatabase
@@ -83,7 +84,7 @@ def _has_state(machine: StateMachine, history: History, end: int) -> bool:
         for instance, (values, _) in enumerate(history[:end]):
             model.apply_batch(instance, values)
         return (machine.instance, machine.state) == (model.instance, model.state)
-    if isinstance(machine, AnyLedger):
+    if isinstance(machine, AnyLedger | DiskLedger):
         entries = set(machine.entries())
         made = [(at, each) for at, (_, results) in enumerate(history) for each in results if isinstance(each, Entry)]
         return all((each in entries) == (at < end) for at, each in made) and all(e.request != POISON for e in entries)

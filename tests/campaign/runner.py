@@ -38,7 +38,6 @@ from campaign.archives import Archives, archiving, has_archive
 from campaign.callback import Callback
 from campaign.client_calls import ClientCalls, ClientsCluster, few_places
 from campaign.events import Events, EventsCluster
-from campaign.failing_conversions import failing_conversions
 from campaign.inits import Inits
 from campaign.key_clients import KeyClient, judge_tables
 from campaign.leases import Leases, lease_of
@@ -363,7 +362,6 @@ def run(
     try:
         with (
             quiet(),
-            failing_conversions(),
             straining_hosts(),
             archiving(seed) if archived else nullcontext() as archives,
         ):

@@ -24,11 +24,12 @@ from typing import Any, Final, TypeVar, cast
 from zlib import crc32
 
 from campaign.all_faults import AllFaults
+from campaign.as_bytes import as_bytes
 from campaign.brought_back import bring_back
 from campaign.deployments import Deployments, judge_releases
 from campaign.disk_ledgers import ON_DISK, damage_ledger, with_companion
 from campaign.ledger_readers import LedgerReader
-from campaign.ledgers import EMITS, IN_MEMORY, POISON, AnyLedger, AnyNewLedger, Entry, Release
+from campaign.ledgers import EMITS, IN_ATTRIBUTES, POISON, AnyLedger, AnyNewLedger, Entry, Release
 from campaign.long_logs import TALLY, THREAD_TALLY, Tally, ThreadTally, TroubledTenant, Troubles, judge_logs
 from campaign.many_groups import Majorities
 from campaign.member_changes import REQUEST_SECONDS
@@ -38,7 +39,7 @@ from campaign.reused_names import WITNESS, ReusedNames, Witness
 from campaign.settings import TILL, TenantWithSettings, till_of
 from campaign.state_faults import StateFaults
 from campaign.stumbling_calls import DIARY, Stumble, StumblingTenant, diary_of
-from campaign.table_ledgers import WITH_TABLES, AnyNewTableLedger, AnyTableLedger
+from campaign.table_ledgers import WITH_TABLES, AnyNewTableLedger
 from campaign.undone_calls import STRAINS, HostError, Strain
 from paxos import Tuning
 from paxos.alarm import Alarm
@@ -182,11 +183,11 @@ class ServiceCluster(SimCluster):
         self.on_disk, self.zones = on_disk, zones
         #: Whether a node may get an older state of its disk.
         self.disks_go_back = any(fault.kind == "rollback" for fault in schedule)
-        #: Whether the ledgers have tables from release 2 on.
+        #: Whether the ledgers have tables.
         self.tables = not on_disk and seed % 11 in (2, 3, 6, 9)
         #: Whether some calls meet errors of the hosts, or the time limit.
         self.strained = self.tables and random.Random(f"strained {seed}").random() < 0.5
-        self.releases = ON_DISK if on_disk else WITH_TABLES if self.tables else IN_MEMORY
+        self.releases = ON_DISK if on_disk else WITH_TABLES if self.tables else IN_ATTRIBUTES
         self._companions = on_disk and random.Random(f"companions {seed}").random() < 0.3
         plain, with_thread = self._machines_of(code)
         self._disks = disks
@@ -206,7 +207,6 @@ class ServiceCluster(SimCluster):
             with_thread if self._first_has_thread else plain,
             kinds={KIND: plain, THREAD_KIND: with_thread, WITNESS: Witness},
             nodes=nodes,
-            allow_half_done=True,
             seed=seed,
             seconds=seconds,
             schedule=schedule,
@@ -230,6 +230,11 @@ class ServiceCluster(SimCluster):
     def _machines_of(self, code: Release) -> list[StateMachineFactory]:
         """Returns the state machines of a release: without their own thread, and with it."""
         return [with_companion(ledger) if self._companions else ledger for ledger in self.releases[code]]
+
+    def ledger(self, at: Node | Client, group: str) -> Group:
+        """Returns a handle of a group that takes the calls of ``AnyLedger``."""
+        handle = at if group == FIRST else at.group(group)
+        return as_bytes(handle) if self.on_disk else handle
 
     def replaying_code(self) -> dict[str, StateMachineFactory]:
         """Returns code for all versions, by kind. The diary and the till are missing: their nodes differ on purpose."""
@@ -354,16 +359,17 @@ class Service:
         return self._dice.choice(running)
 
     def _handle(self, node: int, group: str) -> Group:
-        return self._sim.node(node) if group == FIRST else self._sim.node(node).group(group)
+        return self._sim.ledger(self._sim.node(node), group)
 
     async def _caller(self, node: int, group: str) -> tuple[Group, type[AnyLedger]]:
         """Returns a handle, and the class for its calls. In some runs, half of the handles are those of a client."""
         if self._remote is None or self._remote.random() < 0.5:
-            return self._handle(node, group), self._sim.releases[self._sim.code[node]].plain
+            code = self._sim.releases[self._sim.code[node]].plain
+            return self._handle(node, group), code if issubclass(code, AnyLedger) else AnyLedger
         if self._connected is None:
             self._connected = await self._sim.connect(*self._known, breaks=0.1)
         self.hits["calls through a client"] += 1
-        return self._connected if group == FIRST else self._connected.group(group), AnyLedger  # it fits each node
+        return self._sim.ledger(self._connected, group), AnyLedger  # it fits each node
 
     async def _repeat(self, group: str, what: str, attempt: Callable[[], Awaitable[T]]) -> T | None:
         """Repeats a call until it succeeds. Returns None if the group is dropped first."""
@@ -534,21 +540,19 @@ class Service:
             await self._raise(dice.choice(self.groups), dice)
 
     async def _raise(self, group: str, dice: random.Random) -> None:
-        """Makes one such call. With tables it must leave no entry, as if it was refused."""
+        """Makes one such call. It must leave no entry, as if it was refused."""
         request, payload = self._new_request()
-        declared = self._sim.tables and dice.random() < 0.5
+        declared = dice.random() < 0.5
         try:
             handle, code = await self._caller(self._any_node(), group)
-            call = AnyTableLedger.decline(request, payload) if declared else code.stumble(request, payload)
+            call = (code.decline if declared else code.stumble)(request, payload)
             await handle.execute(call, key=dice.choice([None, request]), timeout=1)
         except (Stumble, CommandFailed) as error:
             entry = cast("Stumble", error if declared else error.__cause__).args[0]
-            if self._sim.tables and entry.release > 1:
-                self.answers[group].refused.append(request)
-                self.hits["declined calls undone" if declared else "failed calls undone"] += 1
-            else:
-                self._note(group, request, payload, entry)
-                self.hits["failed calls"] += 1
+            if entry.request != request:
+                raise Violation(f"request {request} in group {group!r} got the exception of {entry}") from error
+            self.answers[group].refused.append(request)
+            self.hits["declined calls undone" if declared else "failed calls undone"] += 1
         except Refused:
             self.answers[group].refused.append(request)
         except OutcomeUnknown:
@@ -647,7 +651,7 @@ class Service:
         """Makes one of six calls, with a long time limit."""
         request = f"r{next(self._requests)}"
         try:
-            handle = node if group == FIRST else node.group(group)
+            handle = self._sim.ledger(node, group)
             if which < 2:
                 self.answers[group].asked[request] = self.real_time()
                 entry = await handle.execute(
@@ -661,7 +665,7 @@ class Service:
             elif which == 4:
                 await handle.wait_ready()
             else:
-                await node.group("unknown").read(AnyLedger.length(), timeout=60)
+                await self._sim.ledger(node, "unknown").read(AnyLedger.length(), timeout=60)
         except Refused:
             self.answers[group].refused.append(request)
         except (PaxosError, OSError):  # a checkpoint passes on the errors of its disk
@@ -815,11 +819,13 @@ class Service:
 
     async def _checkpoint_ledgers(self, id_: int) -> None:
         node = self._sim.node(id_)
-        await node.read(AnyLedger.length())  # a node that has just started does not know all groups yet
+        await self._handle(id_, FIRST).read(
+            AnyLedger.length()
+        )  # a node that has just started does not know all groups yet
         names = [
             group.name for group in await node.groups() if group.kind in (KIND, THREAD_KIND) and id_ in group.voters
         ]
-        for handle in (node, *map(node.group, names)):
+        for handle in [self._handle(id_, name) for name in (FIRST, *names)]:
             await handle.read(AnyLedger.length())
             await handle.admin.checkpoint()
 

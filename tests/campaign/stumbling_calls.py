@@ -1,20 +1,21 @@
 """A part of the workload ``service``: a tenant whose calls raise an undeclared exception on some nodes, or on all (rule 64).
 
-Each answer shows the outcomes of all calls so far. So the judge finds each acknowledged outcome that changes later.
+Each answer shows all calls that have succeeded so far. So the judge finds each acknowledged outcome that changes later.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import random
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
+from weakref import WeakSet
 
 from paxos.errors import CommandFailed, Diverged, OutcomeUnknown, PaxosError, Refused, UnknownGroup
-from paxos.machine.codec.classes import Transient
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
 from paxos.testing.cluster import Violation
@@ -34,20 +35,20 @@ class Stumble(Exception):
     """An ordinary bug."""
 
 
+#: The diaries of the odd nodes. An attribute would be a part of the state.
+_ODD: Final[WeakSet[Replicated]] = WeakSet()
+
+
 class Diary(Replicated):
-    """Has a sign for each call: "+" if it has succeeded, "-" if it fails everywhere, and "?" if it fails on odd nodes."""
+    """Lists the calls that have succeeded. Each is a sign and a number. "-" fails everywhere, and "?" fails on odd nodes."""
 
     signs: str = ""
-    odd: Transient[bool] = False
-
-    def __init__(self, odd: bool = False) -> None:
-        self.odd = odd
 
     @command
     def write(self, sign: str) -> str:
-        self.signs += "+" if sign == "?" and not self.odd else sign
-        if self.signs[-1] != "+":
-            raise Stumble(self.signs)
+        before, self.signs = self.signs, f"{self.signs} {sign}"
+        if sign[0] == "-" or (sign[0] == "?" and self in _ODD):  # paxos: allow
+            raise Stumble(before)
         return self.signs
 
     @query
@@ -60,7 +61,10 @@ class ThreadDiary(Diary):
 
 
 def diary_of(seed: int, odd: set[int], node: int) -> Diary:
-    return (Diary if seed % 3 else ThreadDiary)(node in odd)
+    diary = Diary() if seed % 3 else ThreadDiary()
+    if node in odd:
+        _ODD.add(diary)
+    return diary
 
 
 class StumblingTenant:
@@ -71,7 +75,9 @@ class StumblingTenant:
         self._dice = random.Random(f"stumbling {sim.seed}")
         self._nodes = [replica.id for replica in sim.cluster.replicas]
         self._seen: dict[int, dict[str, float]] = {}  # by place: the time of the first answer with each sign
-        self._acknowledged: dict[int, float] = {}  # by place: the beginning of the call that has succeeded
+        self._numbers = itertools.count()
+        self._acknowledged: dict[str, float] = {}  # the beginning of each call that has succeeded
+        self._failed: list[str] = []
 
     async def run(self, changing: bool) -> None:
         """Works in a third of the runs, judges the answers, and drops the group. ``changing``: the members change."""
@@ -94,9 +100,7 @@ class StumblingTenant:
         if made and minority:
             while self._odd:
                 sim.faults.reopen(sim.cluster.replicas[self._odd.pop() - 1])
-            self._saw(signs := await self._surely(lambda node: node.group(DIARY).execute(Diary.write("+"), timeout=5)))
-            if len(signs) < len(self._seen):
-                raise Violation(f"the diary has {len(signs)} entries, but an answer has shown {len(self._seen)}")
+            self._saw(await self._surely(lambda node: node.group(DIARY).execute(Diary.write("+"), timeout=5)))
         self._judge(minority)
         if made:
             await self._surely(self._drop)
@@ -129,36 +133,44 @@ class StumblingTenant:
 
     async def _call(self, group: Any) -> None:
         (what,), begun = self._dice.choices(["+", "-", "?", "linearizable", "stale"], [6, 6, 1, 2, 4]), self._now()
+        sign = f"{what}{next(self._numbers)}"
         try:
             if len(what) > 1:
-                self._saw(await group.read(Diary.show(), consistency=what, timeout=1))
+                known = len(self._seen)
+                self._saw(signs := await group.read(Diary.show(), consistency=what, timeout=1))
+                if what == "linearizable" and len(self._odd) <= 1 and len(signs.split()) < known:
+                    raise Violation(f"a read shows the diary {signs!r}, but an answer has shown {known} entries")
                 return
-            key = self._dice.choice([None, self._dice.randbytes(8).hex()])
-            self._saw(signs := await group.execute(Diary.write(what), key=key, timeout=self._dice.choice([0.1, 5])))
-            self._acknowledged[len(signs) - 1] = begun
+            key = self._dice.choice([None, sign])
+            self._saw(await group.execute(Diary.write(sign), key=key, timeout=self._dice.choice([0.1, 5])))
+            self._acknowledged[sign] = begun
             self._hits["calls that fail on other nodes"] += what == "?" and bool(self._odd)
         except CommandFailed as error:
             self._saw(str(error.__cause__))
+            self._failed.append(sign)
             self._hits["failed calls"] += 1
         except (Refused, OutcomeUnknown):
             self._hits["unknown"] += 1
 
     def _saw(self, signs: str) -> None:
         now = self._now()
-        for place, sign in enumerate(signs):
+        for place, sign in enumerate(signs.split()):
             self._seen.setdefault(place, {}).setdefault(sign, now)
 
     def _judge(self, minority: bool) -> None:
-        overruled = False  # from then on, the answers of the node that has succeeded do not count
+        for sign in self._failed:
+            if sign[0] == "+" or (sign[0] == "?" and minority):
+                raise Violation(f"the call {sign} of the diary has failed, but at most one node has raised")
         for place, seen in self._seen.items():
-            if "-" in seen and len(seen) > 1:
+            if any(sign[0] == "-" for sign in seen):
+                raise Violation(f"entry {place} of the diary comes from a call that has raised: {seen}")
+            if len(seen) == 1:
+                continue
+            doubtful = next((sign for sign in seen if sign[0] == "?"), None)
+            if minority or doubtful is None:
                 raise Violation(f"entry {place} of the diary has changed: {seen}")
-            if "?" in seen and minority:
-                raise Violation(f"an answer shows entry {place} of the diary as failed, but only one node has raised")
-            if "?" in seen and not overruled:
-                overruled = True
-                self._hits["nodes overruled"] += 1
-                if place in self._acknowledged and seen["?"] < self._acknowledged[place] + SILENT_SECONDS:
-                    raise Violation(
-                        f"entry {place} of the diary was acknowledged, and was soon shown as failed: {seen}"
-                    )
+            self._hits["nodes overruled"] += 1
+            replaced = min(time for sign, time in seen.items() if sign != doubtful)
+            if doubtful in self._acknowledged and replaced < self._acknowledged[doubtful] + SILENT_SECONDS:
+                raise Violation(f"entry {place} of the diary was acknowledged, and was soon replaced: {seen}")
+            return  # from here on, the answers of the node that has succeeded do not count

@@ -12,18 +12,21 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
 
+from msgspec import msgpack
+
 from campaign.callers import SERVED_WITHIN_SECONDS, Caller, Callers
 from campaign.scene import NOTICED_WITHIN_SECONDS, Scene
+from paxos import Table
 from paxos.api.events import Event, Subscription
 from paxos.api.group import Group
-from paxos.errors import EventRefused, EventsLost, NotAvailable
+from paxos.errors import CommandFailed, EventsLost, NotAvailable
 from paxos.group.events.cursors import parse_cursor
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
 from paxos.remote.rpc.events import HOLD_SECONDS
 from paxos.testing.cluster import Violation
 
-__all__ = ["REFUSED", "Herald", "Item", "Reading", "Subscribers", "judge_reading"]
+__all__ = ["Herald", "Item", "Reading", "Subscribers", "judge_reading"]
 
 TOPICS: Final = "news/a/1", "news/a/2", "news/ab", "news/b"
 #: This topic gets no events during the faults.
@@ -31,8 +34,6 @@ QUIET: Final = "news/quiet"
 PREFIXES: Final = "", "news/", "news/a", "news/a/", "news/a/1", "news/b", QUIET
 #: The padding of a large event, in bytes. Five of them fill the room of a subscriber.
 LARGE_EVENT_BYTES: Final = 250_000
-#: Stands for the place of an event that was refused.
-REFUSED: Final = -1
 #: Seconds from a command until its timer emits.
 TIMER_SECONDS: Final = 0.1
 
@@ -44,6 +45,7 @@ class Item(NamedTuple):
     request: int
     """The number of the call that has caused it."""
     refused: bool = False
+    """Whether the event is bad. Its call then fails, and emits none of its events."""
 
 
 @dataclass(frozen=True)
@@ -56,31 +58,29 @@ class Herald(Replicated):
     """Lists the events that it has emitted."""
 
     emits = News
-    items: list[Item]
-    timers: list[tuple[float, Item]]
-
-    def __init__(self) -> None:
-        self.items, self.timers = [], []
+    items: Table[int, Item]
+    timers: tuple[tuple[float, Item], ...] = ()
 
     @command
     def announce(self, items: list[Item], padding: int) -> None:
         for item in items:
             self.emit(item.topic, "undeclared" if item.refused else News(len(self.items), bytes(padding)))
-            self.items.append(item)
+            self.items[len(self.items)] = item
 
     @command
     def announce_later(self, item: Item) -> None:
-        self.timers.append((self.paxos.steady + TIMER_SECONDS, item))
+        self.timers += ((self.paxos.steady + TIMER_SECONDS, item),)
 
     @query
     def since(self, place: int) -> tuple[int, list[Item]]:
-        return len(self.items), self.items[place:]
+        return len(self.items), [*self.items.values(start=place)]
 
     def wake_at(self) -> float | None:
         return self.timers[0][0] if self.timers else None
 
     def wake(self) -> None:
-        self.announce([self.timers.pop(0)[1]], 0)
+        self.announce([self.timers[0][1]], 0)
+        self.timers = self.timers[1:]
 
 
 #: The ways to name the herald. The last one also means the other state machines.
@@ -102,7 +102,7 @@ class Reading:
     """The cursor that the subscriber keeps on its disk."""
 
     def note(self, event: Event) -> None:
-        self.places.append(event.value.place)
+        self.places.append(msgpack.decode(event.value)[0] if isinstance(event.value, bytes) else event.value.place)
         self.cursor = event.cursor
 
 
@@ -113,12 +113,11 @@ def judge_reading(reading: Reading, items: Sequence[Item]) -> None:
         latest = next((at for at, place in enumerate(places) if items[place].request in reading.owed), len(places))
     else:
         latest = sum(place < reading.first for place in places)
-    marks = [REFUSED if items[place].refused else place for place in places]
     got = reading.places
     for at in [latest] if reading.first is not None else range(latest + 1):
-        if marks[at : at + len(got)] == got:
+        if places[at : at + len(got)] == got:
             return
-    raise Violation(f"{reading.who} has got the events {got} of {reading.prefix!r}, in place of {marks[latest:]}")
+    raise Violation(f"{reading.who} has got the events {got} of {reading.prefix!r}, in place of {places[latest:]}")
 
 
 @dataclass(slots=True, eq=False)
@@ -168,7 +167,9 @@ class Subscribers(Scene):
                 await handle.execute(
                     Herald.announce(items, LARGE_EVENT_BYTES if large else dice.choice([0, 300])), timeout=1
                 )
-            except EventRefused:
+            except CommandFailed:
+                if not any(item.refused for item in items):
+                    raise
                 self.hits["events refused"] += 1
 
     async def _subscribe_and_write(self, node: Group) -> None:
@@ -243,12 +244,6 @@ class Subscribers(Scene):
                     raise
                 self.hits["subscriptions used after an error"] += 1
                 await asyncio.sleep(0.02)
-                continue
-            except EventsLost as error:
-                if "was refused" not in str(error):
-                    raise
-                reading.places.append(REFUSED)
-                reading.cursor = events.cursor
                 continue
             if event is not None:
                 reading.note(event)
@@ -327,6 +322,8 @@ class Subscribers(Scene):
             await self._judge_cursors()
         self.end()  # the last read must have all that they have got
         _, items = await self.surely("the last read", lambda handle: handle.read(Herald.since(0)))
+        if bad := [item for item in items if item.refused]:
+            raise self.violation(f"the calls with the bad events {bad} were not undone")
         try:
             for reading in self._readings:
                 judge_reading(reading, items)

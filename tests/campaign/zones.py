@@ -129,7 +129,7 @@ class ZonedService(Service):
 
         async def write(group: str) -> None:
             request, payload = self._new_request()
-            handle = client if group == FIRST else client.group(group)
+            handle = sim.ledger(client, group)
             try:
                 entry = await handle.execute(AnyLedger.enter(request, payload, False), timeout=SERVED_WITHIN_SECONDS)
             except PaxosError as error:

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 import paxos
-from campaign.client_calls import Notes, Request, judge
+from campaign.client_calls import Declined, Notes, Request, judge
 from campaign.runner import Outcome, Plan, run
 from paxos.errors import ConfigError, Fenced, NotAvailable, OutcomeUnknown, ResultNotKept
 from paxos.recipes import Counter
@@ -97,6 +97,7 @@ def test_wrong_ways_to_connect_are_refused() -> None:
 ONE = Request(1, b"<1>s", "execute", outcomes=[b"1 0"])
 TWO = Request(2, b"<2>s", "execute", outcomes=[b"2 1"])
 LONG = replace(ONE, value=b"<1>l", outcomes=[ResultNotKept()])
+DECLINED = replace(ONE, value=b"<1>d", key="k", outcomes=[Declined("1 0")])
 KEYED = replace(ONE, key="k", outcomes=[OutcomeUnknown()])
 
 
@@ -118,6 +119,9 @@ KEYED = replace(ONE, key="k", outcomes=[OutcomeUnknown()])
         (Notes([KEYED, replace(TWO, key="k")]), [1, 2], "two values with one key"),
         (Notes([KEYED], [("k", False)]), [1], "applied=False"),
         (Notes([KEYED], [("k", True)]), [], "applied=True"),
+        (Notes([DECLINED]), [1], "not undone"),
+        (Notes([DECLINED], [("k", False)]), [], "applied=False"),
+        (Notes([replace(DECLINED, outcomes=[Declined("1 0"), Declined("1 1")])]), [], "not that of the execution"),
     ],
 )
 def test_the_judge_finds_each_broken_promise(notes: Notes, entries: list[int], words: str) -> None:

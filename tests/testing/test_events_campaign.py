@@ -10,7 +10,7 @@ import pytest
 from campaign.events import SCENES, scenes_of
 from campaign.runner import Outcome, Plan, run
 from campaign.scene import PROMPT_SECONDS
-from campaign.subscribers import REFUSED, Item, Reading, judge_reading
+from campaign.subscribers import Item, Reading, judge_reading
 from failing import BUDGET_BYTES, LARGE, Failing
 from paxos.errors import DiskFull
 from paxos.recipes import Counter, Lock, Queue
@@ -57,13 +57,13 @@ def test_a_seed_with_all_features_gives_the_same_run_twice() -> None:
     assert (first.hash, first.operations) == (second.hash, second.operations)
 
 
-ITEMS = [Item("a", 1), Item("b", 2), Item("a", 3), Item("a", 4, refused=True), Item("a", 5)]
+ITEMS = [Item("a", 1), Item("b", 2), Item("a", 3), Item("a", 4), Item("a", 5)]
 
 
 @pytest.mark.parametrize(
     ("first", "places", "right"),
     [
-        (0, [0, 2, REFUSED, 4], True),
+        (0, [0, 2, 3, 4], True),
         (1, [2], True),
         (0, [2], False),
         (1, [0, 2], False),
@@ -71,7 +71,7 @@ ITEMS = [Item("a", 1), Item("b", 2), Item("a", 3), Item("a", 4, refused=True), I
         (0, [0, 1], False),
         (0, [0, 2, 4], False),
         (None, [0, 2], True),
-        (None, [2, REFUSED], True),
+        (None, [2, 3], True),
         (None, [2, 0], False),
         (None, [4], False),
     ],

@@ -28,8 +28,7 @@ RARE_FEATURES = (
     "late replacements", "forced removals held up", "backups", "restores", "keys repeated after a restore",
     "late additions after a restore", "late replacements after a restore", "calls through a client", "connections broken",
     "ways back", "deployments replaced", "further upgrades", "upgrades to earlier code", "upgrades without copies",
-    "copies added", "rollbacks", "rollbacks across a conversion", "declined calls undone", "failed calls undone",
-    "failed conversions", "failed reverses", "failed conversions given up", "failed reverses given up",
+    "copies added", "rollbacks", "rollbacks to release 1", "declined calls undone", "failed calls undone",
 )  # fmt: skip
 
 
