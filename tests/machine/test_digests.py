@@ -10,6 +10,7 @@ from datetime import date
 from decimal import Decimal
 from fractions import Fraction
 from functools import cached_property
+from pathlib import Path
 from typing import Any
 
 import attrs
@@ -115,9 +116,10 @@ def test_a_restored_state_has_the_digest_of_the_live_one() -> None:
 
 @pytest.mark.proof
 def test_another_process_has_the_same_digests() -> None:
-    program = f"from {__name__} import compared, different; print(*map(compared, different()))"
+    program = "import sys; sys.path += sys.argv[1:]; from test_digests import *; print(*map(compared, different()))"
+    expected = [str(compared(each)) for each in different()]
     for python in OTHERS:
-        assert output_of(python, program).split() == [str(compared(each)) for each in different()], python
+        assert output_of(python, program, str(Path(__file__).parent)).split() == expected, python
 
 
 def test_caches_sharing_and_the_order_of_attributes_do_not_count() -> None:

@@ -16,7 +16,6 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from disk_machines import Table
@@ -113,23 +112,6 @@ class Unwilling(Pinning):
         raise ValueError("on purpose")
 
 
-class Typed(paxos.Replicated):
-    count: int = 0
-
-    @paxos.command
-    def add(self) -> int:
-        self.count += 1
-        return self.count
-
-    @override
-    def snapshot(self, writer: paxos.SnapshotWriter) -> Callable[[], object]:
-        return partial(writer.write, b"%8d" % self.count)
-
-    @override
-    def restore(self, reader: paxos.SnapshotReader) -> None:
-        self.count = int(reader.read(8)) + 100
-
-
 def play(tmp_path: Path, story: Callable[[Cluster, Gate], Any], machine: Any, count: int = 1, **options: Any) -> None:
     gate = Gate()
 
@@ -211,18 +193,6 @@ def test_a_repeated_checkpoint_comes_after_those_of_waiting_groups(
             await asyncio.gather(early, late)
 
     run(tmp_path, story, kinds={name: partial(Pinning, gate) for name, gate in gates.items()}, count=1, mirror=False)
-
-
-@pytest.mark.usefixtures("replay_after_close")
-def test_a_replicated_class_may_return_a_function(tmp_path: Path) -> None:
-    async def story(c: Cluster) -> None:
-        await c.nodes[1].execute(Typed.add())
-        await c.nodes[1].admin.checkpoint()
-        await c.stop()
-        await c.start()
-        assert await c.nodes[1].execute(Typed.add()) == 102
-
-    run(tmp_path, story, machine=Typed, count=1, check_results=False)
 
 
 @pytest.mark.parametrize("machine", [Pinning, {0: Pinning, 1: Unwilling}, {0: Pinning, 1: Pinning}])

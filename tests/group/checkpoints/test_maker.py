@@ -15,7 +15,6 @@ from unittest.mock import Mock, patch
 
 import msgspec
 import pytest
-from typing_extensions import override
 
 import paxos
 from paxos.group.checkpoints import maker as maker_module
@@ -75,28 +74,45 @@ TRIES_MEMORY = Maker._tries_memory
 
 
 class Shelf(paxos.Replicated):
-    items: dict[int, bytes]
-
-    def __init__(self) -> None:
-        self.items = {}
+    items: tuple[bytes, ...] = ()
 
     @paxos.command
     def put(self, key: int, size: int) -> None:
-        self.items[key] = bytes([key]) * size
+        self.items += (bytes([key]) * size,)
 
     @paxos.query
     def sizes(self) -> list[int]:
-        return [value.count(key) for key, value in self.items.items()]
+        return [value.count(key) for key, value in enumerate(self.items, 1)]
 
 
 class OwnThread(Shelf):
     own_thread = True
 
 
-class OwnSnapshot(Shelf):
-    @override
+class OwnSnapshot(paxos.StateMachine):
+    """Holds one item, and has the calls of a Shelf."""
+
+    item = b""
+
+    @staticmethod
+    def put(key: int, size: int) -> bytes:
+        return b"%d" % size
+
+    @staticmethod
+    def sizes() -> None:
+        return None
+
+    def apply(self, instance: int, value: bytes) -> None:
+        self.item = bytes(int(value))
+
+    def read(self, query: object) -> list[int]:
+        return [len(self.item)]
+
     def snapshot(self, writer: paxos.SnapshotWriter) -> None:
-        super().snapshot(writer)
+        writer.write(self.item)
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        self.item = b"".join(iter(lambda: reader.read(1 << 20), b""))
 
 
 @pytest.fixture
@@ -128,7 +144,7 @@ def makers(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return found
 
 
-def checkpoints(path: Path, sizes: list[int], kind: type[Shelf] = Shelf, **options: Any) -> None:
+def checkpoints(path: Path, sizes: list[int], kind: Any = Shelf, **options: Any) -> None:
     """Makes a checkpoint after each value. Then checks that a restart finds the state, and the table of groups."""
     (port,) = free_ports(1)
     options |= {"node_id": 1, "cluster": {1: f"127.0.0.1:{port}"}, "state_machine": kind, "kinds": {"shelf": Shelf}}

@@ -28,7 +28,7 @@ from nodes import Cluster
 from paxos.group.checkpoints import maker
 from paxos.group.checks.failed_call_vote import Verdicts
 from paxos.group.system.failed_calls import as_verdict, comparisons_in
-from paxos.group.system.records import SYSTEM_ID, Failure, Verdict
+from paxos.group.system.records import NO_STATE, SYSTEM_ID, Failure, Verdict
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.offline.recovery import new_cluster
 from paxos.recipes import Dict
@@ -40,10 +40,11 @@ class SoldOut(Exception):
 
 
 class Bank(paxos.Replicated):
+    """``lacks`` stands for a difference between the hosts. It names the exception that a transfer raises."""
+
     emits = int
     ada: int = 100
     bob: int = 0
-    #: Stands for a difference between the machines: the name of an exception, or "late" for a KeyError at another place.
 
     def __init__(self, lacks: str = "") -> None:
         set_host(self, lacks)
@@ -52,11 +53,9 @@ class Bank(paxos.Replicated):
     def transfer(self, amount: int) -> int:
         self.ada -= amount
         self.emit("moved", amount)
-        if host_of(self) not in ("", "late"):
+        if host_of(self):
             raise getattr(builtins, host_of(self))("zone")
         self.bob += amount
-        if host_of(self):
-            raise KeyError("zone")
         return self.bob
 
     @paxos.command(raises=Exception)
@@ -89,10 +88,6 @@ class ThreadBank(Bank):
     own_thread = True
 
 
-class StrictBank(Bank):
-    stop_on_error = True
-
-
 class Banks(Failing):
     """Each node ``lacks`` something. The simulator does not compare their results."""
 
@@ -100,7 +95,7 @@ class Banks(Failing):
         self.lacks, self.code, self.name = dict(enumerate(lacks, 1)), code, name
         super().__init__(code, nodes=len(lacks), first=first or len(lacks), **options)
         self.cluster.compare = lambda *anything: None  # type: ignore[method-assign]
-        self.cluster.may_raise = KeyError, ValueError, OSError, MemoryError, ImportError, GeneratorExit, paxos.Diverged
+        self.cluster.may_raise = KeyError, ValueError, OSError, MemoryError, SystemError, GeneratorExit, paxos.Diverged
 
     def _below(self, nodes: int, options: Any) -> Any:
         for node in self.lacks:
@@ -166,12 +161,10 @@ def test_the_call_fails_and_the_group_goes_on(options: dict[str, Any], nodes: in
         assert ({first, third}, type(second)) == ({1, 2}, paxos.CommandFailed)
         assert await sim.stopped() == []
         await sim.restart(*sim.lacks)
-        assert await sim.views() == {(65, 2)}
+        assert await sim.views() == {(100, 2)}
         assert [alarm.kind for alarm in sim.alarms] == ["command-failed"] * nodes
         alarm = sim.alarms[0]
-        assert (
-            f"KeyError at instance {alarm.instance}. The nodes go on. Unless the class is transactional" in alarm.text
-        )
+        assert f"KeyError at instance {alarm.instance}. The nodes go on." in alarm.text
         assert "in transfer" in "".join(traceback.format_exception(alarm.error))
 
     sim.play(story)
@@ -193,7 +186,7 @@ def test_a_node_with_a_new_disk_reports_only_new_failures(options: dict[str, Any
         await fail()
         await sim.wipe(2)
         await sim.start(2)
-        assert (await sim.stopped(), await sim.views(), reports()) == ([], {(99, 0)}, 1)
+        assert (await sim.stopped(), await sim.views(), reports()) == ([], {(100, 0)}, 1)
         await fail()
         assert reports() == 2
 
@@ -249,16 +242,12 @@ def test_a_failed_call_leaves_no_cycle_and_no_slow_path() -> None:
         gc.enable()
 
 
-def test_frequent_verdicts_use_a_chosen_sample_again() -> None:
-    def choose(seed: int, room: int) -> list[int]:
-        verdicts._engine.now.return_value += 10
-        return [verdicts._engine.now()]
-
-    verdicts: Any = Verdicts(*[MagicMock(max_value=1000) for _ in range(9)])
-    verdicts._results.configure_mock(cost=1, choose=choose)
-    for now, sample in (100, [110]), (139, []), (140, [110]), (500, [510]):
+def test_frequent_verdicts_do_not_each_take_a_digest() -> None:
+    verdicts: Any = Verdicts(*[MagicMock() for _ in range(9)])
+    verdicts._results.configure_mock(cost=1, scope=lambda: 7)
+    for now, scope in (100, 7), (139, NO_STATE), (140, 7), (141, NO_STATE):
         verdicts._engine.now.return_value = now
-        assert verdicts._due_sample() == sample
+        assert verdicts._due_scope() == scope
 
 
 def test_the_error_of_a_nested_command_fails_the_call_and_is_kept_however_large() -> None:
@@ -292,17 +281,19 @@ def test_a_node_that_raises_alone_stops_alone(options: dict[str, Any], taker: in
 
 @pytest.mark.parametrize("odd", [1, 2, 3])  # one of them leads
 @pytest.mark.parametrize(
-    ("lacks", "kind"), [("", "diverged"), ("ValueError", "apply-failed"), ("late", "apply-failed")]
+    ("lacks", "kind"), [("", "diverged"), ("ValueError", "apply-failed"), ("KeyError", "apply-failed")]
 )
 def test_a_node_that_differs_from_the_verdict_stops_alone(odd: int, lacks: str, kind: str) -> None:
-    sim = Banks(*[lacks if node == odd else "KeyError" for node in (1, 2, 3)], check_results=lacks == "late")
+    sim = Banks(*[lacks if node == odd else "KeyError" for node in (1, 2, 3)], check_results=lacks == "KeyError")
 
     async def story() -> None:
+        if lacks == "KeyError":  # the same exception, but in another state
+            sim.machine(odd).bob = 1
         with pytest.raises(paxos.CommandFailed):
             await sim[odd % 3 + 1].execute(Bank.transfer(30))
         assert await sim.stopped() == [odd]
         assert "Bank.transfer has raised" in sim.alarmed(kind)[odd].text
-        assert await sim.views(*{1, 2, 3} - {odd}) == {(70, 0)}
+        assert await sim.views(*{1, 2, 3} - {odd}) == {(100, 0)}
 
     sim.play(story)
 
@@ -322,7 +313,7 @@ def test_a_new_node_without_the_cause_of_an_old_failure_can_join(way: str) -> No
         else:
             sim.lacks[2] = "KeyError"
         await sim.restart(2)
-        assert await sim.views() == {(70, 0)}
+        assert await sim.views() == {(100, 0)}
 
     sim.play(story)
 
@@ -356,7 +347,7 @@ def test_an_overruled_node_offers_no_checkpoint_that_ends_after_the_verdict() ->
         await sim[3].admin.checkpoint()
         assert group.checkpoints.newest
         assert group.state.cause.compared
-        assert await sim.views(1, 2) == {(70, 0)}
+        assert await sim.views(1, 2) == {(100, 0)}
 
     sim.play(story)
 
@@ -426,30 +417,31 @@ def test_a_stream_of_failing_calls_starves_nothing(options: dict[str, Any]) -> N
         assert {*map(type, await asyncio.gather(*calls, return_exceptions=True))} == {paxos.CommandFailed}
         assert len(sim.alarms) == 3
         await sim.restart(1, 2, 3)
-        assert await sim.views() == {(100 - len(calls), 0)}
+        assert await sim.views() == {(100, 0)}
 
     sim.play(story)
 
 
 @pytest.mark.parametrize(
-    ("code", "lacks", "call", "error"),
+    ("lacks", "call", "error"),
     [
-        (Bank, "ImportError", Bank.transfer(1), paxos.OutcomeUnknown),
-        (Bank, "GeneratorExit", Bank.transfer(1), paxos.OutcomeUnknown),
-        (Bank, "MemoryError", Bank.broad(), paxos.OutcomeUnknown),
-        (Bank, "KeyError", Bank.broad(), KeyError),
-        (Bank, "PermissionError", Bank.named(), PermissionError),
-        (StrictBank, "KeyError", Bank.transfer(1), paxos.OutcomeUnknown),
+        ("SystemError", Bank.transfer(1), paxos.OutcomeUnknown),
+        ("GeneratorExit", Bank.transfer(1), paxos.OutcomeUnknown),
+        ("SystemError", Bank.broad(), paxos.OutcomeUnknown),
+        ("MemoryError", Bank.broad(), paxos.CommandFailed),
+        ("KeyError", Bank.broad(), KeyError),
+        ("PermissionError", Bank.named(), PermissionError),
     ],
 )
-def test_some_exceptions_stop_the_node(code: Any, lacks: str, call: Any, error: type[Exception]) -> None:
-    sim = Banks(lacks, code=code)
+def test_some_exceptions_stop_the_node(lacks: str, call: Any, error: type[Exception]) -> None:
+    sim = Banks(lacks)
 
     async def story() -> None:
         with pytest.raises(error):
             await sim[1].execute(call)
         await sim.sleep(1)
-        assert [alarm.kind for alarm in sim.alarms] == ["apply-failed"] * (error is paxos.OutcomeUnknown)
+        kinds = {paxos.OutcomeUnknown: ["apply-failed"], paxos.CommandFailed: ["command-failed"]}
+        assert [alarm.kind for alarm in sim.alarms] == kinds.get(error, [])
 
     sim.play(story)
 
@@ -523,8 +515,6 @@ def test_a_mirror_must_have_the_failed_calls_of_its_node(
 
 
 class Corrected(Bank):
-    stop_on_error = True
-
     @paxos.command
     def order(self, name: str) -> None:
         self.bob += 1
