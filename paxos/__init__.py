@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from paxos.machine.commands import Command, Query, command, query
     from paxos.machine.context import Context
     from paxos.machine.deploy.old_state import replace
-    from paxos.machine.deploy.steps import conversion
     from paxos.machine.replicated import Replicated
     from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
     from paxos.machine.tables.index import Index
@@ -135,7 +134,6 @@ __all__ = [
     "command",
     "connect",
     "connect_sync",
-    "conversion",
     "init",
     "query",
     "replace",
@@ -156,7 +154,6 @@ _MODULES = {
     "machine.commands": ("Command", "Query", "command", "query"),
     "machine.context": ("Context",),
     "machine.deploy.old_state": ("replace",),
-    "machine.deploy.steps": ("conversion",),
     "machine.replicated": ("Replicated",),
     "machine.statemachine": ("Consistency", "SnapshotReader", "SnapshotWriter", "StateMachine"),
     "machine.tables.index": ("Index",),

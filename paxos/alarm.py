@@ -85,7 +85,7 @@ _KIND_OF: Final[dict[str, Kind]] = {
     "old-copy": "restart-needed",
     "place-taken": "restart-needed",
     "value-skipped": "restart-needed",
-    "conversion-failed": "upgrade-overdue",
+    "switch-refused": "upgrade-overdue",
     "schema-differs": "wrong-code",
     "unknown-version": "wrong-code",
 }
@@ -180,7 +180,7 @@ HELP: Final[dict[str, Help]] = {
         "If the code does not return, restart the node, twice if needed; see docs/how-to/repair.md",
     ),
     "upgrade-overdue": Help(
-        "The old code is still in force: a conversion has failed, or this node has had new code for an hour",
+        "The old code is still in force: stored data do not fit the new code, or this node has had new code for an hour",
         "Finish the deployment, or go back to the old code; see docs/how-to/change-your-code.md",
     ),
     "values-differ": Help(

@@ -371,35 +371,34 @@ class Admin(_Admin):
         Call it at any node, after all nodes have the new code. It also upgrades the cluster's format, if this release of the
         library has a newer one. Only :meth:`rollback` returns to the old code. You may repeat the call.
 
-        The trial run of a state conversion may take longer than ``timeout``. A retry of this call reuses that trial run.
+        The trial of the new code on the stored rows may take longer than ``timeout``. A retry of this call reuses that trial.
 
         :param kind: raise only the version of this kind, which all groups of the kind share. ``""``: only that of the first
             group. The call then returns the version of this kind. ``status().kind_versions`` has the versions of all kinds.
         :raises ConfigError: the kind is not known.
         :raises VersionRefused: some members do not know the newest version or format. The message names them. Versions that
-            all members know were put in force nevertheless. Or a conversion has failed in a group, which the message names.
+            all members know were put in force nevertheless. Or the data of a group do not fit the new code.
+            That group keeps its code until you correct the data, and repeat the call.
         :raises OutcomeUnknown, NotAvailable: the call timed out, or this node has stopped.
         """
         version: int = await self._ask(self._node.verbs.upgrade, timeout, kind=kind)
         return version
 
-    async def rollback(self, *, drop: Sequence[str] = (), timeout: float = 60.0) -> dict[str, int]:
+    async def rollback(self, *, timeout: float = 60.0) -> dict[str, int]:
         """Reverts to the typed code from before the last upgrade, using its frozen copies. Acknowledged writes are kept.
+
+        Fields, tables and attributes that the previous code lacks stay stored, and return with the next upgrade.
 
         Call it while the nodes have the newer build. It returns when each group has a new checkpoint on each member. Then start
         the previous build, node by node. A repeated call only finishes this rollback, and does not go back further.
         To restore a backup or a point in time from between the upgrade and the rollback, you need the newer build.
 
-        :param drop: the attributes and fields that the previous code lacks, such as ``["limit", "Order.note"]``. Their values
-            are lost.
         :returns: the new, higher version of each kind that was rolled back. ``""`` is the kind of ``state_machine``.
-        :raises VersionRefused: nothing was changed. For example, a conversion has no reverse, or ``drop`` lacks a name. Or a
-            reverse has failed after its trial: the message then names the groups that still run the newer code.
+        :raises VersionRefused: nothing was changed. For example, a row does not fit the previous code. If that row was
+            written during the call, the message instead names the groups that still run the newer code.
         :raises OutcomeUnknown, NotAvailable: the call timed out. The message names the missing checkpoints.
         """
-        if not isinstance(drop, list | tuple) or not all(isinstance(each, str) and each.isprintable() for each in drop):
-            raise ConfigError(f"drop={drop!r:.80} must be a list of names, as in drop=['limit', 'Order.note']")
-        versions: dict[str, int] = await self._ask(self._node.verbs.rollback, timeout, drop=[*drop])
+        versions: dict[str, int] = await self._ask(self._node.verbs.rollback, timeout)
         return versions
 
     async def backup(

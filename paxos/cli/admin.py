@@ -239,13 +239,11 @@ def _change(before: int, now: int) -> str:
     epilog="""\b
 Examples:
   paxos admin rollback -c node.toml
-  paxos admin rollback --drop limit --drop Order.note --at unix:/run/app/paxos.sock
+  paxos admin rollback --at unix:/run/app/paxos.sock
 """,
 )
-@click.option("--drop", metavar="NAME", multiple=True, help="Give up the values of an attribute or a field that the previous "
-              "code lacks. You may repeat this.")  # fmt: skip
 @at_option
-def rollback(drop: tuple[str, ...], at: Target) -> None:
+def rollback(at: Target) -> None:
     """Put the code from before the last upgrade in force again.
 
     Run it while the nodes still have the newer build. They switch to its frozen copy at once, and acknowledged writes stay.
@@ -254,9 +252,9 @@ def rollback(drop: tuple[str, ...], at: Target) -> None:
     """
 
     async def run(client: Operator) -> dict[str, int]:
-        for line in await client.ask("TRYROLLBACK", TIMEOUT_SECONDS, drop=[*drop]):
+        for line in await client.ask("TRYROLLBACK", TIMEOUT_SECONDS):
             click.echo(line)
-        return await client.admin.rollback(drop=drop, timeout=TIMEOUT_SECONDS)
+        return await client.admin.rollback(timeout=TIMEOUT_SECONDS)
 
     versions = at.run(run)
     for kind, version in sorted(versions.items()):

@@ -90,7 +90,7 @@ def command(
     A copy has the commands, the hooks and the queries, and all that they use in your own modules. It has no installed
     libraries and no data files. You may format it, but nodes refuse a copy that was edited.
 
-    The command lists the changes since the previous copy. It refuses a change that needs a conversion, but has none. If
+    The command lists the changes since the previous copy. It refuses a change that the nodes would refuse at their start. If
     the release that runs now has no copy, add one with --from. For several releases, begin with the oldest.
 
     Only --prune connects to a node. If several clusters run this code, ask the one that you upgrade last.

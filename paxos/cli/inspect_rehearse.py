@@ -23,7 +23,7 @@ from paxos.cli.output import printable
 from paxos.cli.params import json_option
 from paxos.errors import group_title, kind_title, listed
 from paxos.offline.backups.backup_reader import groups_in_backup
-from paxos.offline.rehearsal import Rehearsal, changes_in, rehearse
+from paxos.offline.rehearsal import Rehearsal, rehearse
 from paxos.offline.replay import GroupSource, StoredGroup, known_name, machines_of
 from paxos.offline.stopped_node import Progress
 
@@ -138,12 +138,11 @@ def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
         longest, group = max(upgrades, key=lambda each: each[0].seconds)
         total = f", and {sum(each.seconds for each, _ in upgrades):.3f} s in all {len(upgrades):,} groups"
         yield (
-            f"the conversion from version {longest.old} to {longest.new} takes {longest.seconds:.3f} s in "
+            f"the upgrade from version {longest.old} to {longest.new} takes {longest.seconds:.3f} s in "
             f"{group_title(group)}{total if len(upgrades) > 1 else ''}"
         )
-        yield from changes_in(reports)
     elif all(each.problem is None for each in reports):
-        yield "no conversion: this code is in force"
+        yield "no upgrade: this code is in force"
     if others:
         kinds = [f"{count:,} of {kind_title(kind)}" if kind else group_title("") for kind, count in others.items()]
         yield f"groups not rehearsed (see --kind and --group): {listed(kinds)}"
@@ -171,7 +170,7 @@ def command(
     """Try new code on the data of a node or of a backup. The node may run or be stopped. The command changes nothing.
 
     It checks the code as a starting node does. It replays the log with the frozen copies, and compares the results with those of
-    the nodes. Then it converts the state, and measures the time. It also writes and restores checkpoints, in a temporary folder.
+    the nodes. Then it measures the switch to the new code. It also writes and restores checkpoints, in a temporary folder.
     Without --kind and --group, it rehearses the main state machine. At a running node, the user needs the right +backup.
     It looks for the code in the current folder first, and then beside the file of -c.
 

@@ -141,7 +141,7 @@ class GroupRuntime:
         typed = self.agreed.typed
         if not typed.begun:
             return self.applied + 1 < self.engine.chosen()
-        return self.agreed.in_force < version or typed.converting or typed.converted_at >= self.checkpoints.newest
+        return typed.taking.version < version or typed.switched_at >= self.checkpoints.newest
 
     def leads(self) -> bool:
         """Returns whether this node is the leader of the group, as far as it knows."""

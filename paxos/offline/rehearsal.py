@@ -17,12 +17,11 @@ from paxos.group.system.answers import Runs
 from paxos.group.system.deploy.schemas import code_of
 from paxos.group.system.records import BATCHES, CALLS_ID, SYSTEM_ID, Check, JoinParts, decode
 from paxos.group.system.results import OtherResults
-from paxos.machine.deploy.comparison import summed
 from paxos.machine.deploy.nondeterminism import refusal_of
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachineFactory
 from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, raised_at, replica, scratch_files
 
-__all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "changes_in", "rehearse", "replayed"]
+__all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "rehearse", "replayed"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,13 +40,11 @@ class Difference:
 
 @dataclass(frozen=True, slots=True)
 class Upgrade:
-    """The conversion of the state from the version in force to the newest one of the code."""
+    """The switch from the version in force to the newest one of the code."""
 
     old: int
     new: int
     seconds: float
-    counts: dict[str, tuple[int, int]]
-    """The changes. Each key is a text whose method ``format`` takes the two numbers."""
 
 
 @dataclass(slots=True)
@@ -69,12 +66,6 @@ class Rehearsal:
     """Whether the new code lacks a frozen copy of the version in force. If so, it cannot run alongside the old code."""
     problem: str | None = None
     """Why a node with this code would stop, or not start."""
-
-
-def changes_in(reports: Iterable[Rehearsal]) -> list[str]:
-    """Returns a line for each count of the conversions, summed over the groups."""
-    counts = summed(each.upgrade.counts for each in reports if each.upgrade is not None)
-    return [text.format(*numbers) for text, numbers in counts.items()]
 
 
 class _Replay:
@@ -162,8 +153,7 @@ def _replay(
             copy.restore(source.store, start)
 
         def instances() -> Iterator[tuple[int, Runs]]:
-            ahead = copy.state.system.failed_calls.looking_ahead
-            for each in ahead(source.instances(copy.next)) if copy.next != end else ():
+            for each in source.instances(copy.next) if copy.next != end else ():
                 if each[0] != copy.next:
                     return
                 yield each
@@ -194,7 +184,7 @@ def replayed(
 
 
 def rehearse(source: GroupSource, factory: StateMachineFactory, revision: int = 0) -> Rehearsal:
-    """Replays a group, and converts its state. Raises StorageError if the directory is at fault, and not the code."""
+    """Replays a group, and switches it to the new code. Raises StorageError if the directory is at fault, and not the code."""
     report = Rehearsal(source.name)
     starts: list[Manifest | None] = [each for each in source.checkpoints if each.instance >= source.first]
     if source.first == 0 or not starts:
@@ -225,7 +215,7 @@ def _check_as_at_open(source: GroupSource, factory: StateMachineFactory) -> None
         raise refusal
     if kind in schemas.bound and schemas.in_force(kind).code != code.name:
         schemas.check_upgrade(kind, code)
-        code.check_copies(schemas.schema(kind, schemas.newest(kind)), machines)
+        code.classes_for(schemas.schema(kind, schemas.newest(kind)), machines)
         if (mistakes := refusal_of(state.rules.owner for state in code.states.values())) is not None:
             raise mistakes
 
@@ -233,10 +223,10 @@ def _check_as_at_open(source: GroupSource, factory: StateMachineFactory) -> None
 def _go_on(
     source: GroupSource, factory: StateMachineFactory, revision: int, start: Manifest | None, report: Rehearsal
 ) -> None:
-    """Simulates a node's steps after the rollout: a replay, checkpoints, the conversion, and restarts."""
+    """Simulates a node's steps after the rollout: a replay, checkpoints, the switch, and restarts."""
     with scratch_files() as files:
         store = CheckpointStore(files)
-        saved: list[tuple[Manifest, _Digest]] = []  # before the conversion, and after it
+        saved: list[tuple[Manifest, _Digest]] = []  # before the switch, and after it
 
         def save(copy: OfflineReplica) -> None:
             if copy.next and has_checkpoints(copy.machines):
@@ -246,12 +236,11 @@ def _go_on(
             save(copy)
             report.lacks_code = bool(copy.state.agreed.typed.lacking)
             if (agreed := copy.state.agreed).outdated:
-                old, counts = agreed.in_force, copy.try_upgrade()
-                begun = time.perf_counter()
+                old, begun = agreed.in_force, time.perf_counter()
                 copy.upgrade()
-                report.upgrade = Upgrade(old, agreed.in_force, time.perf_counter() - begun, counts)
+                report.upgrade = Upgrade(old, agreed.in_force, time.perf_counter() - begun)
                 save(copy)
-            # For a named group, use the schemas that include the version after the conversion.
+            # For a named group, use the schemas that include the version after the switch.
             schemas = source.schemas if source.row is None else agreed.typed.schemas()
         while saved:
             manifest, digest = saved.pop(0)
@@ -260,9 +249,3 @@ def _go_on(
                 digest.expect_in(
                     again, "a checkpoint of the new code gives back another state. Check how it is restored"
                 )
-                if saved:
-                    again.upgrade()
-                    saved[0][1].expect_in(
-                        again,
-                        "two conversions of the same state differ. The conversion must use no clock and no chance",
-                    )

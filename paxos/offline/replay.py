@@ -28,7 +28,6 @@ from paxos.group.checkpoints.mirror import error_lines
 from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines, table_in
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.answers import Runs
-from paxos.group.system.deploy.code_in_force import Goal
 from paxos.group.system.deploy.schemas import Schemas, with_accepted_code
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.group.system.machines import Machines
@@ -36,7 +35,6 @@ from paxos.group.system.records import SKIPS_ID, SYSTEM_ID, Check, Tombstone, de
 from paxos.group.system.results import Results
 from paxos.group.system.skip_list import SkipList
 from paxos.group.system.system_machine import SystemMachine
-from paxos.machine.deploy.comparison import Counts
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import (
     NoMachine,
@@ -120,21 +118,16 @@ class OfflineReplica:
         """Returns the objects that hold the state. Under an old version, these are frozen copies."""
         return [serving(each) for each in self.machines.values()]
 
-    def try_upgrade(self) -> Counts:
-        """Runs the trial of an upgrade to the code's newest version, and changes nothing. Raises PaxosError."""
-        with self._blaming(f"convert the state of version {self.state.agreed.in_force}"):
-            return self.state.agreed.typed.try_upgrade(Goal(self.state.agreed.code.schema))
-
     def upgrade(self) -> None:
-        """Converts the state to the code's newest version. The log cannot be applied afterwards. Raises PaxosError."""
-        with self._blaming(f"convert the state of version {self.state.agreed.in_force}"):
+        """Switches to the code's newest version. The log cannot be applied afterwards. Raises PaxosError."""
+        with self._blaming(f"take over the state of version {self.state.agreed.in_force}"):
             self.state.agreed.rehearse_upgrade(self.next)
             self._commit(self.next)
         self.next += 1
 
     def move(self, kind: str, schemas: Schemas, version: int, newest: int, start: int) -> None:
         """Makes this the state of a new group before its instance ``start``; see ``Agreed.move``. Raises PaxosError."""
-        with self._blaming(f"convert the state of version {version}"):
+        with self._blaming(f"take over the state of version {version}"):
             self.state.agreed.move(start - 1, kind, schemas, version, newest)
         self.apply(start - 1, [])
         self.state.system.leave_log(start - 1)

@@ -19,7 +19,7 @@ K = TypeVar("K")
 D = TypeVar("D", bound=Declaration)
 
 #: Private names that several bases of a class may define without a conflict.
-_SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_items", "_paxos_timers", "_upgrade_items"})
+_SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_timers"})
 
 
 def since(version: int) -> Callable[[D], D]:
@@ -47,32 +47,6 @@ class Recipe(Replicated):
         cls._paxos_timers = tuple(_recipes(cls, "wake_at"))  # type: ignore[attr-defined]
         if len(cls.__bases__) > 1 or {"wake_at", "wake"} & vars(cls).keys():
             _share_timer(cls)
-
-    def upgrade_items(self, convert: Callable[[Any], object]) -> None:
-        """Replaces each stored value, job and effect with ``convert(item)``. Call it in a conversion.
-
-        The items come filled in, like rows. But if a field does not convert by itself, ``convert`` gets the items as ``old`` has
-        them, and must build new ones. Watches are not notified.
-
-        :raises TypeError: ``convert`` returns None for an item. A forgotten ``return`` would otherwise erase all items.
-        """
-
-        def checked(item: object) -> object:
-            if (new := convert(item)) is None and item is not None:
-                raise TypeError(
-                    f"upgrade_items got None for the item {item!r:.100}. Return each item, also an unchanged one"
-                )
-            return new
-
-        for recipe in _recipes(type(self), "_upgrade_items"):
-            recipe._upgrade_items(self, checked)
-
-    def _upgrade_items(self, convert: Callable[[Any], object]) -> None:
-        """Converts the items of one recipe."""
-
-    def _paxos_items(self) -> Iterator[object]:
-        """Yields the items of all recipes, for the checks of a conversion. A recipe adds its own to those of ``super()``."""
-        return iter(())
 
     def _hand_out(self, table: Table[Any, Any], item: object) -> Any:
         """Returns a stored item that its receiver may keep or change. A query has read a copy anyway."""

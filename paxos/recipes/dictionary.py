@@ -6,7 +6,6 @@ import base64
 import math
 import zlib
 from collections import deque
-from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Annotated, Any, ClassVar, Final, Generic, Literal, Self, TypeAlias, cast, overload
 
@@ -91,14 +90,6 @@ class Dict(Recipe, Generic[V]):
     _deadlines: Table[str, float]  # steady times; apart from the values, so that `touch` encodes none
     _by_deadline: Table[tuple[float, str], None]
     _newest: int = 0
-
-    def _paxos_items(self) -> Iterator[object]:
-        yield from super()._paxos_items()
-        yield from (value for _, value in self._entries.values())
-
-    def _upgrade_items(self, convert: Callable[[Any], object]) -> None:
-        for key, (number, value) in self._entries.items():
-            self._entries[key] = number, copy_for(self._entries, convert(value))
 
     @since(1)
     @command

@@ -8,7 +8,6 @@ If nobody takes the job, more and more tickets are called.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Annotated, Any, ClassVar, Final, Generic, TypeAlias
 
@@ -135,14 +134,6 @@ class JobMachine(Recipe, Generic[T]):
     _job_timers: Table[_Timer, float]  # a ticket with a timer is waiting, or it is void
     _job_schedule: Table[tuple[float, _Timer], None]
     _newest_job: int = 0
-
-    def _paxos_items(self) -> Iterator[object]:
-        yield from super()._paxos_items()
-        yield from self._job_items.values()
-
-    def _upgrade_items(self, convert: Callable[[Any], object]) -> None:
-        for id_, item in self._job_items.items():
-            self._job_items[id_] = copy_for(self._job_items, convert(item))
 
     # -- the calls of workers
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from marks import nightly, proofs
-from proof import explore_conversions, explore_undone, explore_votes
+from proof import explore_undone, explore_votes
 from proof.explore import OF_NODES, main
 from proof.explore_groups import CI, FAULT_WINDOW_NS, SCOPES, WRITTEN, Cluster, Scope, explore
 
@@ -29,7 +29,7 @@ def test_no_fault_breaks_a_rule(scope: Scope) -> None:
     [
         *explore_votes.SMALL,
         *explore_undone.SMALL,
-        *proofs(*explore_votes.PROOFS, *explore_conversions.CI, *explore_undone.PROOFS),
+        *proofs(*explore_votes.PROOFS, *explore_undone.PROOFS),
         *nightly(*explore_undone.NIGHTLY),
     ],
     ids=lambda scope: scope.name,

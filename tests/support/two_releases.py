@@ -9,10 +9,8 @@ import sys
 import types
 from typing import Any
 
-from paxos.machine.deploy.comparison import Counts
-from paxos.machine.deploy.schema import conversions_in, schema_of
-from paxos.machine.deploy.steps import Steps
-from paxos.machine.replicated import convert_state, serve_with, serving, state_in
+from paxos.machine.deploy.schema import schema_of
+from paxos.machine.replicated import prepare_state, serve_with, serving, state_in
 
 HEAD = """
 from __future__ import annotations
@@ -55,24 +53,18 @@ def releases(text: str) -> list[Any]:
     return [each["M"] for each in modules(text)]
 
 
-def steps_between(old: Any, new: Any) -> Steps:
-    return conversions_in(schema_of(state_in(old))).steps_to(conversions_in(schema_of(state_in(new))))
+def tried(machine: Any, kind: Any) -> None:
+    prepare_state(machine, kind, schema_of(state_in(serving(machine))))
 
 
-def tried(machine: Any, kind: Any, **more: Any) -> Counts:
-    steps = steps_between(machine, kind())._replace(**more)
-    return convert_state(machine, kind, schema_of(state_in(machine)), steps, trial=True)
-
-
-def moved(machine: Any, kind: Any, **more: Any) -> Any:
-    """Converts the object after a trial, and also its snapshot on a node that lacks its code."""
-    old, steps = schema_of(state_in(machine)), steps_between(machine, lacking := kind())._replace(**more)
-    machine.snapshot(stream := io.BytesIO())
-    tried(machine, kind, **more)
-    convert_state(machine, kind, old, steps)
-    if not steps.down:
-        serve_with(lacking, None)
-        serving(lacking).restore(io.BytesIO(stream.getvalue()))
-        convert_state(lacking, kind, old, steps)
-        assert lacking.digest() == machine.digest()
+def moved(machine: Any, kind: Any) -> Any:
+    """Switches the object after a trial, and also its snapshot on a node that lacks its code."""
+    old, lacking = schema_of(state_in(serving(machine))), kind()
+    serving(machine).snapshot(stream := io.BytesIO())
+    tried(machine, kind)
+    prepare_state(machine, kind, old)()
+    serve_with(lacking, None)
+    serving(lacking).restore(io.BytesIO(stream.getvalue()))
+    prepare_state(lacking, kind, old)()
+    assert lacking.digest() == machine.digest()
     return serving(machine)

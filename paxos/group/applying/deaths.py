@@ -154,7 +154,7 @@ class _Inquiry(msgspec.Struct):
         if self.suspect.twice and self.suspect.call[1:3] == (phase, part):
             raise DiedTwice(
                 _WHY
-                % {VALUE: "apply_batch", CONVERSION: "a conversion"}.get(phase, "a timer")
+                % {VALUE: "apply_batch", CONVERSION: "a switch to other code"}.get(phase, "a timer")
                 + ". Stop the node, run `paxos admin accept-code`, and start it with corrected code. With the same code, it "
                 "then tries once more; see docs/how-to/repair.md"
             )

@@ -13,7 +13,7 @@ from __future__ import annotations
 import logging
 import sys
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -368,18 +368,12 @@ class GroupRecovery:
                 break  # a pause has just ended, and the earlier instances come first
             if not applier.stopped:
                 applier.withheld.note_takers(instance, [ANY_NODE_ID])
-                applier.failed_calls.look_ahead(self._copied(instance))
                 applier.apply(instance, chain, runs, ())
             else:
                 applier.apply_cluster_records(instance, runs, ())
             if self._engine.now() >= until:
                 break
         return True
-
-    def _copied(self, first: int) -> Iterator[Runs]:
-        while values := self._checkpoints.unapplied.values(first):
-            yield from (runs for _, _, runs in values)
-            first += len(values)
 
     def _wanted(self) -> int:
         """Returns the next instance to read. A halted group applies nothing, but must keep reading to see skip records."""

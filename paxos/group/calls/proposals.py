@@ -17,7 +17,7 @@ from paxos.group.calls._batches import CallCollector
 from paxos.group.calls._reads import Read
 from paxos.group.calls.caller_numbers import Numbers
 from paxos.group.calls.large_values import InOrder, LargeValueBudget, LargeValues
-from paxos.group.calls.slow import CONVERSION, Course, SlowCalls, SlowCommand
+from paxos.group.calls.slow import SWITCH, Course, SlowCalls, SlowCommand
 from paxos.group.life_cycle.state import GroupState, node_closed
 from paxos.group.system.agreed import Agreed
 from paxos.group.system.records import CALLS_ID, SKIPS_ID, SYSTEM_ID
@@ -485,8 +485,8 @@ class Proposals(Callers):
         self, begun: int, ended: int, name: str = "", calls: int = 0, time: int = 0, row: tuple[int, str] | None = None
     ) -> None:
         if 2 * time < ended - begun:  # no single command dominates, as with a disk commit or many different commands
-            has_converted = self._agreed.typed.converted_at == self._agreed.context.instance
-            name, calls, time, row = CONVERSION if has_converted else "apply", 1, ended - begun, None
+            has_switched = self._agreed.typed.switched_at == self._agreed.context.instance
+            name, calls, time, row = SWITCH if has_switched else "apply", 1, ended - begun, None
         self.slow.ran(SlowCommand(self._state.name, name, calls, time / 1e9, row), ended, apart=self._own_thread())
 
     def slow_write(

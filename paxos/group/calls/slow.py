@@ -32,9 +32,9 @@ PARTS: Final = {
     "event loop": "Other code has held up the thread that applies values. Move slow work to another thread",
     "apply": "Make the command faster, or split its work. With own_thread = True, a command holds up only its own group",
 }
-CONVERSION: Final = "the conversion of the state"
+SWITCH: Final = "the switch to other code"
 #: The advice for each cause of a delay.
-CAUSES: Final = PARTS | {CONVERSION: "Nothing: an upgrade converts the state only once"}
+CAUSES: Final = PARTS | {SWITCH: "Nothing: an upgrade checks the rows and builds new indexes only once"}
 #: A full collection takes less than this many ns for each block of memory, so it cannot explain a longer delay.
 _NS_PER_BLOCK: Final = 400
 _COLLECTED: Final = "; the garbage collector has just walked all objects (if they are many, use tables or gc.freeze())"
@@ -45,7 +45,7 @@ class SlowCommand(Struct, frozen=True):
     """Consecutive calls of the same command in one instance, or a query."""
 
     group: str
-    #: Such as ``Bank.audit``. If no single command is the cause: ``apply``, ``read`` or ``CONVERSION``.
+    #: Such as ``Bank.audit``. If no single command is the cause: ``apply``, ``read`` or ``SWITCH``.
     name: str
     calls: int
     seconds: float

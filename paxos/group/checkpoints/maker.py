@@ -23,12 +23,10 @@ from paxos.group.checkpoints.progress import CopyMonitor
 from paxos.group.checkpoints.same_code import CodeFiles
 from paxos.group.checkpoints.snapshot import Cut, HeldSnapshots, TooLong, Writing, can_be_held
 from paxos.group.checkpoints.unapplied import reach, unapplied_in
-from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import SYSTEM_ID, Check
+from paxos.group.system.records import SYSTEM_ID, Check, GroupSchema
 from paxos.group.tasks.background import Background, Workers
 from paxos.logger import logger
-from paxos.machine.deploy.comparison import Counts
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, stores_state
 from paxos.machine.tables.stored import tables_in
@@ -244,7 +242,7 @@ class Maker:
             list(self._applied.machines.system.failed_calls.open.values()),
         )  # fmt: skip
 
-    def mirror_for(self, trial: Callable[[CodeInForce], Counts], newest: Manifest | None) -> Mirror | None:
+    def mirror_for(self, trial: GroupSchema, newest: Manifest | None) -> Mirror | None:
         """Returns a mirror that tries an upgrade on the current state, or None if this process should run the trial."""
         applied, chain = self._applied, self._applied.chain
         if (

@@ -28,12 +28,11 @@ from paxos.group.checkpoints.snapshot import Cut, has_checkpoints, restore_machi
 from paxos.group.checkpoints.transfer import CheckpointSender
 from paxos.group.checkpoints.unapplied import Unapplied
 from paxos.group.members.member_table import MembershipTable, true_from
-from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.group.system.folders import is_full_disk
+from paxos.group.system.records import GroupSchema
 from paxos.group.tasks.garbage import unfreeze
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Tasks
-from paxos.machine.deploy.comparison import Counts
 from paxos.machine.statemachine import FIRST_RESERVED_ID, has_snapshot, stores_state, unwrapped
 from paxos.native.engine._node_engine import GroupEngine
 
@@ -538,8 +537,8 @@ class CheckpointManager:
         self._state.machines.covered(manifest.instance)
         self.retention.add(manifest)
 
-    async def run_trial(self, trial: Callable[[CodeInForce], Counts]) -> Tried:
-        """Runs the trial of an upgrade, in a mirror if possible. Await it in a task of the group. ``trial`` is pickled."""
+    async def run_trial(self, trial: GroupSchema) -> Tried:
+        """Runs the trial of an upgrade, in a mirror if possible. Await it in a task of the group."""
         while self.running and self._maker.in_child and not self.stalls:  # one mirror at a time: each copies the state
             await self._tasks.sleep(CHECK_EVERY_SECONDS)
         if (mirror := self._maker.mirror_for(trial, self.retention.newest)) is not None:
@@ -551,7 +550,7 @@ class CheckpointManager:
                 )
             finally:
                 mirror.cancel()  # the group may have been closed
-        return tried(partial(trial, self._state.machines.agreed.typed), self._engine.now)
+        return tried(self._state.machines.agreed.typed, trial, self._engine.now)
 
     # -- damage
 

@@ -8,7 +8,7 @@ The child has its own GIL and can use another core, so it does not delay the nod
 4. proves that it runs the code of the node,
 5. writes its state as a checkpoint, and ends.
 
-For the trial of an upgrade, the child converts its state after step 2, and writes nothing.
+For the trial of an upgrade, the child checks its state against the new code after step 2, and writes nothing.
 
 The child takes no lock and opens no socket. If the node ends, the child ends, too.
 
@@ -51,14 +51,13 @@ from paxos.group.system.deploy import schemas
 from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.group.system.group_table import GroupTable, files_of_group
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import Check, Failure, Verdict
+from paxos.group.system.records import Check, Failure, GroupSchema, Verdict
 from paxos.group.system.results import OtherResults, Results
 from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.children import search_path
 from paxos.group.tasks.garbage import freeze_if_slow
 from paxos.kernel import offer_to_oom_killer, process_work
 from paxos.logger import logger
-from paxos.machine.deploy.comparison import Counts
 from paxos.machine.replicated import expect_replay
 from paxos.machine.statemachine import StateMachineFactory, make_machines
 from paxos.native._kernel import end_with_parent
@@ -93,28 +92,20 @@ class MirrorDiffers(CheckpointFailed):
 
 
 class Tried(Struct, frozen=True):
-    """The outcome of the trial of an upgrade: its duration and its counts, or the text and the traceback of its error."""
+    """The outcome of the trial of an upgrade: its duration, or the text of its error."""
 
     seconds: float = 0.0
     error: str = ""
-    trace: str = ""
-    counts: Counts = {}
 
 
-def error_lines(error: BaseException) -> str:
-    """Describes the error of a conversion, with its notes. ``repr`` would make the code in its advice unreadable."""
-    text = "\n".join([_error_text(error), *getattr(error, "__notes__", ())])
-    return f"{text}\n" if "\n" in text else text
-
-
-def tried(work: Callable[[], Counts], clock: Callable[[], int]) -> Tried:
-    """Runs a trial. ``clock`` returns the time in ns."""
+def tried(typed: CodeInForce, goal: GroupSchema, clock: Callable[[], int]) -> Tried:
+    """Tries the switch to the code with the schema ``goal``. ``clock`` returns the time in ns."""
     begun = clock()
     try:
-        counts = work()
+        typed.try_switch(goal)
     except Exception as error:
-        return Tried(0.0, error_lines(error), traceback.format_exc())
-    return Tried((clock() - begun) / 1e9, counts=counts)
+        return Tried(error=error_text(error) if type(error) is TypeError else _error_text(error))
+    return Tried((clock() - begun) / 1e9)
 
 
 class MirrorJob(Struct, frozen=True):
@@ -142,8 +133,8 @@ class MirrorJob(Struct, frozen=True):
     """The code of the node's state machines. None: it is not checked."""
     failures: list[Failure] | None = None
     """The failed calls of the node whose verdict comes after the checkpoint. None: they are not checked."""
-    trial: Callable[[CodeInForce], Counts] | None = None
-    """The child calls this function in place of making the checkpoint."""
+    trial: GroupSchema | None = None
+    """The child tries the code with this schema, in place of making the checkpoint."""
 
     def files(self, folder: DataDir) -> Files:
         """Returns the checkpoint files of the group."""
@@ -406,10 +397,10 @@ def _make_checkpoint(job: MirrorJob) -> Manifest:
         return writing.commit()
 
 
-def _try(job: MirrorJob, trial: Callable[[CodeInForce], Counts]) -> Tried:
+def _try(job: MirrorJob, trial: GroupSchema) -> Tried:
     folder = DataDir(job.directory)
     state = replayed(job, job.files(folder))
-    outcome = tried(partial(trial, state.agreed.typed), time.process_time_ns)  # CPU time omits waits for a core
+    outcome = tried(state.agreed.typed, trial, time.process_time_ns)  # CPU time omits waits for a core
     _check_code(job.code)
     return outcome
 
@@ -455,9 +446,8 @@ def replayed(job: MirrorJob, files: Files, step: Callable[[], object] = int) -> 
     """Builds the state of a job from a checkpoint and the log, and checks it against the node. ``step`` may raise to abort."""
     state, first, chain = _restore_newest(job, CheckpointStore(files), SkipList(files))
     log = ChosenLog(job.directory, job.node_id, job.incarnation, job.group, files, job.cut.instance, job.cut.chain)
-    for instance, runs in state.system.failed_calls.looking_ahead(log.instances(first, chain)):
+    for instance, runs in log.instances(first, chain):
         step()
-        state.system.failed_calls.learn(job.failures or ())  # the verdict may come after the checkpoint
         state.apply(instance, runs)
     if job.failures is not None:
         state.system.failed_calls.compare(Verdict(first, job.cut.instance, job.failures), job.cut.instance)

@@ -8,8 +8,6 @@ A node in doubt pauses after the instance with the failed call. It searches the 
 them, so all nodes compare the same state. One verdict settles all calls that are in doubt, so a stream of failing calls cannot
 starve reads and checkpoints. The leader first applies its whole backlog, so that one verdict covers many calls. Safety does not
 depend on where a node pauses.
-
-The same vote judges a conversion (rule 38). It has succeeded if a majority has answered, and no voter has reported a failure.
 """
 
 from __future__ import annotations
@@ -199,10 +197,6 @@ class Verdicts:
             return True
         if max(self._read, end) >= round_.chosen and round_.catches_up:
             round_.goal, round_.catches_up = max(round_.goal, self._read), False
-        if self._applier.machines.agreed.typed.prepared is not None:
-            # The next instance would end the conversion without its verdict. Only follow the nodes that had to do so.
-            ahead = [each.end for each in round_.heard.values() if each.sure == round_.first and not each.stopped]
-            round_.goal = max([end, *ahead])
         questions = [each for each in self._questions.values() if each.first == round_.first]
         round_.goal = max([round_.goal, *(each.end for each in questions)])
         if end < round_.goal and self._backlog:
@@ -246,7 +240,6 @@ class Verdicts:
 
     def _follow(self, round_: _Round, verdict: Verdict, end: int) -> bool:
         """Accepts a verdict, or raises OtherOutcome on a mismatch. Returns False if more instances must be applied first."""
-        self._calls.learn(verdict.failures)
         if end < verdict.end and verdict.failures:
             return False
         self._calls.compare(verdict, end)
@@ -318,10 +311,7 @@ class Verdicts:
         own = None if self._round is None else self._round.checksums.get((question.end, question.scope))
         sure, stopped = min(calls.sure(end), known), self._applier.stopped and not self._applier.paused
         initial = calls.open[question.first].initial if question.first in calls.open else ()
-        unconverted = [at for at, _ in failures[:MOST_FAILURES] if calls.open[at].unconverted]
-        return Failures(
-            question.first, sure, end, failures[:MOST_FAILURES], stopped, results.revision, own, initial, unconverted
-        )
+        return Failures(question.first, sure, end, failures[:MOST_FAILURES], stopped, results.revision, own, initial)
 
     # -- the node that asks
 
@@ -335,8 +325,7 @@ class Verdicts:
         round_.asks = True
         round_.catches_up |= round_.ticks % CATCH_UP_RETRIES == 0
         if round_.ticks == OVERDUE_RETRIES:
-            ran = "__init__" if self._calls.open[first].initial else "a conversion"
-            what, error = next(iter(self._calls.raised[first].errors.items()), (f"{ran} has run", None))
+            what, error = next(iter(self._calls.raised[first].errors.items()), ("__init__ has run", None))
             self._alarms.sound(
                 "command-failed",
                 "%s at instance %d. This node answers no calls until a majority of the voters has the same outcome. It has "
@@ -401,11 +390,8 @@ class Verdicts:
         elif len(ends) >= majority:
             room = max(self._proposals.max_value - OVERHEAD_BYTES, 0) // 2
             most = min(room // FAILURE_BYTES + 1, MOST_FAILURES)
-            unconverted = {at for node, each in round_.heard.items() if node in voters.nodes for at in each.unconverted}
             failures = [
-                each._replace(unconverted=each.instance in unconverted)
-                for each in self._calls.open.values()
-                if round_.first <= each.instance < ends[majority - 1]
+                each for each in self._calls.open.values() if round_.first <= each.instance < ends[majority - 1]
             ]
             end = failures[most].instance if len(failures) > most else ends[majority - 1]
             checksums = Checksums(*own.checksums) if own.checksums and end == question.end else None

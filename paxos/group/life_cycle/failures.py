@@ -21,7 +21,7 @@ from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.life_cycle.state import Cause, GroupState, StateChange
 from paxos.group.members.member_table import MembershipTable, node_names
 from paxos.group.system.answers import Runs
-from paxos.group.system.failed_calls import OtherConversion, OtherInitial, OtherOutcome
+from paxos.group.system.failed_calls import OtherInitial, OtherOutcome
 from paxos.group.system.folders import SET_ASIDE, is_full_disk, lacks_descriptors
 from paxos.group.system.machines import Machines, ValueHeld
 from paxos.group.system.marks import MarkedMachines
@@ -33,7 +33,7 @@ from paxos.native.engine._node_engine import GroupEngine
 
 
 class DiedTwice(Exception):
-    """Takes the place of a timer or a conversion in which the process has died twice."""
+    """Takes the place of a timer or a switch in which the process has died twice."""
 
 
 @dataclass(slots=True, eq=False)
@@ -100,7 +100,7 @@ class FailureHandler:
             return
         assert calls.doubt is not None
         instance = error.instance if error is not None and error.instance in calls.raised else calls.doubt
-        if isinstance(error, OtherInitial | OtherConversion) or not calls.raised[instance].errors:
+        if isinstance(error, OtherInitial) or not calls.raised[instance].errors:
             self._began_otherwise(applied, instance, error)
             return
         what, raised = self._machines.blame_raised(instance, applied)
@@ -109,19 +109,17 @@ class FailureHandler:
         self.fail(instance, raised, applied + 1, self._machines.failed, why)
 
     def _began_otherwise(self, applied: int, instance: int, error: OtherOutcome | None) -> None:
-        """Stops a node whose initial attributes or conversion differ from the group's. No caller has seen this state."""
+        """Stops a node whose initial state differs from the group's. No caller has seen this state."""
         if self._machines.table_at is None:
             self._machines.complete_table(applied, ())
         self._state.set_table_at(self._machines.table_at)
         if isinstance(error, OtherInitial):
             text = (
                 f"{error.what} differ between this node and its group. Restart each node that says so with the arguments "
-                "that the group had at first, or at the upgrade that added the attribute. Or run `paxos admin checkpoint` "
+                "that the group had at first. Or run `paxos admin checkpoint` "
                 "at a node that works. To change a setting, use a command"
             )
             self.fail(instance, SchemaDiffers(text), applied + 1)
-        elif isinstance(error, OtherConversion) and error.__cause__ is not None:
-            self.fail(instance, error.__cause__, applied + 1, why=f": {error.what} differ")
         else:
             diverged = self.explain(error or OtherOutcome(f"the results or the state at instance {instance}", instance))
             self._alarms.sound("diverged", "%s", diverged, instance=instance)

@@ -13,15 +13,13 @@ import msgspec
 
 from paxos.errors import SchemaDiffers, UnknownVersion
 from paxos.group.system.answers import Answer, GivenMany, Runs, Step
-from paxos.group.system.deploy.code_in_force import CodeInForce, Prepared
+from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.group.system.deploy.schemas import FIRST, NO_SCHEMAS, SchemaPending, Schemas, Version, code_of
 from paxos.group.system.deploy.version_table import VersionTable
 from paxos.group.system.keys import KeyTable
 from paxos.group.system.records import (
-    RARE,
     SYSTEM_ID,
     Bind,
-    ConvertAgain,
     Incarnation,
     KeyedCalls,
     KeyLimit,
@@ -71,8 +69,7 @@ class _Saved(msgspec.Struct, omit_defaults=True):
     quota: int = 0
     paused: bool = False
     cluster: str = ""
-    failed_at: int | None = None
-    goal: int = 0  # only with `failed_at`
+    refused: int = 0
 
 
 def _read_saved(take: Callable[[int], bytes]) -> _Saved:
@@ -96,10 +93,6 @@ def wall_of(runs: Runs) -> int:
     if not runs or runs[-1][0] != SYSTEM_ID or not is_stamp(stamp := runs[-1][1][-1]):
         return 0
     return int(Stamp.LAYOUT.unpack(stamp)[2])
-
-
-def _has_values(runs: Runs) -> bool:
-    return not all(id_ == SYSTEM_ID and (is_stamp(each) or each.startswith(RARE)) for id_, run in runs for each in run)
 
 
 def _has_timers(machine: StateMachine) -> bool:
@@ -138,8 +131,8 @@ class Agreed:
         self.format = formats.OLDEST_FORMAT
         #: The version of the state, and the highest version that the log has named.
         self.in_force = self.goal = 1
-        #: The instance whose failed conversion keeps ``in_force`` below ``goal``, or None.
-        self.failed_at: int | None = None
+        #: The version whose classes do not fit the stored data, or 0. It keeps ``in_force`` below ``goal``.
+        self.refused = 0
         self.times = Timeline(self._context)
         self._context.share(bare, self.times.last_stamp)
         self._resets_time = False
@@ -151,7 +144,7 @@ class Agreed:
         self.unbound = first and bool(self.code.name)
         self._refusal: SchemaDiffers | None = None  # why the state machines of the first group must apply nothing more
         #: Selects the live or frozen class that runs each typed state machine.
-        self.typed = CodeInForce(bare, self.code, self._applies, self.versions if first else None)
+        self.typed = CodeInForce(bare, self.code, self.versions if first else None)
 
     @property
     def fast_path(self) -> bool:
@@ -238,10 +231,8 @@ class Agreed:
     def begin(self, instance: int, runs: Runs) -> None:
         """Applies the timestamp of an instance, which is valid for all its values. Wakes the state machines that are due."""
         self._instance = self._context.instance = instance
-        if self.typed.prepared is not None:
-            self._end_conversion(self.typed.prepared)
         if self.typed.replaced_at == instance:
-            self.typed.move_to(self.in_force, instance)
+            self.typed.switch_to(self.in_force, instance)
             self._find_timers()
         if not runs or runs[-1][0] != SYSTEM_ID or not is_stamp(stamp := runs[-1][1][-1]):
             return
@@ -251,9 +242,7 @@ class Agreed:
         if (version or not self.typed.begun) and not (self.unbound or FIRST in self.versions.schemas.bound):
             self.goal = max(self.goal, version)
             self._put_in_force()
-        if self.converts and not _has_values(runs):
-            return  # the timers wait for the conversion, because a node may lack the old code
-        if self.typed.lacking and (self.typed.lacks_timer_on_disk() or self._is_due()):
+        if self.typed.lacking and self._is_due():
             self.check_values(self.typed.lacking)
         self.pass_time(self.times.steady)
 
@@ -270,13 +259,8 @@ class Agreed:
                 self._timers.run(id_, machine)
                 self.typed.running.end()
 
-    @property
-    def converts(self) -> bool:
-        """Whether the group is on its way to the version ``goal``."""
-        return self.goal != self.in_force and self.failed_at is None
-
-    def _put_in_force(self, *, with_verdict: bool = True) -> None:
-        """Raises the version up to the first conversion that needs a verdict, or that has failed."""
+    def _put_in_force(self) -> None:
+        """Raises the version to ``goal``, unless the stored data do not fit its classes."""
         self.news = True
         if not self.code.name:
             self._set_version(self.goal)
@@ -284,57 +268,31 @@ class Agreed:
             return
         if self._refusal is not None:
             raise self._refusal
-        if self.failed_at is not None:
-            self._pass_failed_versions()
-        # An idle group may get several versions at once. Each conversion expects the state of the version before it.
-        for version in range(self.in_force + 1 if self.typed.begun else self.goal, self.goal + 1):
-            if self.failed_at is not None or (with_verdict and self.typed.needs_verdict(self.in_force, version)):
-                break
-            self._move_to(version)
+        if self._has_new_goal() or not self.typed.begun:
+            self._switch()
         self._find_timers()
-
-    def _pass_failed_versions(self) -> None:
-        """Goes straight to a later version with the present code, so that nothing undoes a conversion that has not happened."""
-        for version in range(self.goal, self.in_force, -1):
-            if self.typed.schemas().same_code(self.typed.kind, self.in_force, version):
-                self._move_to(version)
-                self.failed_at = None
-                return
 
     def _check_rules(self) -> None:
         if self._context.version > self.known[1]:
             raise self._unknown(f"since instance {self._instance}, the cluster uses")
 
-    def _move_to(self, version: int) -> None:
-        self._set_version(version)
+    def _has_new_goal(self) -> bool:
+        return self.goal != self.in_force and self.goal != self.refused
+
+    def _switch(self) -> None:
+        """Goes straight to ``goal``. No version changes a stored value, so a group that lags needs none in between."""
+        old, self.refused = self.in_force, 0
+        self._set_version(self.goal)  # first: after an exception, this is the version that has stopped the group
         self._check_rules()
-        self.typed.move_to(version, self._instance)
-        self._timers.pauses.clear()  # retry paused timers: the new code may have fixed them
-
-    def _prepare_conversion(self) -> None:
-        old, new = self.in_force, self.typed.next_version(self.in_force, self.goal, self._instance)
-        self._context.version = (self.typed.bound(new) or Version("")).number
-        try:
-            self._check_rules()
-            self.typed.prepare(new, self._instance)
-        except BaseException:
-            self.in_force = new  # this is the version that has stopped the group
-            raise
-        self._set_version(old)
-
-    def _end_conversion(self, prepared: Prepared) -> None:
-        if prepared.failed:
-            self.failed_at = prepared.instance
-            self.typed.discard(self.in_force)
+        if self.typed.switch_to(self.goal, self._instance):
+            self._timers.pauses.clear()  # retry paused timers: the new code may have fixed them
         else:
-            self._move_to(prepared.version)
-        self._put_in_force()
+            self._set_version(old)
+            self.refused = self.goal
 
-    def convert_again(self, record: ConvertAgain) -> None:
-        """Lets the failed conversion run again, at the end of this instance."""
-        if record.failed_at == self.failed_at:
-            self.failed_at = None
-            self.typed.note_attempt(self._instance)
+    def switch_again(self) -> None:
+        """Repeats a refused switch at the end of this instance."""
+        self.refused = 0
 
     def _set_version(self, version: int) -> None:
         self.in_force = self._context.version = version
@@ -354,33 +312,27 @@ class Agreed:
 
     def rehearse_upgrade(self, instance: int) -> None:
         """Simulates an upgrade to the live code at ``instance``. Use this only on a copy of the state outside of any node."""
-        self.typed.discard(self.in_force)
         self.begin(instance, [])
-        if self.failed_at is not None:
-            self.typed.note_attempt(instance)
-        self.goal, self.failed_at = self.known[1], None
-        if self.code.name:
-            self.goal = self.typed.add_live_version(self.known[1])
-            if self.typed.next_version(self.in_force, self.goal, instance) > self.in_force + 1:
-                self._move_to(self.goal)  # the live code may correct the failed conversion
-        self._put_in_force(with_verdict=False)
+        self.goal = self.typed.add_live_version(self.known[1]) if self.code.name else self.known[1]
+        self.refused = 0
+        self._put_in_force()
+        if self.typed.misfit is not None:
+            raise self.typed.misfit
         self.end()
 
     def move(self, instance: int, kind: str, schemas: Schemas, version: int, newest: int) -> None:
-        """Makes this the state of a restored group of ``kind``, and converts it from ``version`` to ``newest``.
+        """Makes this the state of a restored group of ``kind``, and switches it from ``version`` to ``newest``.
 
-        A state whose conversion has failed stays as it is, so that the operator can correct its data.
+        A state that does not fit keeps its code, so that the operator can correct its data.
         """
-        self.typed.discard(self.in_force)
         self.unbound = False
         self.versions.restore({}, {}, NO_SCHEMAS)
         self.typed.renumber(kind, schemas)
         self.begin(instance, [])
-        self.in_force, self.goal = version, newest
-        self.failed_at = None if version == newest else self.failed_at
-        self._put_in_force(with_verdict=False)
+        self.in_force, self.goal, self.refused = version, newest, 0
+        self._put_in_force()
         if self.typed.waits:
-            raise self.typed.missing(newest, "the new group needs")
+            raise self.typed.missing(self.in_force, "the new group needs")
 
     def applies(self, machine: int) -> bool:
         """Returns whether the current instance yields results. It does not if ``machine`` has stored it without marks."""
@@ -435,7 +387,7 @@ class Agreed:
             raise self._refusal
         if not self.typed.begun and any(id_ in self.classes for id_ in machines):
             self._put_in_force()
-        if self.typed.lacking and any(id_ in self.typed.lacking and self._applies(id_) for id_ in machines):
+        if self.typed.lacking and any(id_ in self.typed.lacking for id_ in machines):
             raise self.typed.missing(self.in_force, f"instance {self._instance} needs")
         if self._context.version < self.known[0] and any(
             id_ in self.classes and self._applies(id_) for id_ in machines
@@ -447,10 +399,8 @@ class Agreed:
         if self.typed.restoring:
             self.typed.after_restore()
             self._find_timers()
-        if self.goal != self.in_force or (not (self.typed.begun or self.unbound) and self.typed.is_first):
+        if self._has_new_goal() or (not (self.typed.begun or self.unbound) and self.typed.is_first):
             self._put_in_force()
-            if self.converts:
-                self._prepare_conversion()
         if self._resets_time:
             self._resets_time = False
             self.times.reset_time()
@@ -527,8 +477,7 @@ class Agreed:
             self._context.quota,
             self._context.paused,
             self._descent[0],
-            self.failed_at,
-            0 if self.failed_at is None else self.goal,
+            self.refused,
         )
         text = msgspec.json.encode(saved)
         write(sized(text) + self.times.save())
@@ -540,13 +489,13 @@ class Agreed:
         Raises SchemaPending, and changes nothing, if the node has not learned the checkpoint's schema yet.
         """
         saved = _read_saved(take)
-        goal = max(saved.in_force, saved.goal)
+        goal = max(saved.in_force, saved.refused)
         if self.typed.heard is not None and self.typed.heard() < goal:
             raise SchemaPending(goal)
         self._raise_format(saved.format)
         self.versions.restore(saved.rows, saved.kinds, saved.schemas)
         self._set_version(saved.in_force)
-        self.goal, self.failed_at, self.due = goal, saved.failed_at, saved.due
+        self.goal, self.refused, self.due = goal, saved.refused, saved.due
         self.typed.note_begun(saved.begun and saved.instance >= 0)
         # The repair of a stored state may rewind to a point before the schema was bound.
         self.unbound |= saved.unbound and bool(self.code.name)

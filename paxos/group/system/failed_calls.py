@@ -3,25 +3,20 @@
 A :class:`paxos.group.system.records.Verdict` names all failed calls in a range of instances. Only the first verdict on an
 instance has an effect. :mod:`paxos.group.checks.failed_call_vote` writes these records. This module applies them, in a node, a
 mirror and a replay alike.
-
-A verdict also says whether a conversion has failed (rule 38). The next instance depends on that, so each reader of the log looks
-ahead for the verdict. A reader that cannot find it goes on in doubt with its own outcome, and stops if the verdict differs.
 """
 
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import chain, tee
 from typing import Final
 
 import msgspec
 
 from paxos.group.system.agreed import Agreed
 from paxos.group.system.answers import Runs
-from paxos.group.system.deploy.code_in_force import Prepared
 from paxos.group.system.deploy.initial import initial_checksums, other_initial
 from paxos.group.system.records import SYSTEM_ID, Check, Failure, GroupSchema, Verdict, decode, sized, take_sized
 from paxos.group.system.results import OtherResults
@@ -45,10 +40,6 @@ class OtherOutcome(OtherResults):
 
 class OtherInitial(OtherOutcome):
     """``__init__`` has given an attribute a different value on this node than in the rest of the group."""
-
-
-class OtherConversion(OtherOutcome):
-    """A conversion has failed only in this process, or this process has gone on with one that has failed in the group."""
 
 
 @dataclass(slots=True)
@@ -110,7 +101,7 @@ class FailedCalls:
         self._reports = []
         # A group with any state on disk uses no verdicts, because that state would commit the instance before its verdict.
         if not any(map(stores_state, machines.values())):
-            agreed.typed.watch(partial(self._note_initial, machines), self._note_conversion)
+            agreed.typed.watch(partial(self._note_initial, machines))
             for id_, machine in machines.items():
                 root = unwrapped(machine)
                 if isinstance(root, Replicated):
@@ -135,14 +126,11 @@ class FailedCalls:
             self._watcher()
         return self.open[instance]
 
-    def _note_initial(self, machines: Mapping[int, StateMachine], old: GroupSchema, new: GroupSchema) -> None:
-        for id_, schema in new.items():
-            if found := tuple(initial_checksums(id_, unwrapped(machines[id_]), old.get(id_, {}), schema)):
+    def _note_initial(self, machines: Mapping[int, StateMachine], schemas: GroupSchema) -> None:
+        for id_, schema in schemas.items():
+            if found := tuple(initial_checksums(id_, unwrapped(machines[id_]), schema)):
                 before = self._begin_doubt(self._agreed.context.instance)
                 self.open[before.instance] = before._replace(initial=before.initial + found)
-
-    def _note_conversion(self, prepared: Prepared) -> None:
-        self.open[prepared.instance] = self._begin_doubt(prepared.instance)._replace(unconverted=prepared.failed)
 
     def _note(self, machine: int, root: Replicated, name: str, index: int | None, error: Exception) -> None:
         instance, kind = self._agreed.context.instance, type_name(type(error))
@@ -169,44 +157,8 @@ class FailedCalls:
         """Returns the number of instances whose outcomes the node may reveal. ``end`` is the next instance."""
         return end if self.doubt is None else self.doubt
 
-    def learn(self, failures: Iterable[Failure]) -> None:
-        """Gives up the prepared conversion if a verdict has it among its ``failures``, even if it has succeeded here."""
-        prepared = self._agreed.typed.prepared
-        if prepared is not None and any(each.instance == prepared.instance and each.unconverted for each in failures):
-            prepared.give_up()
-            self.open[prepared.instance] = self.open[prepared.instance]._replace(unconverted=True)
-
-    def look_ahead(self, later: Iterable[Runs]) -> None:
-        """Searches the next instances for the verdict on the prepared conversion, if there is one."""
-        if (prepared := self._agreed.typed.prepared) is None:
-            return
-        judged = self.judged
-        for record in chain.from_iterable(map(comparisons_in, later)):
-            if (verdict := as_verdict(record, judged)) is not None and (judged := verdict.end) > prepared.instance:
-                self.learn(verdict.failures)
-                return
-
-    def looking_ahead(self, instances: Iterator[tuple[int, Runs]]) -> Iterator[tuple[int, Runs]]:
-        """Yields the instances of a replay, and calls :meth:`look_ahead` between them."""
-        while (each := next(instances, None)) is not None:
-            yield each
-            if self._agreed.typed.prepared is not None:
-                instances, ahead = tee(instances)
-                self.look_ahead(runs for _, runs in ahead)
-                del ahead  # otherwise all later instances would stay in memory
-
-    def _compare_conversions(self, verdict: Verdict, end: int) -> None:
-        self.learn(verdict.failures)
-        failed = {each.instance for each in verdict.failures if each.unconverted}
-        for instance in self.raised:
-            if instance < min(end, verdict.end) and self.open[instance].unconverted != (instance in failed):
-                where = "in the group, but not here" if instance in failed else "here, but not in the group"
-                what = f"the outcomes of the conversion at instance {instance} (it has failed {where})"
-                raise OtherConversion(what, instance) from self._agreed.typed.error
-
     def compare(self, verdict: Verdict, end: int) -> None:
         """Raises OtherOutcome if a verdict contradicts an instance below ``end``."""
-        self._compare_conversions(verdict, end)
         if self._agreed.typed.unchecked:
             return  # the operator has allowed other code, with any outcome
         named = {each.instance: each for each in verdict.failures}

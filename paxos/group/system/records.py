@@ -83,12 +83,10 @@ class Failure(NamedTuple):
     """Names the first call and its exception, for alarms."""
     initial: Initial = ()
     """The attributes that the instance has taken from ``__init__``. If no call has failed, ``checksum`` is 0."""
-    unconverted: bool = False
-    """Whether the conversion at the end of the instance has failed (rule 38)."""
 
     @property
     def key(self) -> tuple[int, int]:
-        """The instance, and a checksum of its outcome. Nodes need not agree on ``unconverted``: each can keep its old state."""
+        """The instance, and a checksum of its outcome."""
         return self.instance, zlib.crc32(msgspec.json.encode(self.initial), self.checksum)
 
 
@@ -282,8 +280,6 @@ class Raise(_Tagged, frozen=True):
     """The only kind of groups whose version rises. None: all kinds."""
     overrules: dict[str, int] = {}
     """By kind: the version of a rollback that this record may undo."""
-    drop: tuple[str, ...] = ()
-    """The attributes and fields whose values the conversion leaves out."""
     only_code: bool = False
     """Whether the version of the recipes stays. Only an upgrade raises it (rule 84)."""
 
@@ -293,14 +289,10 @@ class Rollback(_Tagged, frozen=True):
 
     versions: dict[str, int]
     """The present versions of all typed kinds. If the actual versions differ, the record has no effect."""
-    drop: tuple[str, ...] = ()
 
 
-class ConvertAgain(_Tagged, frozen=True):
-    """Makes a group repeat its failed conversion. Only an operator's call writes this record (rule 38)."""
-
-    failed_at: int
-    """The instance of that conversion. If the group has tried again since then, the record has no effect."""
+class SwitchAgain(_Tagged, frozen=True):
+    """Makes a group repeat the switch that it has refused, if there is one (rule 38)."""
 
 
 class Lifetime(_Tagged, frozen=True):
@@ -540,7 +532,7 @@ class ReportVoters(TableRecord, frozen=True):
 _Rare = (
     Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch | RestoreGroup | EndRestore
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
-    | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Verdict | Resume | CheckAgain | Rollback | ConvertAgain
+    | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Verdict | Resume | CheckAgain | Rollback | SwitchAgain
     | Failing | Failed | TryAgain | SetReplicas
 )  # fmt: skip
 Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | _Rare

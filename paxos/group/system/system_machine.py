@@ -196,8 +196,8 @@ class SystemMachine(StateMachine):
             ):
                 self.agreed.change(record)
                 return DONE
-            case r.ConvertAgain():
-                self.agreed.convert_again(record)
+            case r.SwitchAgain():
+                self.agreed.switch_again()
                 return DONE
             case r.EventLimit():
                 self.events.set_limit(record.size)

@@ -172,7 +172,6 @@ class Failures(Message, frozen=True):
     revision: U32 | None  # the sender's option results_revision
     checksums: _Checksums | None  # computed for the `end` and `scope` of AskFailures
     initial: Annotated[tuple[tuple[Text, U32], ...], Meta(max_length=1 << 16)] = ()  # of the instance `first`
-    unconverted: Annotated[list[U64], Meta(max_length=MOST_FAILURES)] = []  # the instances whose conversion has failed
 
 
 # -- skipping a value: group/checks/skip_vote.py
@@ -285,30 +284,26 @@ class AskReport(Report, frozen=True):
 _GroupIds = Annotated[tuple[U32, ...], Meta(max_length=1 << 17)]
 
 
-class AskConversions(Message, frozen=True):
-    """Asks for the trial of some groups, or for the outcome of their conversions; see node/cluster/deploy/trials.py."""
+class AskTrial(Message, frozen=True):
+    """Asks whether the data of some groups fit the named code; see node/cluster/deploy/trials.py."""
 
     kind: Text
     version: U32  # the newest version of the kind
-    code: Text = ""  # the name of the code to try; empty: the sender asks for the outcome
-    drop: Annotated[tuple[Text, ...], Meta(max_length=1 << 16)] = ()  # this and the next field: see `Steps`
-    only_defaults: bool = False
-    again: bool = False  # whether an operator wants failed conversions to run again
+    code: Text
     groups: _GroupIds = ()
     asked: Time = 0  # by the clock of the sender
 
 
-class ConversionReply(AnswerMessage, frozen=True):
+class TrialReply(AnswerMessage, frozen=True):
     """The lists leave out the groups that the sender does not hold, or in which it is behind."""
 
-    question: AskConversions
+    question: AskTrial
     done: bool  # False: the sender is at work
     passed: _GroupIds = ()
     failed: _GroupIds = ()
     stopped: _GroupIds = ()  # these apply no values at the sender
     error: Data = b""  # of the first failed group. UTF-8; show it only through ``text_of_peer``
     seconds: Seconds = 0  # of all trials
-    counts: Annotated[dict[Text, tuple[U64, U64]], Meta(max_length=1 << 16)] = {}  # see `Counts`
 
 
 class Closes(Message, frozen=True):
@@ -449,7 +444,7 @@ ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes, Appointed, AskDelays, Delays,
-    RoomLeft, ArchiveNews, LatestChecksums, AskConversions, ConversionReply,
+    RoomLeft, ArchiveNews, LatestChecksums, AskTrial, TrialReply,
     AskHosting, Hosting, LeadsElsewhere, AskPromotion,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them even while a method of its state machines hangs.

@@ -3,5 +3,5 @@
 - What the code is: ``source`` and ``schema``, built on ``imported``, ``program`` and ``syntax``.
 - What it may read: ``nondeterminism``, with ``flow`` and ``constants``.
 - Its earlier releases: ``frozen`` and ``borrowed``.
-- How a state moves to new code: ``steps``, then ``in_place`` or ``conversion``.
+- Which release may follow which: ``schema_changes``.
 """

@@ -39,7 +39,7 @@ INIT: Final = "__init__.py"
 #: The advice for the user if two branches have each added copies.
 JOIN: Final = (
     "To join them, keep the folder paxos_frozen of the branch that was deployed: remove the folder, and run `git checkout "
-    "BRANCH -- FOLDER`. Give the conversions of the other branch the next free numbers. Then run `paxos freeze`"
+    "BRANCH -- FOLDER`. Then run `paxos freeze`"
 )
 _FOLDER: Final = "paxos_frozen"
 _RESTORE: Final = "Restore it from your version control. Or delete it, and make it again with `paxos freeze --from`"
@@ -47,11 +47,10 @@ _RESTORE: Final = "Restore it from your version control. Or delete it, and make 
 
 @dataclass(frozen=True)
 class FrozenCopy:
-    """The code that a class had at some time. ``checksum`` and ``conversion`` are those of its :class:`ClassSource`."""
+    """The code that a class had at some time. ``checksum`` is that of its :class:`ClassSource`."""
 
     name: str
     checksum: str
-    conversion: str
     load: Callable[[], type]
     """Returns the class, and always the same one. Raises ConfigError."""
     class_name: str
@@ -67,7 +66,6 @@ class CopyFacts(msgspec.Struct, frozen=True, rename="upper"):
     imports: list[str]
     """The modules that add entries to registries in other modules, in import order."""
     checksum: str
-    conversion: str
     text: str
     """See :func:`text_checksum`."""
     borrowed: list[Borrowed]
@@ -128,14 +126,13 @@ class Package(importlib.abc.SourceLoader):
         """Returns the copy's class, which takes its borrowed names from the program of ``live``. Raises ConfigError."""
         self.check_text()
         try:
-            if source_of(kind := self.run(live)).conversion == self.facts.conversion:
-                return kind
+            source_of(kind := self.run(live))  # finds the mistakes of the class
         except Exception as error:
             advice = "Install the libraries that it needs" if isinstance(error, ImportError) else _RESTORE
             raise ConfigError(
                 f"the frozen copy {self.folder} cannot be loaded: {error_text(error)}. {advice}"
             ) from error
-        raise ConfigError(f"the frozen copy {self.folder} was edited, or lacks a file. {_RESTORE}")
+        return kind
 
     # -- importlib calls these methods
 
@@ -231,7 +228,6 @@ def _on_disk(owner: type) -> list[FrozenCopy]:
         FrozenCopy(
             each.folder.name,
             each.facts.checksum,
-            each.facts.conversion,
             functools.partial(each.load, owner),
             each.facts.name,
             each.facts.commands,
@@ -241,9 +237,8 @@ def _on_disk(owner: type) -> list[FrozenCopy]:
 
 
 def _in_memory(kind: type) -> FrozenCopy:
-    source = source_of(kind)
     return FrozenCopy(
-        kind.__name__, source.checksum, source.conversion, lambda: kind, kind.__name__, rules_of(kind).commands.methods
+        kind.__name__, source_of(kind).checksum, lambda: kind, kind.__name__, rules_of(kind).commands.methods
     )
 
 

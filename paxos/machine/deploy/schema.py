@@ -66,7 +66,7 @@ def schema_of(state: StateSpec) -> Schema:
     if is_transactional(owner):
         entries[UNDO] = "a command that raises changes nothing"
     parts = {f"{CODE}{_PART}{name}": checksum for name, checksum in source.parts.items()}
-    return entries | {CODE: source.checksum, CONVERSIONS: source.conversion, _LAYOUT: layout} | parts
+    return entries | {CODE: source.checksum, CONVERSIONS: "", _LAYOUT: layout} | parts
 
 
 def identity(schema: Schema) -> tuple[str, str]:

@@ -19,14 +19,12 @@ from dataclasses import dataclass, field
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from paxos.errors import ConfigError
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import is_foreign, type_name
 from paxos.machine.codec.hints import is_type
 from paxos.machine.declarations import rules_of, subclasses
 from paxos.machine.deploy.imported import defining_file, files_at, is_standard
 from paxos.machine.deploy.program import Module, NameTarget, Program, Trail, functions_in, parts_of
-from paxos.machine.deploy.steps import CONVERT, implied_reverses, is_step, methods_of, next_name, written_names
 from paxos.machine.deploy.syntax import (
     DEFINITIONS,
     FUNCTIONS,
@@ -43,7 +41,7 @@ from paxos.machine.tables.index import Index
 
 #: The kinds of entry point into the user's code. "hook" includes ``wake``. "class" is the rest of the class body, with the
 #: classes of the state, the arguments and the events.
-ROOTS: Final = ("class", "__init__", "command", "hook", CONVERT, "query")
+ROOTS: Final = ("class", "__init__", "command", "hook", "query")
 #: The global in which a module of a frozen copy stores the checksum of its class, by name.
 STATED: Final = "__checksums__"
 
@@ -55,8 +53,6 @@ class ClassSource:
     checksum: str
     parts: Mapping[str, str]
     """A short checksum for each name, such as ``Bank.deposit`` or ``FEE``. Used in messages to name what changed."""
-    conversion: str
-    """The names and checksums of the conversions; see :class:`paxos.machine.deploy.steps.Conversions`."""
 
 
 class CodePiece(NamedTuple):
@@ -158,8 +154,6 @@ class _Outline:
             return "" if name.isupper() and not is_inherited and name not in rules_of(self.owner).hints else "class"
         if name in ("__init__", "__post_init__"):
             return "__init__"
-        if is_step(name):
-            return CONVERT
         if is_inherited and not name.endswith("__"):
             return "hook"
         return "" if is_ordinary_method(node) and not name.endswith("__") else "class"
@@ -415,34 +409,6 @@ def checksum_of(tokens: Iterable[str]) -> str:
     return hashlib.sha256("\n".join(tokens).encode()).hexdigest()[:16]
 
 
-def _conversion(owner: type, name: str, reach: Reach) -> str:
-    """Returns the checksum of a conversion's body and names. Its number is ignored, so that a renumbering shows."""
-    kind = next(each for each in owner.__mro__ if name in vars(each))
-    pieces = [each for each in reach.outline.members if each.holder is kind and name in _names(each.node)]
-    if len(pieces) > 1:
-        raise ConfigError(
-            f"{kind.__name__} defines {name} twice, as after a merge of two branches. The one that was deployed keeps its "
-            f"name. Name the other one {next_name(owner)}"
-        )
-    if vars(kind)[name] is None:
-        return ""
-    if not pieces or not isinstance(pieces[-1].node, FUNCTIONS):
-        pieces = [piece for each in functions_in(vars(kind)[name]) for piece in reach.outline.locate(each)]
-    if not pieces:
-        return checksum_of([kind.__name__])
-    function: Any = copy.copy(pieces[-1].node)
-    vars(function).update(name="", decorator_list=[], returns=None, args=copy.deepcopy(function.args))
-    for each in ast.walk(function.args):
-        vars(each).pop("annotation", None)
-
-    def token(use: Use) -> str:
-        first, *rest = reach.program.resolve(pieces[-1].module, use, set())[0].path or ("",)
-        return ".".join(["" if first == kind.__name__ else first, *rest])
-
-    body = [each if isinstance(each, str) else token(each) for each in text_of(function).tokens]
-    return checksum_of([str(written_names(owner, name)), *body])
-
-
 @cached
 def source_of(owner: type) -> ClassSource:
     """Returns the identity of the code that determines how a class applies values.
@@ -457,11 +423,9 @@ def source_of(owner: type) -> ClassSource:
         whole += label, checksum
         parts.setdefault(name, []).append(checksum)
     short = {name: checksum_of(each)[:8] for name, each in parts.items()}
-    conversions = " ".join(f"{name}={_conversion(owner, name, reach)}" for name in methods_of(owner))
-    conversions += "".join(f" {name}=" for name in implied_reverses(owner))
     # Prefer a frozen copy's recorded checksum: the search depends on variable values, and a copy borrows some from live code.
     stated = defining_file(owner).names.get(STATED, {}).get(owner.__name__)
-    return ClassSource(stated or checksum_of(whole), short, conversions)
+    return ClassSource(stated or checksum_of(whole), short)
 
 
 @cached

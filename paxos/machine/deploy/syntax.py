@@ -22,7 +22,7 @@ _COMPREHENSIONS: Final = (ast.ListComp, ast.SetComp, ast.DictComp, ast.Generator
 _WITHOUT_MEANING: Final = frozenset({"ctx", "kind", "type_comment", "simple", "str"})
 _NAME: Final = re.compile(r"\w+")
 _ORDINARY_DECORATORS: Final = frozenset({
-    "abstractmethod", "cache", "cached_property", "classmethod", "command", "contextmanager", "conversion", "deleter", "final",
+    "abstractmethod", "cache", "cached_property", "classmethod", "command", "contextmanager", "deleter", "final",
     "lru_cache", "overload", "override", "property", "query", "setter", "staticmethod",
 })  # fmt: skip
 #: Reflection: these names let code access attributes without naming them.

@@ -135,8 +135,6 @@ class Closing:
         assert applier.chain is not None
         cut = Cut(end, applier.chain, bytes.fromhex(engine.node.signature()), members)
         machines = self._rebuilt(group, cut, copy) if applier.stopped else applier.machines
-        if machines.agreed.typed.prepared is not None:
-            raise CheckpointFailed("the group has stopped in the middle of a conversion")
         applier.machines.skips.store()
         with Writing(store, cut, copy) as writing:
             writing.take(machines.machines)

@@ -201,7 +201,7 @@ class Timestamps:
             agreed.typed.waits and not agreed.typed.begun and group.id
         ):
             return 0
-        if agreed.due is None or seen is None or agreed.converts:
+        if agreed.due is None or seen is None:
             return None
         if group.leads() and group.leadership.now != seen.leader:
             return 0  # a new leader logs the time that it has measured, which a restart would lose

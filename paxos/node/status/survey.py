@@ -13,7 +13,7 @@ from typing import Final
 
 from paxos.alarm import LIMITS, LastAlarm, text_of_peer
 from paxos.errors import NodeClosed
-from paxos.group.calls.slow import CONVERSION
+from paxos.group.calls.slow import SWITCH
 from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.group import GroupRuntime
 from paxos.group.members.member_table import node_names
@@ -41,7 +41,7 @@ EVENT_LASTS_NS, ALARM_SHOWN_NS = 10 * MINUTE_NS, 60 * MINUTE_NS
 FAILED, HANGS, NO_VOTE = "has failed", "hangs", "has no leader and no vote"
 #: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
 _UNTIL_ENDED: Final = {
-    "certificate", "clock-wrong", "insecure", "log-too-long", "newer-members", "old-copy", "state-warning", "conversion-failed",
+    "certificate", "clock-wrong", "insecure", "log-too-long", "newer-members", "old-copy", "state-warning", "switch-refused",
     "upgrade-overdue", "value-too-large", "archive-behind", "archive-failed", "archive-unpruned", "archive-unrenewed",
     "mirror-differs", *LIMITS,
 }  # fmt: skip
@@ -207,7 +207,7 @@ class Survey:
 
     def _slow(self) -> list[tuple[str, str]]:
         slow = self._first.proposals.slow.recent()
-        found = [(CONVERSION if each.name == CONVERSION else "apply", str(each)) for each in slow.commands[:3]]
+        found = [(SWITCH if each.name == SWITCH else "apply", str(each)) for each in slow.commands[:3]]
         found += [(each.cause, str(each)) for each in slow.calls[:2]]
         return [(cause, printable(text)) for cause, text in found]
 

@@ -45,7 +45,8 @@ class RestoredGroup:
     unconfirmed: int
     """The number of replayed instances whose results no checksum confirms."""
     warning: str | None
-    """Names a call that raised an exception in the replay, if the log does not say whether it also raised on the nodes."""
+    """Names a call that raised an exception in the replay, if the log does not say whether it also raised on the nodes.
+    Also says if the data do not fit the code in force."""
 
 
 def restore_group(
@@ -120,6 +121,12 @@ class GroupRestore:
                 raise ConfigError(f"{group_title(source.name)} had no state yet. Use a later moment, or another node")
             start = ((end + 1) // plan.stride + 1) * plan.stride
             copy.move(self._kind, plan.schemas, self._version_in(plan, copy), plan.version, start)
+            warnings = [report.problem] if report.problem else []
+            if copy.state.agreed.refused:
+                warnings.append(
+                    f"the group runs the earlier version {copy.state.agreed.in_force}, so its nodes need that frozen copy. "
+                    f"Correct its data, and run `paxos admin upgrade`: {copy.state.agreed.typed.misfit}"
+                )
             with Writing(store, Cut(start, 0, bytes(16), b"")) as writing:
                 source.progress("writing the checkpoint", 0, 1)
                 copy.write(writing)
@@ -135,7 +142,8 @@ class GroupRestore:
                     if self._group or not isinstance(error, Refused | ConfigError):
                         await self._cancel(error)
                     raise
-        return RestoredGroup(self._name, self._kind, epoch, end, report.replayed - report.compared, report.problem)
+        unconfirmed = report.replayed - report.compared
+        return RestoredGroup(self._name, self._kind, epoch, end, unconfirmed, ". And ".join(warnings) or None)
 
     def _version_in(self, plan: SeedPlan, copy: OfflineReplica) -> int:
         """Returns the state's version as the new group's kind numbers it. Each cluster and each kind has its own numbering."""
@@ -161,7 +169,7 @@ class GroupRestore:
             "BEGINRESTORE", CALL_SECONDS, ticket=self._ticket, **self._target, start=start, epoch=epoch
         )
         planned = plan.schemas.in_force(self._kind).code if self._kind in plan.schemas.bound else ""
-        if (version, code) != (plan.version, planned):  # a later upgrade converts this checkpoint, like any other
+        if (version, code) != (plan.version, planned):  # after a later upgrade, the group switches like any other
             raise ChangeRefused(f"the kind {self._kind!r} has got other code meanwhile. Repeat the restore")
         return int(epoch)
 

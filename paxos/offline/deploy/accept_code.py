@@ -17,7 +17,7 @@ from paxos.offline.stopped_node import StoppedNode
 def accept_code(directory: str | os.PathLike[str]) -> dict[str, AcceptedCode]:
     """Records the operator's permission in a data directory. Returns the accepted code of each kind.
 
-    A timer or a conversion in which the process has died twice may then run again, also in a state machine of bytes.
+    A timer or a switch in which the process has died twice may then run again, also in a state machine of bytes.
 
     :raises ConfigError: the node has no typed state, or it has other members and its code has stopped no group. Or
         the state before a failed instance cannot be rebuilt.

@@ -92,7 +92,6 @@ class Extract:
             commands,
             imports,
             source.checksum,
-            source.conversion,
             text_checksum(files, source.checksum, borrowed),
             borrowed,
         )

@@ -18,15 +18,8 @@ from paxos.machine.declarations import ClassRules
 from paxos.machine.deploy.frozen import INIT, JOIN, Package, folder_of, packages_in, series_of
 from paxos.machine.deploy.imported import is_installed, is_standard, own_packages
 from paxos.machine.deploy.nondeterminism import checked_constants, refusal_of
-from paxos.machine.deploy.route import check_conversion
-from paxos.machine.deploy.schema import (
-    CODE,
-    Schema,
-    conversions_in,
-    differences,
-    identity,
-    schema_of,
-)
+from paxos.machine.deploy.schema import CODE, Schema, differences, identity, schema_of
+from paxos.machine.deploy.schema_changes import check_release
 from paxos.machine.deploy.source import outline_of
 from paxos.machine.replicated import new_object, state_in
 from paxos.machine.state import StateSpec
@@ -146,36 +139,14 @@ def _warnings_for_packages(rules: ClassRules) -> Iterator[str]:
         )
 
 
-def _way_forward(old: StateSpec, new: StateSpec) -> Iterator[str]:
-    """Yields lines that describe what an upgrade will do. Raises TypeError if nodes would refuse the upgrade."""
-    had, has = conversions_in(schema_of(old)), conversions_in(schema_of(new))
-    had.check_count(has)
-    yield from (f"warning: {each}" for each in had.edits_in(has))
-    steps = had.steps_to(has)
-    check_conversion(schema_of(old), new, steps)
-    yield from (f"{name} runs at the upgrade" for name in steps.up)
-    if lacking := has.lacking_reverses(had.count):
-        yield f"a rollback of this release would need {listed(lacking)}"
-    elif steps.up:
-        try:
-            if drop := _drops_back(new, old):
-                yield f"a rollback of this release would need `--drop {' --drop '.join(drop)}`"
-        except TypeError as error:
-            if any(getattr(new.rules.owner, each, None) for each in has.steps_to(had).down):
-                raise TypeError(f"the upgrade tries the reverse, and would be refused: {error}") from None
-            yield f"warning: a rollback of this release would be refused: {error}"
-
-
-def _drops_back(new: StateSpec, old: StateSpec) -> tuple[str, ...]:
-    """Returns the names that a rollback must drop. Raises TypeError if there can be no rollback."""
-    steps = conversions_in(schema_of(new)).steps_to(conversions_in(schema_of(old)))
-    return check_conversion(schema_of(new), old, steps, new.rules.owner, may_drop=True)
-
-
-def _way_back(new: StateSpec, old: StateSpec) -> Iterator[str]:
-    """Yields a warning if only a rollback can return to earlier code. Raises TypeError if even a rollback cannot."""
-    if conversions_in(schema_of(new)).steps_to(conversions_in(schema_of(old))).down or _drops_back(new, old):
-        yield "warning: this earlier code lacks a field or a conversion, so it starts only after `paxos admin rollback`"
+def _check_order(old: StateSpec, new: StateSpec, goes_back: bool) -> Iterator[str]:
+    """Raises TypeError if nodes would refuse the upgrade. For earlier code it yields a warning, because a rollback may work."""
+    try:
+        check_release(schema_of(old), new)
+    except TypeError:
+        if not goes_back:
+            raise
+        yield "warning: this earlier code cannot follow the last copy, so it starts only after `paxos admin rollback`"
 
 
 def proven_files(machine: StateMachine) -> dict[str, bytes]:
@@ -250,7 +221,7 @@ class CopySeries:
         yield f"wrote {_shown(earlier.folder)} with the earlier code"
 
     def add_present(self, *, write: bool) -> Iterator[str]:
-        """Checks all copies and the conversion to the present code. ``write``: also add or refresh the copy of that code."""
+        """Checks all copies and the change to the present code. ``write``: also add or refresh the copy of that code."""
         self._check_branches()
         for each in self._copies:
             each.check_text()
@@ -284,7 +255,7 @@ class CopySeries:
         goes_back = any(each.facts.checksum == self._facts.checksum for each in earlier)
         try:
             old = state_in(new_object(self._machine, last.load(self._owner)))
-            remarks = [*(_way_back if goes_back else _way_forward)(old, state)]
+            remarks = [*_check_order(old, state, goes_back)]
         except TypeError as error:
             raise ConfigError(
                 f"{self._owner.__name__} cannot follow {_shown(last.folder)}. If the code of that copy was rolled back, or was "

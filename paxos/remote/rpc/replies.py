@@ -178,7 +178,7 @@ def _encode_error(error: BaseException) -> bytes:
         name, text = PaxosError.__name__, f"the node has raised {error_repr(error)}"
     if isinstance(error, Overloaded) and error.expected_wait is not None:
         text = f"{_WAIT}{error.expected_wait!r} {text}"
-    # A line break would end the error early. The advice for a conversion has lines of code, so those must come back.
+    # A line break would end the error early. The advice for a refused release has lines of code, so those must come back.
     between = _BREAK if isinstance(error, errors.VersionRefused) else " "
     return f"-{name} {between.join(text.splitlines())}\r\n".encode("utf-8", "backslashreplace")
 

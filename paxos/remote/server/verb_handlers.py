@@ -82,12 +82,12 @@ def _catch_up(calls: LocalNode, done: Completion, timeout: float) -> None:
 
 def _try_upgrade(calls: LocalNode, done: Completion, kind: str | None, timeout: float) -> None:
     tasks = calls.runtime.tasks
-    tasks.start(calls.runtime.cluster.versions.try_conversions(tasks.now() + nanoseconds(timeout), kind), done)
+    tasks.start(calls.runtime.cluster.versions.try_upgrade(tasks.now() + nanoseconds(timeout), kind), done)
 
 
-def _try_rollback(calls: LocalNode, done: Completion, drop: list[str], timeout: float) -> None:
+def _try_rollback(calls: LocalNode, done: Completion, timeout: float) -> None:
     tasks = calls.runtime.tasks
-    tasks.start(calls.runtime.cluster.rollbacks.try_reverses(drop, tasks.now() + nanoseconds(timeout)), done)
+    tasks.start(calls.runtime.cluster.rollbacks.try_rollback(tasks.now() + nanoseconds(timeout)), done)
 
 
 def _next_failure(calls: LocalNode, done: Completion, name: str, before: int, timeout: float) -> None:

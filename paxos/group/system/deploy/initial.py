@@ -1,6 +1,6 @@
 """Checksums of the attributes that ``__init__`` sets, because its arguments are not recorded in the log (rule 38).
 
-The checksums are part of the outcome of the instance at which a version begins. So they need a verdict, as a failed call does
+The checksums are part of the outcome of the instance at which a group begins. So they need a verdict, as a failed call does
 (rule 64).
 """
 
@@ -16,7 +16,7 @@ from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import FIELDS_SET
 from paxos.machine.codec.hints import signature_of
 from paxos.machine.deploy.schema import Schema
-from paxos.machine.replicated import new_object, serving
+from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables.stored import checksums_in
 
@@ -26,13 +26,12 @@ def _takes_arguments(kind: type[object]) -> bool:
     return kind.__init__ is not object.__init__ and len(signature_of(kind.__init__).parameters) > 1
 
 
-def initial_checksums(id_: int, root: StateMachine, old: Schema, new: Schema) -> Iterator[tuple[str, int]]:
-    """Yields (name, checksum) for each attribute that is new, or has a new type. ``old`` is empty in a new group."""
-    changed = [key.partition(" ") for key in new if new[key] != old.get(key)]
-    names = sorted(name for noun, _, name in changed if noun == "attribute" and name != FIELDS_SET)
+def initial_checksums(id_: int, root: StateMachine, schema: Schema) -> Iterator[tuple[str, int]]:
+    """Yields (name, checksum) for each attribute of a new group."""
+    keys = [key.partition(" ") for key in schema]
+    names = sorted(name for noun, _, name in keys if noun == "attribute" and name != FIELDS_SET)
     # Check the signature, not the actual arguments: another node may pass an argument that this node leaves at its default.
-    if names and _takes_arguments(kind := type(serving(root))):
-        machine = new_object(root, kind) if old else serving(root)  # a converted state may be large
+    if names and _takes_arguments(type(machine := serving(root))):
         for name in names:
             total = whole_checksum((attributes(machine) | checksums_in(machine)).get(name))
             yield f"self.{name}" + (f" of state machine {id_}" if id_ else ""), total & 0xFFFF_FFFF

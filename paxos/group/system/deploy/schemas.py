@@ -18,22 +18,10 @@ from msgspec.structs import replace
 from paxos.errors import ConfigError, SchemaDiffers, kind_title, listed
 from paxos.group.system.records import GroupSchema
 from paxos.logger import logger
-from paxos.machine.codec.classes import TABLE
 from paxos.machine.deploy.frozen import copies_of
 from paxos.machine.deploy.imported import file_of, is_standard
-from paxos.machine.deploy.route import check_conversion
-from paxos.machine.deploy.schema import (
-    CODE,
-    IN_ATTRIBUTES,
-    ON_DISK,
-    STORAGE,
-    Schema,
-    conversions_in,
-    differences,
-    identity,
-    schema_of,
-)
-from paxos.machine.deploy.steps import Conversions
+from paxos.machine.deploy.schema import CODE, Schema, differences, identity, schema_of
+from paxos.machine.deploy.schema_changes import check_release
 from paxos.machine.inspection import numbers_itself
 from paxos.machine.replicated import new_object, state_in
 from paxos.machine.state import StateSpec
@@ -100,15 +88,6 @@ class LiveCode:
         other = [each for id_, each in stored.items() if identity(each) != identity(self.schema[id_])]
         return bool(other) and not {each[CODE] for each in other} <= {*self.copies()}
 
-    def check_copies(self, stored: GroupSchema, machines: Mapping[int, StateMachine]) -> None:
-        """Raises ConfigError if a frozen copy of stored code is there, but cannot be used. ``machines`` are live objects."""
-        for id_, schema in stored.items():
-            if self.class_for(id_, schema, machines[id_]) is None and not self.lacks(stored):
-                raise SchemaDiffers(
-                    f"the frozen copy of {self.title} does not have the schema that the cluster has stored. Give the class the "
-                    f"arguments and the installed libraries that it had before: {listed(_differences(stored, self.schema), '; ')}"
-                )
-
     def class_for(self, id_: int, stored: Schema, root: StateMachine) -> type | None:
         """Returns the live or frozen class that matches the schema ``stored``, or None. ``root`` is an object of the live class.
 
@@ -124,13 +103,15 @@ class LiveCode:
                 raise ConfigError(f"the frozen copy in {kind.__module__} cannot be used: {error}") from error
         return None
 
-    def frozen(self, stored: GroupSchema, machines: Mapping[int, StateMachine]) -> LiveCode:
-        """Returns the code of the frozen copies that match ``stored``. Raises ConfigError if a copy cannot be used."""
-        self.check_copies(stored, machines)
+    def classes_for(self, stored: GroupSchema, machines: Mapping[int, StateMachine]) -> dict[int, type]:
+        """Returns the classes that this node has for ``stored``. Raises ConfigError if a copy cannot be used."""
         classes = {id_: self.class_for(id_, schema, machines[id_]) for id_, schema in stored.items()}
-        if None in classes.values():
-            raise SchemaDiffers(f"this node has no frozen copy of that code. Add one with {self.freeze_command}")
-        return code_of({id_: new_object(machines[id_], kind) for id_, kind in classes.items() if kind})
+        if None in classes.values() and not self.lacks(stored):
+            raise SchemaDiffers(
+                f"the frozen copy of {self.title} does not have the schema that the cluster has stored. Give the class the "
+                f"arguments and the installed libraries that it had before: {listed(_differences(stored, self.schema), '; ')}"
+            )
+        return {id_: kind for id_, kind in classes.items() if kind is not None}
 
 
 BYTES: Final = LiveCode()
@@ -192,12 +173,12 @@ class StoppedVersion(msgspec.Struct, frozen=True):
     """Records that the code of a version has stopped a group."""
 
     version: int
-    converting: bool
-    """Whether the conversion to this version has failed."""
+    in_force: int
+    """The version whose code has run. It is lower than ``version`` if the group had refused the switch to that one."""
     instance: int
     """The instance that has failed. 0 if the nodes differ, because no state from this code can then be trusted."""
     replayable: bool
-    """Whether a later build can reach this instance without a new checkpoint: by a frozen copy, or by a state on disk."""
+    """Whether a later build can reach this instance by a frozen copy, without a new checkpoint."""
 
 
 class AcceptedCode(msgspec.Struct, frozen=True):
@@ -218,8 +199,6 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
     bound: dict[str, dict[int, Version]] = {}
     #: By the name of the code: the bound schemas, and those in the version entries of the members.
     texts: dict[str, GroupSchema] = {}
-    #: By kind and version: the attributes and fields that the conversion to this version leaves out.
-    drops: dict[str, dict[int, tuple[str, ...]]] = {}
     #: The last release. A rollback undoes only this release, so rollbacks are idempotent.
     release: Release | None = None
     #: For each kind without an upgrade since a rollback: the name of the code that was rolled back.
@@ -242,28 +221,6 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         """Returns the schema of a version. It is empty if the version is not known, or not known any more."""
         found = self.bound.get(kind, {}).get(version)
         return {} if found is None else self.texts.get(found.code, {})
-
-    def has_tables(self, kind: str, version: int) -> bool:
-        """Returns whether a class of a version has a table."""
-        entries = (entry for schema in self.schema(kind, version).values() for entry in schema.items())
-        return any(key.startswith("attribute ") and text.startswith(f"{TABLE}[") for key, text in entries)
-
-    def same_code(self, kind: str, one: int, other: int) -> bool:
-        """Returns whether two versions are known, and have the same code."""
-        bound = self.bound.get(kind, {})
-        return one in bound and other in bound and bound[one].code == bound[other].code
-
-    def _conversions(self, kind: str, old: int, new: int) -> list[tuple[Conversions, Conversions]]:
-        before, after = self.schema(kind, old), self.schema(kind, new)
-        return [(conversions_in(before[id_]), conversions_in(after[id_])) for id_ in before if id_ in after]
-
-    def needs_reverse(self, kind: str, old: int, new: int) -> bool:
-        """Returns whether a change between two versions undoes a conversion."""
-        return any(has.count < had.count for had, has in self._conversions(kind, old, new))
-
-    def lacks_reverse(self, kind: str, old: int, new: int) -> bool:
-        """Returns whether a change between two versions undoes a conversion that has no reverse."""
-        return any(had.lacking_reverses(has.count) for had, has in self._conversions(kind, old, new))
 
     def versions(self) -> dict[str, int]:
         """Returns the highest version of each typed kind."""
@@ -298,9 +255,7 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         used = {*offered, *(each.code for versions in self.bound.values() for each in versions.values())}
         return replace(self, texts={name: text for name, text in {**new, **self.texts}.items() if name in used})
 
-    def with_next(
-        self, kind: str, version: Version, copies: Container[str] = (), drop: tuple[str, ...] = ()
-    ) -> Schemas:
+    def with_next(self, kind: str, version: Version, copies: Container[str] = ()) -> Schemas:
         """Binds the next version, whose schema must be in ``texts``. Drops old versions whose code is not in ``copies``."""
         number = self.newest(kind) + 1
         kept = {
@@ -308,9 +263,8 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
             for old, each in self.bound.get(kind, {}).items()
             if old > number - KEPT_VERSIONS or all(schema[CODE] in copies for schema in self.schema(kind, old).values())
         }
-        drops = self.drops | {kind: self.drops.get(kind, {}) | {number: drop}} if drop else self.drops
         withdrawn = {each: code for each, code in self.withdrawn.items() if each != kind}
-        return replace(self, bound=self.bound | {kind: kept | {number: version}}, drops=drops, withdrawn=withdrawn)
+        return replace(self, bound=self.bound | {kind: kept | {number: version}}, withdrawn=withdrawn)
 
     def differences(self, stored: str, own: str) -> list[str]:
         """Returns the differences between two named versions of code. An empty name means untyped state machines."""
@@ -337,10 +291,12 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
             f"changed, restore the old code, and give the new state machine a new kind in kinds=. {_NEW_DIRECTORY}"
         )
 
-    def check_upgrade(self, kind: str, code: LiveCode, *, may_drop: bool = False) -> tuple[str, ...]:
-        """Like :meth:`check_change` for the live code, but raises SchemaDiffers."""
+    def check_upgrade(self, kind: str, code: LiveCode) -> None:
+        """Raises SchemaDiffers if the schemas show that live code cannot follow the code in force."""
         try:
-            return self.check_change(kind, code, code, may_drop=may_drop)
+            for id_, stored in self.schema(kind, self.newest(kind)).items():
+                if identity(stored) != identity(code.schema.get(id_, stored)):
+                    check_release(stored, code.states[id_])
         except TypeError as error:
             earlier = self.earlier(kind, code)
             was = f", which is the code of the earlier version {earlier}," if earlier else ""
@@ -348,42 +304,6 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
                 f"{code.title}{was} cannot follow version {self.newest(kind)} of {kind_title(kind)}, so nothing was changed "
                 f"(see {GUIDE}): {error}" + f"\n\n{ROLL_BACK}" * bool(earlier)
             ) from None
-
-    def check_change(self, kind: str, code: LiveCode, live: LiveCode, *, may_drop: bool) -> tuple[str, ...]:
-        """Raises TypeError if the state of a kind could not be converted for ``code``. Returns the names to drop.
-
-        In a rollback, ``code`` is frozen, and the ``live`` code supplies the reverse conversions. Only rollbacks run those.
-        """
-        newest, drop = self.newest(kind), tuple[str, ...]()
-        corrects = any(each.converting for each in self.accepted_stops(kind))
-        for id_, stored in self.schema(kind, newest).items():
-            if identity(stored) == identity(own := code.schema.get(id_, stored)):
-                continue
-            _check_storage(stored, own)
-            had, has = conversions_in(stored), conversions_in(own)
-            if code is live:
-                had.check_count(has)
-                self._check_unfrozen(kind, id_, code)
-            if corrects:  # a stopped group still has the state of the version before
-                continue
-            for warning in had.edits_in(has) if code is live else ():
-                logger.warning("%s.%s", code.states[id_].rules.owner.__name__, warning)
-            owner = live.states[id_].rules.owner
-            drop += check_conversion(stored, code.states[id_], had.steps_to(has), owner, may_drop=may_drop)
-        return drop
-
-    def _check_unfrozen(self, kind: str, id_: int, code: LiveCode) -> None:
-        """Raises TypeError if code that ``paxos freeze`` has not seen omits a conversion of the last frozen release."""
-        copies, own = copies_of(code.states[id_].rules.owner), code.schema[id_]
-        seen = {own[CODE], *(self.schema(kind, version)[id_][CODE] for version in self.bound[kind])}
-        if copies and copies[-1].checksum not in seen:
-            try:
-                Conversions(copies[-1].conversion).check_count(conversions_in(own))
-                list(Conversions(copies[-1].conversion).edits_in(conversions_in(own)))
-            except TypeError:
-                raise TypeError(
-                    f"the frozen copy {copies[-1].name} has a conversion that this code lacks. `paxos freeze` shows the ways out"
-                ) from None
 
     # -- the file
 
@@ -418,14 +338,6 @@ class NodeCode(NamedTuple):
     name: str
     kind: str
     schemas: Schemas
-
-
-def _check_storage(stored: Schema, own: Schema) -> None:
-    before, after = stored[STORAGE], own[STORAGE]
-    if before != after and (before != IN_ATTRIBUTES or after == ON_DISK):
-        raise TypeError(
-            f"the state is {before}, but this code keeps it {after}. Make a group of a new kind, and copy the data with commands"
-        )
 
 
 def with_accepted_code(schemas: Schemas, files: Files, signature: str) -> Schemas:

@@ -105,7 +105,7 @@ class VersionTable:
         # An upgrade of a class of bytes cannot be rolled back, and it also prevents the rollback of the previous release.
         if self.schemas.release is release and not all(map(self._follows_library, raised)):
             self.schemas = replace(self.schemas, release=None)
-        return {kind: self.raise_to(kind, version, drop=record.drop) for kind, version in raised.items()}
+        return {kind: self.raise_to(kind, version) for kind, version in raised.items()}
 
     def _follows_library(self, kind: str) -> bool:
         return any(kind in entry.recipes for entry in self.entries.values())
@@ -129,20 +129,18 @@ class VersionTable:
         old = self.schemas
         if old.release is None or record.versions != old.versions() or not (previous := old.previous()):
             return {}
-        raised = {kind: self.raise_to(kind, each, old.texts[each.code], record.drop) for kind, each in previous.items()}
+        raised = {kind: self.raise_to(kind, each, old.texts[each.code]) for kind, each in previous.items()}
         withdrawn = self.schemas.withdrawn | old.awaited() | {kind: old.in_force(kind).code for kind in previous}
         self.schemas = replace(self.schemas, release=replace(old.release, rolled_back=True), withdrawn=withdrawn)
         return raised
 
-    def raise_to(
-        self, kind: str, version: Version, schema: GroupSchema | None = None, drop: tuple[str, ...] = ()
-    ) -> int:
+    def raise_to(self, kind: str, version: Version, schema: GroupSchema | None = None) -> int:
         """Adds the next version of a kind, and returns its number. Pass ``schema`` if no version entry supplies it."""
         if schema is not None:
             self.schemas = replace(self.schemas, texts=self.schemas.texts | {version.code: schema})
         if version.code:
             copies = {copy for entry in self.entries.values() for copy in entry.copies}
-            self.schemas = self.schemas.with_next(kind, version, copies, drop)
+            self.schemas = self.schemas.with_next(kind, version, copies)
             self._keep_texts({})
             if version.number == 1 or self._follows_library(kind):  # with only version 1, members may send no entries
                 self.schemas = replace(self.schemas, recipes=max(self.schemas.recipes, version.number))

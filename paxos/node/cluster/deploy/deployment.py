@@ -85,14 +85,14 @@ class Deployment:
             group.error is None
             and group.leadership.settled
             and group.applied + 1 >= max(group.engine.chosen(), group.engine.backlog()[0])
-            and (group.agreed.in_force == version or not group.agreed.typed.begun)
+            and (group.agreed.goal == version or not group.agreed.typed.begun)
             for group in self._of_kind(kind)
         )
 
     async def _get_code_in_force(self) -> None:
         versions, begun, pause = self._versions, self._tasks.now(), 0.005
         try:
-            while versions.starting or versions.lacking() or (self.opening and self._converts()):
+            while versions.starting or versions.lacking() or (self.opening and self._waits_for_switch()):
                 versions.ask()
                 await self._tasks.sleep(pause := min(1.3 * pause, RETRY_SECONDS))
                 for kind in sorted(versions.schemas.lacking):
@@ -106,7 +106,7 @@ class Deployment:
         finally:
             self.opening = False
 
-    def _converts(self) -> bool:
+    def _waits_for_switch(self) -> bool:
         return any(group.agreed.typed.waits and group.error is None for group in self._groups.running.values())
 
     def _others(self) -> set[int]:
@@ -167,15 +167,12 @@ class Deployment:
         }
         if new is not None and first.leads() and versions.reported and ready >= self._others() and self._is_ready(kind):
             try:
-                await versions.trials.run(kind, new.code, goal := versions.trials.goal(kind))
+                await versions.trials.run_for_upgrade(kind, new.code)
             except VersionRefused:
                 if kind in versions.trials.failed:
                     raise
                 return  # a group has not answered, so the next round tries again
-            record, seconds = (
-                Raise(members, 0, kind, overrules, goal.drop, only_code=True),
-                first.peers.stretch(RETRY_SECONDS),
-            )
+            record, seconds = Raise(members, 0, kind, overrules, only_code=True), first.peers.stretch(RETRY_SECONDS)
             with contextlib.suppress(PaxosError):  # the next round tries again
                 first.proposals.submit_cluster_record(NOBODY, record.encode(), seconds)
 
@@ -223,11 +220,7 @@ class Deployment:
         for id_ in list(itertools.islice(upgraded, CHECKPOINTS_PER_SECOND)):
             del upgraded[id_]
             group = self._groups.running.get(id_)
-            if (
-                group is not None
-                and group.error is None
-                and group.checkpoints.newest <= group.agreed.typed.converted_at
-            ):
+            if group is not None and group.error is None and group.checkpoints.newest <= group.agreed.typed.switched_at:
                 upgraded[id_] = None  # the group stays queued until its checkpoint has succeeded
                 if group.checkpoints.able and group.checkpoints.may_make():
                     group.checkpoints.make(lambda manifest, error: None)

@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from paxos.errors import ConfigError, Diverged, PaxosError, SchemaDiffers, UnknownVersion, kind_title, listed
 from paxos.group.group import GroupRuntime
 from paxos.group.system.agreed import FIRST
-from paxos.group.system.deploy.code_in_force import Goal
 from paxos.group.system.deploy.schemas import BYTES, NO_SCHEMAS, AcceptedCode, LiveCode, Schemas, StoppedVersion
 from paxos.group.system.records import Bind, Knows
 from paxos.group.tasks.runner import Tasks
@@ -149,18 +148,14 @@ class SchemaChecks:
 
     def _check_new(self, kind: str, code: LiveCode) -> None:
         """Raises ConfigError if live code cannot replace the code in force, or if the latter's frozen copy is unusable."""
-        self.goal(kind)
-        code.check_copies(self.heard.schema(kind, self.heard.newest(kind)), self.machines(kind))
+        self.check_upgrade(kind)
+        code.classes_for(self.heard.schema(kind, self.heard.newest(kind)), self._machines(kind))
 
-    def goal(self, kind: str) -> Goal:
-        """Returns the upgrade to the live code of a kind. Raises SchemaDiffers if the state could not be converted."""
-        code, newest, accepted = self.codes.get(kind) or BYTES, self.heard.newest(kind), self.heard.accepted.get(kind)
-        # A lone node without the code in force applies no value. So no write can fill a field after the trial.
-        is_still = self._first.engine.alone and code.name and code.lacks(self.heard.schema(kind, newest))
-        may_drop = bool(is_still) and (accepted is None or accepted.version < newest)
-        return Goal(code.schema, self.heard.check_upgrade(kind, code, may_drop=may_drop), only_defaults=True)
+    def check_upgrade(self, kind: str) -> None:
+        """Raises SchemaDiffers if the schemas show that the live code of a kind cannot follow the code in force."""
+        self.heard.check_upgrade(kind, self.codes.get(kind) or BYTES)
 
-    def machines(self, kind: str) -> Mapping[int, StateMachine]:
+    def _machines(self, kind: str) -> Mapping[int, StateMachine]:
         """Returns live objects of a typed kind. The objects of its frozen copies are built with the same arguments."""
         groups = [
             each for each in (self._first, *self._running.values()) if each.kind == kind and each.agreed.code.name
@@ -224,12 +219,11 @@ class SchemaChecks:
             or agreed.typed.stands_in
         ):
             return
-        stored = self.heard.schema(group.kind, agreed.in_force - agreed.typed.converting)
+        stored = self.heard.schema(group.kind, agreed.typed.taking.version)
         has_copies = {each[CODE] for each in stored.values()} <= {*agreed.code.copies()}
-        replayable = has_copies or not group.applier.machines.typed_in_memory
-        if stops.get(group.id) != (
-            stop := StoppedVersion(agreed.in_force, agreed.typed.converting, instance, replayable)
-        ):
+        # Code that the group has refused cannot repair it, so only a later version may stand in.
+        stop = StoppedVersion(agreed.refused or agreed.in_force, agreed.in_force, instance, has_copies)
+        if stops.get(group.id) != stop:
             self.heard = replace(self.heard, stopped=self.heard.stopped | {group.kind: stops | {group.id: stop}})
             self.write()
 

@@ -91,7 +91,7 @@ class Versions:
         self._is_ready: Callable[[str], bool] = lambda kind: False
         self._unsaved: Callable[[], dict[str, str]] = dict
         self.trials = Trials(first, running, tasks, self.schemas)
-        #: The ids of the groups that have no checkpoint since their state was converted to other code.
+        #: The ids of the groups that have no checkpoint since their last switch to other code.
         self.upgraded: dict[int, None] = {}
         self.timestamps = Timestamps(first, running, tasks, self, wall)
         first.peers.on(AskReport, self._receive)
@@ -158,7 +158,7 @@ class Versions:
             elif not agreed.versions.possible(members, kind):
                 continue
             elif kind in self.trials.failed:
-                why = "it cannot convert the state. `paxos admin upgrade` shows the error"
+                why = "it does not fit the stored data. `paxos admin upgrade` shows the error"
             elif self.lacks(kind):
                 why = "all members must run, and must have applied their logs"
             else:
@@ -275,7 +275,7 @@ class Versions:
         self.timestamps.update(group)
         self.schemas.update(group)
         self.trials.own.update_alarm(group)
-        if group.agreed.typed.converted_at >= group.checkpoints.newest:
+        if group.agreed.typed.switched_at >= group.checkpoints.newest:
             self.upgraded[group.id] = None
 
     def _update(self, group: GroupRuntime) -> None:
@@ -389,7 +389,7 @@ class Versions:
             schemas = self._first.agreed.versions.schemas
             overrules = {kind: schemas.newest(kind) for kind in schemas.withdrawn if by_operator}
             await self._raise_format(deadline)
-            await self._raise_versions(deadline, only, overrules, by_operator)
+            await self._raise_versions(deadline, only, overrules)
         except PaxosError as error:
             if self._tasks.closed:
                 raise OutcomeUnknown(f"{error}. Call admin.upgrade() again at another node") from error
@@ -431,9 +431,7 @@ class Versions:
                 "this release, or remove them. Then upgrade again"
             )
 
-    async def _raise_versions(
-        self, deadline: int, only: str | None, overrules: dict[str, int], by_operator: bool
-    ) -> None:
+    async def _raise_versions(self, deadline: int, only: str | None, overrules: dict[str, int]) -> None:
         agreed, begun = self._first.agreed, self._tasks.now()
 
         def held_back() -> list[int]:
@@ -457,7 +455,6 @@ class Versions:
         await self.poll(
             lambda: self.reported and not (held_back() or changed() or may_resolve()), self._step_deadline(deadline)
         )
-        corrects = await self._finish_last_release(deadline, only, overrules, again=by_operator)
         # Entries and members may change while a record is in flight. So loop until no version is left to raise.
         while True:
             if changed():  # the report may be older than the entry
@@ -467,7 +464,6 @@ class Versions:
                 break
             if stale := changed():
                 raise VersionRefused(f"the nodes {stale} have not reported their new code yet. Upgrade again")
-            drop: tuple[str, ...] = ()
             for kind, version in raised.items():
                 if unready := self._unready(kind, begun):
                     raise VersionRefused(
@@ -475,11 +471,10 @@ class Versions:
                         "Nothing was upgraded. Follow their alarms, or upgrade again"
                     )
                 left = deadline - self._tasks.now()
-                seconds, _ = await self.trials.run(kind, version.code, goal := self.trials.goal(kind))
-                # Exclude the trial and the conversion from the timeout: large states take longer.
+                seconds, _ = await self.trials.run_for_upgrade(kind, version.code)
+                # Exclude the trial and the switch from the timeout: large states take longer.
                 deadline = self._tasks.now() + left + nanoseconds(seconds)
-                drop += goal.drop
-            await self.commit(Raise(members, 0, only, overrules, drop).encode(), deadline)
+            await self.commit(Raise(members, 0, only, overrules).encode(), deadline)
             for kind in [
                 kind
                 for kind, version in raised.items()
@@ -490,8 +485,10 @@ class Versions:
             table = self._first.applier.machines.system.table
             if agreed.versions.kinds != kinds or (table and FIRST in [row.kind for row in table.rows.copy().values()]):
                 await self._wait_for_leaders(deadline)
-            if silent := await self.trials.await_groups(raised, deadline, again=corrects, strict=True):
-                raise OutcomeUnknown(silent)
+        # Also ask about the kinds that have not risen now: a group may have refused an earlier switch.
+        typed = [kind for kind in agreed.versions.schemas.bound if only in (None, kind)]
+        if silent := await self.trials.await_groups(typed, deadline, strict=True):
+            raise OutcomeUnknown(silent)
         if nodes:
             held = [kind for kind in sorted(self._all_kinds()) if only in (None, kind) and self.held_back([kind], {})]
             raise VersionRefused(
@@ -505,42 +502,16 @@ class Versions:
                 "nodes the same code. Then upgrade again"
             )
 
-    async def _finish_last_release(
-        self, deadline: int, only: str | None, overrules: dict[str, int], *, again: bool
-    ) -> bool:
-        """Raises an error unless all groups have followed the last release. A further one would end their way back.
-
-        Returns True instead if an operator brings new code for a failed conversion. The trial then decides.
-        """
-        table, corrects = self._first.agreed.versions, False
-        schemas, raised = table.schemas, table.possible(self.members(), only, overrules)
-        last = schemas.release.before if schemas.release else {}
-        for kind in [kind for kind in schemas.bound if only in (None, kind) or kind in last]:
-            withdrawn = schemas.withdrawn.get(kind)
-            if kind in raised and raised[kind].code == withdrawn:
-                continue  # this is a way on for a group whose reverse has failed
-            until = self._step_deadline(deadline) if raised else deadline
-            repeats = again and (withdrawn is None or kind not in last)  # only a rollback repeats its reverses
-            try:
-                silent = await self.trials.await_groups([kind], until, again=repeats, strict=not raised)
-            except VersionRefused:
-                if not (repeats and kind in raised):
-                    raise
-                silent, corrects = "", True
-            if silent:
-                raise VersionRefused(f"nothing was upgraded: {silent}") if raised else OutcomeUnknown(silent)
-        return corrects
-
     def _unready(self, kind: str, since: int) -> list[int]:
         nodes = [node for node, report in self.reports(since).items() if kind in report.unready]
         return sorted(nodes + [self._first.node_id] * (self.lacks(kind) and not self._is_ready(kind)))
 
-    async def try_conversions(self, deadline: int, only: str | None) -> list[str]:
+    async def try_upgrade(self, deadline: int, only: str | None) -> list[str]:
         """Runs the trials for an upgrade. Returns the lines for the operator."""
         wanted = self._all_kinds() if only is None else [only]
         await self.poll(lambda: self.reported and not self.held_back(wanted), self._step_deadline(deadline))
         kinds = self._first.agreed.versions.possible(self.members(), only, self.schemas.heard.versions())
-        tried = [await self.trials.run(kind, each.code, self.trials.goal(kind)) for kind, each in kinds.items()]
+        tried = [await self.trials.run_for_upgrade(kind, each.code) for kind, each in kinds.items()]
         return [line for _, lines in tried for line in lines]
 
     async def _wait_for_leaders(self, deadline: int) -> None:
@@ -562,7 +533,9 @@ class Versions:
         proposed = False
         async for _ in self._tasks.attempts(deadline, first=POLL_SECONDS, most=POLL_SECONDS):
             if (refusal := self._first.state.refusal()) is not None:
-                raise in_doubt(refusal) if proposed else refusal  # the record may be applied, with a failed conversion
+                raise (
+                    in_doubt(refusal) if proposed else refusal
+                )  # the record may be applied, and may have stopped the group
             try:
                 await self._first.proposals.commit(record, deadline)
             except PaxosError as error:
