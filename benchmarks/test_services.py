@@ -11,16 +11,12 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 import paxos
 from harness import probes, quota, shops
 from harness.nodes import CALL_LIMIT_SECONDS, STEP_SECONDS, Nodes
 from harness.report import Report
 from harness.worker import full_name
 from paxos.cli.demo_processes import NodeProcess, write_settings
-
-MACHINES = pytest.mark.parametrize("machine", [shops.WithDicts, pytest.param(shops.WithTables, marks=pytest.mark.long)])
 
 
 def together(clusters: Sequence[Nodes], function: Callable[..., object], **arguments: object) -> list[Any]:
@@ -47,14 +43,13 @@ def window(clusters: Sequence[Nodes], function: Callable[..., object], **argumen
     return results
 
 
-@pytest.mark.parametrize("machine", [shops.WithDicts, shops.WithTables])
-def test_quiet_tenants(report: Report, start_nodes: Callable[..., Nodes], tiny: bool, machine: type) -> None:
+def test_quiet_tenants(report: Report, start_nodes: Callable[..., Nodes], tiny: bool) -> None:
     """Each tenant is a group with 1,000 rows. All of them together get 10 writes a second. The idle cost counts.
 
     Goals: a write costs at most 1.5 times as much as in one group, or 2.5 times with 1,000 tenants. 60 take 4 % of a loop.
     The longest turn leaves out the garbage collector.
     """
-    clusters = [start_nodes(machine, group_count=count) for count in ((2,) if tiny else (1, 60, 1000))]
+    clusters = [start_nodes(shops.Shop, group_count=count) for count in ((2,) if tiny else (1, 60, 1000))]
     writes = 1 if tiny else 30
     together(clusters, shops.grow_tenants)
     everywhere(clusters, shops.reach_tenants)
@@ -71,14 +66,11 @@ def test_quiet_tenants(report: Report, start_nodes: Callable[..., Nodes], tiny: 
     report.times("quiet tenants", (each[-1]["ms a call"] / 1000 for each in rounds), figures)
 
 
-@MACHINES
-def test_tenth_of_a_core(
-    report: Report, start_nodes: Callable[..., Nodes], tmp_path: Path, tiny: bool, machine: type
-) -> None:
+def test_tenth_of_a_core(report: Report, start_nodes: Callable[..., Nodes], tmp_path: Path, tiny: bool) -> None:
     """Each of 1,000 groups has a busy caller. Goal: 0.8 times the rate of nodes without upkeep."""
     count, seconds, cores = (2, 0.03, 0.5) if tiny else (1000, 10, 0.1)
-    with Nodes(tmp_path, machine, group_count=count) as without:
-        clusters = [start_nodes(machine, group_count=count), without]
+    with Nodes(tmp_path, shops.Shop, group_count=count) as without:
+        clusters = [start_nodes(shops.Shop, group_count=count), without]
         load = {"command": "put", "rows": 100, "clients": count}
         together(clusters, shops.execute, seconds=seconds / 5, **load)  # the nodes spread the leaders meanwhile
         everywhere([without], probes.end_upkeep)
@@ -92,11 +84,10 @@ def test_tenth_of_a_core(
     report.times("a tenth of a core", [results[0]["ms a call"] / 1000], figures)
 
 
-@MACHINES
-def test_growing_state(report: Report, tmp_path: Path, tiny: bool, machine: type) -> None:
+def test_growing_state(report: Report, tmp_path: Path, tiny: bool) -> None:
     """One node of ``paxos run`` grows to a million rows. The reported time is the longest turn of its loop."""
     rows = 1000 if tiny else 1_000_000
-    node = NodeProcess(write_settings(tmp_path, 1, f'state_machine = "{full_name(machine)}"'), 1)
+    node = NodeProcess(write_settings(tmp_path, 1, f'state_machine = "{full_name(shops.Shop)}"'), 1)
     with contextlib.ExitStack() as stack:
         stack.callback(node.kill)
         node.start(detached=False)

@@ -1,4 +1,4 @@
-"""A class with tables against the same class with dicts, each on three nodes. Each ratio is the table's figure to the dict's.
+"""A class with tables on three nodes.
 
 Figures with "cpu" are processor times, so other work on the machine changes them less.
 """
@@ -26,17 +26,11 @@ from harness.rows import ROWS_PER_CALL, STYLES, VALUES, filled_store, row_class
 
 pytestmark = pytest.mark.long
 
-MACHINES = shops.WithDicts, shops.WithTables
 
-
-def compare(report: Report, seconds: str, rounds: Sequence[Sequence[Mapping[str, float]]]) -> None:
-    """Reports medians. Each round has the figures of both MACHINES, and ``seconds`` names the reported time."""
-    figures = {}
-    for name in rounds[0][0]:
-        rows = [(dicts[name], tables[name], tables[name] / (dicts[name] or 1)) for dicts, tables in rounds]
-        for title, column in zip(("dict", "table", "ratio"), zip(*rows, strict=True), strict=True):
-            figures[f"{name}: {title}"] = statistics.median(column)
-    report.times("tables", (tables[seconds] for _, tables in rounds), figures)
+def report_medians(report: Report, seconds: str, rounds: Sequence[Mapping[str, float]]) -> None:
+    """``seconds`` names the reported time."""
+    figures = {name: statistics.median(each[name] for each in rounds) for name in rounds[0]}
+    report.times("tables", (each[seconds] for each in rounds), figures)
 
 
 def processor_time(nodes: Nodes) -> float:
@@ -46,19 +40,18 @@ def processor_time(nodes: Nodes) -> float:
 @pytest.mark.parametrize("clients", [1000, 1])
 @pytest.mark.parametrize("command", ["put", "change"])
 def test_calls(report: Report, start_nodes: Callable[..., Nodes], tiny: bool, command: str, clients: int) -> None:
-    """Goals for the rate: 0.85 to put 100 bytes, 0.5 to change a field, and 0.95 with one call at a time."""
+    """Each call puts 100 bytes, or changes a field."""
     rows, rounds, seconds = (1000, 1, 0.03) if tiny else (100_000, 15, 0.5) if clients > 1 else (100_000, 75, 0.1)
-    clusters = [*map(start_nodes, MACHINES)]
-    for nodes in clusters:
-        nodes.members[nodes.leader()].call(shops.fill, rows=rows)
+    nodes = start_nodes(shops.Shop)
+    nodes.members[nodes.leader()].call(shops.fill, rows=rows)
 
-    def measure(nodes: Nodes) -> dict[str, float]:
+    def measure() -> dict[str, float]:
         leader, before = nodes.members[nodes.leader()], processor_time(nodes)
         found = leader.call(shops.execute, command=command, rows=rows, clients=clients, seconds=seconds)
         cost = (processor_time(nodes) - before) / found["all_calls"]
         return {"calls_per_s": found["calls"] / found["seconds"], "p50_ms": found["p50_ms"], "cpu_s": cost}
 
-    compare(report, "cpu_s", [[*map(measure, clusters)] for _ in range(rounds)])
+    report_medians(report, "cpu_s", [measure() for _ in range(rounds)])
 
 
 @pytest.mark.parametrize("style", STYLES)
@@ -91,11 +84,11 @@ def test_row(report: Report, tiny: bool, style: str) -> None:
 
 
 def test_million_rows(report: Report, tmp_path: Path, tiny: bool) -> None:
-    """Goals: 0.35 for the memory, 0.15 for a start, and 8 for a scan. The cost of an empty node does not count."""
+    """The memory, a start and a scan. The cost of an empty node does not count."""
     rows = 1000 if tiny else 1_000_000
 
-    def measure(machine: type) -> dict[str, float]:
-        with Nodes(tmp_path / machine.__name__, machine) as nodes:
+    def measure() -> dict[str, float]:
+        with Nodes(tmp_path / "nodes", shops.Shop) as nodes:
             node = nodes.members[nodes.follower()]
             empty = node.call(probes.usage)
             node.call(shops.grow, rows=rows)
@@ -111,44 +104,37 @@ def test_million_rows(report: Report, tmp_path: Path, tiny: bool) -> None:
             "start_cpu_s": started["cpu"] - empty["cpu"], "start_with_imports_cpu_s": started["cpu"],
         }  # fmt: skip
 
-    compare(report, "scan_cpu_s", [[*map(measure, MACHINES)]])
+    report_medians(report, "scan_cpu_s", [measure()])
 
 
 def test_longest_pause(report: Report, tmp_path: Path, tiny: bool) -> None:
-    """The longest turn of any node's loop on the way to five million rows. Goal: 0.03. The dicts need 8 GB.
-
-    Only the tables also get checkpoints, and an upgrade that adds a field. With dicts, these would take many minutes.
-    """
+    """The longest turn of any node's loop on the way to five million rows. It includes checkpoints, and a new field."""
     rows, between_checkpoints = (1000, 1000) if tiny else (5_000_000, 1_000_000)
     code = shutil.copytree(Path(shops.__file__).parent, tmp_path / "code/harness")
 
     def freeze() -> None:
-        subprocess.run(
-            [sys.executable, "-m", "paxos", "freeze", "harness.shops:WithTables"], cwd=code.parent, check=True
-        )
+        subprocess.run([sys.executable, "-m", "paxos", "freeze", "harness.shops:Shop"], cwd=code.parent, check=True)
 
-    def measure(machine: type) -> dict[str, float]:
-        has_tables = machine is shops.WithTables
-        with Nodes(tmp_path / machine.__name__, machine, checkout=code.parent if has_tables else None) as nodes:
+    def measure() -> dict[str, float]:
+        with Nodes(tmp_path / "nodes", shops.Shop, checkout=code.parent) as nodes:
             nodes.call_at(nodes.members, shops.watch_loop)
             # Each node makes every third call, because a node that has fallen behind applies many commands at once.
             for first, node in zip(range(0, rows, shops.ROWS_PER_COMMAND), itertools.cycle(nodes.members.values())):
                 node.call(shops.add, first=first, rows=rows)
-                if has_tables and (first + shops.ROWS_PER_COMMAND) % between_checkpoints == 0:
+                if (first + shops.ROWS_PER_COMMAND) % between_checkpoints == 0:
                     nodes.call_at(nodes.members, shops.admin, action="checkpoint")
             pauses = [*nodes.call_at(nodes.members, shops.longest_pause).values()]
-            if has_tables:
-                source = code / "shops.py"
-                source.write_text(source.read_text().replace("# the upgrade adds a field here", "\n    note: str = ''"))
-                freeze()
-                for node in nodes.members.values():
-                    node.close()
-                    node.start()
-                nodes.call_at(nodes.members, shops.watch_loop)
-                assert nodes.members[1].call(shops.admin, action="upgrade", timeout=CALL_LIMIT_SECONDS) == 2
-                nodes.call_at(nodes.members, shops.admin, action="checkpoint")
-                pauses += nodes.call_at(nodes.members, shops.longest_pause).values()
+            source = code / "shops.py"
+            source.write_text(source.read_text().replace("# the upgrade adds a field here", "\n    note: str = ''"))
+            freeze()
+            for node in nodes.members.values():
+                node.close()
+                node.start()
+            nodes.call_at(nodes.members, shops.watch_loop)
+            assert nodes.members[1].call(shops.admin, action="upgrade", timeout=CALL_LIMIT_SECONDS) == 2
+            nodes.call_at(nodes.members, shops.admin, action="checkpoint")
+            pauses += nodes.call_at(nodes.members, shops.longest_pause).values()
         return {f"{clock}_s": max(each[clock] for each in pauses) for clock in ("cpu", "wall")}
 
     freeze()
-    compare(report, "cpu_s", [[*map(measure, MACHINES)]])
+    report_medians(report, "cpu_s", [measure()])

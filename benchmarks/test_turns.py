@@ -64,11 +64,11 @@ def test_catching_up(report: Report, tmp_path: Path, tiny: bool) -> None:
     """A follower has missed 600 commands, of which each adds 500 rows."""
 
     async def follow() -> dict[str, float]:
-        options = {"node_id": away.node_id, "cluster": nodes.cluster, "state_machine": shops.WithTables}
+        options = {"node_id": away.node_id, "cluster": nodes.cluster, "state_machine": shops.Shop}
         async with paxos.Node.open(away.data, **options) as node:
             return await turns_during(partial(node.execute, shops.Shop.put(0, b""), timeout=CALL_LIMIT_SECONDS))
 
-    with Nodes(tmp_path, shops.WithTables) as nodes:
+    with Nodes(tmp_path, shops.Shop) as nodes:
         leader, away = nodes.members[nodes.leader()], nodes.members[nodes.follower()]
         away.call(shops.admin, action="checkpoint")
         away.close()

@@ -1,9 +1,10 @@
-"""A state machine on SQLite, with its own commands. The state may be larger than memory.
+"""A state machine of bytes on SQLite. The state may be larger than memory.
 
 python examples/stock.py --demo      one node that restarts, and replays nothing that it has stored
 """
 
 import os
+import re
 import sqlite3
 import tempfile
 from collections.abc import Callable
@@ -11,33 +12,31 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from typing_extensions import override
-
 import paxos
 
 # Never use synchronous = off: after a loss of power, the file could be wrong and look sound.
 SETUP = """
     pragma journal_mode = wal; pragma synchronous = normal;
-    create table if not exists stock (item text primary key, count integer not null);
+    create table if not exists stock (item blob primary key, count integer not null);
     create table if not exists marks (instance integer primary key, mark blob not null);
 """
 
 
-class Stock(paxos.Replicated):
-    emits = str
-
-    @paxos.command(raises=ValueError)
-    def add(self, item: str, count: int) -> int:
-        if not 0 <= (total := self.count(item) + count) < 1 << 63:
-            raise ValueError(f"there cannot be {total} of {item!r}")
+class Stock(paxos.StateMachine):
+    def apply(self, instance: int, value: bytes) -> bytes:
+        """Takes a value such as b"-2 pear", and returns the new count. An error is a result, too."""
+        if not (found := re.fullmatch(rb"(-?\d{1,18}) (.{1,100})", value)):
+            return b"error: give a number and an item"
+        item = found[2]
+        if not 0 <= (total := self.read(item) + int(found[1])) < 1 << 63:
+            return b"error: there cannot be %d" % total
         self.sql("insert or replace into stock values (?, ?)", item, total)
         if total == 0:
             self.emit("sold out", item)
-        return total
+        return b"%d" % total
 
-    @paxos.query
-    def count(self, item: str) -> int:
-        return int(self.sql("select coalesce(max(count), 0) from stock where item = ?", item)[0][0])
+    def read(self, query: bytes) -> int:
+        return int(self.sql("select coalesce(max(count), 0) from stock where item = ?", query)[0][0])
 
     def sql(self, statement: str, *values: object) -> list[Any]:
         try:
@@ -47,7 +46,6 @@ class Stock(paxos.Replicated):
                 raise paxos.DamagedState(f"{self.path}: {error}") from error  # the node rebuilds the state
             raise
 
-    @override
     def open_files(self, directory: Path) -> None:
         self.path, self.copy = directory / "stock.db", directory / "copy.db"
         self.oldest = 0
@@ -56,11 +54,9 @@ class Stock(paxos.Replicated):
         for statement in [*SETUP.split(";"), "begin"]:  # from now on, a transaction is always open
             self.sql(statement)
 
-    @override
     def close_files(self) -> None:
         self.db.close()
 
-    @override
     def commit_instance(self, instance: int, mark: bytes, oldest: int) -> None:
         self.sql("insert or replace into marks values (?, ?)", instance, mark)
         if oldest != self.oldest:  # seldom
@@ -69,11 +65,9 @@ class Stock(paxos.Replicated):
         self.sql("commit")
         self.sql("begin")
 
-    @override
     def marks(self) -> list[tuple[int, bytes]]:
         return self.sql("select instance, mark from marks order by instance")
 
-    @override
     def snapshot(self, writer: paxos.SnapshotWriter) -> Callable[[], None]:
         pinned = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
         pinned.executescript("begin; select count(*) from marks")  # this connection sees no later commit
@@ -90,7 +84,6 @@ class Stock(paxos.Replicated):
 
         return write
 
-    @override
     def restore(self, reader: paxos.SnapshotReader) -> None:
         self.close_files()
         with self.path.open("wb") as file:
@@ -105,5 +98,5 @@ if __name__ == "__main__":
         for start in (1, 2):
             with paxos.SyncNode.open(data, node_id=1, cluster={1: "127.0.0.1:27191"}, state_machine=Stock) as node:
                 node.wait_ready(30)
-                assert node.execute(Stock.add("pear", 5), key="delivery 17") == 5  # the key outlasts the restart
-                print(f"start {start}: {node.execute(Stock.add('pear', -1))} pears are left")
+                assert node.execute(b"5 pear", key="delivery 17") == b"5"  # the key outlasts the restart
+                print(f"start {start}: {int(node.execute(b'-1 pear'))} pears are left")

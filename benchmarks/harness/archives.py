@@ -27,18 +27,15 @@ _writers: list[asyncio.Task[None]] = []
 class Sequence(paxos.Replicated):
     """Keeps the numbers of its writes."""
 
-    numbers: list[int]
-
-    def __init__(self) -> None:
-        self.numbers = []
+    numbers: paxos.Table[int, int]
 
     @paxos.command
     def add(self, number: int, ballast: bytes) -> None:
-        self.numbers.append(number)
+        self.numbers[len(self.numbers)] = number
 
     @paxos.query
     def all(self) -> list[int]:
-        return self.numbers
+        return [*self.numbers.values()]
 
 
 def disturb(node: paxos.Node, delay: float = 0.0, away: bool = False) -> None:

@@ -21,10 +21,7 @@ class Booked:
 
 class Seats(paxos.Replicated):
     emits = Booked
-    names: dict[int, str]
-
-    def __init__(self) -> None:
-        self.names = {}
+    names: paxos.Table[int, str]
 
     @paxos.command
     def book(self, seat: int, name: str) -> None:

@@ -63,10 +63,7 @@ class Booking:
 class Venue(paxos.Replicated):
     """A typed state that a few commands make large."""
 
-    bookings: dict[str, Booking]
-
-    def __init__(self) -> None:
-        self.bookings = {}
+    bookings: paxos.Table[str, Booking]
 
     @paxos.command
     def fill(self, start: int, count: int) -> None:
@@ -75,4 +72,4 @@ class Venue(paxos.Replicated):
 
     @paxos.command
     def crash(self) -> None:
-        raise MemoryError
+        raise SystemError

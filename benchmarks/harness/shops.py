@@ -1,4 +1,4 @@
-"""One state machine with tables and with dicts, and the functions that measure it in the process of a node."""
+"""A state machine with tables, and the functions that measure it in the process of a node."""
 
 from __future__ import annotations
 
@@ -34,6 +34,9 @@ class Product:
 
 
 class Shop(paxos.Replicated):
+    items: paxos.Table[int, bytes]
+    products: paxos.Table[str, Product]
+
     @paxos.command
     def put(self, key: int, value: bytes) -> None:
         self.items[key] = value
@@ -60,19 +63,6 @@ class Shop(paxos.Replicated):
     @paxos.query
     def longest(self) -> dict[str, float]:
         return _longest
-
-
-class WithTables(Shop):
-    items: paxos.Table[int, bytes]
-    products: paxos.Table[str, Product]
-
-
-class WithDicts(Shop):
-    items: dict[int, bytes]
-    products: dict[str, Product]
-
-    def __init__(self) -> None:
-        self.items, self.products = {}, {}
 
 
 async def add(node: paxos.Node, first: int, rows: int) -> None:

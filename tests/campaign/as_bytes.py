@@ -55,24 +55,26 @@ class _Handle:
         return getattr(self._group, name)
 
     async def execute(self, call: Any, **options: Any) -> Any:
-        return _decoded(call, await self._group.execute(_encoded(call), **options))
+        return _decoded(call, await self._group.execute(_encoded(call), machine=0, **options))
 
     async def propose(self, call: Any, **options: Any) -> Any:
-        return _decoded(call, await self._group.propose(_encoded(call), **options))
+        return _decoded(call, await self._group.propose(_encoded(call), machine=0, **options))
 
     async def execute_many(self, calls: Sequence[Any], **options: Any) -> list[Any]:
         try:
-            return [*map(_decoded, calls, await self._group.execute_many([*map(_encoded, calls)], **options))]
+            return [
+                *map(_decoded, calls, await self._group.execute_many([*map(_encoded, calls)], machine=0, **options))
+            ]
         except PartialOutcome as error:
             error.outcomes = [*map(_decoded, calls, error.outcomes)]
             raise
 
     async def read(self, call: Any, **options: Any) -> Any:
-        answer = await self._group.read(_encoded(call), **options)
+        answer = await self._group.read(_encoded(call), machine=0, **options)
         return (_decoded(call, answer[0]), answer[1]) if options.get("with_cursor") else _decoded(call, answer)
 
     async def read_many(self, calls: Sequence[Any], **options: Any) -> list[Any]:
-        return [*map(_decoded, calls, await self._group.read_many([*map(_encoded, calls)], **options))]
+        return [*map(_decoded, calls, await self._group.read_many([*map(_encoded, calls)], machine=0, **options))]
 
     def events(self, prefix: str, machine: object = None, **options: Any) -> Subscription:
         return cast("Subscription", self._group.events(prefix, machine=None if machine is None else 0, **options))

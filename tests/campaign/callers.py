@@ -55,6 +55,10 @@ class CallersCluster(SimCluster):
             **options,
         )
 
+    def adapted(self, handle: Group) -> Group:
+        """Returns a handle that takes the calls of the workload."""
+        return handle
+
     def replaying_code(self) -> dict[str, Any]:
         """Returns state machines that work outside of the cluster, by kind."""
         return {"": self._factories[1], **self._kinds[1]}
@@ -159,12 +163,12 @@ class Callers:
     def handle(self, caller: Caller, group: str) -> Group:
         """Returns the handle for the next call, often a new one. Raises NotAvailable."""
         if not caller.is_client:
-            return self.any_node() if group == FIRST else self.any_node().group(group)
+            return self.sim.adapted(self.any_node() if group == FIRST else self.any_node().group(group))
         if caller.client is None:
             raise NotAvailable("the client is down")
         if group != FIRST and (group not in caller.handles or self._dice.random() < 0.5):
             caller.handles[group] = caller.client.group(group)
-        return caller.handles[group]
+        return self.sim.adapted(caller.handles[group])
 
     async def live(self, caller: Caller, connected: Callable[[Caller], object], life: float) -> None:
         """Connects a client, and calls ``connected``. After about ``life`` seconds, goes on with a new client."""

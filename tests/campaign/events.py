@@ -14,17 +14,18 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from campaign.as_bytes import as_bytes
 from campaign.callers import SERVED_WITHIN_SECONDS, Caller, Callers, CallersCluster
 from campaign.dict_users import Board, Watchers
 from campaign.job_users import Handlers, Shop, Workers
 from campaign.lock_users import LockUsers
 from campaign.member_changes import REQUEST_SECONDS
 from campaign.scene import KIND, NOTICED_WITHIN_SECONDS, PASSING, Scene
-from campaign.subscribers import Herald, Subscribers
+from campaign.subscribers import BytesHerald, Herald, Subscribers
 from paxos import Tuning
 from paxos.api.group import Group
 from paxos.errors import OutcomeUnknown, PaxosError, Refused
-from paxos.machine.replicated import Replicated
+from paxos.machine.statemachine import StateMachine
 from paxos.recipes import Lock, Queue
 from paxos.testing.faults import Fault
 from paxos.testing.simlinks import Links
@@ -43,8 +44,12 @@ class ThreadHerald(Herald):
     own_thread = True
 
 
+class ThreadBytesHerald(BytesHerald):
+    own_thread = True
+
+
 #: The state machine of each scene. The herald has the id 0.
-SCENES: Final[dict[type[Scene], type[Replicated]]] = {
+SCENES: Final[dict[type[Scene], type[StateMachine]]] = {
     Subscribers: Herald, LockUsers: Lock, Workers: Queue, Watchers: Board, Handlers: Shop,
 }  # fmt: skip
 
@@ -73,6 +78,10 @@ class EventsCluster(CallersCluster):
         machines = {id_: machine for id_, (scene, machine) in enumerate(SCENES.items()) if scene in scenes_of(seed)}
         if 0 in machines and dice.random() < 0.2:
             machines[0] = ThreadHerald
+        # The recipes are typed, so they cannot share a group with bytes.
+        self._takes_bytes = [*machines] == [0] and seed % 3 == 1
+        if self._takes_bytes:
+            machines[0] = ThreadBytesHerald if machines[0].own_thread else BytesHerald
         super().__init__(
             {KIND: machines},
             KIND,
@@ -89,6 +98,9 @@ class EventsCluster(CallersCluster):
                 checkpoint_instances=dice.choice([0, 15, 40]),
             ),
         )
+
+    def adapted(self, handle: Group) -> Group:
+        return as_bytes(handle) if self._takes_bytes else handle
 
 
 class Events:
@@ -196,7 +208,7 @@ class Events:
         self.hits["nodes left behind"] += 1
 
     def _at(self, node: int, group: str) -> Group:
-        return self._sim.node(node).group(group) if group else self._sim.node(node)
+        return self._sim.adapted(self._sim.node(node).group(group) if group else self._sim.node(node))
 
     async def _calm_down(self) -> None:
         """Waits until no fault has an effect any more."""

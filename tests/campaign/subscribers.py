@@ -10,10 +10,11 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec import msgpack
 
+from campaign.as_bytes import BytesMethods
 from campaign.callers import SERVED_WITHIN_SECONDS, Caller, Callers
 from campaign.scene import NOTICED_WITHIN_SECONDS, Scene
 from paxos import Table
@@ -23,10 +24,11 @@ from paxos.errors import CommandFailed, EventsLost, NotAvailable
 from paxos.group.events.cursors import parse_cursor
 from paxos.machine.commands import command, query
 from paxos.machine.replicated import Replicated
+from paxos.machine.statemachine import SnapshotReader, SnapshotWriter
 from paxos.remote.rpc.events import HOLD_SECONDS
 from paxos.testing.cluster import Violation
 
-__all__ = ["Herald", "Item", "Reading", "Subscribers", "judge_reading"]
+__all__ = ["BytesHerald", "Herald", "Item", "Reading", "Subscribers", "judge_reading"]
 
 TOPICS: Final = "news/a/1", "news/a/2", "news/ab", "news/b"
 #: This topic gets no events during the faults.
@@ -81,6 +83,38 @@ class Herald(Replicated):
     def wake(self) -> None:
         self.announce([self.timers[0][1]], 0)
         self.timers = self.timers[1:]
+
+
+class BytesHerald(BytesMethods):
+    """Like ``Herald``, for bytes. A bad event would stop its node, so it leaves such items out."""
+
+    def __init__(self) -> None:
+        self.items: list[Any] = []
+        self.timers: list[Any] = []
+
+    def announce(self, items: list[Any], padding: int) -> None:
+        for item in map(Item._make, items):
+            if not item.refused:
+                self.emit(item.topic, msgpack.encode((len(self.items), bytes(padding))))
+                self.items.append(item)
+
+    def announce_later(self, item: Any) -> None:
+        self.timers.append((self.paxos.steady + TIMER_SECONDS, item))
+
+    def since(self, place: int) -> tuple[int, list[Any]]:
+        return len(self.items), self.items[place:]
+
+    def wake_at(self) -> float | None:
+        return self.timers[0][0] if self.timers else None
+
+    def wake(self) -> None:
+        self.announce([self.timers.pop(0)[1]], 0)
+
+    def snapshot(self, writer: SnapshotWriter) -> None:
+        writer.write(msgpack.encode((self.items, self.timers)))
+
+    def restore(self, reader: SnapshotReader) -> None:
+        self.items, self.timers = msgpack.decode(b"".join(iter(lambda: reader.read(1 << 16), b"")))
 
 
 #: The ways to name the herald. The last one also means the other state machines.
@@ -248,6 +282,7 @@ class Subscribers(Scene):
             if event is not None:
                 reading.note(event)
                 self.hits[f"events at {'clients' if each.caller.is_client else 'nodes'}"] += 1
+                self.hits["events of bytes"] += isinstance(event.value, bytes)
 
     # -- after the faults
 

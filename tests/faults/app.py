@@ -11,10 +11,9 @@ class Undone(Exception):
 
 
 class Objects(paxos.Replicated):
-    lists: dict[tuple[int, int], str]
+    """Replaces its rows. ``Tables`` changes them in place."""
 
-    def __init__(self) -> None:
-        self.lists = {}
+    lists: paxos.Table[tuple[int, int], str]
 
     @paxos.command(raises=Undone)
     def append(self, part: int, keys: list[int], item: str, undo: bool) -> list[str]:

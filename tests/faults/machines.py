@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -67,20 +68,15 @@ tuning = {{ segment_bytes = {1 << 18}, batch_bytes = {MAX_VALUE_BYTES}, log_hold
 redis.password_file = "password"
 redis.timeout = 1.5
 """
-CONVERSION = """\
-    @paxos.conversion(renames={"lists": "renamed"})
-    def upgrade_from_1(self, old) -> None: ...
-
-    @paxos.query"""
+RENAME = '@paxos.stored_as(renamed="lists")\n'
 
 
 def make_releases(folder: Path) -> None:
-    """The second release renames the attribute with all data. So each upgrade and each rollback converts the state."""
+    """The second release renames the tables. The data must survive each upgrade and each rollback."""
     first = Path(__file__).with_name("app.py").read_text()
+    second = re.sub(r"(?=class \w+\(paxos.Replicated)", RENAME, first.replace("lists", "renamed"))
     (work := folder / "checkout").mkdir()
-    for number, text in enumerate(
-        [first, first.replace("lists", "renamed").replace("    @paxos.query", CONVERSION)], 1
-    ):
+    for number, text in enumerate([first, second], 1):
         (work / "app.py").write_text(text)
         command = [sys.executable, "-B", "-m", "paxos", "freeze", "app:Objects", "app:Tables"]
         subprocess.run(

@@ -61,16 +61,27 @@ class Refusal(Exception):
     pass
 
 
+class Holder(paxos.Replicated):
+    """Its snapshot has only attributes."""
+
+    value: Any = None
+    declared: Color | Rights | Pair | Packed | Key | None = None
+
+    @paxos.command
+    def put(self, value: Declared) -> None:
+        self.value = value
+
+
 class Box(paxos.Replicated):
     emits = Key
-    value: Any = None
-    declared: Declared = None
+    rows: paxos.Table[int, Any]
+    declared: paxos.Table[int, Declared]
 
     @paxos.command(raises=(Refusal, ExceptionGroup))
     def put(self, value: Any) -> Any:
         if type(value) is str and value == "fail":
             raise ExceptionGroup("all", [Refusal(1, [2])])
-        self.value = value
+        self.rows[0] = value
         return value
 
     @paxos.command

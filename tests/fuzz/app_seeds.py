@@ -25,7 +25,7 @@ import frames as f
 import paxos
 from drawn_values import LEAVES, snapshot_of
 from fuzz import seeds
-from fuzz.app import CUT, Box, Color, Key, Model, Order, Packed, Pair, Rights, Shop, Text
+from fuzz.app import CUT, Box, Color, Holder, Key, Model, Order, Packed, Pair, Rights, Shop, Text
 from fuzz.backups import FILE, GROUP, KINDS, sealed
 from fuzz.connections import OPTIONS, SECRETS, SPACE
 from paxos.group.backups.backup_format import BackupHead, GroupHead
@@ -96,7 +96,7 @@ def _unknown_fields() -> bytes:
 
 
 def _states(values: list[Any]) -> list[bytes]:
-    made, box = [], Box()
+    made, box = [], Holder()
     for box.value in values:
         made.append(snapshot_of(box)[8:-4])
     return made

@@ -6,13 +6,13 @@ import io
 from contextlib import suppress
 from functools import partial
 from itertools import islice
+from typing import Any
 
 import msgspec
 
 import paxos
-from fuzz.app import CUT, Box, Refusal, Shop
+from fuzz.app import CUT, Box, Holder, Refusal, Shop
 from paxos.machine.codec.errors import MissingResource
-from paxos.machine.deploy.old_tables import OldTable
 from paxos.machine.state import next_piece, write_pieces
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables.stored import read_tables, restore_tables, stores_in
@@ -45,7 +45,8 @@ def arguments(data: bytes) -> None:
     box.apply_batch(0, [data])
     box.digest()
     box.snapshot(file := io.BytesIO())
-    Box().restore(io.BytesIO(file.getvalue()))
+    (restored := Box()).restore(io.BytesIO(file.getvalue()))
+    restored.rows.get(0)
 
 
 def values(data: bytes) -> None:
@@ -55,7 +56,7 @@ def values(data: bytes) -> None:
     with suppress(paxos.PaxosError, Refusal, ExceptionGroup):
         PUT.result(data)
     with suppress(ValueError, MissingResource):
-        Box().restore(_stream(FORMAT, data))
+        Holder().restore(_stream(FORMAT, data))
 
 
 def tables(data: bytes) -> None:
@@ -73,21 +74,21 @@ def tables(data: bytes) -> None:
     except ValueError:
         return
     shop = Shop()
-    for name, each in stored.items():
+    for each in stored.values():
         found = list(each.encoded())
         assert len(found) == each.rows.count, "a loop finds each row once"
         assert all(each.rows.get(key) == row for key, row in found[:100]), "each row is found by its key"
-        # A conversion reads the table with the stored forms, and with the stored type of the keys.
-        _use(OldTable.of(name, each, stores_in(shop)["orders"].codec.classes))
     with suppress(ValueError, MissingResource):
         restore_tables(shop, stored)
+    _use(shop.orders)
+    _use(shop.keys)
     for store in stores_in(shop).values():
         while last := store.rows.before(None):
             assert store.rows.swap(last[0], None) == last[1], "each row can be deleted"
         assert store.rows.count == store.rows.checksum == 0
 
 
-def _use(table: OldTable) -> None:
+def _use(table: paxos.Table[Any, Any]) -> None:
     with suppress(TypeError, ValueError, OverflowError, MissingResource):
         table.get(1)
     with suppress(ValueError, OverflowError, MissingResource):  # a row is decoded only when it is used

@@ -43,10 +43,7 @@ class Machine(paxos.StateMachine):
 
 
 class Store(paxos.Replicated):
-    items: dict[int, bytes]
-
-    def __init__(self) -> None:
-        self.items = {}
+    items: paxos.Table[int, bytes]
 
     @paxos.command
     def put(self, key: int, value: bytes) -> bytes:

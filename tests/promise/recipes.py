@@ -97,9 +97,6 @@ class Player:
         context.steady, context.now, context.epoch, context.paused = step.steady, step.steady + 1e9, *step[1:3]
         if step.call == b"wake":
             wake(machine)
-        elif step.call == b"convert":
-            machine.upgrade_items(lambda item: item)
-            outcome = b"%d" % len([*machine._paxos_items()])
         elif step.name in self._rules.queries.methods:
             outcome = machine.read(step.call)
         else:
@@ -200,7 +197,6 @@ def drawn(kind: Any, version: int) -> Iterator[tuple[Step, int]]:
             call = getattr(kind, method.name)(**{name: arguments[name]() for name in method.signature.parameters})
             is_due = (due := player.machine.wake_at()) is not None and due <= steady and not paused
             yield play("wake" if is_due and draw.random() < 0.5 else call)
-        yield play("convert")
 
 
 class Recording(NamedTuple):

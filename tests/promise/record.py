@@ -49,7 +49,7 @@ def record(folder: Path) -> None:
             # Only now, because a backup makes checkpoints, and a start from them would not read the values in the log.
             with running(directory, 1, {1: f"127.0.0.1:{free_port()}"}, shop) as (node, _):
                 node.admin.backup(folder / "backup.paxos")
-        shops.freeze(code, shops.FIRST + shops.IN_CENTS)
+        shops.freeze(code, shops.SECOND)
         pack(code, folder / "code.tar.xz")
     recipes.save(folder)
     noted |= {"versions": spoken(), "database": schema_of(state_in(Database()))}

@@ -53,24 +53,21 @@ class Payment:
 
 class Bank(paxos.Replicated):
     emits = Payment
-    payments: list[Payment]
-    balances: dict[str, Decimal]
-    names: paxos.OrderedSet[str]
-
-    def __init__(self) -> None:
-        self.payments, self.balances, self.names = [], {}, paxos.OrderedSet()
+    payments: paxos.Table[int, Payment]
+    balances: paxos.Table[str, Decimal]
+    names: paxos.FrozenOrderedSet[str] = paxos.FrozenOrderedSet()
 
     @paxos.command
     def pay(self, payment: Payment) -> int:
-        self.payments.append(payment)
+        self.payments[len(self.payments)] = payment
         self.balances[payment.name] = self.balances.get(payment.name, Decimal(0)) + payment.amount
-        self.names.add(payment.name)
+        self.names = paxos.FrozenOrderedSet([*self.names, payment.name])
         self.emit(f"paid/{payment.name}", payment)
         return len(self.payments)
 
     @paxos.query
     def books(self) -> tuple[list[Payment], dict[str, Decimal], list[str]]:
-        return self.payments, self.balances, list(self.names)
+        return [*self.payments.values()], dict(self.balances), list(self.names)
 
 
 KINDS = {

@@ -1,7 +1,7 @@
 """The part of the promised service that has tables, indexes and an outbox. Its code is on disk, because it has frozen copies.
 
 The data of a release were written by ``FIRST``. The folder of that release has the next code, with the frozen copy of ``FIRST``
-that this release made. So a later release must run that copy, and then convert its tables.
+that this release made. So a later release must run that copy, and then give its tables to the next code.
 """
 
 from __future__ import annotations
@@ -62,12 +62,12 @@ class Shop(Outbox[Mail]):
     def buyer(self, invoice: str) -> str:
         return self.by_invoice[invoice].customer
 """
-IN_CENTS = """
-    @paxos.conversion(changes=["Order.price"])
-    def upgrade_from_1(self, old) -> None:
-        for order in self.orders.values():
-            order.price *= 100
-"""
+#: The next code renames a field, adds another one, and shows the prices in cents.
+SECOND = (
+    FIRST.replace("@dataclass\nclass Order", '@paxos.stored_as(euros="price")\n@dataclass\nclass Order')
+    .replace("    price: int\n", "    euros: int\n    cents: int = 0\n")
+    .replace("order.price", "100 * order.euros + order.cents")
+)
 
 
 def freeze(folder: Path, text: str) -> None:
@@ -100,7 +100,7 @@ def check(node: paxos.SyncNode, shop: Any, rounds: tuple[int, ...]) -> None:
         group.execute(shop.place("Grace", None, 1))
         node.admin.upgrade(kind="shop", timeout=DEADLINE)
     assert mails == [2 * len(rounds), 2 * len(rounds) + 1]
-    assert group.read(shop.prices("Grace")) == [100, 1]
+    assert group.read(shop.prices("Grace")) == [100, 100]
     sent: queue.Queue[Effect[Any]] = queue.Queue()
     with ThreadPoolExecutor() as threads, node:  # the delivery ends with the node
         threads.submit(run_outbox, node, shop, sent.put)

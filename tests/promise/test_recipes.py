@@ -25,7 +25,7 @@ from promise.recipes import RECIPES, Player, drawn, interface, load, methods_of,
 
 RELEASES = sorted(Path(__file__).parent.glob("[0-9]*"))
 #: Only the code of a subclass reaches the statements that begin like this.
-OUT_OF_REACH = "return math.inf", "raise TypeError(f'upgrade_items got None"
+OUT_OF_REACH = "return math.inf"
 
 
 def differences(name: str, kind: Any) -> Iterator[str]:

@@ -73,12 +73,10 @@ class Shelf(dict[str, Stock]):
 
 
 class Shop(paxos.Replicated):
-    orders: deque[Order]
-    visits: defaultdict[str, Counter[str]]
-    shelf: Shelf | None = None
-
-    def __init__(self) -> None:
-        self.orders, self.visits, self.unannotated = deque(), defaultdict(Counter), 0
+    orders: paxos.Table[int, deque[Order]]
+    visits: paxos.Table[tuple[str, Id], defaultdict[str, Counter[str]]]
+    shelves: paxos.Table[str, Shelf | None]
+    place: Point | None = None
 
     @paxos.command
     def visit(self, who: Customer, pair: Pair[int] = (1, 2), *way: Point, **notes: Note) -> Mapping[str, Sequence[Any]]:

@@ -22,7 +22,7 @@ FEATURES = (
     "subscribed, then written", "resumed after a stored cursor", "waits for events cancelled", "locks taken",
     "holders paused", "ended with LockBusy", "ended with LockLost", "jobs done", "jobs taken again", "dead letters",
     "effects carried out", "effects tried again", "changes of the kind present", "changes of the kind expired",
-    "nodes cut off for long", "clients killed", "fail-overs",
+    "nodes cut off for long", "clients killed", "fail-overs", "events of bytes",
 )  # fmt: skip
 
 

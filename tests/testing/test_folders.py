@@ -40,8 +40,7 @@ class Forgetful(Stock):
 
     sold = 0
 
-    @paxos.command
-    def sell(self) -> int:
+    def apply(self, instance: int, value: bytes) -> int:
         self.sold += 1
         return self.sold
 
@@ -95,7 +94,7 @@ async def deliveries(cluster: SimCluster) -> None:
     delivered = 0
     while cluster.now < cluster.seconds:
         delivered += 1
-        assert await cluster.execute(Stock.add("pear", 1), key=str(delivered)) == delivered
+        assert await cluster.execute(b"1 pear", key=str(delivered)) == b"%d" % delivered
         await cluster.sleep(0.05)
 
 
@@ -135,7 +134,7 @@ def stored(cluster: SimCluster, node: int) -> int:
     stock = Stock()
     stock.open_files(file.parent)
     try:
-        return int(stock.count("pear"))
+        return int(stock.read(b"pear"))
     finally:
         stock.close_files()
 
@@ -145,10 +144,10 @@ def test_a_crash_keeps_the_commits_a_loss_of_power_takes_some_and_a_lost_disk_ta
         lost = []
         for power in (False, True, True, True, True):
             for _ in range(5):
-                total = await cluster.node(1).execute(Stock.add("pear", 1))
+                total = await cluster.node(1).execute(b"1 pear")
             cluster.machine(1).sql("update stock set count = 1000")  # not committed
             await cluster.crash(1, power=power)
-            lost.append(total - stored(cluster, 1))
+            lost.append(int(total) - stored(cluster, 1))
             await cluster.start(1)
             await cluster.settle()
         assert lost[0] == 0
@@ -158,7 +157,7 @@ def test_a_crash_keeps_the_commits_a_loss_of_power_takes_some_and_a_lost_disk_ta
         cluster.cluster.wipe(replica := cluster.cluster.replicas[0])
         assert not any(replica.folder.path.iterdir())
         await cluster.settle()
-        assert cluster.machine(1).count("pear") == 25
+        assert cluster.machine(1).read(b"pear") == 25
 
     with SimCluster(Stock) as cluster:
         cluster.run(story())
@@ -186,19 +185,19 @@ def test_the_simulator_finds_a_snapshot_that_does_not_pin_its_state() -> None:
 
 
 def test_check_determinism_opens_restores_and_restarts_a_state_on_disk() -> None:
-    check_determinism(Stock, [Stock.add("pear", 1)] * 6, hash_seeds=())
+    check_determinism(Stock, [b"1 pear"] * 6, hash_seeds=())
     check_determinism(Streamed, [b""] * 6, hash_seeds=())
     with pytest.raises(Nondeterministic, match="restored"):
-        check_determinism(Forgetful, [Forgetful.sell()] * 6, hash_seeds=())
+        check_determinism(Forgetful, [b""] * 6, hash_seeds=())
     with pytest.raises(paxos.ConfigError, match=r"Markless.marks\(\) must return only the mark of instance 0"):
         check_determinism(Markless, [b""] * 2, hash_seeds=())
 
 
 def test_a_replay_has_the_events_of_its_last_instance_before_it_compares_its_results() -> None:
     async def story() -> None:
-        await cluster.node(1).execute(Stock.add("pear", 0))  # emits
+        await cluster.node(1).execute(b"0 pear")  # emits
         await cluster.node(1).close()
-        assert await (await cluster.start(1)).execute(Stock.add("pear", 1)) == 1
+        assert await (await cluster.start(1)).execute(b"1 pear") == b"1"
 
     with SimCluster(Stock, nodes=1) as cluster:
         cluster.run(story())
