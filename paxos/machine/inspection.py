@@ -26,8 +26,7 @@ def known_versions(factory: object) -> Span:
     Raises ConfigError if the versions are not valid.
     """
     if isinstance(factory, Mapping):
-        deciding = [*filter(numbers_itself, factory.values())] or factory.values()
-        return max(map(known_versions, deciding), default=UNVERSIONED)
+        return max(map(known_versions, factory.values()), default=UNVERSIONED)
     while isinstance(factory, functools.partial):
         factory = factory.func
     versions = getattr(factory, "versions", None)
@@ -46,13 +45,6 @@ def known_versions(factory: object) -> Span:
             f"{name}.versions = {versions!r}: list all versions that the code knows, in order, as in (1, 2)"
         )
     return versions[0], versions[-1]
-
-
-def numbers_itself(kind: object) -> bool:
-    """Whether this is a class of bytes that has ``versions``, or may get them. The version of its group is then its own."""
-    if not isinstance(kind, type) or getattr(kind, "commands_of", None) is not None:
-        return False
-    return hasattr(kind, "versions") or not of_library(kind)
 
 
 def of_library(kind: type) -> bool:

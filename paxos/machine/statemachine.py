@@ -518,7 +518,7 @@ def validates(machine: StateMachine) -> bool:
 
 StateMachineFactory = Callable[[], StateMachine] | Mapping[int, Callable[[], StateMachine]]
 """A class or function that makes a state machine. For several state machines: a mapping from their ids to such
-factories. Ids are numbers from 0 to 4,294,967,039."""
+factories. Ids are numbers from 0 to 4,294,967,039. Either all of them are typed, or all take bytes."""
 
 
 def make_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
@@ -545,7 +545,14 @@ def make_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
                 "The node sets it only afterwards, so read it in the methods that the node calls"
             )
         machine._paxos_check()
-    own = [type(machine) for machine in machines.values() if not (machine.commands_of or of_library(type(machine)))]
+    typed = [type(machine) for machine in machines.values() if machine.commands_of]
+    of_bytes = [type(machine) for machine in machines.values() if not machine.commands_of]
+    if typed and of_bytes:
+        raise ConfigError(
+            f"{typed[0].__name__} is a typed class, and {of_bytes[0].__name__} takes bytes, so they cannot share a group. Give "
+            f"one a group of its own: add kinds={{'other': {of_bytes[0].__name__}}}, and call create_group(name, kind='other')"
+        )
+    own = [kind for kind in of_bytes if not of_library(kind)]
     if len(set(map(known_versions, own))) > 1:
         # If one state machine declared a version after the group had reached it, the new rules would apply even to old values.
         names = " and ".join(kind.__name__ for kind in own)

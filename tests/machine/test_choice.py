@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 import paxos
+from nodes import book
+from paxos.kv import KvStateMachine
+from paxos.sql import Database
 from paxos.testing import SimCluster
 
 
@@ -43,7 +47,7 @@ class Echo(paxos.StateMachine):
         return value
 
 
-MACHINES = {0: Echo, 1: Special, 2: Tally, 3: Twin, 4: Twin}
+MACHINES = {1: Special, 2: Tally, 3: Twin, 4: Twin}
 WRITES: dict[str, Callable[..., Awaitable[Any]]] = {
     "execute": lambda group, value, **options: group.execute(value, **options),
     "key": lambda group, value, **options: group.execute(value, key=repr((value, options)), **options),
@@ -74,8 +78,7 @@ def test_a_call_goes_to_the_state_machine_of_its_class_and_nothing_is_guessed(na
         await write(group, Special.add(10))
         await write(group, Tally.add(100), machine=1)
         await write(group, Twin.touch(), machine=4)
-        assert await write(group, b"x", machine=0) in (b"x", [b"x"])
-        with pytest.raises(paxos.ConfigError, match=r"bytes need machine=. It has 0: bytes, 1: Special"):
+        with pytest.raises(paxos.ConfigError, match=r"bytes need machine=. It has 1: Special, 2: Tally"):
             await write(group, b"x")
         with pytest.raises(paxos.ConfigError, match=r"\[3, 4\] of this group all take calls of Twin"):
             await write(group, Twin.touch())
@@ -87,7 +90,13 @@ def test_a_call_goes_to_the_state_machine_of_its_class_and_nothing_is_guessed(na
         assert await group.read_many([Special.sum()]) == [110]
         assert await group.read_many([]) == []
 
+    async def with_bytes(sim: SimCluster, group: paxos.Group) -> None:
+        assert await write(group, b"x", machine=1) in (b"x", [b"x"])
+        with pytest.raises(paxos.ConfigError, match=r"bytes need machine=. It has 0: bytes, 1: bytes"):
+            await write(group, b"x")
+
     run(main, MACHINES, client)
+    run(with_bytes, {0: Echo, 1: Echo}, client)
 
 
 @pytest.mark.parametrize("client", [False, True], ids=["node", "client"])
@@ -97,3 +106,13 @@ def test_a_call_of_a_base_class_finds_its_subclass_under_any_id(machines: Any, c
         assert await group.execute(Tally.add(1)) == await group.read(Special.sum()) == 1
 
     run(main, machines, client)
+
+
+@pytest.mark.parametrize("other", [Echo, Database, KvStateMachine])
+def test_a_typed_class_shares_no_group_with_a_class_of_bytes(other: Any, tmp_path: Path) -> None:
+    mixed, why = {0: Tally, 1: other}, f"Tally is a typed class, and {other.__name__} takes bytes.*kinds="
+    for options in {"state_machine": mixed}, {"kinds": {"shop": mixed}}:
+        with pytest.raises(paxos.ConfigError, match=why):
+            paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(1), **options)
+        with pytest.raises(paxos.ConfigError, match=why), SimCluster(**options):
+            pass

@@ -13,8 +13,6 @@ import paxos
 from campaign.brought_back import call, newest_checkpoint
 from failing import Sum, knowing
 from next_release import NEXT, RESET, TEST, next_counter
-from paxos.group.system.deploy.schemas import code_of
-from paxos.kv import KvStateMachine
 from paxos.machine.inspection import known_versions
 from paxos.node.cluster.deploy import deployment
 from paxos.node.cluster.deploy.versions import Versions
@@ -170,16 +168,7 @@ def test_a_function_need_not_name_the_versions_of_its_recipes() -> None:
 def test_a_class_without_a_recipe_knows_the_versions(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its frozen copy may have a recipe. But a class of bytes must not find its own next version in force."""
     monkeypatch.setattr(paxos.Replicated, "_paxos_versions", (1, 2))
-    assert known_versions(Plain) == known_versions({0: Plain, 1: Database}) == (1, 2)
-    assert known_versions({0: Plain, 1: Sum}) == known_versions({0: Plain, 1: KvStateMachine}) == (1, 1)
-
-
-@pytest.mark.parametrize("other", [Sum, KvStateMachine])
-def test_a_recipe_shares_no_version_with_a_class_of_bytes(other: Any) -> None:
-    code_of({0: Plain(), 1: other()})
-    code_of({0: Counter(), 1: Database()})
-    with pytest.raises(paxos.ConfigError, match=f"Counter has a recipe, and {other.__name__} takes bytes"):
-        code_of({0: Counter(), 1: other()})
+    assert (known_versions(Plain), known_versions(Database)) == ((1, 2), (1, 1))
 
 
 def test_the_previous_release_names_the_library_after_the_upgrade() -> None:

@@ -37,7 +37,7 @@ from paxos.group.system.records import (
 )
 from paxos.group.system.timers import NEVER_SECONDS, Pauses, Timers
 from paxos.machine.context import Context, GroupContext
-from paxos.machine.inspection import NEWEST_VERSION, known_versions, numbers_itself, span_text
+from paxos.machine.inspection import NEWEST_VERSION, known_versions, of_library, span_text
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
 from paxos.native.engine import formats
@@ -208,7 +208,7 @@ class Agreed:
         self.news = False
 
     def _unknown(self, what: str) -> UnknownVersion:
-        if not any(map(numbers_itself, self.classes.values())):
+        if self.code.name or all(map(of_library, self.classes.values())):
             return UnknownVersion(
                 f"{what} version {self._context.version} of the library's rules, but this release of paxos knows "
                 f"{span_text(self.known)}. Install the release of paxos that the cluster had at its last upgrade"

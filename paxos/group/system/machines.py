@@ -295,13 +295,12 @@ class Machines(Storage):
             for value in (*skips.instances.get(instance, ()), *skips.rulings.of(instance))
             if value.index >= first and (at := begun.find(id_, value.index, rest)) is not None
         }
-        is_typed = self.typed_in_memory and self._machines[id_].commands_of
-        omitted = {at for at in ruled if not is_typed and skips.is_left_out(ruled[at])}
+        omitted = {at for at in ruled if not self.typed_in_memory and skips.is_left_out(ruled[at])}
         if skips.succeeded(instance):
             self.running.prove(instance + 1)
         if instance == self.running.suspect:
             self.running.inquiry.identify(begun, id_, [at for at in range(len(values)) if at not in omitted])
-        if not is_typed:
+        if not self.typed_in_memory:
             return self._apply_without(omitted, id_, instance, values)
         # Each call keeps its index, so a node that has paused in the batch computes the same as a replay.
         calls = [*map(Decided, values, outcomes), *values[len(outcomes) :]]

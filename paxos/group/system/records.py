@@ -257,8 +257,6 @@ class Knows(_Tagged, frozen=True):
     """The checksums of the frozen copies."""
     texts: dict[str, GroupSchema] = {}
     """The schemas of the live code, by its name."""
-    recipes: list[str] = []
-    """The kinds whose spans are versions of the recipes (rule 84)."""
 
 
 class Bind(_Tagged, frozen=True):

@@ -173,9 +173,8 @@ def _can_be_rebuilt(group: GroupRuntime) -> bool:
     applier, typed = group.applier, group.agreed.typed
     if group.state.value is not State.FAILED or applier.chain is None or typed.waits:
         return False
-    is_typed = applier.machines.typed_in_memory and typed.machines.keys() == group.agreed.classes.keys()
     is_next = applier.failures.failed_at == applier.sure == applier.applied + 1
-    return is_typed and is_next and not applier.machines.skips.contains_skipped(applier.sure)
+    return applier.machines.typed_in_memory and is_next and not applier.machines.skips.contains_skipped(applier.sure)
 
 
 def _needs_checkpoint(group: GroupRuntime) -> bool:

@@ -34,7 +34,7 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.JoinParts(1, 2, 3, 4, b"v"), fixed("01060000", "01000000", "0200000000000000", "03000000", "04000000", "76")),
     (r.Knows(1, "ab", {"": (1, 2)}, {"": "c"}, ["d"], {"c": {0: {"p": "t"}}}), tagged(
         '{"type":"Knows","node":1,"incarnation":"ab","spans":{"":[1,2]},"codes":{"":"c"},"copies":["d"],'
-        '"texts":{"c":{"0":{"p":"t"}}},"recipes":[]}')),
+        '"texts":{"c":{"0":{"p":"t"}}}}')),
     (r.Bind(3, "c", 1, {0: {"p": "t"}}), tagged(
         '{"type":"Bind","instance":3,"code":"c","number":1,"schema":{"0":{"p":"t"}}}')),
     (r.Raise([(1, "ab")], 3), tagged('{"type":"Raise","members":[[1,"ab"]],"format":3,"kind":null,"overrules":{},"drop":[],'

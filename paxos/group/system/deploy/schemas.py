@@ -22,7 +22,6 @@ from paxos.machine.deploy.frozen import copies_of
 from paxos.machine.deploy.imported import file_of, is_standard
 from paxos.machine.deploy.schema import CODE, Schema, differences, identity, schema_of
 from paxos.machine.deploy.schema_changes import check_release
-from paxos.machine.inspection import numbers_itself
 from paxos.machine.replicated import new_object, state_in
 from paxos.machine.state import StateSpec
 from paxos.machine.statemachine import StateMachine
@@ -61,10 +60,8 @@ class LiveCode:
     #: By the id of the state machine.
     states: Mapping[int, StateSpec] = field(default_factory=dict)
     schema: GroupSchema = field(default_factory=dict)
-    #: The checksum by which the cluster knows this code. It is empty if all state machines take bytes.
+    #: The checksum by which the cluster knows this code. It is empty if the state machines take bytes.
     name: str = ""
-    #: Whether the numbered versions of the group are those of the recipes, and not those of a class of bytes (rule 84).
-    follows_library: bool = False
 
     @property
     def title(self) -> str:
@@ -123,17 +120,11 @@ def code_of(machines: Mapping[int, StateMachine]) -> LiveCode:
     states = {id_: state_in(machines[id_]) for id_ in sorted(machines) if machines[id_].commands_of is not None}
     if not states:
         return BYTES
-    recipes = [state.rules.owner for state in states.values() if state.rules.commands.since]
-    if (others := [*filter(numbers_itself, map(type, machines.values()))]) and recipes:
-        raise ConfigError(
-            f"{recipes[0].__name__} has a recipe, and {others[0].__name__} takes bytes. Each needs versions of its own, but a "
-            "group has only one. Give one of them a kind of its own in kinds="
-        )
-    if (code := _codes.get(key := (*states.items(), not others))) is None:
+    if (code := _codes.get(key := tuple(states.items()))) is None:
         schema = {id_: dict(schema_of(state)) for id_, state in states.items()}
         text = msgspec.json.encode([(id_, identity(each)) for id_, each in schema.items()])
         name = hashlib.blake2b(text, digest_size=16).hexdigest()
-        code = _codes.setdefault(key, LiveCode(states, schema, name, not others))
+        code = _codes.setdefault(key, LiveCode(states, schema, name))
     return code
 
 
@@ -156,7 +147,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     code: str
     """The name of its :class:`LiveCode`."""
     number: int = 1
-    """``self.paxos.version``: the version of the recipes (rule 84), or of a state machine of bytes in the same group."""
+    """``self.paxos.version``: the version of the recipes (rule 84), or of the state machines of bytes."""
 
 
 class Release(msgspec.Struct, frozen=True):

@@ -32,8 +32,8 @@ class VersionTable:
 
     def add_entry(self, entry: Knows) -> None:
         """Replaces the entry of a member."""
-        if entry.recipes and not self.schemas.recipes:  # a new cluster begins with the newest rules
-            highs = (entry.spans.get(kind, UNVERSIONED)[1] for kind in entry.recipes)
+        highs = [entry.spans.get(kind, UNVERSIONED)[1] for kind, code in entry.codes.items() if code]
+        if highs and not self.schemas.recipes:  # a new cluster begins with the newest rules
             self.schemas = replace(self.schemas, recipes=min(highs))
         self.entries = {**self.entries, entry.node: replace(entry, texts={})}
         self._keep_texts(entry.texts)
@@ -103,16 +103,13 @@ class VersionTable:
         for kind, version in raised.items():
             self._note_release(kind, version.code)
         # An upgrade of a class of bytes cannot be rolled back, and it also prevents the rollback of the previous release.
-        if self.schemas.release is release and not all(map(self._follows_library, raised)):
+        if self.schemas.release is release and not all(each.code for each in raised.values()):
             self.schemas = replace(self.schemas, release=None)
         return {kind: self.raise_to(kind, version) for kind, version in raised.items()}
 
-    def _follows_library(self, kind: str) -> bool:
-        return any(kind in entry.recipes for entry in self.entries.values())
-
     def _limited(self, kind: str, version: Version, most: int) -> Version:
         """Keeps the recipes at the version ``most``, or at the one in force. Only an upgrade may end the way back (rule 84)."""
-        most = max(most, self.rules_of(kind).number) if self._follows_library(kind) else version.number
+        most = max(most, self.rules_of(kind).number) if version.code else version.number
         return Version(version.code, min(version.number, most))
 
     def _note_release(self, kind: str, code: str) -> None:
@@ -142,8 +139,7 @@ class VersionTable:
             copies = {copy for entry in self.entries.values() for copy in entry.copies}
             self.schemas = self.schemas.with_next(kind, version, copies)
             self._keep_texts({})
-            if version.number == 1 or self._follows_library(kind):  # with only version 1, members may send no entries
-                self.schemas = replace(self.schemas, recipes=max(self.schemas.recipes, version.number))
+            self.schemas = replace(self.schemas, recipes=max(self.schemas.recipes, version.number))
         number = self.schemas.newest(kind) or version.number
         if kind != FIRST:
             self.kinds = self.kinds | {kind: number}

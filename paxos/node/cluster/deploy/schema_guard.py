@@ -100,8 +100,7 @@ class SchemaChecks:
             kind: "" if code is None else code.name for kind, code in self.codes.items() if code is None or code.name
         }
         copies = sorted({copy for code in typed for copy in code.copies()})
-        recipes = [kind for kind, code in self.codes.items() if code is not None and code.follows_library]
-        return Knows(node, incarnation, spans, names, copies, {code.name: code.schema for code in typed}, recipes)
+        return Knows(node, incarnation, spans, names, copies, {code.name: code.schema for code in typed})
 
     def check_code(self, entry: Knows) -> None:
         """Call this before anything is restored. Raises SchemaDiffers if the code does not fit the schemas in the file.

@@ -180,7 +180,7 @@ class Versions:
         return self.in_use(
             kind
             for kind, now in rules.items()
-            if (now.number < self.known[kind][1] and kind not in self._entry.recipes)
+            if (now.number < self.known[kind][1] and not self._entry.codes.get(kind))
             or (now.code and self._entry.codes.get(kind) not in (now.code, "", None))
         )
 

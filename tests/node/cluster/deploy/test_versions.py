@@ -296,7 +296,7 @@ def test_a_typed_class_has_no_numbered_versions() -> None:
 
 
 def test_the_state_machines_of_a_group_name_the_same_versions() -> None:
-    make_machines({0: FeeSum, 1: Bank})
+    make_machines({0: FeeSum, 1: FeeSum})
     with pytest.raises(paxos.ConfigError, match="give FeeSum and Sum the same `versions`"):
         make_machines({0: FeeSum, 1: Sum})
 
