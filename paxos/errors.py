@@ -222,7 +222,7 @@ class EventRefused(Applied):
 
 
 class EventsLost(PaxosError):
-    """A subscriber cannot get all its events: it fell too far behind, its cursor is from another epoch, or an event was refused.
+    """A subscriber cannot get all its events: it fell too far behind, or its cursor is from another epoch.
 
     Read the state again with ``with_cursor=True``, and subscribe after the cursor of that read.
     """

@@ -11,7 +11,7 @@ from typing import Any, Final, Self
 
 from paxos.api.backend import GroupCalls
 from paxos.api.waiting import GRACE_SECONDS, STUCK, Waiter, blocking
-from paxos.errors import ConfigError, EventsLost, NodeClosed, NotAvailable, VersionRefused
+from paxos.errors import ConfigError, NodeClosed, NotAvailable, VersionRefused
 from paxos.group.events.cursors import cursor_text
 from paxos.group.events.feeds import Entry, Feed
 from paxos.group.tasks.completion import NOBODY, nanoseconds
@@ -145,12 +145,6 @@ class _AnySubscription:
 
     def _event(self, entry: Entry) -> Event:
         feed = self._feed
-        if not entry[4]:
-            raise EventsLost(
-                f"an event of the topic {topic_text(entry[3])!r:.200} was refused, perhaps because it was too large or "
-                "its class was not declared. The state has changed nevertheless, so read it again. This subscription goes on "
-                f"after that event, at the cursor {cursor_text(feed.origin, entry[0])!r}"
-            )
         machine = feed.machine
         return Event(entry, feed.origin, (lambda _: machine) if isinstance(machine, type) else feed.class_of)
 

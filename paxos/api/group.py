@@ -365,7 +365,7 @@ class Group:
         :param timeout: how long the subscription waits for a node that knows a leader. ``math.inf``: it waits for
             ever. A topic without events never causes a timeout.
         :param machine: the id of a state machine, or a typed class, to get only its events. None: those of the whole group.
-        :raises EventsLost: the group no longer has the next event, or the cursor is of another epoch, or an event was refused.
+        :raises EventsLost: the group no longer has the next event, or the cursor is of another epoch.
         :raises ConfigError: the cursor is garbled, or belongs to another group.
         :raises NotAvailable: the node is cut off, or its state machine has failed or is blocked. Retry, or use another node.
         :raises UnknownGroup: the group was dropped.

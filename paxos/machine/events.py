@@ -19,7 +19,7 @@ from paxos.machine.declarations import ClassRules, own_events, rules_of, subclas
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.topics import Unfit, checked_data, checked_topic
 
-#: ``record(topic, data)`` adds an event to the log of a group. Empty data stands for an event that was refused.
+#: ``record(topic, data)`` adds an event to the log of a group.
 Record: TypeAlias = Callable[[bytes, bytes], None]
 #: The (module, name) of a state machine class, followed by those of its bases.
 ClassNames: TypeAlias = Sequence[tuple[str, str]]

@@ -189,8 +189,9 @@ class Database(paxos.StateMachine):
             sound = 0 < owner < 1 << 63 and all(
                 [LEASE_SECONDS[0] <= each <= LEASE_SECONDS[1] for each in (seconds, limit)]
             )
+            printable = (name + site).isascii() and (name + site).isprintable()  # beyond ASCII, Pythons disagree
             # The name and the site have separate limits, because a later call replaces only the site. See _LONGEST_STATE_BYTES.
-            if sound and (name + site).isprintable() and len(name.encode()) <= 90 and len(site.encode()) <= 50:
+            if sound and printable and len(name) <= 90 and len(site) <= 50:
                 if not self._renew(owner, False) and len(state.line) <= MOST_WAITERS:
                     state.line.append(_Lease(owner, seconds, math.inf, limit, name))
                 state.busy = False  # nobody should be refused for a transaction that has just ended

@@ -11,6 +11,7 @@ import random
 import tempfile
 import tracemalloc
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +30,9 @@ from paxos.sql.protocol import (
     MOST_WAITERS,
     PAGE_BYTES,
     ZEROS,
+    Leave,
     Locate,
+    Renew,
     Take,
     Write,
     WriteOutcome,
@@ -251,7 +254,7 @@ def test_an_instance_does_a_bounded_amount_of_work(bare: Bare) -> None:
 
 def test_the_queue_is_bounded_and_takes_only_sound_numbers(bare: Bare) -> None:
     times = LEASE_SECONDS, (LEASE_SECONDS[0] * 0.99, LEASE_SECONDS[1] * 1.01, 0.0, math.nan, math.inf, 10**400)
-    texts = [(["ü" * most], ["ü" * most + "a", "\n", "\ud800"]) for most in (45, 25)]
+    texts = [(["a" * most], ["a" * (most + 1), "\n", "ü", "\ud800"]) for most in (90, 50)]
     sides: list[Any] = [((1, 2**63 - 1), (0, -1, 2**63, 2**80)), times, times, *texts]
     for at, (good, bad) in enumerate(sides):
         for value in (*good, *bad):  # an exception would stop the group at all nodes
@@ -269,11 +272,45 @@ def test_the_queue_is_bounded_and_takes_only_sound_numbers(bare: Bare) -> None:
     bare.restore(bare.snapshot())
 
 
-def test_true_in_place_of_a_number_leaves_a_state_that_can_be_read(bare: Bare) -> None:
-    bare.run("take", True, True)
-    assert bare.write({0: page(2)}, True) == WriteOutcome.DONE
-    bare.reopen()
-    assert read_located(bare.machine.locate())[1].size == 1
+@pytest.mark.parametrize("client", [False, True], ids=["node", "client"])
+def test_a_malformed_value_is_refused_before_it_stops_the_group(client: bool) -> None:
+    good = Take(1, 2.0, 2.0, "name").encode()
+    malformed = [
+        b"", good[:-1], good + b"\0", good.replace(b"name", b"\xffame"), b"\x91" * 5000, bytes(3 << 20), Locate().encode(),
+        Take(True, True).encode(), Write(1, b"", b"", True, False).encode(), b"\x94\xa9sql.leave\1\1\1", b"\x91\xa8sql.wake",
+    ]  # fmt: skip
+
+    async def story(sim: SimCluster) -> None:
+        group = await sim.connect(1) if client else sim.node(1)
+        for value in malformed:
+            for call in group.execute, group.propose, partial(group.execute, key="key"):
+                with pytest.raises(paxos.InvalidValue):
+                    await call(value)
+            for many in group.execute_many, group.propose_many:
+                with pytest.raises(paxos.InvalidValue):
+                    await many([value])
+        with pytest.raises(paxos.InvalidValue, match=r"is not a call of a paxos\.sql\.Database"):
+            await group.read(good)
+        assert read_lock(await group.execute(good)).serial == 1
+
+    with SimCluster(Database, nodes=1) as sim:
+        sim.run(story(sim))
+
+
+def test_the_log_of_another_class_is_not_ignored(bare: Bare) -> None:
+    with pytest.raises(paxos.InvalidValue, match="is not a call"):
+        bare.run("apply", 0, b"set tea green")
+
+
+def test_the_calls_keep_their_bytes() -> None:
+    """Logs and backups contain these values, and other releases send them."""
+    calls = Take(1, 2, 3, "n", "s"), Renew(1, True), Leave(1), Write(1, b"o", b"p", 2, False)
+    assert [call.encode() for call in calls] == [
+        b"\x96\xa8sql.take\1\2\3\xa1n\xa1s",
+        b"\x93\xa9sql.renew\1\xc3",
+        b"\x93\xa9sql.leave\1\xc0",
+        b"\x96\xa9sql.write\1\xc4\1o\xc4\1p\2\xc2",
+    ]
 
 
 # -- turns

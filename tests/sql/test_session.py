@@ -15,6 +15,7 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, PATIENT, book
+from paxos.kv import KvStateMachine
 from paxos.metrics import Collector
 from paxos.node.cluster.groups import Groups
 from paxos.sql import Database, MayBeCommitted, NotCommitted, session, write_lock
@@ -379,3 +380,24 @@ def test_a_node_repairs_the_damage_that_a_reader_reports(site: Site) -> None:
     wait_until(repaired, "a new store")
     assert increase(each) == 2
     assert site.alarms
+
+
+class Agreeable(paxos.StateMachine):
+    def apply(self, instance: int, value: bytes) -> None: ...
+
+    def read(self, query: bytes) -> bool:
+        return False
+
+
+class Grumpy(Agreeable):
+    def read(self, query: bytes) -> bool:
+        raise KeyError(query)
+
+
+@pytest.mark.parametrize("machine", [Agreeable, Grumpy, KvStateMachine])
+def test_another_state_machine_of_bytes_is_no_database(machine: type[paxos.StateMachine], tmp_path: Path) -> None:
+    site = Site(tmp_path, kinds={"sql": machine})
+    with site.node, site.stack:
+        site.stack.callback(session.disconnect)
+        with pytest.raises(paxos.ConfigError, match=r"is not a paxos\.sql\.Database"):
+            site.session()

@@ -32,7 +32,7 @@ class Board(paxos.Replicated):
 
     emits = Said
     count: int = 0
-    due: Any = None  # so the class is not transactional, and its events survive an exception
+    due: float | None = None
 
     @paxos.command
     def say(self, topic: str = "a", times: int = 1, size: int = 0) -> int:
@@ -71,13 +71,36 @@ class ThreadBoard(Board):
     own_thread = True
 
 
+class Crier(paxos.StateMachine):
+    """Emits each value. The value ``later`` also sets its timer."""
+
+    due = False
+
+    def apply(self, instance: int, value: bytes) -> None:
+        self.due |= value == b"later"
+        self.emit("a", value)
+
+    def wake_at(self) -> float | None:
+        return 0.0 if self.due else None
+
+    def wake(self) -> None:
+        self.due = False
+        self.emit("woken", b"!")
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        writer.write(bytes(self.due))
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        self.due = bool(reader.read(1))
+
+
 def simulated(story: Callable[[SimCluster], Awaitable[object]], machine: Any = Board, **options: Any) -> None:
     """Runs a story in a cluster whose first group and whose kind "board" have this state machine."""
 
     async def run() -> None:
         await story(sim)
 
-    with SimCluster(machine, kinds={"board": machine}, allow_half_done=True, **options) as sim:
+    with SimCluster(machine, kinds={"board": machine}, **options) as sim:
         sim.run(run())
 
 

@@ -18,7 +18,7 @@ from paxos.group.events.cursors import cursor_text, parse_cursor
 from paxos.group.tasks.completion import NOBODY, Completion, UserError, complete
 from paxos.group.tasks.runner import Future, run_call
 
-#: An event: (number, instance, id of its state machine, topic, value). An empty value means that the value was refused.
+#: An event: (number, instance, id of its state machine, topic, value).
 Entry: TypeAlias = tuple[int, int, int, bytes, bytes]
 #: The overhead of an event in bytes: the memory for its objects, besides its topic and its value.
 EVENT_OVERHEAD_BYTES: Final = 200

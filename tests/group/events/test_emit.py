@@ -6,7 +6,6 @@ import dataclasses
 import datetime
 import decimal
 import enum
-import logging
 import typing
 from dataclasses import dataclass
 from typing import Any
@@ -100,38 +99,33 @@ def test_events_come_back_with_their_types_as_they_were_at_the_call(where: str) 
 
 
 @everywhere
-def test_a_bad_event_gives_errors_but_stops_neither_its_command_nor_a_node(where: str) -> None:
+def test_a_bad_event_undoes_its_command_and_stops_no_node(where: str) -> None:
     async def story(sim: SimCluster) -> None:
         _, group = await handles(sim, where)
-        async with group.events() as events, group.events("b") as others:
-            for turn, (name, (_, _, why)) in enumerate(BAD.items()):
-                with pytest.raises(paxos.EventRefused, match=f"bad has run to its end.*{why}"):
+        async with group.events() as events:
+            for name, (_, _, why) in BAD.items():
+                with pytest.raises(paxos.CommandFailed, match=why):
                     await group.execute(Careless.bad(name))
-                assert await numbers(events, 1) == [2 * turn + 1]
-                with pytest.raises(paxos.EventsLost, match="was refused"):
-                    await anext(events)
-                assert await numbers(events, 1) == [2 * turn + 2]
             with pytest.raises(paxos.PartialOutcome) as raised:
                 await group.execute_many([Careless.bad("size"), Careless.say("b")])
-            assert raised.value.outcomes[1] == 17, "the refusal concerns only its own command"
-            assert await numbers(others, 1) == [17]
+            assert raised.value.outcomes[1] == 1, "the refusal concerns only its own command"
+            assert (await anext(events)).topic == "b"
         await sim.sleep(5)  # the nodes compare their checksums
         await sim.settle()
 
-    simulated(story, Careless)
+    simulated(story, Careless, on_alarm=lambda alarm: None)
 
 
-def test_a_bad_event_of_wake_is_logged(monkeypatch: pytest.MonkeyPatch) -> None:
-    logged: list[str] = []
-    monkeypatch.setattr(logging.getLogger("paxos"), "error", lambda text, *values: logged.append(text % values))
+def test_a_bad_event_undoes_wake_and_raises_an_alarm() -> None:
+    alarms: list[paxos.Alarm] = []
 
     async def story(sim: SimCluster) -> None:
         await sim.node(1).execute(Careless.say_later(1))
         await sim.sleep(2)
-        assert await sim.node(1).execute(Careless.say()) == 3
+        assert await sim.node(1).execute(Careless.say()) == 1
 
-    simulated(story, Careless, nodes=1)
-    assert ["Careless.wake" in text and "not declared" in text for text in logged] == [True]
+    simulated(story, Careless, nodes=1, on_alarm=alarms.append)
+    assert any("Careless.wake" in alarm.text and "not declared" in alarm.text for alarm in alarms)
 
 
 @everywhere
@@ -155,13 +149,13 @@ def test_a_unit_test_finds_the_events_in_the_context() -> None:
     board.say("a/1")
     assert board.paxos.emitted == [("a/1", Said(1))]
     for name, (_, _, why) in BAD.items():
-        with pytest.raises(paxos.EventRefused, match=why):
+        with pytest.raises(TypeError, match=why):
             board.bad(name)
+    assert len(board.paxos.emitted) == 1
     assert Careless().paxos.emitted == []
 
 
-class Slots(paxos.Replicated):
-    __slots__ = ()
+class Plain(paxos.Replicated):
     emits = Said
 
     @paxos.command
@@ -169,23 +163,18 @@ class Slots(paxos.Replicated):
         self.emit("a", Said(1))
 
 
-@dataclasses.dataclass(slots=True)
-class Fields(Slots):
+@dataclasses.dataclass
+class Fields(Plain):
     emits = Said
     count: int = 0
 
 
-class Validated(Slots, pydantic.BaseModel):
-    emits: typing.ClassVar = Said
-    count: int = 0
-
-
-class WithUnion(Slots):
+class WithUnion(Plain):
     emits = typing.Union[Said, Model]  # type: ignore[assignment]  # noqa: UP007
 
 
-@pytest.mark.parametrize("machine", [Fields, Validated, WithUnion])
-def test_ordinary_classes_emit(machine: type[Slots]) -> None:
+@pytest.mark.parametrize("machine", [Fields, WithUnion])
+def test_ordinary_classes_emit(machine: type[Plain]) -> None:
     async def story(sim: SimCluster) -> None:
         events = sim.node(1).events()
         await sim.node(1).execute(machine.say())

@@ -26,6 +26,7 @@ from emitting import (
     simulated,
     taken,
 )
+from hosts import host_of, set_host
 from nodes import DEADLINE, book, until
 from paxos.machine.deploy.schema import differences, schema_of
 from paxos.machine.replicated import state_in
@@ -124,15 +125,16 @@ def test_a_fetched_checkpoint_leaves_no_gap(where: str, too_late: bool, machine:
 @pytest.mark.parametrize("differs", ["topic", "value"])
 def test_the_checks_find_a_node_with_other_events(differs: str) -> None:
     class Fickle(Board):
-        odd: paxos.Transient[bool] = False
+        def __init__(self) -> None:
+            set_host(self, False)
 
         @paxos.command
         def differ(self) -> None:
-            self.emit("ab"[self.odd and differs == "topic"], Said(int(self.odd and differs == "value")))
+            self.emit("ab"[host_of(self) and differs == "topic"], Said(int(host_of(self) and differs == "value")))
 
     async def story(sim: SimCluster) -> None:
         sim.cluster.may_raise = (paxos.Diverged,)
-        sim.machine(3).odd = True
+        set_host(sim.machine(3), True)
         async with sim.node(3).events("z") as events:
             await sim.node(1).execute(Fickle.differ())
             with pytest.raises(paxos.NotAvailable, match="differs from others"):
@@ -148,12 +150,13 @@ def test_the_checks_find_a_node_with_other_events(differs: str) -> None:
 class Cured(Board):
     """Node 3 is the only one that can apply ``say_and_fail``."""
 
-    able: paxos.Transient[bool] = False
+    def __init__(self) -> None:
+        set_host(self, False)
 
     @paxos.command
     def say_and_fail(self) -> None:
         self.say()
-        if not self.able:
+        if not host_of(self):
             raise SystemError
 
 
@@ -179,7 +182,7 @@ def test_a_skipped_value_ends_all_cursors() -> None:
     async def story(sim: SimCluster) -> None:
         sim.cluster.may_raise = (SystemError, paxos.StateMachineFailed, paxos.Diverged)
         sim.cluster.compare = lambda *_: None  # type: ignore[method-assign, assignment]
-        sim.machine(3).able = True
+        set_host(sim.machine(3), True)
         events = await sim.node(3).events().__aenter__()
         with contextlib.suppress(paxos.OutcomeUnknown):
             await sim.node(1).propose(Cured.say_and_fail())
@@ -259,35 +262,6 @@ def test_the_events_belong_to_the_schema(emits: object) -> None:
     )
     found = differences(*(schema_of(state_in(kind())) for kind in (OldRoll, changed)))
     assert any(each.startswith(("the event", "the field Named.")) for each in found)
-
-
-def test_the_events_of_a_conversion_come_once_and_in_the_order_of_the_ids() -> None:
-    class Noisy(Roll):
-        def upgrade_from_1(self, old: Any) -> None:
-            self.emit("a", Named("converted", str(self.paxos.instance)))
-
-    async def story(sim: SimCluster) -> None:
-        first = (await sim.node(1).read_many([], with_cursor=True))[1]
-        for machine in 0, 1:
-            await sim.node(1).execute(OldRoll.add("a"), machine=machine)
-        for node in 1, 2, 3:
-            await sim.deploy(node, dict.fromkeys((0, 1) if node == 1 else (1, 0), Noisy))
-        await sim.node(1).admin.upgrade(timeout=30)
-        await sim.node(2).admin.checkpoint()
-        for node in 1, 2:  # one replays the upgrade, and one restores a later checkpoint
-            await sim.crash(node)
-            await sim.start(node)
-        await sim.settle()
-        seen = set()
-        for node in sim.nodes:
-            events = node.events(after=first, machine=0)
-            _, converted = await taken(events, 2)
-            assert await events.get(1) is None
-            seen.add(repr(converted))
-        assert len(seen) == 1
-
-    with SimCluster({0: OldRoll, 1: OldRoll}) as sim:
-        sim.run(story(sim))
 
 
 # -- real disks

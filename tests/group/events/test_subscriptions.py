@@ -71,7 +71,7 @@ def test_a_subscriber_gets_the_events_of_its_prefix_in_order(where: str, machine
 
 
 @everywhere
-def test_wake_and_a_command_that_raises_emit_too(where: str) -> None:
+def test_wake_emits_but_a_command_that_raises_does_not(where: str) -> None:
     async def story(sim: SimCluster) -> None:
         writer, group = await handles(sim, where)
         async with group.events() as events:
@@ -80,7 +80,7 @@ def test_wake_and_a_command_that_raises_emit_too(where: str) -> None:
             await writer.execute(Board.say_later(20))
             for _ in range(2):
                 await writer.execute(Board.say("once"), key="key")
-            assert [event.topic for event in await taken(events, 3)] == ["a", "once", "woken"]
+            assert [event.topic for event in await taken(events, 2)] == ["once", "woken"]
 
     simulated(story)
 
@@ -576,13 +576,11 @@ def test_a_cursor_of_another_cluster_is_refused() -> None:
 
 
 @pytest.mark.parametrize("where", ["node", "client"])
-def test_a_group_without_a_typed_state_machine_says_so(where: str) -> None:
-    class Plain(paxos.StateMachine):
-        def apply(self, instance: int, value: bytes) -> None: ...
-
+def test_a_group_without_a_state_machine_says_so(where: str) -> None:
     async def story(sim: SimCluster) -> None:
         _, group = await handles(sim, where)
-        with pytest.raises(paxos.ConfigError, match=r"no paxos\.Replicated"):
+        with pytest.raises(paxos.ConfigError, match="without state_machine="):
             await group.events().get(10)
 
-    simulated(story, Plain)
+    with SimCluster(kinds={"board": Board}) as sim:
+        sim.run(story(sim))
