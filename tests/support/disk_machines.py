@@ -5,7 +5,6 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable
 from contextlib import closing
-from dataclasses import dataclass
 from pathlib import Path
 
 from typing_extensions import override
@@ -96,32 +95,19 @@ class ThreadTable(Table):
     own_thread = True
 
 
-@dataclass
-class Added:
-    text: str
+class Notes(Table):
+    """Emits each value. Answers the value ``ping`` with ``pong``, when its timer runs."""
 
-
-class Notes(OnDisk, paxos.Replicated):
-    """Answers the note ``ping`` with the note ``pong``, when its timer runs."""
-
-    emits = Added
-    db: sqlite3.Connection
-
-    @paxos.command(raises=Exception)
-    def add(self, text: str) -> int:
-        self.emit("notes", Added(text))
-        return self.insert(text)
-
-    @paxos.query
-    def texts(self) -> list[str]:
-        return [str(each) for each in self.select()]
+    def apply(self, instance: int, value: bytes) -> object:
+        self.emit("notes", value)
+        return self.insert(value)
 
     def wake_at(self) -> float | None:
         newest = self.db.execute("select value from rows order by rowid desc limit 1").fetchone()
-        return 0.0 if newest == ("ping",) else None
+        return 0.0 if newest == (b"ping",) else None
 
     def wake(self) -> None:
-        self.add("pong")
+        self.apply(self.paxos.instance, b"pong")
 
 
 class ThreadNotes(Notes):

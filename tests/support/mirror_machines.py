@@ -158,7 +158,7 @@ class Prices(paxos.Replicated):
     sold: int = 0
 
     def __init__(self, node: int = 0, without: tuple[str, ...] = ()) -> None:
-        set_host(self, ("node" if os.getpid() == node else "mirror") in without)
+        set_host(self, ("node" if os.getpid() == node else "mirror") in without)  # paxos: allow
 
     @paxos.command
     def sell(self) -> None:

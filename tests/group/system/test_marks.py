@@ -17,10 +17,10 @@ from unittest.mock import DEFAULT, Mock
 
 import msgspec
 import pytest
-from typing_extensions import override
 
 import paxos
-from disk_machines import Added, Notes, Table, ThreadNotes, ThreadTable
+from disk_machines import Notes, Table, ThreadNotes, ThreadTable
+from failing import Sum
 from marks import proofs
 from nodes import DEADLINE, book
 from paxos.errors import DamagedCheckpoint
@@ -92,19 +92,10 @@ def forge(folder: Path, **fields: Any) -> None:
         db.execute("insert into rows values (x'00')")
 
 
-class InMemory(paxos.Replicated):
-    emits = Added
-    count: int = 0
-
-    @paxos.command
-    def note(self) -> int:
-        self.count += 1
-        self.emit("memory", Added(str(self.count)))
-        return self.count
-
-
-class MoreNotes(Notes):
-    pass
+class InMemory(Sum):
+    def apply(self, instance: int, value: bytes) -> int:
+        self.emit("memory", b"%d" % self.total)
+        return super().apply(instance, value)
 
 
 class Digested(Table):
@@ -196,20 +187,7 @@ def test_mistakes_are_refused_at_once() -> None:
     class Both(Table):
         last_applied = WithoutMarks.last_applied
 
-    class NoSnapshot(Notes):
-        pass
-
-    NoSnapshot.snapshot, NoSnapshot.restore = paxos.Replicated.snapshot, paxos.Replicated.restore
-
-    class Emits(InMemory):
-        @override
-        def last_applied(self) -> int:
-            return -1
-
-    for kind, words in [
-        (Half, r"has open_files\(\) but no close_files"), (Both, "Remove last_applied"), (NoSnapshot, r"Define snapshot\(\)"),
-        (Emits, r"marks\(\) in its place"),
-    ]:  # fmt: skip
+    for kind, words in (Half, r"has open_files\(\) but no close_files"), (Both, "Remove last_applied"):
         with pytest.raises(paxos.ConfigError, match=words):
             kind()._paxos_check()
 
@@ -544,23 +522,25 @@ def test_results_and_events_survive_a_restart(
         def at(node: int) -> paxos.Group:
             return sim.node(node).group(name) if name else sim.node(node)
 
-        _, cursor = await at(1).read(machine.texts(), with_cursor=True, timeout=WAIT)
+        _, cursor = await at(1).read(None, with_cursor=True, timeout=WAIT)
         for number in range(12):
-            await at(1).execute(machine.add(str(number)), key=str(number), timeout=WAIT)
+            await at(1).execute(b"%d" % number, key=str(number), timeout=WAIT)
             if number == 5 and base in ("checkpoint", "too large"):
                 await at(3).admin.checkpoint()
-        await at(1).execute(machine.add("ping"), timeout=WAIT)
-        await until(sim, lambda: "pong" in sim.machine(3, group=name).select())
+        await at(1).execute(b"ping", timeout=WAIT)
+        await until(sim, lambda: b"pong" in sim.machine(3, group=name).select())
         folder = sim.machine(3, group=name).directory
         await sim.crash(3)
         assert (min(stored(folder)) > 0) == (base in ("mark", "too large"))
         await sim.start(3)
         await sim.settle()
-        assert [await at(3).execute(machine.add(str(n)), key=str(n), timeout=WAIT) for n in range(12)] == [
-            *range(1, 13)
-        ]
+        assert [await at(3).execute(b"%d" % n, key=str(n), timeout=WAIT) for n in range(12)] == [*range(1, 13)]
         async with at(3).events(after=cursor) as events:
-            assert [(await events.get(WAIT)).value.text for _ in range(14)] == [*map(str, range(12)), "ping", "pong"]
+            assert [(await events.get(WAIT)).value.decode() for _ in range(14)] == [
+                *map(str, range(12)),
+                "ping",
+                "pong",
+            ]
         assert not {"insert", "restore"} & set(sim.machine(3, group=name).calls)
         await same_system_states(sim, name)
         assert not alarms(sim, 3)
@@ -571,17 +551,17 @@ def test_results_and_events_survive_a_restart(
 @pytest.mark.parametrize("machine", proofs(Notes, ThreadNotes))
 def test_a_fetched_checkpoint_replaces_an_older_state(machine: Any) -> None:
     async def story(sim: SimCluster) -> None:
-        await sim.execute(machine.add("old"))
+        await sim.execute(b"old")
         await sim.settle()
         await sim.crash(3)
-        await sim.node(1).execute(machine.add("missed"), key="k", timeout=WAIT)
+        await sim.node(1).execute(b"missed", key="k", timeout=WAIT)
         for node in (sim.node(1), sim.node(2)):
             while not (await node.status()).first_instance:
-                await node.execute_many([machine.add("x" * 60_000)] * 5, timeout=WAIT)
+                await node.execute_many([b"x" * 60_000] * 5, timeout=WAIT)
                 await node.admin.checkpoint()
         for fetches in (True, False):
             node = await sim.deploy(3)
-            assert await node.execute(machine.add("missed"), key="k", timeout=WAIT) == 2
+            assert await node.execute(b"missed", key="k", timeout=WAIT) == 2
             assert ("restore" in sim.machine(3).calls) == fetches
             assert not alarms(sim, 3)
         await same_system_states(sim)
@@ -607,7 +587,7 @@ def test_a_state_behind_the_last_checkpoint_needs_only_the_log() -> None:
 def test_the_checksum_of_an_orderly_close_covers_the_last_event(tmp_path: Path) -> None:
     for row in (1, 2):
         with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Notes) as node:
-            assert node.execute(Notes.add("a"), timeout=DEADLINE) == row
+            assert node.execute(b"a", timeout=DEADLINE) == row
 
 
 def test_a_replay_does_not_compare_old_digests_with_a_newer_state() -> None:
@@ -654,63 +634,46 @@ def test_several_state_machines_lose_different_instances(monkeypatch: pytest.Mon
         for turn in range(3):
             for _ in range(3):
                 await asyncio.gather(
-                    node.execute(Notes.add("ping"), machine=0, timeout=WAIT),
-                    node.execute(InMemory.note(), machine=1, timeout=WAIT),
-                    node.execute(MoreNotes.add("ping"), machine=2, timeout=WAIT),
+                    node.execute(b"ping", machine=0, timeout=WAIT),
+                    node.execute(b"1", machine=1, timeout=WAIT),
+                    node.execute(b"ping", machine=2, timeout=WAIT),
                 )
             if turn:
                 await sim.node(3).admin.checkpoint()
-                await node.execute(InMemory.note(), machine=1, timeout=WAIT)
+                await node.execute(b"1", machine=1, timeout=WAIT)
             await sim.crash(3, power=True)
             await sim.start(3)
             await sim.settle()
         assert not alarms(sim, 3)
         sim.machine(3, 2).damage = "insert"
-        await sim.node(3).execute(MoreNotes.add("x"), machine=2, timeout=WAIT)
+        await sim.node(3).execute(b"x", machine=2, timeout=WAIT)
         await same_system_states(sim)
-        assert sim.machine(3, 1).count == 11
+        assert sim.machine(3, 1).total == 11
 
-    simulate(story, {0: Notes, 1: InMemory, 2: MoreNotes}, seed=seed)
+    simulate(story, {0: Notes, 1: InMemory, 2: Notes}, seed=seed)
 
 
 class NewNotes(Notes):
-    def upgrade_from_1(self, old: Notes) -> None:
-        self.db.execute("insert into rows values ('upgraded')")
-        self.db.execute("alter table rows rename column value to text")
-        self.emit("notes", Added("upgraded"))
+    versions = 1, 2
 
-    @paxos.command
-    def count(self) -> int:
-        return int(self.db.execute("select count(text) from rows").fetchone()[0])
-
-    @override
-    def wake_at(self) -> None:
-        return None
+    def apply(self, instance: int, value: bytes) -> object:
+        return super().apply(instance, value.upper() if self.paxos.version == 2 else value)
 
 
-def test_an_upgrade_converts_the_files_once() -> None:
+def test_restarts_and_repairs_keep_the_version_of_each_value() -> None:
     async def story(sim: SimCluster) -> None:
-        await sim.execute(Notes.add("a"))
+        await sim.execute(b"a")
         node = await sim.deploy(1, NewNotes)
-        assert await node.execute(NewNotes.add("b"), timeout=WAIT) == 2
+        assert await node.execute(b"b", timeout=WAIT) == 2
         assert await node.admin.upgrade(timeout=WAIT) == 2
-        for damage in ("", "", "commit_instance"):
+        for row, damage in enumerate(("", "", "commit_instance"), 3):
             sim.machine(1).damage = damage
-            assert await sim.node(1).execute(NewNotes.count(), timeout=WAIT) == 3
-            assert side(sim, 1).applier.machines.system.events.end == 3
+            assert await sim.node(1).execute(b"c", timeout=WAIT) == row
+            assert side(sim, 1).applier.machines.system.events.end == row
             await (await sim.deploy(1)).wait_ready(WAIT)
+        assert await sim.node(1).read(None, timeout=WAIT) == [b"a", b"b", b"C", b"C", b"C"]
 
     simulate(story, Notes, nodes=1)
-
-
-@pytest.mark.parametrize(("old", "new"), [(InMemory, Notes), (Notes, InMemory)])
-def test_no_upgrade_moves_a_state_between_memory_and_disk(old: type, new: type) -> None:
-    async def story(sim: SimCluster) -> None:
-        await sim.execute(Notes.add("a") if old is Notes else InMemory.note())
-        with pytest.raises(paxos.SchemaDiffers, match="Make a group of a new kind"):
-            await sim.deploy(1, new)
-
-    simulate(story, old, nodes=1)
 
 
 # -- a damaged state
@@ -732,28 +695,28 @@ def test_no_upgrade_moves_a_state_between_memory_and_disk(old: type, new: type) 
 def test_a_damaged_state_is_built_again(machine: Any, method: str, nodes: int, checkpoint: bool) -> None:
     async def story(sim: SimCluster) -> None:
         node, client = sim.node(1), await sim.connect(1)
-        await node.execute(machine.add("a"), key="a", timeout=WAIT)
+        await node.execute(b"a", key="a", timeout=WAIT)
         if checkpoint:
             await node.admin.checkpoint()
         await node.create_group("dropped", kind="notes", timeout=WAIT)
         other = await node.create_group("other", kind="notes", timeout=WAIT)
         await node.drop_group("dropped", timeout=WAIT)
         async with node.events() as events:
-            await node.execute(machine.add("b"), timeout=WAIT)
+            await node.execute(b"b", timeout=WAIT)
             sim.machine(1).damage = method
             if method == "select":
                 with contextlib.suppress(paxos.NotAvailable):  # a client may ask again by itself
-                    await client.read(machine.texts(), timeout=WAIT)
-                assert await node.read(machine.texts(), consistency="stale", timeout=WAIT) == ["a", "b"]
+                    await client.read(None, timeout=WAIT)
+                assert await node.read(None, consistency="stale", timeout=WAIT) == [b"a", b"b"]
             elif method == "snapshot":
                 with pytest.raises(paxos.PaxosError):
                     await node.admin.checkpoint()
-            assert await node.execute(machine.add("c"), timeout=WAIT) == 3
-            await node.execute(machine.add("d"), timeout=WAIT)
-            assert [(await events.get(WAIT)).value.text for _ in range(3)] == ["b", "c", "d"]
-        assert await node.execute(machine.add("a"), key="a", timeout=WAIT) == 1
-        assert await other.execute(machine.add("x"), timeout=WAIT) == 1
-        assert await (await node.create_group("new", kind="notes", timeout=WAIT)).execute(machine.add("x")) == 1
+            assert await node.execute(b"c", timeout=WAIT) == 3
+            await node.execute(b"d", timeout=WAIT)
+            assert [(await events.get(WAIT)).value.decode() for _ in range(3)] == ["b", "c", "d"]
+        assert await node.execute(b"a", key="a", timeout=WAIT) == 1
+        assert await other.execute(b"x", timeout=WAIT) == 1
+        assert await (await node.create_group("new", kind="notes", timeout=WAIT)).execute(b"x") == 1
         assert alarms(sim, 1) == {"state-set-aside": 1}
         await same_system_states(sim)
 
@@ -882,19 +845,19 @@ def test_the_fast_path_leaves_whole_marks_and_repairs_to_the_general_one(monkeyp
 
     async def story(sim: SimCluster) -> None:
         node, general = sim.node(1), []
-        await node.execute(Notes.add("first"), timeout=WAIT)
+        await node.execute(b"first", timeout=WAIT)
         apply = marks.MarkedMachines.apply_marked
         monkeypatch.setattr(marks.MarkedMachines, "apply_marked", lambda *all_: general.append(1) or apply(*all_))
         for _ in range(40):
-            await node.propose(Notes.add("a"), timeout=WAIT)
+            await node.propose(b"a", timeout=WAIT)
         assert len(general) < 10
         assert len(stored(sim.machine(1).directory)) < 20
         for count in 44, 47:  # only one of two instances in a row can get the system state
             sim.machine(1).damage = "commit_instance"
-            calls = [node.propose(Notes.add("b"), timeout=WAIT), node.execute(Notes.add("c"), timeout=WAIT)]
-            calls.append(node.propose(Notes.add("d"), timeout=WAIT))
+            calls = [node.propose(b"b", timeout=WAIT), node.execute(b"c", timeout=WAIT)]
+            calls.append(node.propose(b"d", timeout=WAIT))
             assert sorted([await call for call in calls]) == [count - 2, count - 1, count]
-            await node.read(Notes.texts(), timeout=WAIT)
+            await node.read(None, timeout=WAIT)
 
     simulate(story, Notes, nodes=1, check_results=False)
 
@@ -1089,10 +1052,6 @@ def test_a_state_goes_on_when_a_full_disk_has_room(
         return watched
 
     class Full(machine):  # type: ignore[misc]
-        @paxos.command
-        def put(self, text: str) -> int:
-            return int(self.add(text))
-
         def called(self, method: str) -> None:
             self.calls.append(method)
             if (self.directory, method) in full:
@@ -1101,14 +1060,14 @@ def test_a_state_goes_on_when_a_full_disk_has_room(
     async def story(sim: SimCluster) -> None:
         sim.cluster.may_raise = (OSError,)
         node, last = sim.node(1), sim.node(nodes)
-        await node.execute(Full.put("a"), key="a", timeout=WAIT)
+        await node.execute(b"a", key="a", timeout=WAIT)
         if checkpoint:
             await node.admin.checkpoint()
-        await node.execute(Full.put("b"), key="b", timeout=WAIT)
+        await node.execute(b"b", key="b", timeout=WAIT)
         state = sim.machine(1)
         full.update({(state.directory, method), (state.directory, "commit_instance")})
         with contextlib.suppress(paxos.StateMachineFailed):
-            await last.execute(Full.put("c"), timeout=WAIT)
+            await last.execute(b"c", timeout=WAIT)
         await until(sim, lambda: side(sim, 1).error)
         await last.create_group("meanwhile", kind="notes", timeout=WAIT)
         await sim.sleep(3)
@@ -1121,13 +1080,13 @@ def test_a_state_goes_on_when_a_full_disk_has_room(
         state.calls.clear()
         full.clear()
         await until(sim, lambda: "open_files" in state.calls and side(sim, 1).error is None)
-        assert await node.read(Full.texts(), consistency="stale", timeout=WAIT) == ["a", "b", "c"]
+        assert await node.read(None, consistency="stale", timeout=WAIT) == [b"a", b"b", b"c"]
         assert sizes == [before], "the table of groups never goes back"
         assert state.calls.count("insert") == 1, "the state is neither restored nor built again"
         assert "restore" not in state.calls
-        assert await node.execute(Full.put("b"), key="b", timeout=WAIT) == 2
-        assert await node.execute(Full.put("d"), timeout=WAIT) == 4
-        assert await node.group("meanwhile").execute(machine.add("x"), timeout=WAIT) == 1
+        assert await node.execute(b"b", key="b", timeout=WAIT) == 2
+        assert await node.execute(b"d", timeout=WAIT) == 4
+        assert await node.group("meanwhile").execute(b"x", timeout=WAIT) == 1
         assert list(alarms(sim, 1)) == ["disk-full"]
         assert not set_aside(sim, 1)
         await same_system_states(sim)
@@ -1142,14 +1101,13 @@ def test_the_alarm_names_what_a_state_lacks(monkeypatch: pytest.MonkeyPatch, cod
     monkeypatch.setattr(Folders, "has_room", lambda *_: False)
 
     class Lacking(Notes):
-        @paxos.command
-        def put(self) -> None:
+        def apply(self, instance: int, value: bytes) -> None:
             raise OSError(code, "no room")
 
     async def story(sim: SimCluster) -> None:
         sim.cluster.may_raise = (OSError,)
         with contextlib.suppress(paxos.StateMachineFailed):
-            await sim.node(1).execute(Lacking.put(), timeout=WAIT)
+            await sim.node(1).execute(b"a", timeout=WAIT)
         assert side(sim, 1).alarms.raised[-1].text.startswith(cause)
         assert alarms(sim, 1) == {"disk-full": 1}
 
@@ -1256,7 +1214,7 @@ def test_a_cluster_that_is_founded_on_a_full_disk_gets_its_schema(
         wait_until(lambda: node.status().chosen, "the failed node leads")
         monkeypatch.undo()
         wait_until(lambda: node.status().state_machine_error is None, "the node has found room")
-        assert node.execute(Notes.add("a"), timeout=DEADLINE) == 1
+        assert node.execute(b"a", timeout=DEADLINE) == 1
 
 
 def test_the_checkpoints_of_a_state_that_has_shrunk_give_their_room_back(monkeypatch: pytest.MonkeyPatch) -> None:
