@@ -24,7 +24,6 @@ from paxos.errors import (
 )
 from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.checkpoints.chosen import ChosenLog, usable_checkpoints
-from paxos.group.checkpoints.mirror import error_lines
 from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines, table_in
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.answers import Runs
@@ -76,13 +75,12 @@ def _users_code(kind: type[PaxosError], failure: str, advice: str = "") -> Itera
 
 def raised_at(error: BaseException) -> str:
     """Formats an exception of the user's code, with its last location in that code. The tools print no traceback."""
-    lines = error_lines(error)
-    text = lines if "\n" in lines else error_repr(error)
+    text = "\n".join([error_repr(error), *getattr(error, "__notes__", ())])
     for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
         package = str(frame.f_globals.get("__name__")).partition(".")[0]
         if package != "paxos" and package not in sys.stdlib_module_names:
             return f"{text} at {frame.f_code.co_filename}:{line}"
-    return text.rstrip()
+    return text
 
 
 class OfflineReplica:
