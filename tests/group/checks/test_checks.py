@@ -349,7 +349,7 @@ class Deposits(paxos.Replicated):
 
     def wake_at(self) -> None:
         if self.total > int(os.environ.get("MOST", "1000")):  # paxos: allow
-            raise SystemError  # the result of the failed instance is there already
+            raise GeneratorExit  # the result of the failed instance is there already
 
     def wake(self) -> None: ...
 
@@ -368,7 +368,7 @@ def test_a_hidden_change_undoes_no_acknowledged_write(
     c, ids = Checked(code, group=group, nodes=nodes, first=nodes), range(1, nodes + 1)
 
     async def story() -> None:
-        c.cluster.may_raise += (SystemError,)
+        c.cluster.may_raise += (GeneratorExit,)
         await c.sleep(1)
         await c.at(1).execute(code.deposit(100))
         await c.sleep(5 if end == "kill" else 0)
