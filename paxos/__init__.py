@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from paxos.errors import *
     from paxos.group.members.member_table import Member, Members
     from paxos.group.system.outcome import Outcome
-    from paxos.machine.codec.classes import Transient
     from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
     from paxos.machine.commands import Command, Query, command, query
     from paxos.machine.context import Context
@@ -86,7 +85,6 @@ __all__ = [
     "Diverged",
     "DuplicateKey",
     "Event",
-    "EventRefused",
     "EventsLost",
     "Fenced",
     "FrozenOrderedSet",
@@ -126,7 +124,6 @@ __all__ = [
     "SyncNode",
     "SyncSubscription",
     "Table",
-    "Transient",
     "Tuning",
     "UnknownGroup",
     "UnknownVersion",
@@ -148,7 +145,6 @@ _MODULES = {
     "api.node": ("Node",),
     "api.events": ("Event", "Subscription", "SyncSubscription"),
     "api.sync": ("SyncNode",),
-    "machine.codec.classes": ("Transient",),
     "machine.codec.ordered_set": ("FrozenOrderedSet", "OrderedSet"),
     "config": ("Access", "Options", "Tuning"),
     "machine.commands": ("Command", "Query", "command", "query"),

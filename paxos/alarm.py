@@ -126,7 +126,7 @@ HELP: Final[dict[str, Help]] = {
     ),
     "command-failed": Help(
         "A command or a timer has raised an exception that it does not declare. The nodes go on",
-        "Deploy a correction. Unless the class is transactional, the call may be half done; see docs/how-to/repair.md",
+        "The call has changed nothing. Deploy a correction; see docs/how-to/repair.md",
     ),
     "data-damaged": Help(
         "The log, a checkpoint or a state on disk is damaged, is an old copy, or differs from the majority's",

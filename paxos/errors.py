@@ -24,7 +24,6 @@ __all__ = [
     "DiskFull",
     "Diverged",
     "DuplicateKey",
-    "EventRefused",
     "EventsLost",
     "Fenced",
     "InvalidValue",
@@ -209,15 +208,7 @@ class ResultNotKept(Applied):
 class CommandFailed(Applied):
     """A command has raised an exception that it does not declare. A copy of the exception is in ``__cause__``.
 
-    In a transactional class, the command has changed nothing. In any other class, changes made before the exception
-    remain. The nodes continue. Their alarm ``command-failed`` has the traceback.
-    """
-
-
-class EventRefused(Applied):
-    """A command has run to its end, but one of its events was too large, or had a class that is not declared.
-
-    Subscribers of the topic get :exc:`EventsLost` instead of the event. The nodes continue.
+    The command has changed nothing. The nodes continue. Their alarm ``command-failed`` has the traceback.
     """
 
 

@@ -87,7 +87,7 @@ class Group:
         :param timeout: the time after which the call ends with ``NotAvailable`` or ``OutcomeUnknown``.
         :param machine: the id of the state machine. You need it only if the group has several: for bytes, and for a command
             that more than one state machine accepts.
-        :raises CommandFailed: the command has raised an exception that it does not declare. A transactional class rolls back.
+        :raises CommandFailed: the command has raised an exception that it does not declare. It has changed nothing.
         :raises OutcomeUnknown: the call timed out, or this node has stopped. Call again with the same key, at any node.
         :raises NotAvailable, Overloaded, DiskFull: this call has executed nothing within ``timeout``.
         :raises KeyReused: the key was used for another value.

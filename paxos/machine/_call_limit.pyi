@@ -24,4 +24,4 @@ class CallLimit:
     def enforce(self, clock: CallClock, seconds: float, for_commands: bool) -> None: ...
 
 def running_call() -> CallLimit | None:
-    """Returns the limit of the transactional command or query that runs on this thread."""
+    """Returns the limit of the command or query that runs on this thread."""

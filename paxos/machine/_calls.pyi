@@ -75,8 +75,6 @@ class Emitting:
 
     allowed: bool
     """Whether a command or ``wake`` runs now."""
-    refusal: bytes | None
-    """The outcome for the present command, if one of its events was refused."""
 
 @disjoint_base
 class Decoder:
@@ -93,7 +91,7 @@ class Decoder:
         raised: Callable[..., bytes],
         unsendable: Callable[[object, Unstorable], bytes],
         emitting: Emitting,
-        transaction: TableTransaction | None,
+        transaction: TableTransaction,
         root: object,
         machine: object,
         calls: Iterable[bytes],
@@ -117,7 +115,7 @@ class Answerer:
         results: ClassCodec,
         check: Callable[[Any, object], None],
         refused: Callable[[Any, Malformed], bytes],
-        transaction: TableTransaction | None,
+        transaction: TableTransaction,
     ) -> None: ...
     def answer(self, root: object, machine: object, queries: Iterable[object]) -> list[object]:
         """Returns a copy of the result for each Query, and the encoded outcome for each query in bytes.

@@ -2,18 +2,16 @@
 """The work that is done for each call of a command or a query. See the stub _calls.pyi."""
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
-from cpython.object cimport PyObject, PyObject_TypeCheck, PyTypeObject
+from cpython.object cimport PyObject
 from cpython.sequence cimport PySequence_Fast_ITEMS
 from libc.stdint cimport int64_t
 from libc.string cimport memchr, memcmp
-from paxos.machine.codec._objects cimport ContentAccess, access_of
 from paxos.machine.codec._shapes cimport first_misfit
 from paxos.machine._call_limit cimport CallLimit
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
 from paxos.machine.tables._transaction cimport TableTransaction
 
 import inspect
-from collections import defaultdict
 from types import GenericAlias
 
 from paxos.alarm import ends_process
@@ -24,10 +22,8 @@ from paxos.machine.agreed_random import rewind
 from paxos.machine.failed_calls import CallUndone, Decided, Unlimited, fails_call, goes_on, is_declared
 
 cdef extern from "Python.h":
-    object PyObject_GenericGetDict(object value, void *context)
     object PyObject_Vectorcall(object function, PyObject **arguments, size_t count, PyObject *names)
 
-cdef type DefaultDict = defaultdict
 cdef dict answering = {}
 ANSWERING = answering
 
@@ -116,14 +112,13 @@ cdef class CallPlan:
 
     cdef bytes head
     cdef str label
-    cdef bint stops_on_error, is_of_later_version
+    cdef bint is_of_later_version
     cdef tuple wanted, shapes
     cdef readonly object method, names, run
 
     def __init__(self, bytes head not None, method, tuple wanted not None, names, tuple shapes not None, run):
         self.head, self.method, self.wanted, self.names, self.shapes, self.run = head, method, wanted, names, shapes, run
         self.label = f"{method.owner.__name__}.{method.name}"
-        self.stops_on_error = getattr(method.owner, "stop_on_error", False)
         self.is_of_later_version = method.since > 1
 
 
@@ -132,7 +127,6 @@ cdef class Emitting:
     """See the stub _calls.pyi."""
 
     cdef public bint allowed
-    cdef public bytes refusal
 
 
 cdef class Decoder:
@@ -178,23 +172,22 @@ cdef class Decoder:
         cdef CallPlan plan = self.plan_for(call)
         return plan, self.arguments(plan, call, not logged)
 
-    def apply(self, encode, refused, raised, unsendable, Emitting emitting not None, TableTransaction transaction, root, machine,
-              calls):
+    def apply(self, encode, refused, raised, unsendable, Emitting emitting not None, TableTransaction transaction not None,
+              root, machine, calls):
         emitting.allowed = True
         try:
-            return self.outcomes(encode, refused, raised, unsendable, emitting, transaction, root, machine, calls)
+            return self.outcomes(encode, refused, raised, unsendable, transaction, root, machine, calls)
         finally:
             emitting.allowed = False
 
-    cdef list outcomes(self, encode, refused, raised, unsendable, Emitting emitting, TableTransaction transaction, root, machine,
-                       calls):
+    cdef list outcomes(self, encode, refused, raised, unsendable, TableTransaction transaction, root, machine, calls):
         cdef list outcomes = [], values
         cdef CallPlan plan, timed = None
         cdef bint is_limited
         cdef CommandTimer command_timer = command_timer_used()
         cdef int64_t begun = 0 if command_timer is None else command_timer.now(command_timer.context), count = 0
         if command_timer is not None:
-            command_timer.present_row = None    # `wake` or a conversion may have left a stale entry
+            command_timer.present_row = None    # `wake` may have left a stale entry
         for call in calls:
             is_limited = True
             if type(call) is not bytes:
@@ -216,32 +209,20 @@ cdef class Decoder:
                 outcomes.append(refused(root, error))
                 continue
             values.insert(0, machine)
-            emitting.refusal = None
             try:
-                if transaction is not None:
-                    outcomes.append(_all_or_nothing(transaction, plan, values, encode, unsendable, is_limited))
-                    continue
-                result = PyObject_Vectorcall(plan.run, PySequence_Fast_ITEMS(values), <size_t>len(values), NULL)
+                outcomes.append(_all_or_nothing(transaction, plan, values, encode, unsendable, is_limited))
             except BaseException as error:
-                if transaction is not None and error is transaction.limit.error:
-                    if transaction.limit.leaves_trace or not goes_on(root, machine):
+                if error is transaction.limit.error:
+                    if transaction.limit.leaves_trace or not goes_on(root):
                         raise
                     for numbers, draws in (transaction.limit.draws or {}).items():
                         rewind(numbers, draws)
                     what = f"{plan.label} has raised {type(error).__name__}"
                     raise CallUndone(outcomes, raised(error, declared=False), what) from error
                 declared = is_declared(error, plan.method.raises)
-                if not declared and not fails_call(root, machine, plan.method.name, len(outcomes), error):
+                if not declared and not fails_call(root, plan.method.name, len(outcomes), error):
                     raise
                 outcomes.append(raised(error, declared=declared))
-                continue
-            if emitting.refusal is not None:
-                outcomes.append(emitting.refusal)
-                continue
-            try:
-                outcomes.append(encode(result, True))
-            except Unstorable as error:
-                outcomes.append(unsendable(result, error))
         if count and command_timer is not None:
             command_timer.record(timed.label, count, begun)
         return outcomes
@@ -255,7 +236,7 @@ cdef object _all_or_nothing(TableTransaction transaction, CallPlan plan, list va
     transaction.begin(machine)
     try:
         try:
-            limit.start(is_limited and limit.for_commands and not (limit.replays or plan.stops_on_error))
+            limit.start(is_limited and limit.for_commands and not limit.replays)
             result = PyObject_Vectorcall(plan.run, PySequence_Fast_ITEMS(values), <size_t>len(values), NULL)
             try:
                 outcome = encode(result, True)
@@ -307,24 +288,6 @@ cdef _undo(TableTransaction transaction, CallPlan plan, machine, error, bint com
             raise RuntimeError("the sums of its tables differ")
 
 
-cdef list sizes_of_defaultdicts(machine):
-    """Returns each stored attribute that is a defaultdict, with its length. None: there is no such attribute."""
-    cdef ContentAccess access = access_of(machine)
-    cdef list sizes = None
-    for _, descriptor in access.slots or ():
-        try:
-            value = descriptor.__get__(machine)
-        except AttributeError:
-            continue                # the slot has no value
-        if PyObject_TypeCheck(value, <PyTypeObject *>DefaultDict):
-            sizes = [(value, len(value)), *(sizes or ())]
-    if access.has_dict:
-        for name, value in (<dict>PyObject_GenericGetDict(machine, NULL)).items():
-            if PyObject_TypeCheck(value, <PyTypeObject *>DefaultDict) and name not in access.skipped:
-                sizes = [(value, len(value)), *(sizes or ())]
-    return sizes
-
-
 cdef inline bint needs_no_copy(value) noexcept:
     kind = type(value)
     return value is None or kind is bytes or kind is int or kind is str or kind is float or kind is bool
@@ -338,7 +301,7 @@ cdef class Answerer:
     cdef TableTransaction transaction
     cdef object results, encode, check, refused
 
-    def __init__(self, Decoder calls not None, results, check, refused, TableTransaction transaction):
+    def __init__(self, Decoder calls not None, results, check, refused, TableTransaction transaction not None):
         self.transaction = transaction
         self.calls, self.results, self.encode, self.check, self.refused = calls, results, results.encode_result, check, refused
 
@@ -356,20 +319,17 @@ cdef class Answerer:
     cdef run(self, root, machine, bytes call, method):
         """Returns the result for a local caller, which passes `method`. For a remote caller, returns the encoded outcome."""
         cdef CallPlan plan
-        cdef list values, sizes
+        cdef list values
         try:
             plan = self.calls.plan_for(call)
             values = self.calls.arguments(plan, call, method is None)       # the encoder has checked a local query
         except Malformed as error:
             outcome = self.refused(root, error)
             return outcome if method is None else method.result(outcome)
-        # `self.votes[name]` adds a key to a defaultdict. A query runs on one node only, so remove the new keys afterwards.
-        sizes = sizes_of_defaultdicts(machine)
         cdef object number = <size_t><void *>machine        # same as id(machine)
-        if self.transaction is not None:
-            self.transaction.begin_query(machine)
+        self.transaction.begin_query(machine)
         answering[number] = plan.method
-        cdef CallLimit limit = None if self.transaction is None or self.transaction.thread else self.transaction.limit
+        cdef CallLimit limit = None if self.transaction.thread else self.transaction.limit
         try:
             try:
                 if limit is not None:
@@ -378,8 +338,7 @@ cdef class Answerer:
                     result = plan.run(machine, values[0])
                 else:
                     result = plan.run(machine, *values)
-                if self.transaction is not None:
-                    self.transaction.check_query(machine, plan.label)
+                self.transaction.check_query(machine, plan.label)
                 if method is not None and needs_no_copy(result):
                     return result
                 try:
@@ -398,10 +357,5 @@ cdef class Answerer:
             outcome = _outcomes.raised_by_query(error, self.results)
         finally:
             del answering[number]
-            if self.transaction is not None:
-                self.transaction.end_query(machine)
-            if sizes is not None:
-                for mapping, size in sizes:
-                    while len(mapping) > size:
-                        mapping.popitem()
+            self.transaction.end_query(machine)
         return outcome if method is None else method.result(outcome)

@@ -99,8 +99,8 @@ class _Descriptor(Declaration, MethodOrMaker, Generic[P, R]):
                 f"the query {ANSWERING[id(machine)].what} calls the command {self.function.__name__}. A query runs on one node "
                 "only, so it must not change the state. Make it a command"
             )
-        # A state machine within another state comes from a checkpoint without __new__, and must behave the same.
-        return (self.in_transaction if bind(machine) else self.function).__get__(machine)
+        bind(machine)  # a state machine in a row is decoded without __new__, and must behave the same
+        return self.in_transaction.__get__(machine)
 
 
 class CommandMethod(_Descriptor[P, R]):
@@ -200,7 +200,7 @@ def command(function: Any = None, /, *, raises: Any = ()) -> Any:
     and a part that occurs twice arrives as two objects.
 
     :param raises: your domain exceptions. If the command raises one of them, the caller gets it, and the nodes continue.
-        In a class with a :class:`Table`, the changes are undone. Otherwise they stay. For any other exception, the caller gets
+        A command that raises has changed nothing. For any other exception, the caller gets
         :exc:`CommandFailed`, and the nodes raise an alarm. ``MemoryError``, ``RecursionError``, ``ImportError``, ``OSError``
         and ``SystemError`` stop their node unless they are named here; ``raises=Exception`` does not cover them.
     """

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import inspect
 from collections.abc import Collection, Iterator
-from typing import Any, Final, get_args
+from typing import Any, get_args
 
 import typing_extensions
 
@@ -21,11 +21,7 @@ from paxos.machine.codec.urls import check_urls
 from paxos.machine.deploy.steps import check_methods
 from paxos.machine.inspection import of_library
 from paxos.machine.methods import CallDecoder, Declaration, Method, Signature
-from paxos.machine.statemachine import StateMachine
-from paxos.machine.tables.declared import check_indexed_fields, check_tables, table_shape
-
-#: Attributes that configure a state machine. They are not part of the state.
-SETTINGS: Final = frozenset({"own_thread", "commands_of", "emits", "own_packages"})
+from paxos.machine.tables.declared import SETTINGS, check_indexed_fields, check_state, table_shape
 
 
 class ClassRules:
@@ -33,15 +29,13 @@ class ClassRules:
 
     def __init__(self, owner: type) -> None:
         self.owner = owner
-        #: Whether the state is in files. If so, the attributes are not part of the state.
-        self.on_disk = getattr(owner, "open_files", StateMachine.open_files) is not StateMachine.open_files
-        check_methods(owner, on_disk=self.on_disk)
-        check_tables(owner)
+        check_methods(owner, on_disk=False)
+        check_state(owner)
         declarations = _declarations(owner)
 
         #: The annotations of the state and of the commands. They are the schema.
         self.logged = Annotations()
-        self.hints, self.attributes = ({}, {}) if self.on_disk else self._state(self.logged)
+        self.hints, self.attributes = self._state(self.logged)
         commands = {name: each for name, each in declarations.items() if not each.is_query}
         signatures = {name: Signature(owner, name, each, self.logged) for name, each in commands.items()}
         emitted = [kind for base in owner.__mro__[::-1] for kind in own_events(base)]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, Self
+from typing import Final, Self
 from weakref import WeakValueDictionary
 
 from paxos.errors import DamagedState
@@ -57,17 +57,17 @@ def is_declared(error: BaseException, raises: tuple[type[BaseException], ...]) -
     return not is_local(error) or any([each is not Exception and isinstance(error, each) for each in raises])
 
 
-def goes_on(root: object, serving: Any) -> bool:
-    """Returns whether a state machine survives undeclared exceptions. ``serving`` is the object of the code in force."""
-    return id(root) in REPORTS and not serving.stop_on_error
+def goes_on(root: object) -> bool:
+    """Returns whether a state machine survives undeclared exceptions."""
+    return id(root) in REPORTS
 
 
-def fails_call(root: object, serving: object, name: str, index: int | None, error: BaseException) -> bool:
+def fails_call(root: object, name: str, index: int | None, error: BaseException) -> bool:
     """Reports an undeclared exception of the method ``name`` to the group. Returns False if the node must stop instead.
 
     ``index`` is the position of the call in the values for ``apply_batch``. It is None for a timer.
     """
-    if not goes_on(root, serving) or not isinstance(error, Exception) or is_local(error):
+    if not goes_on(root) or not isinstance(error, Exception) or is_local(error):
         return False
     REPORTS[id(root)](name, index, error)
     return True

@@ -1,6 +1,6 @@
 """Refuses a method or an attribute that would replace a hook by accident (rule 46).
 
-A *hook* is a plain public method that a typed state machine inherits from the library, such as ``restore``.
+A *hook* is a plain public method that a typed state machine inherits from the library, such as ``validate``.
 """
 
 from __future__ import annotations
@@ -8,7 +8,6 @@ from __future__ import annotations
 import inspect
 from typing import Final
 
-from paxos.machine.codec.classes import is_foreign
 from paxos.machine.codec.hints import annotated_names
 from paxos.machine.deploy.steps import is_step
 from paxos.machine.methods import Declaration
@@ -45,18 +44,13 @@ def check_hooks(kind: type[StateMachine], root: type) -> None:
                 if taken and (name != "wake" or kind.wake_at is not StateMachine.wake_at):
                     raise TypeError(_taken(base, name, hooks.get(name, root)))
             elif name in hooks and not (name in _TIMER and all(inspect.isfunction(body.get(each)) for each in _TIMER)):
-                _check_override(kind, base, name, hooks[name])
+                _check_override(base, name, hooks[name])
 
 
-def _check_override(kind: type, base: type, name: str, origin: type) -> None:
+def _check_override(base: type, name: str, origin: type) -> None:
     found = vars(base).get(name)
     function = getattr(found, "__func__", found)  # of a static method or a class method
-    if is_foreign(base):  # a pydantic model has validate()
-        if inspect.getattr_static(kind, name) is found:
-            raise TypeError(
-                f"{kind.__name__} would take {base.__name__}.{name} for a hook. Name {base.__name__} as its last base"
-            )
-    elif not callable(function):
+    if not callable(function):
         raise TypeError(_taken(base, name, origin))
     elif name in _FINAL:
         raise TypeError(
@@ -68,14 +62,6 @@ def _check_override(kind: type, base: type, name: str, origin: type) -> None:
             f"{_taken(base, name, origin)} for a helper. If you mean to replace that method, write @override above yours "
             "(`from typing_extensions import override`)"
         )
-
-
-def check_attributes(machine: object) -> None:
-    """Raises TypeError if an attribute of an object hides a hook."""
-    hooks = hooks_of(type(machine))
-    for name in vars(machine):
-        if name in hooks:
-            raise TypeError(_taken(type(machine), name, hooks[name]))
 
 
 def _taken(base: type, name: str, origin: type) -> str:

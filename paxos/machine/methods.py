@@ -32,7 +32,7 @@ _NO_DEFAULT: Final = inspect.Parameter.empty
 
 
 def in_transaction(function: Callable[..., object], *, is_query: bool) -> Callable[..., object]:
-    """Wraps a method so that it runs in a transaction if its class is transactional."""
+    """Wraps a method so that it runs in a transaction. An object of a mixin alone, as in a unit test, has none."""
 
     @functools.wraps(function)
     def method(machine: object, /, *args: Any, **kwargs: Any) -> object:

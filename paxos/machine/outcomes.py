@@ -14,7 +14,7 @@ from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, S
 from types import MappingProxyType
 from typing import Any, Final
 
-from paxos.errors import Applied, CommandFailed, EventRefused, VersionRefused, error_text
+from paxos.errors import Applied, CommandFailed, VersionRefused, error_text
 from paxos.machine.codec._values import SUMMED, hashable
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.class_codec import ClassCodec
@@ -24,8 +24,7 @@ from paxos.machine.codec.texts import path_to
 from paxos.machine.deploy.imported import FROZEN, is_standard, original
 from paxos.machine.tables.table import SortedMapping
 
-_VALUE, _RAISED, _REFUSED, _UNSENDABLE, _EVENT_REFUSED, _FAILED = b"v", b"e", b"r", b"u", b"n", b"f"
-_UNDONE: Final = b"t"  # replaces _FAILED in a transactional class
+_VALUE, _RAISED, _REFUSED, _UNSENDABLE, _FAILED = b"v", b"e", b"r", b"u", b"t"
 _HEAD_BYTES: Final = 6
 _GROUP_LEVELS: Final = 8  # levels of exception groups
 _LARGEST_ERROR_BYTES: Final = 1 << 20  # the exception of a query may have the whole state in it
@@ -53,22 +52,12 @@ def compared(outcome: Any) -> Any:
     return outcome[: _HEAD_BYTES - 1] if outcome[:1] == SUMMED else outcome
 
 
-def is_exception(outcome: bytes) -> bool:
-    """Whether a command has raised an exception, declared or not."""
-    return outcome[:1] == SUMMED and outcome[_HEAD_BYTES - 1 : _HEAD_BYTES] in (_RAISED, _FAILED, _UNDONE)
-
-
 def refused(why: str) -> bytes:
     """Returns the outcome of a command that does not fit the version in force."""
     return _outcome(_REFUSED, "", why.encode("utf-8", "replace"))
 
 
-def event_refused(why: str) -> bytes:
-    """Returns the outcome of a command that has run, but could not emit an event."""
-    return _outcome(_EVENT_REFUSED, "", why.encode("utf-8", "replace"))
-
-
-def of_command(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
+def _of_view(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
     """Returns the outcome for a result that the codec has refused. A view, such as ``keys()``, is sent as its content."""
     for letter, (kind, content, _) in _VIEWS.items():
         if isinstance(result, kind):
@@ -76,18 +65,18 @@ def of_command(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
     return _unsendable(result, error)
 
 
-def of_transaction(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
-    """Like :func:`of_command`, but raises TypeError for a result that cannot be sent. It runs before the transaction commits."""
-    outcome = of_command(result, error, codec)
+def of_command(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
+    """Like :func:`_of_view`, but raises TypeError for a result that cannot be sent. It runs before the transaction commits."""
+    outcome = _of_view(result, error, codec)
     if outcome[_HEAD_BYTES - 1 : _HEAD_BYTES] == _UNSENDABLE:
         raise TypeError(outcome[_HEAD_BYTES:].decode()) from None
     return outcome
 
 
 def of_query(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
-    """Like :func:`of_command`, but also exhausts an iterator now, before the state can change."""
+    """Like :func:`_of_view`, but also exhausts an iterator now, before the state can change."""
     if not isinstance(result, Iterator):
-        return of_command(result, error, codec)
+        return _of_view(result, error, codec)
     items = list(itertools.islice(result, _MOST_ITEMS + 1))
     if len(items) > _MOST_ITEMS:
         return _unsendable(None, Unstorable(None, f"yields more than {_MOST_ITEMS:,} items. Return a part of them"))
@@ -106,10 +95,10 @@ def _unsendable(result: object, error: Unstorable) -> bytes:
     return _outcome(_UNSENDABLE, "", f"its result{path_to(error.value, result)} {error}".encode("utf-8", "replace"))
 
 
-def raised(error: BaseException, codec: ClassCodec, declared: bool = True, undone: bool = False) -> bytes:
+def raised(error: BaseException, codec: ClassCodec, declared: bool = True) -> bytes:
     """Returns the outcome of a command that has raised an exception. Nodes compare only the class."""
     if not declared:
-        return _bounded(_UNDONE if undone else _FAILED, error, codec, _LARGEST_FAILURE_BYTES, 300)
+        return _bounded(_FAILED, error, codec, _LARGEST_FAILURE_BYTES, 300)
     return _outcome(_RAISED, type_name(type(error)), codec.encode_result(_parts(error, codec, _GROUP_LEVELS), False))
 
 
@@ -218,16 +207,14 @@ def _decoded(
             return (each for each in items) if letter == _ITERATOR else _VIEWS[letter][2](items)
         except Exception as error:
             raise _NoResult(f"this process cannot read its result: {error}") from error
-    if is_exception(data):
+    if letter in (_RAISED, _FAILED):
         parts = _value(data, _HEAD_BYTES, codecs)
         if not _are_parts(parts, _GROUP_LEVELS, set()):
             raise _NoResult("this process cannot read its exception")
-        raise _exception(parts, codecs, declared) if letter == _RAISED else _failure(parts, what, codecs, letter)
+        raise _exception(parts, codecs, declared) if letter == _RAISED else _failure(parts, what, codecs)
     text = data[_HEAD_BYTES:].decode("utf-8", "replace")
     if letter == _REFUSED:
         raise VersionRefused(f"{what} {text}")
-    if letter == _EVENT_REFUSED:
-        raise EventRefused(f"{what} has run to its end, but {text}")
     raise _NoResult(text)
 
 
@@ -323,11 +310,10 @@ def _exception(
     raise _NoResult(f"it has raised {classes[0][1]}: {text}. This process does not know that class")
 
 
-def _failure(parts: Any, what: str, codecs: Sequence[ClassCodec], letter: bytes) -> CommandFailed:
+def _failure(parts: Any, what: str, codecs: Sequence[ClassCodec]) -> CommandFailed:
     """Returns the error for an undeclared exception."""
     (module, name), text = parts[0][0], parts[1]
-    effect = "Nothing was changed" if letter == _UNDONE else "Its changes before the exception stay"
-    error = CommandFailed(f"{what} has raised {name}{text and ': '}{text}. {effect}")
+    error = CommandFailed(f"{what} has raised {name}{text and ': '}{text}. Nothing was changed")
     known = _BUILT_IN.get(name, Exception) if module == "builtins" else Exception  # a search of all classes is slow
     with contextlib.suppress(_NoResult):  # the cause is optional: the message already names the exception
         error.__cause__ = _exception(parts, codecs, [known])

@@ -13,15 +13,13 @@ from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 
-from paxos.errors import ConfigError, EventRefused, InvalidValue, VersionRefused
-from paxos.logger import logger, replay_filter
+from paxos.errors import ConfigError, InvalidValue, VersionRefused
+from paxos.logger import replay_filter
 from paxos.machine import outcomes
-from paxos.machine._call_limit import CallClock, CallLimit
+from paxos.machine._call_limit import CallClock
 from paxos.machine._calls import ANSWERING, Answerer, Emitting
 from paxos.machine.codec._checksum import whole_checksum
 from paxos.machine.codec._objects import attributes
-from paxos.machine.codec.caching import cached
-from paxos.machine.codec.classes import describe
 from paxos.machine.codec.errors import Malformed, MissingResource, NotInForce, Unknown
 from paxos.machine.codec.hints import annotated_names, signature_of
 from paxos.machine.codec.texts import brief
@@ -40,7 +38,7 @@ from paxos.machine.deploy.schema_changes import Changes
 from paxos.machine.deploy.steps import CONVERT, REVERSE, Steps
 from paxos.machine.events import Record, encoded, event_value
 from paxos.machine.failed_calls import REPORTS
-from paxos.machine.hooks import check_attributes, check_hooks
+from paxos.machine.hooks import check_hooks
 from paxos.machine.inspection import NEWEST_VERSION
 from paxos.machine.methods import Declaration, name_in
 from paxos.machine.state import StateSpec, next_piece, state_of, write_pieces
@@ -49,14 +47,13 @@ from paxos.machine.statemachine import (
     SnapshotWriter,
     StateMachine,
     read_exactly,
-    stores_state,
 )
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables._transaction import TRANSACTIONS, TableTransaction
 from paxos.machine.tables.binding import bind
-from paxos.machine.tables.declared import check_tables
+from paxos.machine.tables.declared import check_state
 from paxos.machine.tables.stored import pinned, read_tables, restore_tables, stores_in, tables_in, write_tables
-from paxos.machine.topics import LONGEST_TOPIC_BYTES, Unfit, topic_bytes
+from paxos.machine.topics import Unfit
 
 M = TypeVar("M", bound=StateMachine)
 T = TypeVar("T")
@@ -69,8 +66,8 @@ _MAX_COPY_BYTES: Final = 1 << 19  # bytes that an in-place move may copy; more w
 class Replicated(StateMachine):
     """The base class of state machines with typed methods.
 
-    The attributes of the object are its state, and checkpoints restore them exactly. Annotate them in the class body. Mark the
-    methods that change the state with :func:`command`, and those that read it with :func:`query`:
+    The state consists of tables and of immutable attributes, such as numbers and tuples. Annotate each in the class body. Mark
+    the methods that change the state with :func:`command`, and those that read it with :func:`query`:
 
     >>> from paxos import Table, command
     >>> class Bank(Replicated):
@@ -88,15 +85,11 @@ class Replicated(StateMachine):
     All nodes call the same commands in the same order. So a command takes the time, random numbers and ids from
     ``self.paxos``; see :class:`Context`.
 
-    A class is *transactional* if it has a :class:`Table`, or if all its attributes are annotated as immutable. A command that
-    raises has then changed nothing. A class with a dict or a list keeps the partial changes; see docs/how-to/state-machine.md.
+    **A command that raises has changed nothing.** So a dict, a list or another mutable attribute is refused: use a
+    :class:`Table`, whose rows may have them. To store a state yourself, derive your class from :class:`StateMachine` instead.
 
-    **Hooks.** To replace a method of this class, such as ``validate`` or ``after_restore``, mark yours with
+    **Hooks.** To replace a method of this class, such as ``validate``, mark yours with
     ``typing_extensions.override`` or ``typing.override``. Otherwise the definition of the class raises TypeError.
-
-    **State on disk.** With :meth:`open_files`, the attributes are not state, and may hold anything, such as a connection. The
-    class then writes its own snapshots. The live class always opens, commits and restores the files, and a frozen copy shares its
-    attributes. ``open_files`` creates the initial tables. A conversion migrates them, in the upgrade's transaction.
 
     **New code.** The cluster records a checksum of the code, and only the code in force applies values. For a rolling deployment,
     ``paxos freeze`` keeps a copy of that code. The upgrade converts the state by names and defaults. Only a rename, a removal or
@@ -106,18 +99,14 @@ class Replicated(StateMachine):
 
     emits: ClassVar[Any] = ()
     """The classes of the events that :meth:`emit` takes, as in ``emits = Booked | Cancelled``. They belong to the schema. A class
-    inherits the events of its bases. In a pydantic model, write ``emits: ClassVar = Booked``."""
+    inherits the events of its bases."""
 
     own_packages: ClassVar[tuple[str, ...]] = ()
     """Installed packages that count as your own code, as in ``own_packages = ("shop_models",)``. The checksum and the frozen
     copies then have all that the class uses of them. So a release can change their classes."""
 
-    stop_on_error: ClassVar[bool] = False
-    """If True, an undeclared exception stops the node instead of just failing its call with :exc:`CommandFailed`, so nobody sees
-    a half-applied command. A group with a state on disk always stops on such an exception."""
-
     time_limit: ClassVar[float | None] = 10.0
-    """The seconds after which a node interrupts a command or a query of a transactional class, or None for no limit. The command
+    """The seconds after which a node interrupts a command or a query, or None for no limit. The command
     is undone, and fails with :exc:`CommandFailed`. The query raises TimeoutError. Frozen copies use the live value."""
 
     # The versions of the rules of all recipes together (rule 84). CONTRIBUTING.md shows how to add one.
@@ -125,7 +114,7 @@ class Replicated(StateMachine):
     _paxos_versions = (1,)
 
     if not TYPE_CHECKING:
-        # A subclass may also be a pydantic model. Keep pydantic from mistaking its commands for unannotated fields.
+        # Lets a pydantic model reach its refusal. Pydantic would first ask for annotations of the commands.
         model_config = MappingProxyType({"ignored_types": (Declaration,)})
 
         def __new__(cls, /, *args, **kwargs):
@@ -142,8 +131,8 @@ class Replicated(StateMachine):
         super().__init_subclass__(**kwargs)
         cls.commands_of = cls
         note_files(cls)
+        check_state(cls)
         check_hooks(cls, Replicated)
-        check_tables(cls)
         has_numbers = isinstance(vars(cls).get("versions"), tuple | range)
         if has_numbers and "versions" not in annotated_names(cast("type", cls)):
             raise TypeError(
@@ -156,49 +145,32 @@ class Replicated(StateMachine):
         a conversion.
 
         The subscribers get a copy of ``event``, after the instance has been applied. Without a node, the event goes to
-        ``self.paxos.emitted``. In a transactional class, a command that raises emits nothing, and a bad event raises TypeError.
-
-        In other classes, events survive an exception, as changes do. A bad event then does not raise, because that would leave
-        the command half done. Instead, the caller gets :exc:`EventRefused`, and the topic's subscribers get :exc:`EventsLost`.
+        ``self.paxos.emitted``. A command that raises emits nothing.
 
         :param topic: text of up to 8 KiB, such as ``f"seats/{seat}"``. Subscribers select topics by prefix.
         :param event: an object of a class in :attr:`emits`, of up to 256 KiB.
-        :raises TypeError: the call is outside a command, ``wake`` and a conversion.
-        :raises EventRefused: the event is bad, and this object has no node.
+        :raises TypeError: the topic or the event is bad, or the call is outside a command and ``wake``.
         """
         running = _running.get(id(self))
-        if running is None or running.record is None:
-            _emit_without_node(self, topic, event)
-            return
-        if not running.emitting.allowed:
+        record = None if running is None else running.record
+        if id(self) in ANSWERING or (running is not None and record is not None and not running.emitting.allowed):
             raise _not_in_command(self, event)
         try:
-            name, data = encoded(running.state.rules, topic, event)
+            name, data = encoded(rules_of(type(self)), topic, event)
         except Unfit as why:
-            _fail_transaction(self, event, why)
-            name, data = _beginning(topic), b""
-            if running.emitting.refusal is None:
-                running.emitting.refusal = outcomes.event_refused(_why_refused(event, why))
-        if running.transaction is None:
-            running.record(name, data)
+            raise TypeError(f"the event {brief(event)} of {type(self).__name__} {why}") from None
+        if record is None:
+            TRANSACTIONS[id(self)].defer(partial(self.paxos.emitted.append, (topic, event_value(type(self), data))))
         else:
-            running.transaction.defer(partial(running.record, name, data))
-
-    def after_restore(self) -> None:
-        """Sets the :data:`Transient` attributes again, for example an index. Override it if you have such attributes.
-
-        The node calls this method after a checkpoint or an upgrade has replaced the state. At that point, transient attributes
-        still have their old values. The method must not change the state. It may run on another thread than the commands.
-        """
+            TRANSACTIONS[id(self)].defer(partial(record, name, data))
 
     def _paxos_check(self) -> None:
         """Raises ConfigError if the class has a mistake, or if checkpoints would lose a part of this new object."""
         super()._paxos_check()
         try:
-            check_attributes(self)
             _check_time_limit(self)
             if id(self) not in _running:
-                _start(self, self, newest=True)
+                _start(self, newest=True)
         except TypeError as error:
             raise ConfigError(str(error)) from error
 
@@ -250,13 +222,11 @@ class Replicated(StateMachine):
         return None
 
     def restore(self, reader: SnapshotReader) -> None:
-        if id(self) in TRANSACTIONS:
-            TRANSACTIONS[id(self)].take_written()  # of an instance that has stopped half way
+        TRANSACTIONS[id(self)].take_written()  # of an instance that has stopped half way
         _running_of(self).state.read(self, _after_head(reader, type(self)))
         if tables_in(self):
             free_rows(self)  # first, so that the old and the new rows need no memory at the same time
             restore_tables(self, read_tables(partial(next_piece, reader, type(self).__name__)))
-        self.after_restore()
 
     def digest(self) -> str:
         """Returns a checksum of the attributes and the tables. It reads no row. The nodes compare it every few seconds."""
@@ -272,7 +242,7 @@ def checksum_of_tables(machine: StateMachine) -> int:
 
 def begin_snapshot(root: StateMachine, writer: SnapshotWriter) -> Callable[[], object] | None:
     """Takes a snapshot of the object that stores the state. Tables are only pinned: the returned function writes them."""
-    machine = storing(root)
+    machine = serving(root)
     return _snapshot(cast("Replicated", machine), writer) if tables_in(machine) else machine.snapshot(writer)
 
 
@@ -299,15 +269,15 @@ class _Running:
         "transaction", "used",
     )  # fmt: skip
 
-    def __init__(self, state: StateSpec, transaction: TableTransaction | None) -> None:
-        self.state, self.transaction, self.has_tables = state, transaction, bool(transaction and transaction.tables)
+    def __init__(self, state: StateSpec, transaction: TableTransaction) -> None:
+        self.state, self.transaction, self.has_tables = state, transaction, bool(transaction.tables)
         codec = state.rules.results
-        raised = partial(outcomes.raised, codec=codec, undone=transaction is not None)
-        unsendable = partial(outcomes.of_command if transaction is None else outcomes.of_transaction, codec=codec)
+        raised = partial(outcomes.raised, codec=codec)
+        unsendable = partial(outcomes.of_command, codec=codec)
         #: Called with an instance and the checksum of its table writes. None if this object has no node.
         self.report: Callable[[int, int], object] | None = None
         self.emitting = Emitting()
-        self.limit = CallLimit() if transaction is None else transaction.limit
+        self.limit = transaction.limit
         #: Records the events. None: this object has no node.
         self.record: Record | None = None
         self.apply = partial(
@@ -329,7 +299,7 @@ class _Running:
         self.replayed = 0
 
     def report_writes(self, instance: int) -> None:
-        if self.transaction is not None and self.report is not None and (written := self.transaction.take_written()):
+        if self.report is not None and (written := self.transaction.take_written()):
             self.report(instance, written)
 
 
@@ -338,71 +308,29 @@ _running: Final[dict[int, _Running]] = {}  # by the id of the object
 _arguments: Final[dict[int, tuple[tuple[Any, ...], dict[str, Any]]]] = {}
 
 
-def _start(machine: Replicated, new: Replicated, *, newest: bool) -> _Running:
-    """Checks a ``new`` object, and prepares ``machine``, which has the same class. Raises TypeError."""
+def _start(machine: Replicated, *, newest: bool) -> _Running:
+    """Checks and prepares a state machine. Raises TypeError."""
     kind = type(machine)
-    if bind(machine) and bind(new):
-        TRANSACTIONS[id(new)].accept_attributes(new)
-    state = state_of(new, newest=newest)
+    bind(machine)
+    TRANSACTIONS[id(machine)].accept_attributes(machine)
+    state = state_of(kind, newest=newest)
     if not state.rules.commands.methods:
         raise TypeError(f"{kind.__name__} has no commands: mark the methods that change its state with @paxos.command")
-    if state.rules.on_disk:
-        _check_on_disk(kind)
-    else:
-        _check_transients(new)
-    if kind.last_applied is not StateMachine.last_applied:
-        raise TypeError(
-            f"{kind.__name__} has last_applied(). An instance has many commands, so after a crash between two of them, the node "
-            "would skip the rest. Define open_files(), close_files(), commit_instance() and marks() in its place"
-        )
-    running = _running[id(machine)] = _Running(state, TRANSACTIONS.get(id(machine)))
+    running = _running[id(machine)] = _Running(state, TRANSACTIONS[id(machine)])
     weakref.finalize(machine, _running.pop, id(machine), None).atexit = False
     return running
 
 
 def _running_of(machine: Replicated) -> _Running:
-    running = _running.get(id(machine))
-    if running is None:  # not attached to a node, and possibly modified already, so check a fresh object if possible
-        running = _start(machine, type(machine)() if _needs_no_arguments(type(machine)) else machine, newest=False)
-    return running
+    return _running.get(id(machine)) or _start(machine, newest=False)
 
 
 def _check_time_limit(machine: Replicated) -> None:
     name, seconds = type(machine).__name__, getattr(type(machine), "time_limit", 0)
-    if "time_limit" in {*vars(machine), *rules_of(type(machine)).hints}:
+    if "time_limit" in rules_of(type(machine)).hints:
         raise TypeError(f"{name}.time_limit limits the time of calls. Annotate it as ClassVar, or use another name")
     if seconds is not None and not (type(seconds) in (int, float) and seconds > 0):
         raise TypeError(f"{name}.time_limit is {seconds!r}. Give the seconds that a call may take (above 0), or None")
-
-
-def _check_on_disk(kind: type[Replicated]) -> None:
-    if describe(kind).slots and not hasattr(kind, "model_fields"):
-        raise TypeError(
-            f"{kind.__name__} has open_files(), so its frozen copies share its attributes. Remove its __slots__"
-        )
-    if kind.snapshot is Replicated.snapshot or kind.restore is Replicated.restore:
-        raise TypeError(
-            f"{kind.__name__} has open_files(), so its attributes are not its state. Define snapshot() and restore()"
-        )
-
-
-def _check_transients(machine: Replicated) -> None:
-    kind = type(machine)
-    for name in sorted(describe(kind).transient) if kind.after_restore is Replicated.after_restore else ():
-        if isinstance(getattr(machine, name, None), dict | list | set):
-            raise TypeError(
-                f"{kind.__name__}.{name} is Transient, so it would not fit a restored state. Give {kind.__name__} a method "
-                "after_restore(self) that sets it again, with @override"
-            )
-
-
-@cached
-def _needs_no_arguments(kind: type) -> bool:
-    try:
-        signature_of(kind.__init__).bind(None)  # type: ignore[misc]
-    except TypeError:
-        return False
-    return True
 
 
 def limit_calls(root: StateMachine, clock: CallClock) -> None:
@@ -430,8 +358,7 @@ def report_writes_to(machine: StateMachine, report: Callable[[int, int], object]
     if isinstance(machine, Replicated):
         running = _running_of(machine)
         running.report = report
-        if running.transaction is not None:
-            running.transaction.join_node()
+        running.transaction.join_node()
         if running.server is not None:
             report_writes_to(running.server, report)
 
@@ -455,8 +382,7 @@ def wake(root: StateMachine, call: Callable[[], object] | None = None) -> None:
         machine.wake()
         return
     running, call = _running_of(machine), call or machine.wake
-    if running.transaction is not None:
-        call = partial(running.transaction.run, machine, call)
+    call = partial(running.transaction.run, machine, call)
     _quiet_in_replay(root, _call_without_caller, machine, "wake", call)
     running.report_writes(machine.paxos.instance)
 
@@ -464,33 +390,11 @@ def wake(root: StateMachine, call: Callable[[], object] | None = None) -> None:
 def _call_without_caller(machine: Replicated, name: str, call: Callable[[], T]) -> T:
     """Calls a method that may emit, but is not a command. All nodes must call it at the same position in the log."""
     emitting = _running_of(machine).emitting
-    emitting.allowed, emitting.refusal = True, None
+    emitting.allowed = True
     try:
-        result = call()
+        return call()
     finally:
         emitting.allowed = False
-    if emitting.refusal is not None:
-        try:
-            outcomes.decoded(emitting.refusal, f"{type(machine).__name__}.{name}", (), ())
-        except EventRefused as error:  # there is no caller to raise it to
-            logger.error("%s", error)
-    return result
-
-
-def _why_refused(event: object, why: Unfit) -> str:
-    return f"its event {brief(event)} was not emitted, because it {why}"
-
-
-def _fail_transaction(machine: Replicated, event: object, why: Unfit) -> None:
-    if id(machine) in TRANSACTIONS:
-        raise TypeError(f"the event {brief(event)} of {type(machine).__name__} {why}") from None
-
-
-def _beginning(topic: object) -> bytes:
-    """Returns the beginning of an invalid topic, cut to the longest prefix that a subscriber can have."""
-    if not isinstance(topic, str):
-        return b""
-    return topic_bytes(topic[:LONGEST_TOPIC_BYTES])
 
 
 def _not_in_command(machine: Replicated, event: object) -> TypeError:
@@ -500,21 +404,6 @@ def _not_in_command(machine: Replicated, event: object) -> TypeError:
         f"{who} emits {brief(event)}. All nodes must have the same events, so only a command or wake() "
         "or a conversion may call emit()"
     )
-
-
-def _emit_without_node(machine: Replicated, topic: str, event: object) -> None:
-    if id(machine) in ANSWERING:
-        raise _not_in_command(machine, event)
-    try:
-        _, data = encoded(rules_of(type(machine)), topic, event)
-    except Unfit as why:
-        _fail_transaction(machine, event, why)
-        raise EventRefused(f"{type(machine).__name__} has called emit(), but {_why_refused(event, why)}") from None
-    note = partial(machine.paxos.emitted.append, (topic, event_value(type(machine), data)))
-    if (transaction := TRANSACTIONS.get(id(machine))) is None:
-        note()
-    else:
-        transaction.defer(note)
 
 
 # -- the code in force
@@ -546,18 +435,10 @@ def serving(machine: M) -> M:
     return machine if running is None or running.server is None else running.server  # type: ignore[return-value]
 
 
-def storing(machine: StateMachine) -> StateMachine:
-    """Returns the object that writes and restores the snapshots of a state machine."""
-    return machine if stores_state(machine) else serving(machine)
-
-
 def new_object(root: StateMachine, kind: type) -> Replicated:
-    """Returns a new object of a live or frozen class, with the arguments and callbacks of ``root``. Raises TypeError."""
+    """Returns a new object of a live or frozen class, with the arguments of ``root``. Raises TypeError."""
     new: Any = new_like(kind, type(root), *_named_arguments(root))
-    for name in describe(kind).transient:
-        if callable(callback := getattr(root, name, None)) and getattr(new, name, None) is None:
-            object.__setattr__(new, name, callback)
-    _start(new, new, newest=False)
+    _start(new, newest=False)
     return cast("Replicated", new)
 
 
@@ -579,19 +460,15 @@ def _object_for(root: Replicated, kind: type, *, new: bool) -> Replicated:
     machine = new_object(root, kind)
     attach(machine, root.paxos)
     _running_of(machine).record = running.record
-    if id(machine) in TRANSACTIONS:
-        TRANSACTIONS[id(machine)].limit = _running_of(machine).limit = running.limit
+    TRANSACTIONS[id(machine)].limit = _running_of(machine).limit = running.limit
     report_writes_to(machine, running.report)
-    if stores_state(root):  # only the live object opens the files
-        vars(root).update(vars(machine) | vars(root))
-        object.__setattr__(machine, "__dict__", vars(root))
     return machine
 
 
 def serve_with(root: StateMachine, kind: type | None, *, new: bool = False) -> None:
     """Makes an object of ``kind`` hold the state (None: the node lacks the code). The caller must restore it unless ``new``."""
     assert isinstance(root, Replicated)
-    machine = _Unread() if kind is None else _object_for(root, kind, new=new and not stores_state(root))
+    machine = _Unread() if kind is None else _object_for(root, kind, new=new)
     _running_of(root).server = None if machine is root else machine
 
 
@@ -674,7 +551,6 @@ def _adopt(root: Replicated, machine: Replicated, move: Callable[[], None] | Non
         move()
         if serving(root) is root:  # the program still holds `root`, so give `root` fresh attributes
             fill(root, attributes(new_object(root, type(root))))
-        machine.after_restore()
     free_rows(serving(root))
     _running_of(root).server = None if machine is root else machine
 
@@ -750,7 +626,6 @@ def _fill(
             write()
         machine.restore(io.BytesIO(written.getvalue()))
         call_steps(machine, steps.up)
-    machine.after_restore()
     return counts
 
 

@@ -2,43 +2,35 @@
 
 from __future__ import annotations
 
-import ast
 import enum
 import inspect
 import struct
 import sys
-import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Any, Final
 
 from paxos.machine.codec._objects import attributes
-from paxos.machine.codec.annotations import MODEL_BASES, Annotations, AnnotationSite
+from paxos.machine.codec.annotations import MODEL_BASES, AnnotationSite
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.classes import (
-    FIELDS_SET,
-    class_constants,
     describe,
     is_foreign,
-    is_immutable,
-    is_table,
     own_classes,
     type_name,
 )
-from paxos.machine.codec.errors import IN_THE_BODY, OR_TRANSIENT, Malformed, Undeclared, Unstorable
-from paxos.machine.codec.hints import is_type, parsed, resolved
+from paxos.machine.codec.errors import IN_THE_BODY, Malformed, Unstorable
+from paxos.machine.codec.hints import resolved
 from paxos.machine.codec.leaves import LEAVES
-from paxos.machine.codec.texts import exact, holder_of, path_to
-from paxos.machine.declarations import SETTINGS, ClassRules, rules_of, subclasses, unnamed_subclasses
+from paxos.machine.codec.texts import path_to
+from paxos.machine.declarations import ClassRules, rules_of, subclasses, unnamed_subclasses
+from paxos.machine.deploy.bytecode import assigned_by_methods
+from paxos.machine.inspection import of_library
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
-from paxos.machine.tables.stored import tables_in
+from paxos.machine.tables.declared import class_attributes, dropped_annotations, is_constant, why_refused
 
 _SIZE: Final = struct.Struct("<I")  # of a piece
 _LARGEST_PIECE_BYTES: Final = 8 << 20
-#: Attributes that abc, namedtuple and pydantic put into classes.
-_OF_LIBRARIES: Final = frozenset(
-    {"_abc_impl", "_field_defaults", "model_config", "model_fields", "model_computed_fields"}
-)
 #: A value of one of these classes needs no annotation.
 _PLAIN: Final = (
     int,
@@ -53,34 +45,24 @@ _PLAIN: Final = (
 
 
 class StateSpec:
-    """The state of the objects of one class. Raises TypeError if checkpoints would lose a part of it.
+    """The state of the objects of one class. Raises TypeError if checkpoints would lose a part of it."""
 
-    A new object may reveal more than the annotations do: its ``unannotated`` attributes, and the undeclared classes ``shown``.
-    """
-
-    def __init__(self, rules: ClassRules, unannotated: tuple[str, ...], shown: tuple[type, ...]) -> None:
-        self.rules, self.unannotated, self.shown = rules, unannotated, shown
-        owner = rules.owner
+    def __init__(self, rules: ClassRules) -> None:
+        self.rules, owner = rules, rules.owner
         #: The annotations that belong to the schema, and those of all classes that may be stored.
-        self.logged, self.stored = rules.logged.copy(), rules.stored.copy()
-        for kind in shown:
-            for each in (self.logged, self.stored):
-                each.declare(kind, AnnotationSite(f"a new {owner.__name__}", True))
-        #: A checksum of each attribute of the first new object. It tells a later conversion which values are defaults.
-        self.initial: dict[str, str] | None = None
+        self.logged, self.stored = rules.logged, rules.stored
         #: The codec of the state.
-        self.codec = (
-            ClassCodec({}, {})
-            if rules.on_disk
-            else ClassCodec(self.stored.classes, {**self.stored.fields, owner: rules.attributes}, owner)
-        )
+        self.codec = ClassCodec(self.stored.classes, {**self.stored.fields, owner: rules.attributes}, owner)
         #: The attributes of classes that a command might assign by mistake, with their classes.
-        self._in_classes = [
-            (base, name)
-            for kind in (() if rules.on_disk else (owner, *self.stored.in_state))
-            for base, name in _class_attributes(kind)
-            if kind is not owner or name not in SETTINGS
-        ]
+        self._in_classes = [each for kind in (owner, *self.stored.in_state) for each in class_attributes(kind)]
+        _check_caches(owner)
+        for base, name in self._in_classes:
+            if not is_constant(value := vars(base)[name]):
+                raise TypeError(
+                    f"{base.__name__}.{name} is a {type(value).__name__} in the class body, so all objects share it, and a "
+                    f"checkpoint would lose its changes. Set `self.{name} = ...` in __init__ instead. If no command changes it, "
+                    f"annotate it as ClassVar{_or_replace(base, owner)}"
+                )
 
     def class_values(self) -> tuple[object, ...]:
         """Returns the values of the class-level attributes, which checkpoints do not store."""
@@ -94,20 +76,6 @@ class StateSpec:
                     f"{base.__name__}.{name} was assigned on the class, so a checkpoint would lose it. Keep it in an attribute "
                     f"of the {self.rules.owner.__name__} object. If no command uses it, annotate it as ClassVar"
                 )
-
-    def check_new(self, machine: object) -> None:
-        """Raises TypeError if a new object shares a value with its class. Raises Unstorable if it cannot be written."""
-        self.codec.write_state(machine, len)
-        own = attributes(machine)
-        for base, name in self._in_classes:
-            value = vars(base).get(name)
-            if is_type(value) or is_immutable(value) or (name in own and base in type(machine).__mro__):
-                continue
-            raise TypeError(
-                f"{base.__name__}.{name} is a {type(value).__name__} in the class body, so all objects share it, and a "
-                f"checkpoint would lose its changes. Set `self.{name} = ...` in __init__. If no command changes it, annotate "
-                f"it as ClassVar{_or_replace(base, type(machine))}"
-            )
 
     def write(self, machine: object, writer: SnapshotWriter) -> None:
         """Writes the state. Raises TypeError with the path to a value that could not be restored exactly."""
@@ -124,15 +92,11 @@ class StateSpec:
 
     def clear(self, machine: object) -> None:
         """Removes the stored attributes."""
-        description = describe(type(machine))
-        for each in (*attributes(machine), *description.cached):
-            if each in description.slots:
-                description.slots[each].__delete__(machine)
-            else:
-                vars(machine).pop(each, None)
+        for name in attributes(machine):
+            del vars(machine)[name]
 
     def read(self, machine: Any, reader: SnapshotReader) -> None:
-        """Replaces the state. Raises ValueError if the bytes do not fit. Transient attributes stay as they are."""
+        """Replaces the state. Raises ValueError if the bytes do not fit."""
         name = self.rules.owner.__name__
         self.clear(machine)
         try:
@@ -159,11 +123,6 @@ def next_piece(reader: SnapshotReader, name: str) -> bytes:
     return read_exactly(reader, size, f"the values of {name}") if size else b""
 
 
-def value_checksum(value: object) -> str:
-    """Returns a checksum as text. It lets a schema recognize a value without revealing it."""
-    return f"{zlib.crc32(exact(value).encode()):08x}"
-
-
 def _refusal(machine: object, error: Unstorable) -> str:
     return f"{type(machine).__name__}{path_to(error.value, machine)} {error}"
 
@@ -171,53 +130,30 @@ def _refusal(machine: object, error: Unstorable) -> str:
 _state: Final = cached(StateSpec)
 
 
-def state_of(machine: object, *, newest: bool) -> StateSpec:
-    """Returns the StateSpec for a new object. Raises TypeError if the object or its class has a mistake.
+def state_of(owner: type, *, newest: bool) -> StateSpec:
+    """Returns the StateSpec of a class. Raises TypeError if the class has a mistake.
 
-    ``newest`` is False for an object of an old class, which its author can no longer change.
+    ``newest`` is False for an old class, which its author can no longer change.
     """
-    owner: type = type(machine)
-    rules, own = rules_of(owner), attributes(machine)
-    if rules.on_disk:
-        _check_abstract(state := _state(rules, (), ()))
-        _check_subclasses(rules)
-        return state
-    unannotated = tuple(sorted(own.keys() - rules.attributes.keys()))
-    _check_caches(owner)
-    shown: tuple[type, ...] = ()
-    while True:
-        state = _state(rules, unannotated, shown)
-        try:
-            state.check_new(machine)
-            break
-        except Unstorable as error:
-            if not isinstance(error, Undeclared) or error.kind in shown or not _is_data(error.kind):
-                raise TypeError(_first_refusal(machine, error)) from None
-            shown += (error.kind,)
-    if state.initial is None:
-        state.initial = {name: value_checksum(value) for name, value in own.items() if name != FIELDS_SET}
-        state.initial |= {name: value_checksum(dict(table)) for name, table in tables_in(machine).items()}
+    state = _state(rules := rules_of(owner))
     if newest:
+        _check_assignments(rules)
         _check_abstract(state)
         _check_subclasses(rules)
         _check_constructors(state)
         _check_nested(state)
-    # None, () and mutable values do not show which types the attribute will hold later.
-    open_ended = [name for name in unannotated if own[name] is None or not is_immutable(own[name]) or own[name] == ()]
-    # Skip pydantic's own attributes, which the author cannot annotate. They stay None unless the model allows extra fields.
-    open_ended = [
-        name
-        for name in open_ended
-        if not (name == FIELDS_SET or (name.startswith("__pydantic_") and own[name] is None))
-    ]
-    if newest and open_ended and (others := [each.__name__ for each in _undeclared(owner, state.stored)]):
-        raise TypeError(
-            f"{owner.__name__}.{open_ended[0]} has no annotation, so it could not hold an object of the class "
-            f"{' or '.join(others[:5])}: a checkpoint contains only annotated classes. Annotate each attribute "
-            f"({', '.join(open_ended)}) with its full type, such as list[{others[0]}], {IN_THE_BODY}. If one is not part of "
-            "the state, annotate it there as paxos.Transient[its type]"
-        )
     return state
+
+
+@cached
+def _check_assignments(rules: ClassRules) -> None:
+    """Raises TypeError if a method assigns an attribute without an annotation. A rare command would fail only much later."""
+    owner = rules.owner
+    for base in [each for each in own_classes(owner) if not of_library(each)]:
+        for name in [*assigned_by_methods(base), *dict(dropped_annotations(base))]:
+            default = inspect.getattr_static(owner, name, None)
+            if name not in rules.hints and not hasattr(default, "__set__"):
+                raise TypeError(why_refused(owner, name, default))
 
 
 def _check_abstract(state: StateSpec) -> None:
@@ -277,15 +213,9 @@ def _check_constructors(state: StateSpec) -> None:
 
     This reads the source: Python drops annotations inside methods, and a new state machine may hold no object of the class yet.
     """
-    owner = state.rules.owner
-    for name, text in [each for base in own_classes(owner) for each in _dropped_annotations(base)]:
-        if _names_table(text, owner) and name not in describe(owner).fields:
-            raise TypeError(
-                f"{owner.__name__}.{name} is not a table. Write `{name}: {text}`, without a value, {IN_THE_BODY}"
-            )
     for kind in state.stored.in_state:
         for base in () if issubclass(kind, enum.Enum) else own_classes(kind):
-            for name, text in _dropped_annotations(base):
+            for name, text in dropped_annotations(base):
                 if name in describe(kind).fields or name in describe(kind).skipped:
                     continue
                 what, trial = f"{base.__name__}.{name}", state.stored.copy()
@@ -299,27 +229,6 @@ def _check_constructors(state: StateSpec) -> None:
                         f"{what} could not hold any {new[0].__name__}: a checkpoint contains only annotated classes. Write "
                         f"`{name}: {text}` {IN_THE_BODY}"
                     )
-
-
-def _names_table(text: str, owner: type) -> bool:
-    try:
-        return "Table[" in text and is_table(resolved(text, owner.__module__, {}, owner.__name__))
-    except TypeError:  # the unresolved name may exist only for type checkers
-        return False
-
-
-def _dropped_annotations(kind: type) -> Iterator[tuple[str, str]]:
-    """Yields the name and the annotation of each ``self.name: annotation`` in ``__init__``, if its source is available."""
-    try:
-        source = inspect.getsource(vars(kind)["__init__"])
-        tree = parsed(f"if True:\n{source}" if source[0].isspace() else source)
-    except (KeyError, OSError, TypeError, SyntaxError):
-        return
-    for node in ast.walk(tree):
-        match node:
-            case ast.AnnAssign(target=ast.Attribute(value=ast.Name(id="self"), attr=name), annotation=hint):
-                private = name.startswith("__") and not name.endswith("__")
-                yield f"_{kind.__name__.lstrip('_')}{name}" if private else name, ast.unparse(hint)
 
 
 def _implementing(kind: type, classes: Iterable[type]) -> list[type]:
@@ -338,21 +247,8 @@ def _classes_beside(kind: type) -> list[type]:
 
 
 def _is_data(kind: type) -> bool:
-    """Whether a class is implicitly declared when a new object contains it. A logger is not: it references half the process."""
+    """Whether a message may suggest a class for an annotation."""
     return not is_foreign(kind) and not issubclass(kind, StateMachine)
-
-
-def _first_refusal(machine: object, error: Unstorable) -> str:
-    if isinstance(error, Undeclared) and not _is_data(error.kind):
-        error = Unstorable(
-            error.value,
-            f"is a {error.kind.__name__}. If it is plain data, annotate the attribute with this class {IN_THE_BODY}",
-        )
-    if path_to(error.value, machine).endswith(".default_factory"):  # do not suggest Transient: it would lose the dict
-        return _refusal(machine, error)
-    return (
-        f"{_refusal(machine, error)}. {OR_TRANSIENT}{_or_replace(type(holder_of(error.value, machine)), type(machine))}"
-    )
 
 
 def _or_replace(kind: type, owner: type) -> str:
@@ -363,22 +259,9 @@ def _or_replace(kind: type, owner: type) -> str:
     return f". If you cannot change the class {kind.__name__} of {package}, replace it with plain data, such as a dict or a list"
 
 
-def _undeclared(owner: type, annotations: Annotations) -> Iterator[type]:
-    """Yields the data classes in the module of a state machine that no annotation names."""
-    for kind in _classes_beside(owner):
-        if kind in annotations.classes or not _is_data(kind):
-            continue
-        is_record = any(hasattr(kind, name) for name in ("__match_args__", "model_fields", "__members__"))
-        is_own = kind.__module__ == owner.__module__ and not getattr(kind, "_is_protocol", False)
-        is_base = kind in owner.__mro__ or any(kind in each.__mro__ for each in annotations.classes)
-        if (is_record or is_own) and not issubclass(kind, BaseException | dict) and not is_base:
-            yield kind
-
-
-@cached
 def _check_caches(owner: type) -> None:
     description = describe(owner)
-    for name in sorted(description.cached - description.transient):
+    for name in sorted(description.cached):
         raise TypeError(
             f"{owner.__name__}.{name} is a cached_property, which would be out of date on some nodes. Use a property"
         )
@@ -388,18 +271,5 @@ def _check_caches(owner: type) -> None:
                 isinstance(found, staticmethod | classmethod)
             ):
                 raise TypeError(
-                    f"{base.__name__}.{name} has a cache, which would be out of date on some nodes. Remove the decorator, or "
-                    "keep the results in a Transient attribute"
+                    f"{base.__name__}.{name} has a cache, which would be out of date on some nodes. Remove the decorator"
                 )
-
-
-def _class_attributes(kind: type) -> Iterator[tuple[type, str]]:
-    """Yields the data in the bodies of a class and its bases, except for class constants and transient attributes."""
-    if issubclass(kind, enum.Enum) or is_foreign(kind):
-        return
-    apart = class_constants(kind) | describe(kind).transient | _OF_LIBRARIES
-    for base in own_classes(kind):
-        for name, value in vars(base).items():
-            is_code = callable(value) or hasattr(type(value), "__get__")
-            if not is_code and name not in apart and not (name.startswith("__") and name.endswith("__")):
-                yield base, name

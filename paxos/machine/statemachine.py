@@ -532,7 +532,10 @@ def make_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
         raise ConfigError(
             f"state_machine= has the id {reserved[0]}; ids from {FIRST_RESERVED_ID} on belong to the library: use a smaller one"
         )
-    machines = {id_: make() for id_, make in makers.items()}
+    try:
+        machines = {id_: make() for id_, make in makers.items()}
+    except TypeError as error:  # a typed class reports its mistakes when it makes an object
+        raise ConfigError(str(error)) from error
     for id_, machine in machines.items():
         if not isinstance(machine, StateMachine):
             raise ConfigError(

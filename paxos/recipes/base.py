@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 from paxos import InvalidValue, Replicated, Table, query
 from paxos.machine._calls import ANSWERING
 from paxos.machine.codec.hints import annotated_names, choices_of
-from paxos.machine.deploy.bytecode import uses_of_self
+from paxos.machine.deploy.bytecode import assigned_by_methods
 from paxos.machine.methods import Declaration
 from paxos.machine.tables.stored import copy_for
 
@@ -36,7 +36,7 @@ class Recipe(Replicated):
     """Ensures that every recipe that a class inherits from keeps working, whichever methods the class overrides.
 
     So a subclass need not call ``wake_at`` or ``wake`` of its bases. A forgotten call would show only much later, when a lock
-    does not expire. The recipes keep their data in tables, so a subclass follows the rules of :class:`paxos.Table`.
+    does not expire.
     """
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
@@ -101,10 +101,7 @@ def _own(kind: type, method: str) -> Any:
 
 def _private_names(kind: type) -> set[str]:
     """Returns the private names that a class defines, or that its methods assign."""
-    members = [each.function if isinstance(each, Declaration) else each for each in vars(kind).values()]
-    methods = filter(inspect.isfunction, map(inspect.unwrap, filter(inspect.isfunction, members)))
-    assigned = [name for each in methods for name, assigns in uses_of_self(each) if assigns]
-    names = {*vars(kind), *annotated_names(kind), *assigned}
+    names = {*vars(kind), *annotated_names(kind), *assigned_by_methods(kind)}
     return {name for name in names if name.startswith("_") and not name.startswith("__")} - _SHARED
 
 

@@ -16,7 +16,6 @@ from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final, TypeAlias, cast
-from weakref import WeakValueDictionary
 
 from paxos.alarm import Alarm, Alarms
 from paxos.config import MAX_MEMBERS, ArchiveUrl, Options, Tuning
@@ -36,7 +35,7 @@ from paxos.group.tasks.completion import Completion
 from paxos.machine._call_limit import CallClock
 from paxos.machine.failed_calls import CallUndone
 from paxos.machine.outcomes import compared
-from paxos.machine.replicated import begin_snapshot, storing
+from paxos.machine.replicated import begin_snapshot, serving
 from paxos.machine.statemachine import (
     Consistency,
     NoMachine,
@@ -56,7 +55,6 @@ from paxos.node.cluster.kinds import Kinds
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
 from paxos.testing._sim import SimEngine, Violation, World
-from paxos.testing.half_done import HalfDone
 from paxos.testing.simarchive import REQUEST_SECONDS, SimStore
 from paxos.testing.simbackground import SimBackground, SimMaker, SimWorkers
 from paxos.testing.simfolders import SimFolder, TemporaryFolder, image_of
@@ -112,7 +110,6 @@ class Watched(StateMachine):
         self.node = replica.id
         self.key = key  # the ids of the group and of its state machine
         self.inner = self.__wrapped__ = inner
-        replica.cluster.watchers[id(inner)] = self
         self.applied = -1
         self.directory: Path | None = None  # the folder of the state machine, while it is open
         self.pins = 0  # functions returned by `snapshot` that the node has not called yet
@@ -124,7 +121,7 @@ class Watched(StateMachine):
             raise Violation(f"node {self.node} applied instance {instance} after instance {self.applied}")
         self.applied = instance
         try:
-            results: Sequence[object] = self.checked(partial(self.inner.apply_batch, instance), values)
+            results = self.inner.apply_batch(instance, values)
         except CallUndone:
             self.applied -= 1  # the group gives the instance again
             raise
@@ -132,13 +129,6 @@ class Watched(StateMachine):
         if not self.replica.copy:
             self.replica.cluster.compare(self, instance, values, results)
         return results
-
-    def checked(self, call: Callable[[Any], Sequence[object]], values: Sequence[bytes | None]) -> Any:
-        check, group = self.replica.cluster.half_done, self.replica.side(self.key[0])
-        if check is None or group is None:
-            return call(values)
-        key = self.key if len(group.members.now.members) > 1 else None
-        return check.run(self.inner, key, call, values, lambda: group.applier.machines.system.events.end)
 
     def restored(self, instance: int) -> None:
         """Notes that the state machine has restored a checkpoint that ends with this instance."""
@@ -197,7 +187,7 @@ class _WithStream(Watched):
 
     def restore(self, reader: SnapshotReader) -> None:
         self._check_pins()
-        storing(self.inner).restore(reader)  # _Manager then calls ``restored``
+        serving(self.inner).restore(reader)  # _Manager then calls ``restored``
         self._changed()
 
 
@@ -536,7 +526,6 @@ class Cluster:
         parts: tuple[int, int] | None = None,
         disks: Mapping[int, Disk] | None = None,
         links: Links | None = None,
-        allow_half_done: bool = True,
         **options: Any,
     ) -> None:
         self.factory = factory
@@ -544,8 +533,6 @@ class Cluster:
         self.may_raise = may_raise
         #: The room that the disks report. Without room, a leader whose log is at its budget waits for each checkpoint.
         self.free_bytes = 0
-        self.half_done = None if allow_half_done else HalfDone()
-        self.watchers = WeakValueDictionary[int, Watched]()  # by the id of their state machine
         self.kinds = kinds or {}
         self.node_options = node_options or Options(tuning=Tuning(scrub_rate=0))
         self.policy = policy or CheckpointPolicy(budget=options.get("log_budget", 1 << 22))

@@ -18,7 +18,6 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
-from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
@@ -28,7 +27,6 @@ from paxos.group.tasks.children import RUN_MODULE, environment
 from paxos.machine.commands import Command
 from paxos.machine.outcomes import compared
 from paxos.machine.statemachine import StateMachine, has_marks, has_snapshot, restore_whole
-from paxos.testing.half_done import HalfDone
 from paxos.testing.simfolders import TemporaryFolder, put_image
 
 #: Processes that were started to replay a history have this environment variable. They must not start such processes
@@ -95,7 +93,7 @@ def canonical(value: object) -> str:
 
 
 def _replay(
-    machine: StateMachine, instances: Sequence[Sequence[bytes]], check: HalfDone | None, fresh: Factory | None = None
+    machine: StateMachine, instances: Sequence[Sequence[bytes]], fresh: Factory | None = None
 ) -> Iterable[tuple[list[str], str]]:
     """Yields (results, digest) for each instance, as texts. The digest is "" if the state machine has no ``digest()``.
 
@@ -109,7 +107,7 @@ def _replay(
                 replica.hand_over(fresh(), instance - 1)
             digest = getattr(replica.machine, "digest", None)
             try:
-                results = replica.apply(instance, values, check)
+                results = replica.apply(instance, values)
                 state = "" if digest is None else canonical(digest())
             except UnsupportedResult:
                 raise
@@ -134,10 +132,9 @@ class _Replica:
         put_image(self._folder, {})
         return self._folder
 
-    def apply(self, instance: int, values: Sequence[bytes], check: HalfDone | None) -> list[object]:
+    def apply(self, instance: int, values: Sequence[bytes]) -> list[object]:
         self.machine.paxos.instance = instance
-        call, events = partial(self.machine.apply_batch, instance), self.machine.paxos.emitted.__len__
-        results = list(check.run(self.machine, "replay", call, values, events) if check else call(values))
+        results = list(self.machine.apply_batch(instance, values))
         self._commit(instance)
         return results
 
@@ -191,7 +188,6 @@ def check_determinism(
     history: Iterable[bytes | Command[Any] | Sequence[bytes | Command[Any]]],
     *,
     hash_seeds: Sequence[int] = (0, 1, 42),
-    allow_half_done: bool = False,
 ) -> None:
     """Replays ``history`` on new replicas, and compares their results and digests after each instance.
 
@@ -203,7 +199,7 @@ def check_determinism(
         started.
     :raises Nondeterministic: two replicas differ. The error names the state machine and the first instance with a
         difference.
-    :raises StateMachineFailed: all replicas raise the same exception, or a command raises after a change (``allow_half_done``).
+    :raises StateMachineFailed: all replicas raise the same exception.
     :raises UnsupportedResult: a result or digest cannot be compared.
     :raises ConfigError: other processes cannot import the factory, or a parameter is invalid.
     """
@@ -233,11 +229,10 @@ def check_determinism(
                 f"the factory must make a state machine that has applied nothing, not {made.last_applied()}"
             )
     name = type(replicas[0]).__name__
-    check = HalfDone(sys.maxsize)  # digest() walks the whole state after each instance anyway
-    first, second = [list(_replay(each, instances, None if allow_half_done else check)) for each in replicas]
+    first, second = [list(_replay(each, instances)) for each in replicas]
     _compare(name, first, second, "a replica in this process", "another one in this process")
     if has_snapshot(replicas[0]) or has_marks(replicas[0]):
-        restored = list(_replay(machine(), instances, None, fresh=machine))
+        restored = list(_replay(machine(), instances, fresh=machine))
         how = "restored from snapshots" + (", and opened again" if has_marks(replicas[0]) else "")
         _compare(name, first, restored, "a replica in this process", f"one that was {how}")
     for seed in hash_seeds:
@@ -245,9 +240,7 @@ def check_determinism(
         _compare(name, first, other, "a replica in this process", f"one with PYTHONHASHSEED={seed}")
     results, _ = first[-1]
     if results and results[0].startswith("raised "):
-        check.found.append(f"{name} {results[0]} (at instance {len(first) - 1}, on all replicas alike)")
-    if check.found:
-        raise StateMachineFailed("\n".join(check.found))
+        raise StateMachineFailed(f"{name} {results[0]} (at instance {len(first) - 1}, on all replicas alike)")
 
 
 def _compare(
@@ -340,7 +333,7 @@ def _load(name: str, file: str) -> ModuleType:
 def _main(name: str, file: str, qualified: str) -> None:
     factory: Any = _find(_load(name, file), qualified)
     instances = [[base64.b64decode(value) for value in json.loads(line)] for line in sys.stdin]
-    for results, state in _replay(factory(), instances, None):
+    for results, state in _replay(factory(), instances):
         print("\n" + CHILD + json.dumps([results, state]))  # start a new line: the last printed line may be unfinished
 
 

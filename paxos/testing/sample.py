@@ -12,10 +12,7 @@ from paxos.testing import SimCluster, simulate
 class Tickets(paxos.Replicated):
     """Hands out the numbers 1, 2, 3, and so on."""
 
-    sold: int
-
-    def __init__(self) -> None:
-        self.sold = 0
+    sold: int = 0
 
     @paxos.command
     def sell(self) -> int:

@@ -12,13 +12,12 @@ from __future__ import annotations
 import asyncio
 import functools
 import random
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, cast
-from unittest.mock import patch
 
 from paxos.alarm import Alarm
 from paxos.api.client import Client
@@ -41,7 +40,7 @@ from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.machine.commands import Command
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.machine.inspection import known_versions
-from paxos.machine.replicated import Replicated, serving, wake
+from paxos.machine.replicated import Replicated, serving
 from paxos.machine.statemachine import NoMachine, StateMachine, StateMachineFactory, make_machines
 from paxos.node.archive.archive_format import Archive
 from paxos.node.cluster.kinds import Kinds
@@ -234,7 +233,6 @@ class SimCluster:
         A pair applies to both directions, unless the reverse pair is also listed. Other pairs get ``Link()``. Without ``links``,
         bandwidth is unlimited, and faults lose, duplicate and reorder single frames.
     :param zones: the option ``zone`` by node id. Each other node is a zone of its own.
-    :param allow_half_done: lets a command or ``wake`` raise an exception after changing the state or emitting an event.
     :param options: as for :meth:`paxos.Node.open`, except ``require_mount`` and those for ports and TLS.
         If ``tuning`` does not name ``window``, ``batch_bytes`` or ``direct_io``, the seed decides them. By default, values
         and the log are small, and ``tuning.log_hold``, ``tuning.scrub_rate`` and ``max_wait`` are 0.
@@ -257,7 +255,6 @@ class SimCluster:
         schedule: Sequence[Fault] | None = None,
         links: Links | None = None,
         zones: Mapping[int, str] | None = None,
-        allow_half_done: bool = False,
         **options: Unpack[NodeOptions],
     ) -> None:
         if not isinstance(seed, int) or isinstance(seed, bool) or seed < 0:
@@ -282,7 +279,6 @@ class SimCluster:
         self._releases: dict[tuple[str, int], list[type]] = {}  # by kind and state machine: the classes so far
         self._with_copies: list[type] = []  # the classes to which this cluster has attached frozen copies
         direct, drifts, below = self._below(nodes, options)
-        below["allow_half_done"] = allow_half_done
         for node, zone in (zones or {}).items():
             below.setdefault("own", {}).setdefault(node, {})["zone"] = Options(zone=zone).zone
         self.cluster = _Cluster(self, nodes=nodes, seed=seed * 0x9E3779B1 + 1, direct=direct, links=links, **below)
@@ -372,7 +368,7 @@ class SimCluster:
         state = random.getstate()
         random.setstate(self._global_random)
         try:
-            with quiet(), patch("paxos.group.system.timers.wake", self._wake):  # timers bypass the Watched wrapper
+            with quiet():
                 yield
         finally:
             self._global_random = random.getstate()
@@ -435,14 +431,6 @@ class SimCluster:
         if self._invariant is not None and self._invariant(self, node) is False:
             raise AssertionError(f"the invariant does not hold on node {node}")
 
-    def _wake(self, root: StateMachine, call: Callable[[], object] | None) -> None:
-        def wake_for(values: Iterable[None]) -> list[object]:
-            for _ in values:
-                wake(root, call)
-            return []
-
-        self.cluster.watchers[id(root)].checked(wake_for, [None])
-
     def _note_failure(self, replicas: Sequence[SimReplica]) -> None:
         """Records the first error of a state machine. Avoids function calls, because it runs twice per event loop iteration."""
         listens = self.cluster.on_alarm is not None
@@ -465,8 +453,6 @@ class SimCluster:
 
     def _raise_failure(self) -> None:
         self._note_failure(self.cluster.replicas)
-        if (check := self.cluster.half_done) and check.found:
-            raise Violation(*check.found) from self._failure
         error = self._failure or self.loop.failure
         if error is not None:
             raise error

@@ -290,7 +290,6 @@ def simulate(
     invariant: Invariant | None = None,
     limit: float | None = None,
     links: Links | None = None,
-    allow_half_done: bool = False,
     **options: Unpack[NodeOptions],
 ) -> Callable[[Body[P]], Simulated[P]]:
     """Turns ``async def test(cluster, ...)`` into a test that runs once per seed. :class:`SimCluster` explains the
@@ -321,8 +320,9 @@ def simulate(
         at = 1 if parameters and parameters[0].name == "self" else 0
         if len(parameters) <= at:
             raise TypeError(f"@simulate: {body.__name__}() must take the cluster as its first parameter")
-        rest = {**options, "allow_half_done": allow_half_done}
-        plan = _Plan(machine, kinds, body, at, chosen_seeds, nodes, faults, seconds, invariant, limit, links, rest)
+        plan = _Plan(
+            machine, kinds, body, at, chosen_seeds, nodes, faults, seconds, invariant, limit, links, {**options}
+        )
 
         @functools.wraps(body)
         def test(*args: P.args, **kwargs: P.kwargs) -> None:

@@ -28,20 +28,17 @@ from ports import free_port
 
 
 class Ids(paxos.Replicated):
-    ids: list[uuid.UUID]
-
-    def __init__(self) -> None:
-        self.ids = []
+    ids: tuple[uuid.UUID, ...] = ()
 
     @paxos.command
     def new(self) -> uuid.UUID:
-        self.ids.append(self.paxos.uuid4())
+        self.ids += (self.paxos.uuid4(),)
         return self.ids[-1]
 
     @paxos.query
     def all(self) -> list[uuid.UUID]:
         self.paxos.random.random()  # on one node only
-        return self.ids
+        return list(self.ids)
 
 
 class Restless(OnDisk):
@@ -140,7 +137,7 @@ def test_ids_are_equal_on_all_nodes_and_never_repeat() -> None:
 
     async def story(sim: SimCluster) -> None:
         for name in "ab":
-            await sim.node(1).create_group(name, kind="mixed")
+            await sim.node(1).create_group(name, kind="ids")
         ids: dict[str, list[uuid.UUID]] = {"": [], "a": [], "b": []}
         for turn in (1, 2, 3):
             for name, made in ids.items():
@@ -157,9 +154,27 @@ def test_ids_are_equal_on_all_nodes_and_never_repeat() -> None:
                 assert await (node.group(name) if name else node).read(Ids.all()) == made
 
     for seed in (1, 2):
-        with SimCluster(Ids, kinds={"mixed": {0: Restless, 1: Ids}}, seed=seed) as sim:
+        with SimCluster(Ids, kinds={"ids": Ids}, seed=seed) as sim:
             sim.run(story(sim))
     assert len(set(given)) == len(given) == 54
+
+
+class Drawing(paxos.StateMachine):
+    def apply(self, instance: int, value: bytes) -> bytes:
+        self.last = self.paxos.random.randbytes(16)
+        return self.last
+
+
+def test_a_replay_that_skips_a_state_on_disk_shifts_no_numbers() -> None:
+    async def story(sim: SimCluster) -> None:
+        drawn = await sim.node(1).execute(b"draw", machine=1)
+        await sim.crash(1)
+        await sim.start(1)
+        await sim.settle()
+        assert sim.machine(1, machine=1).last == drawn
+
+    with SimCluster({0: Restless, 1: Drawing}, nodes=1) as sim:
+        sim.run(story(sim))
 
 
 def test_groups_with_the_same_times_get_other_ids() -> None:

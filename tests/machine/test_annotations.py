@@ -65,7 +65,7 @@ def schema(module: Any) -> Schema:
         "Item = int" + SHOP + "    @paxos.command\n    def set(self, tags: set[str]) -> None: ...",
         "Item = int"
         + SHOP
-        + "    ids: list[int] | None = None\n    @paxos.query\n    def list(self) -> list[int]: ...",
+        + "    ids: paxos.Table[int, list[int]]\n    @paxos.query\n    def list(self) -> list[int]: ...",
         "class Item(TypedDict):\n days: list['date']" + SHOP,
         "Days = list['date']\nclass Item(TypedDict):\n days: Days" + SHOP,
         "Item = Union[int, list['Item']]" + SHOP,
@@ -151,11 +151,6 @@ def test_an_alias_names_events_and_effects(load: Load, head: str) -> None:
     assert {"event Mail", "event Sms"} <= found.keys()
 
 
-def test_an_alias_may_be_transient(load: Load) -> None:
-    source = alias("Local", "paxos.Transient[int]") + "Item = int" + SHOP + "    hits: Local = 0"
-    assert "attribute hits" not in schema(load(source))
-
-
 def test_an_alias_of_an_absent_class_names_the_way_out(load: Load) -> None:
     with pytest.raises(Exception, match=r"'Absent' is not defined.*TYPE_CHECKING"):
         schema(load(alias("Item", "list[Absent]") + SHOP))
@@ -232,7 +227,7 @@ def test_a_default_of_a_pydantic_dataclass_is_its_value(load: Load) -> None:
 def test_the_base_of_all_models_is_refused(load: Load, base: str) -> None:
     """A command could put any model there, and the next checkpoint would fail."""
     with pytest.raises(Exception, match=rf"Shop.last could not hold any {base}.*Write your own classes"):
-        schema(load(f"import pydantic\nItem = int{SHOP}    last: {base} | None = None"))
+        schema(load(f"import pydantic\nItem = int{SHOP}    last: paxos.Table[int, {base}]"))
 
 
 def test_a_generic_model_may_be_bound_to_the_base_of_all_models(load: Load) -> None:

@@ -74,14 +74,11 @@ class Text(str):
 
 
 class Box(paxos.Replicated):
-    kept: list[Any]
-
-    def __init__(self) -> None:
-        self.kept = []
+    kept: paxos.Table[int, Any]
 
     @paxos.command
     def keep(self, value: Any) -> Any:
-        self.kept.append(value)
+        self.kept[len(self.kept)] = value
         return value
 
     @paxos.command
@@ -105,12 +102,12 @@ class Box(paxos.Replicated):
 
     @paxos.command
     def listed(self, names: set[str]) -> list[str]:
-        self.kept.append(names)
+        self.keep(names)
         return list(names)
 
     @paxos.query
     def find(self, value: Any) -> bool:
-        return value in self.kept
+        return value in self.kept.values()
 
 
 def nested(levels: int, inner: object = 0, wrap: Callable[[Any], Any] = lambda value: [value]) -> Any:
@@ -431,19 +428,19 @@ def test_no_exception_stops_a_node_or_makes_a_call_hang(tmp_path: Path) -> None:
 
 
 class Votes(paxos.Replicated):
-    votes: defaultdict[str, int]
+    votes: paxos.Table[int, defaultdict[str, int]]
 
     def __init__(self) -> None:
-        self.votes = defaultdict(int)
+        self.votes[0] = defaultdict(int)
 
     @paxos.command
     def vote(self, name: str) -> int:
-        self.votes[name] += 1
-        return len(self.votes)
+        self.votes[0][name] += 1
+        return len(self.votes[0])
 
     @paxos.query
     def count(self, name: str) -> int:
-        return self.votes[name]
+        return self.votes[0][name]
 
     @paxos.query
     def cheat(self) -> int:
@@ -466,10 +463,10 @@ def test_a_query_does_not_change_the_state() -> None:
 
 
 class Tags(paxos.Replicated):
-    tags: dict[str, int]
+    tags: paxos.Table[int, dict[str, Any]]
 
     def __init__(self) -> None:
-        self.tags = {"b": 1, "a": 2}
+        self.tags[0] = {"b": 1, "a": 2}
 
     @paxos.command
     def echo(self, first: int, /, second: int = 2, *more: int, last: int = 0, **named: int) -> object:
@@ -477,12 +474,12 @@ class Tags(paxos.Replicated):
 
     @paxos.command
     def view(self, name: str, **tags: Any) -> Any:
-        self.tags |= tags
-        return types.MappingProxyType(self.tags) if name == "proxy" else getattr(self.tags, name)()
+        self.tags[0] |= tags
+        return types.MappingProxyType(self.tags[0]) if name == "proxy" else getattr(self.tags[0], name)()
 
     @paxos.query
     def names(self) -> Iterator[str]:
-        yield from self.tags
+        yield from self.tags[0]
 
     @paxos.query
     def endless(self) -> Iterator[int]:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import dataclasses
 import types
 from typing import Any
 
-import pydantic
 import pytest
 from typing_extensions import override
 
@@ -16,8 +14,7 @@ from paxos.recipes import Dict, Outbox
 from typed_commands import Bank
 
 HOOKS = [
-    "validate", "snapshot", "restore", "digest", "emit", "last_applied", "local_status", "after_restore", "wake", "wake_at",
-    "open_files", "close_files", "commit_instance", "marks", "stored_bytes",
+    "validate", "digest", "emit", "local_status", "wake", "wake_at", "close_files", "commit_instance", "marks", "stored_bytes",
 ]  # fmt: skip
 
 
@@ -27,7 +24,7 @@ def define(*bases: Any, **body: object) -> Any:
 
 @pytest.mark.parametrize(
     ("base", "name"),
-    [*((Bank, name) for name in HOOKS), (Dict, "wake"), (Dict, "upgrade_items"), (Outbox, "add_effect")],
+    [*((Bank, name) for name in HOOKS), (Dict, "wake"), (Outbox, "add_effect")],
 )
 def test_a_hook_needs_the_mark(base: type, name: str) -> None:
     helper = {name: lambda self: None}
@@ -54,7 +51,6 @@ def test_a_hook_of_a_later_release_needs_the_mark(monkeypatch: pytest.MonkeyPatc
 def test_the_mark_works_with_other_decorators() -> None:
     define(Bank, validate=override(staticmethod(lambda value: None)))
     define(Bank, validate=staticmethod(override(lambda value: None)))
-    dataclasses.dataclass(slots=True)(define(Dict, after_restore=override(lambda self: None)))
     with pytest.raises(TypeError, match="@override"):
         define(Bank, validate=staticmethod(lambda value: None))
 
@@ -67,14 +63,8 @@ def test_an_attribute_cannot_hide_a_hook() -> None:
     for body in {"digest": ""}, {"digest": property(str)}, {"__annotations__": {"digest": str}}:
         with pytest.raises(TypeError, match=r"App\.digest: .*Use another name$"):
             define(Bank, **body)
-    with pytest.raises(paxos.ConfigError, match=r"App\.digest: .*Use another name$"):
+    with pytest.raises(paxos.ConfigError, match=r"App\.digest .*Use another name$"):
         make_machines(define(Bank, __init__=lambda self: setattr(self, "digest", "")))
-
-
-def test_validate_of_pydantic_is_no_hook() -> None:
-    with pytest.raises(TypeError, match="Name BaseModel as its last base"):
-        define(pydantic.BaseModel, paxos.Replicated)
-    define(paxos.Replicated, pydantic.BaseModel)
 
 
 def test_a_mixin_cannot_replace_what_runs_the_queries() -> None:

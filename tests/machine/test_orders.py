@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import io
 from itertools import product
-from typing import Any
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from paxos.machine.deploy.schema import schema_of
@@ -18,8 +16,8 @@ from paxos.machine.replicated import convert_state, emit_into, serve_with, servi
 
 class OldTrail(paxos.Replicated):
     emits = str
-    steps: str = ""
-    length: paxos.Transient[int] = 0
+    steps: paxos.Table[int, str]
+    length: int = 0
 
     @paxos.command
     def add(self) -> None:
@@ -27,10 +25,11 @@ class OldTrail(paxos.Replicated):
 
     @paxos.query
     def seen(self) -> tuple[str, int]:
-        return self.steps, self.length
+        return "".join(self.steps.values()), self.length
 
     def note(self, step: str) -> None:
-        self.steps, self.length = self.steps + step, self.length + 1
+        self.steps[self.length] = step
+        self.length += 1
         self.emit("", step)
 
     def wake_at(self) -> float | None:
@@ -39,22 +38,13 @@ class OldTrail(paxos.Replicated):
     def wake(self) -> None:
         self.note("w")
 
-    @override
-    def after_restore(self) -> None:
-        self.length = len(self.steps)
-
 
 class NextTrail(OldTrail):
-    conversions: int = 0
-
-    def upgrade_from_1(self, old: Any) -> None:
-        self.conversions += 1
-        self.note(str(self.conversions))
+    second: int = 0
 
 
 class Trail(NextTrail):
-    def upgrade_from_1(self, old: Any) -> None:
-        super().upgrade_from_1(old)
+    third: int = 0
 
 
 RELEASES = OldTrail, NextTrail, Trail
@@ -90,9 +80,8 @@ class Replica:
                 self.machine,
                 RELEASES[self.version],
                 schema_of(state_in(serving(self.machine))),
-                Steps(("upgrade_from_1",)),
+                Steps(),
             )
-            self.steps += str(self.version)
 
     def checkpoint(self) -> None:
         serving(self.machine).snapshot(written := io.BytesIO())
@@ -125,7 +114,7 @@ class Replica:
 
 
 @pytest.mark.parametrize("count", [2, pytest.param(4, marks=pytest.mark.proof)])
-def test_the_state_its_index_and_its_events_are_right_after_any_steps(count: int) -> None:
+def test_the_state_and_its_events_are_right_after_any_steps(count: int) -> None:
     (neighbour := Replica()).add()  # another group with the same class, which stays in the first version
     for steps in product(["add", "wake", "upgrade", "go_back", "restart", "fetch"], repeat=count):
         replica = Replica()

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import io
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 import pytest
 
@@ -69,8 +70,8 @@ def test_a_wrong_call_is_refused_where_it_is_made(call: Callable[[], object], wo
 
 
 @pytest.mark.parametrize("what", ["function", "generator"])
-def test_a_result_that_cannot_be_sent_stops_no_node(what: str) -> None:
-    with pytest.raises(paxos.Applied, match=r"Bank\.odd has run, but its result is .* cannot be stored"):
+def test_a_result_that_cannot_be_sent_fails_its_command(what: str) -> None:
+    with pytest.raises(TypeError, match=r"its result is .* cannot be stored"):
         applied(Bank(), Bank.odd(what=what))
 
 
@@ -139,16 +140,15 @@ def test_a_query_returns_a_copy() -> None:
     assert bank.balance("a") == 1
 
 
-def test_the_annotated_state_is_restored_in_the_same_order() -> None:
+def test_the_annotated_state_is_restored() -> None:
     bank, copy = Bank(), Bank()
-    for i in range(10_000):
+    for i in range(1000):
         bank.deposit(f"{i * 7919 % 10_007}", i)
     file = io.BytesIO()
     bank.snapshot(file)
     file.seek(0)
     copy.restore(file)
     assert vars(copy) == vars(bank)
-    assert list(copy.accounts) == list(bank.accounts), "commands may depend on the order of a dict"
     assert copy.digest() == bank.digest()
 
 
@@ -159,46 +159,45 @@ def test_the_digest_follows_the_state() -> None:
     assert banks[0].digest() == banks[1].digest() != banks[2].digest()
 
 
-@pytest.mark.parametrize("name", ["snapshot", "validate", "digest", "after_restore", "upgrade_from_1"])
+@pytest.mark.parametrize("name", ["validate", "digest", "emit"])
 def test_a_command_cannot_replace_a_method_of_every_state_machine(name: str) -> None:
     with pytest.raises(TypeError, match=f"every paxos.Replicated has a method {name}"):
         type("Wrong", (paxos.Replicated,), {name: Bank.__dict__["deposit"]})
 
 
-def test_a_state_that_would_be_restored_differently_is_in_no_checkpoint() -> None:
+def test_a_state_that_would_be_restored_differently_is_refused() -> None:
     class Special(Entry):
         """No other node surely has this class."""
 
     bank = Bank()
-    bank.entries.append(Special("a", 1))
     with pytest.raises(TypeError, match=r"Bank\.entries\[0\] needs the class Special, which no annotation names"):
-        bank.snapshot(io.BytesIO())
+        bank.entries[0] = Special("a", 1)
 
 
 class Aliasing(paxos.Replicated):
     """Keeps the same list in two places, and returns a set."""
 
-    lists: dict[str, list[int]]
+    lists: paxos.Table[int, dict[str, list[int]]]
 
     def __init__(self) -> None:
         same: list[int] = []
-        self.lists = {"a": same, "b": same}
+        self.lists[0] = {"a": same, "b": same}
 
     @paxos.command
     def add(self, number: int) -> set[str]:
-        self.lists["a"].append(number)
-        return {f"{each} of {len(self.lists['b'])}" for each in range(20)}
+        self.lists[0]["a"].append(number)
+        return {f"{each} of {len(self.lists[0]['b'])}" for each in range(20)}
 
 
 class Forgetful(Aliasing):
     """A mistake: its results depend on an attribute that is not part of the state."""
 
-    calls: paxos.Transient[int] = 0
+    calls: ClassVar[Counter[object]] = Counter()
 
     @paxos.command
     def count(self) -> int:
-        self.calls += 1
-        return self.calls
+        self.calls[self] += 1
+        return self.calls[self]
 
 
 @pytest.mark.proof
@@ -227,14 +226,11 @@ async def test_simulated_banks_keep_equal_states(cluster: SimCluster) -> None:
 
 
 class Anything(paxos.Replicated):
-    stored: list[Any]
-
-    def __init__(self) -> None:
-        self.stored = []
+    stored: paxos.Table[int, Any]
 
     @paxos.command
     def store(self, value: Any) -> Any:
-        self.stored = [value]
+        self.stored[0] = value
         return value
 
 

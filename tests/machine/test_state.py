@@ -1,8 +1,7 @@
-"""A class is refused at ``open``, with advice that works, or a checkpoint gives back exactly its state (rule 46)."""
+"""A class is refused early, with advice that works, or a checkpoint gives back exactly its state (rule 46)."""
 
 from __future__ import annotations
 
-import contextlib
 import io
 import sys
 import types
@@ -11,12 +10,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from nodes import DEADLINE, book
 from paxos.machine.statemachine import make_machines
-from paxos.testing import SimCluster, simulate
 
 IMPORTS = """
 import collections, dataclasses, datetime, decimal, enum, functools, itertools, logging, random, threading, typing, zoneinfo
@@ -33,6 +30,13 @@ def shop(body: str = "", init: str = "pass", step: str = "return 0", *, before: 
     methods = f"def __init__(self): {init}\n" * (init != "") + f"@paxos.command\ndef step(self) -> Any: {step}"
     lines = [*body.splitlines(), *methods.splitlines()]
     return f"{before}\nclass Shop(paxos.Replicated):\n" + "".join(f"    {line}\n" for line in lines)
+
+
+def row(hint: str, value: str, step: str, *, before: str = "") -> str:
+    """Like :func:`shop`, but ``self.x`` stands for a row."""
+    return shop(
+        f"x: paxos.Table[int, {hint}]", f"self.x[0] = {value}", step.replace("self.x", "self.x[0]"), before=before
+    )
 
 
 Load = Callable[[str], Any]
@@ -77,64 +81,59 @@ ORDER = "@dataclass\nclass Order: n: int = 0"
 
 WORKS = {
     "a default in the class body": shop("n: int = 0", step=COUNT),
-    "a default without annotation": shop("n = 0", step=COUNT),
-    "no annotation": shop("", "self.x = []", APPEND),
-    "an attribute that only a command sets": shop(step="self.n = getattr(self, 'n', 0) + 1; return self.n"),
+    "an attribute that only a command sets": shop("n: int", step="self.n = getattr(self, 'n', 0) + 1; return self.n"),
     "an attribute that a command deletes": shop("n: int", "self.n = 0", "return vars(self).pop('n', None)"),
     "a private name": shop("__n: int", "self.__n = 0", COUNT.replace(".n", ".__n")),
-    "a dataclass with slots": shop("n: int = 0", "", COUNT, before="@dataclass(slots=True)"),
-    "slots": shop("__slots__ = ('n',)", "self.n = 0", COUNT),
-    "a nested attribute without annotation": shop(
-        "x: Order", "self.x = Order()", INNER, before="@dataclass\nclass Order: n = 0"
+    "a nested attribute without annotation": row(
+        "Order", "Order()", INNER, before="class Order: n = 0"
     ),
-    "a plain class": shop("", "self.x = Order()", INNER, before="class Order:\n def __init__(self): self.n = 0"),
-    "a __post_init__": shop(
-        "x: Order", "self.x = Order()", INNER, before=ORDER + "; __post_init__ = lambda o: vars(o).update(n=0)"
+    "a plain class": row("Order", "Order()", INNER, before="class Order:\n def __init__(self): self.n = 0"),
+    "a __post_init__": row(
+        "Order", "Order()", INNER, before=ORDER + "; __post_init__ = lambda o: vars(o).update(n=0)"
     ),
-    "a subclass": shop(
-        "x: list[Order]", "self.x = []", "self.x.append(Rush()); return self.x", before=ORDER + "\nclass Rush(Order): ..."
+    "a subclass": row(
+        "list[Order]", "[]", "self.x.append(Rush()); return self.x", before=ORDER + "\nclass Rush(Order): ..."
     ),
-    "attrs": shop("x: Order", "self.x = Order()", INNER, before="@attrs.define\nclass Order: n: int = 0"),
-    "msgspec": shop("x: Order", "self.x = Order()", INNER, before="class Order(msgspec.Struct): n: int = 0"),
-    "pydantic with an excluded field": shop(
-        "x: Order", "self.x = Order()", INNER,
+    "attrs": row("Order", "Order()", INNER, before="@attrs.define\nclass Order: n: int = 0"),
+    "msgspec": row("Order", "Order()", INNER, before="class Order(msgspec.Struct): n: int = 0"),
+    "pydantic with an excluded field": row(
+        "Order", "Order()", INNER,
         before="class Order(pydantic.BaseModel): n: int = pydantic.Field(0, exclude=True)",
     ),
-    "pydantic with a validator": shop(
-        "x: list[Order]", "self.x = []", "self.x.append(Order(n=1)); return self.x",
+    "pydantic with a validator": row(
+        "list[Order]", "[]", "self.x.append(Order(n=1)); return self.x",
         before="class Order(pydantic.BaseModel): n: typing.Annotated[int, pydantic.AfterValidator(lambda n: 2 * n)]",
     ),
-    "pydantic with a secret": shop(
-        "x: list[Order]", "self.x = []", "self.x.append(Order(pin='1')); return [o.pin.get_secret_value() for o in self.x]",
+    "pydantic with a secret": row(
+        "list[Order]", "[]", "self.x.append(Order(pin='1')); return [o.pin.get_secret_value() for o in self.x]",
         before="class Order(pydantic.BaseModel): pin: pydantic.SecretStr",
     ),
     "an int in a float": shop("n: float = 0", step=COUNT),
     "a large int": shop("n: int = 0", step="self.n += 10**19; return self.n"),
-    "NaN": shop("x: list[float]", "self.x = []", "self.x += [float('nan'), -0.0]; return self.x"),
+    "NaN": row("list[float]", "[]", "self.x += [float('nan'), -0.0]; return self.x"),
     "a Decimal": shop("n: decimal.Decimal", "self.n = decimal.Decimal('1.50')", COUNT),
     "a time zone": shop(
         "at: datetime.datetime", "self.at = datetime.datetime(2026, 3, 27, tzinfo=zoneinfo.ZoneInfo('Europe/Rome'))",
         "self.at += datetime.timedelta(days=1); return self.at.timestamp()",
     ),
-    "a Counter for a dict": shop(
-        "x: dict[str, dict[str, int]]", "self.x = {}", "self.x.setdefault('a', Counter()).update(b=5); return self.x"
+    "a Counter for a dict": row(
+        "dict[str, dict[str, int]]", "{}", "self.x.setdefault('a', Counter()).update(b=5); return self.x"
     ),
-    "a defaultdict for a mapping": shop(
-        "x: typing.MutableMapping[int, int]", "self.x = defaultdict(int)", "self.x[len(self.x)] += 1; return self.x"
+    "a defaultdict for a mapping": row(
+        "typing.MutableMapping[int, int]", "defaultdict(int)", "self.x[len(self.x)] += 1; return self.x"
     ),
-    "a deque with a limit": shop("x: deque[int]", "self.x = deque(maxlen=3)", APPEND),
-    "an OrderedDict": shop(
-        "x: OrderedDict[int, int]", "self.x = OrderedDict.fromkeys(range(5), 0)",
+    "a deque with a limit": row("deque[int]", "deque(maxlen=3)", APPEND),
+    "an OrderedDict": row(
+        "OrderedDict[int, int]", "OrderedDict.fromkeys(range(5), 0)",
         "self.x.move_to_end(next(iter(self.x))); return list(self.x)",
     ),
-    "one list in two places": shop("", "self.x = []; self.y = [self.x]", "self.x.append(1); return self.y"),
-    "a cycle": shop("x: list[Any]", "self.x = []", "self.x.append(self.x); return len(self.x[0])"),
-    "a long chain": shop(
-        "x: Any = None; n: int = 0",
-        step="self.x = functools.reduce(lambda x, _: [x], range(3000), self.x); " + COUNT,
+    "one list in two places": row("Any", "[same := [], [same]]", "self.x[0].append(1); return self.x[1]"),
+    "a cycle": row("list[Any]", "[]", "self.x.append(self.x); return len(self.x[0])"),
+    "a long chain": row(
+        "Any", "[0]", "self.x = [self.x[0] + 1, functools.reduce(lambda x, _: [x], range(3000), self.x)]; return self.x[0]"
     ),
-    "random numbers with a seed": shop("", "self.dice = random.Random(1)", "return self.dice.random()"),
-    "a type variable": shop("x: list[T]", "self.x = []", APPEND, before="T = typing.TypeVar('T')"),
+    "random numbers with a seed": row("random.Random", "random.Random(1)", "return self.x.random()"),
+    "a type variable": row("list[T]", "[]", APPEND, before="T = typing.TypeVar('T')"),
 }  # fmt: skip
 
 
@@ -167,96 +166,50 @@ def with_method(method: str, before: str = "") -> str:
 
 ADD = "self.x.add(len(self.x)); return list(self.x)"
 CACHED = "@functools.cached_property\ndef twice(self): return 2 * self.n"
-INDEXED = "@dataclass\nclass Order:\n n: int = 0\n index: paxos.Transient[int] = 0\n pass"
 
 AT_OPEN = {
-    "a list in the class body": Refusal(
-        shop("x = []", step=APPEND),
-        r"Shop\.x is a list in the class body.*Set `self.x = \.\.\.` in __init__", {"(self): pass": "(self): self.x = []"},
-    ),
-    "an annotated list in the class body": Refusal(
-        shop("x: list[int] = []", step=APPEND),
-        r"Shop\.x is a list in the class body", {"(self): pass": "(self): self.x = []"},
-    ),
     "a table in the class body": Refusal(
-        with_method("PRICES = {'tea': 2}"), r"Shop\.PRICES is a dict.*annotate it as ClassVar", {"PRICES": "PRICES: ClassVar"}
+        with_method("PRICES = {'tea': 2}"), r"Shop\.PRICES is a dict.*`PRICES: ClassVar = ", {"PRICES": "PRICES: ClassVar"}
     ),
     "a list in the body of a nested class": Refusal(
-        shop("x: Order", "self.x = Order()", "self.x.lines.append(1); return self.x.lines", before="class Order: lines = []"),
+        row("Order", "Order()", "self.x.lines.append(1); return self.x.lines", before="class Order: lines = []"),
         r"Order\.lines is a list in the class body.*Set `self.lines", {" lines = []": "\n def __init__(self): self.lines = []"},
     ),
     "a set": Refusal(
-        shop("x: set[int]", "self.x = set()", ADD),
+        row("set[int]", "set()", ADD),
         r"Shop\.x has a built-in set.*Use paxos\.OrderedSet", {"set": "paxos.OrderedSet"},
     ),
     "a set without annotation": Refusal(
-        shop("", "self.x = set()", ADD), r"Shop\.x is a built-in set.*Use paxos\.OrderedSet", {"set": "paxos.OrderedSet"}
+        row("Any", "set()", ADD), r"Shop\.x\[0\] is a built-in set.*Use paxos\.OrderedSet", {"set": "paxos.OrderedSet"}
     ),
     "a nested frozenset": Refusal(
-        with_method("x: dict[str, Order]", "@dataclass\nclass Order: tags: frozenset[str]"),
+        with_method("x: paxos.Table[int, dict[str, Order]]", "@dataclass\nclass Order: tags: frozenset[str]"),
         r"Order\.tags \(in Shop\.x\) has a built-in frozenset.*Use paxos\.FrozenOrderedSet",
         {"frozenset": "paxos.FrozenOrderedSet"},
     ),
     "a class derived from set": Refusal(
-        shop("", "self.x = Tags()", ADD, before="class Tags(set): ..."),
+        row("Tags", "Tags()", ADD, before="class Tags(set): ..."),
         r"Derive it from paxos\.OrderedSet|Shop\.x is a built-in set", {"(set)": "(paxos.OrderedSet)"},
     ),
     "a lambda as a factory": Refusal(
-        shop("", "self.x = defaultdict(lambda: defaultdict(int))", "self.x[len(self.x)][0] += 1; return len(self.x)"),
+        row("Any", "defaultdict(lambda: defaultdict(int))", "self.x[len(self.x)][0] += 1; return len(self.x)"),
         r"Shop\.x.* is a function.*partial\(defaultdict, int\)",
         {"lambda: defaultdict(int)": "functools.partial(defaultdict, int)"},
     ),
-    "a callback": Refusal(
-        shop("n: int = 0; tell: typing.Callable[[], None]", "self.tell = print", COUNT),
-        r"Shop\.tell is a Callable.*paxos\.Transient",
-        {"typing.Callable[[], None]": "paxos.Transient[typing.Callable[[], None]]"},
-    ),
-    "a lock": Refusal(
-        shop("n: int = 0", "self.lock = threading.Lock()", COUNT),
-        r"Shop\.lock is of the class lock.*paxos\.Transient", {"n: int": "lock: paxos.Transient[Any]; n: int"},
-    ),
-    "a logger": Refusal(
-        shop("n: int = 0", "self.log = logging.getLogger()", COUNT),
-        r"Shop\.log is a RootLogger.*paxos\.Transient", {"n: int": "log: paxos.Transient[logging.Logger]; n: int"},
-    ),
-    "an iterator": Refusal(
-        shop("", "self.n = itertools.count()", "return next(self.n)"),
-        r"Shop\.n is of the class count.*Use plain data", {"itertools.count()": "0", "return next(self.n)": COUNT},
-    ),
-    "a class that nothing declares": Refusal(
-        shop("pass", "self.x = []", "self.x.append(Order()); return self.x", before=ORDER),
-        r"Shop\.x has no annotation.*of the class Order.*such as list\[Order\], in the body of its class",
-        {"pass": "x: list[Order]"},
-    ),
     "two classes with one name": Refusal(
-        with_method("x: A | B", "A = type('Order', (), {})\nB = type('Order', (), {})"),
+        with_method("x: paxos.Table[int, A | B]", "A = type('Order', (), {})\nB = type('Order', (), {})"),
         "two classes have the name Order.*rename one", {"B = type('Order'": "B = type('Offer'"},
     ),
     "a cached_property": Refusal(
         with_method(CACHED), r"Shop\.twice is a cached_property.*Use a property", {"functools.cached_property": "property"}
     ),
     "a nested cached_property": Refusal(
-        with_method("x: Order", "@dataclass\nclass Order:\n n: int\n " + CACHED.replace("\n", "\n ")),
+        with_method("x: paxos.Table[int, Order]", "@dataclass\nclass Order:\n n: int\n " + CACHED.replace("\n", "\n ")),
         r"Order\.twice is a cached_property.*make Order frozen", {"@dataclass": "@dataclass(frozen=True)"},
     ),
     "a cache": Refusal(
         with_method("@functools.cache\ndef twice(self): return 2 * self.n"),
         r"Shop\.twice has a cache.*Remove the decorator", {"@functools.cache": ""},
-    ),
-    "an index without a hook": Refusal(
-        shop("x: list[int]; index: paxos.Transient[list[int]]\npass", "self.x = []; self.index = []",
-             "self.x.append(1); self.index.append(1); return self.index"),
-        r"Shop\.index is Transient.*after_restore\(self\)",
-        {"pass": "@override\n    def after_restore(self): self.index = self.x[:]"},
-    ),
-    "a nested index without a hook": Refusal(
-        shop("x: Order", "self.x = Order()", "self.x.n += 1; self.x.index += 1; return self.x.index", before=INDEXED),
-        r"Order\.index is Transient.*after_restore\(self\)", {"pass": "def after_restore(self): self.index = self.n"},
-    ),
-    "a transient private attribute of pydantic": Refusal(
-        with_method("x: Order", "class Order(pydantic.BaseModel):\n _size: paxos.Transient[int] = 0"),
-        "a private attribute of a pydantic model cannot be Transient. Use a property",
-        {"_size: paxos.Transient[int] = 0": "size = property(lambda self: 0)"},
     ),
     "a built-in base": Refusal(
         shop("n: int = 0", step=COUNT).replace("Replicated", "Replicated, dict"),
@@ -312,41 +265,123 @@ AT_OPEN = {
 @pytest.mark.parametrize("name", AT_OPEN)
 def test_a_mistake_is_refused_at_open_and_the_advice_works(name: str, load: Load, tmp_path: Path) -> None:
     case = AT_OPEN[name]
-    with pytest.raises(paxos.ConfigError, match=case.words):
+    with pytest.raises(TypeError if "PRICES" in case.source else paxos.ConfigError, match=case.words):
         paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=load(case.source)).close()
     assert_survives(load, case.corrected())
 
 
+PUT = "self.x[len(self.x)] = None; return len(self.x)"
+#: A class, when it is refused, and the step with the advised line. The reader fills in the words in capitals.
+WITH_A_LINE = [
+    *[
+        (shop(body), "definition", PUT)
+        for body in [
+            "x = {}", "x = []", "x = set()", "x: Any = deque()", "x: dict[int, None]", "x: dict[int, None] = {}", "x: dict",
+            "x: typing.List", "x: None | list[None]", "x: set[int]", "x: defaultdict[int, None]", "x: typing.Mapping[int, None]",
+        ]
+    ],
+    (shop("x: Counter[int]"), "definition", PUT.replace("None", "1")),
+    (shop("x: Order", before=ORDER), "definition", "self.x.setdefault('', Order()).n += 1; return self.x['']"),
+    (shop("x: tuple[Order, ...]", before=ORDER), "definition", PUT.replace("None", "Order()")),
+    (shop("x: bytearray"), "definition", "self.x += b'a'; return self.x"),
+    (shop("x: dict[int, None] = field(default_factory=dict)", "", before="@dataclass"), "definition", PUT),
+    (shop("x: paxos.Table[int, None]", "", before="@dataclass"), "construction", PUT),
+    (shop("x: 'list[Later | None]'") + "class Later: ...", "construction", PUT),
+    (shop("", "self.x = {}"), "construction", PUT),
+    (shop("x: Any", "self.x = []"), "construction", PUT),
+    (shop("def __post_init__(self): self.x = []", "", before="@dataclass"), "construction", PUT),
+    (shop("n = 0", step=COUNT), "open", COUNT),
+    (shop(step="setattr(self, 'x', {})"), "command", PUT),
+]  # fmt: skip
+
+
+def first_refusal(load: Load, source: str) -> tuple[str, str]:
+    """Returns when a class is refused, and the message."""
+    when = "definition"
+    try:
+        kind, when = load(source), "construction"
+        machine, when = kind(), "open"
+        machine._paxos_check()
+        when = "command"
+        machine.step()
+    except (TypeError, paxos.ConfigError) as error:
+        return when, str(error)
+    return "never", ""
+
+
+@pytest.mark.parametrize(("source", "when", "step"), WITH_A_LINE, ids=range(len(WITH_A_LINE)))
+def test_an_attribute_is_refused_early_and_the_advised_line_works(
+    source: str, when: str, step: str, load: Load
+) -> None:
+    found, message = first_refusal(load, source)
+    assert found == when
+    line = message.partition("Write `")[2].partition("`")[0].replace("KEY", "int").replace("ROW", "None")
+    assert_survives(load, shop(line, "", step, before="class Later: ...\n" + source.partition("\nclass Shop")[0]))
+
+
+@pytest.mark.parametrize(
+    ("source", "when", "words"),
+    [
+        (shop("", "self.n = 0"), "construction", "Write `n: int` there"),
+        (shop("", "self.n = None"), "construction", "Write `n: TYPE | None` there"),
+        (shop("def rare(self): self.n = 1"), "open", "Shop.n has no annotation"),
+        (shop("tell: typing.Callable[[], None] | None = None"), "definition", "emit an event"),
+        (shop("", "self.tell = print"), "construction", "emit an event"),
+        (shop("", "self.lock = threading.Lock()"), "construction", "in the module"),
+        (shop("", "self.log = logging.getLogger()"), "construction", "in the module"),
+        (shop("", "self.dice = random.Random(1)"), "construction", "use self.paxos.random"),
+        (shop("__slots__ = ('n',)"), "definition", "no class with slots"),
+        (shop("n: int = 0", "", before="@dataclass(slots=True)"), "definition", "no class with slots"),
+        (shop().replace("Replicated", "Replicated, pydantic.BaseModel"), "definition", "no pydantic model"),
+        (shop("x: Name", before="class Name(str): ..."), "definition", "`__slots__ = ()` in the body of Name"),
+        (shop("x: Name", "self.x = Name()", before="class Name(str): __slots__ = ()"), "never", ""),
+    ],
+)
+def test_a_refusal_names_the_way_out(source: str, when: str, words: str, load: Load) -> None:
+    found, message = first_refusal(load, source)
+    assert found == when
+    assert words in message
+
+
+def test_the_advised_line_has_the_types_of_an_annotation_in_init() -> None:
+    class Shop(paxos.Replicated):
+        def __init__(self) -> None:
+            self.x: dict[str, list[int]] = {}
+
+    with pytest.raises(TypeError, match=r"Write `x: paxos.Table\[str, list\[int\]\]` in the class body"):
+        Shop()
+
+
 #: Neither the annotations nor a new object show these mistakes.
-AT_CHECKPOINT = {
+LATER = {
     "a set": Refusal(
-        shop("x: dict[int, Any]", "self.x = {}", "self.x[len(self.x)] = set(); return len(self.x)"),
-        r"Shop\.x\[0\] is a built-in set.*paxos\.OrderedSet", {"set()": "paxos.OrderedSet()"},
+        row("dict[int, Any]", "{}", "self.x[len(self.x)] = set(); return len(self.x)"),
+        r"Shop\.x\[0\]\[0\] is a built-in set.*paxos\.OrderedSet", {"set()": "paxos.OrderedSet()"},
     ),
     "a class that nothing declares": Refusal(
-        shop("x: list[Any]", "self.x = []", "self.x.append(Order()); return len(self.x)", before=ORDER),
-        r"Shop\.x\[0\] needs the class Order.*Name Order in the annotation", {"list[Any]": "list[Order]"},
+        row("list[Any]", "[]", "self.x.append(Order()); return len(self.x)", before=ORDER),
+        r"Shop\.x\[0\]\[0\] needs the class Order.*Name Order in the annotation", {"list[Any]": "list[Order]"},
     ),
     "a function": Refusal(
-        shop("x: Order", "self.x = Order()", "self.x.key = lambda: 0; " + INNER, before=ORDER),
-        r"Shop\.x\.key is a function", {"lambda: 0": "0"},
+        row("Order", "Order()", "self.x.key = lambda: 0; " + INNER, before=ORDER),
+        r"Shop\.x\[0\]\.key is a function", {"lambda: 0": "0"},
     ),
     "an attribute of the class": Refusal(
-        shop("n = 0", step="Shop.n += 1; return Shop.n"),
+        shop("n: int = 0", step="Shop.n += 1; return Shop.n"),
         r"Shop\.n was assigned on the class.*Keep it in an attribute of the Shop object", {"Shop.n": "self.n"},
     ),
     "a key that has changed": Refusal(
-        shop("x: dict[Order, int]", "self.x = {}", "self.x[key := Order()] = 0; key.n = len(self.x); return len(self.x)",
+        row("dict[Order, int]", "{}", "self.x[key := Order()] = 0; key.n = len(self.x); return len(self.x)",
              before=ORDER.replace("dataclass", "dataclass(unsafe_hash=True)")),
-        r"Shop\.x has a key of the class Order that was changed.*keys that cannot change",
+        r"Shop\.x\[0\] has a key of the class Order that was changed.*keys that cannot change",
         {"key := Order()] = 0; key.n = len(self.x)": "Order(len(self.x))] = 0"},
     ),
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("name", AT_CHECKPOINT)
-def test_a_checkpoint_fails_with_the_path_to_the_value_and_the_advice_works(name: str, load: Load) -> None:
-    case = AT_CHECKPOINT[name]
+@pytest.mark.parametrize("name", LATER)
+def test_a_command_or_a_checkpoint_fails_with_the_path_to_the_value_and_the_advice_works(name: str, load: Load) -> None:
+    case = LATER[name]
     with pytest.raises(TypeError, match=case.words):
         assert_survives(load, case.source)
     assert_survives(load, case.corrected())
@@ -354,7 +389,7 @@ def test_a_checkpoint_fails_with_the_path_to_the_value_and_the_advice_works(name
 
 def test_a_checkpoint_of_other_fields_is_not_restored(load: Load) -> None:
     """The cluster refuses such code earlier, by its schema. This is the second guard."""
-    source, file = shop("x: Order", "self.x = Order()", INNER, before=ORDER), io.BytesIO()
+    source, file = row("Order", "Order()", INNER, before=ORDER), io.BytesIO()
     make_machines(load(source))[0].snapshot(file)
     other = make_machines(load(source.replace("n: int", "count: int")))[0]
     with pytest.raises(ValueError, match=r"the field Order\.n was added, removed or changed"):
@@ -362,63 +397,6 @@ def test_a_checkpoint_of_other_fields_is_not_restored(load: Load) -> None:
 
 
 # -- in a cluster
-
-
-class Users(paxos.Replicated):
-    names: list[str]
-    index: paxos.Transient[dict[str, int]]
-    callback: paxos.Transient[Callable[[], object]]
-
-    def __init__(self) -> None:
-        self.names, self.index, self.callback = [], {}, lambda: None
-
-    @override
-    def after_restore(self) -> None:
-        self.index = {name: place for place, name in enumerate(self.names)}
-
-    @paxos.command
-    def add(self, name: str) -> int:
-        self.callback()
-        if name not in self.index:
-            self.index[name] = len(self.names)
-            self.names.append(name)
-        return self.index[name]
-
-
-class ThreadUsers(Users):
-    own_thread = True
-
-
-@pytest.mark.parametrize("machine", [Users, ThreadUsers])
-def test_an_index_is_rebuilt_after_a_restart_and_after_a_fetched_checkpoint(machine: type[Users]) -> None:
-    async def story(world: SimCluster) -> None:
-        await world.node(1).execute(Users.add("ada"))
-        await world.settle()
-        await world.node(2).admin.checkpoint()
-        await world.deploy(2)
-        assert await world.node(2).execute(Users.add("ada")) == 0
-        behind = world.machine(3)
-        callback = behind.callback
-        world.partition([1, 2], [3])
-        for number in range(60):
-            await world.node(1).execute(Users.add(f"{number}" * 10_000), timeout=30)
-        await world.sleep(10)  # the others trim their logs
-        world.heal()
-        await world.settle()
-        assert world.cluster.replicas[2].restored, "node 3 has fetched a checkpoint"
-        assert (len(behind.index), behind.callback) == (61, callback)
-        assert await world.node(3).execute(Users.add("7" * 10_000)) == 8
-
-    with SimCluster(machine, tuning=paxos.Tuning(checkpoint_instances=10, log_hold=0)) as world:
-        world.run(story(world))
-
-
-@simulate(Users, seeds=2, tuning=paxos.Tuning(checkpoint_instances=10))
-async def test_an_index_stays_right_under_faults(world: SimCluster) -> None:
-    while world.now < world.seconds:
-        with contextlib.suppress(paxos.OutcomeUnknown, paxos.Refused):
-            await world.propose(Users.add(f"{world.random.randrange(30)}").data, timeout=1)
-        await world.sleep(0.1)
 
 
 @pytest.mark.usefixtures("replay_after_close")

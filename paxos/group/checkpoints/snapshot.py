@@ -23,7 +23,7 @@ from paxos.group.system.group_table import GroupTable
 from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.system_machine import SystemMachine, position_in
 from paxos.logger import logger
-from paxos.machine.replicated import Replicated, begin_snapshot, storing
+from paxos.machine.replicated import Replicated, begin_snapshot, serving
 from paxos.machine.statemachine import StateMachine, has_snapshot, restore_whole
 
 #: The name of the system state machine's file with the table of groups. ``recover`` and ``restore`` read and replace only this
@@ -63,7 +63,7 @@ def _table_of(machine: StateMachine) -> bytes | None:
 def can_be_held(machines: Mapping[int, StateMachine]) -> bool:
     """Returns whether all state machines use a built-in ``snapshot``, which writes small pieces and can stop after any piece."""
     own = Replicated.snapshot, SystemMachine.snapshot
-    return all([type(storing(machine)).snapshot in own for machine in machines.values()])
+    return all([type(serving(machine)).snapshot in own for machine in machines.values()])
 
 
 class TooLong(Exception):
@@ -221,7 +221,7 @@ def restore_machines(
         if not has_snapshot(machine):
             raise ConfigError(f"{name} has no restore(), but checkpoint {manifest.instance} has its state")
         with store.open_stream(manifest, id_) as stream:
-            restore_whole(storing(machine), stream)
+            restore_whole(serving(machine), stream)
         if isinstance(machine, SystemMachine):
             machine.agreed.check_restored(wanted)
             if machine.table is not None:

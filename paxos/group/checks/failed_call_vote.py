@@ -270,7 +270,7 @@ class Verdicts:
                 self._alarmed[what] = now
                 self._alarms.sound(
                     "command-failed",
-                    "%s at instance %d. The nodes go on. Unless the class is transactional, the call may be half done. "
+                    "%s at instance %d. The nodes go on. The call has changed nothing. "
                     "Deploy a correction, or declare the exception with raises=; see docs/how-to/repair.md. This alarm "
                     "comes at most once in a minute",
                     what, instance, level=logging.ERROR, instance=instance, error=error,

@@ -70,7 +70,7 @@ class Timers:
         try:
             return _wake_at(machine, recipe)
         except Exception:
-            if not goes_on(root, machine):
+            if not goes_on(root):
                 raise
             # Due now, so that `run` records the exception: only `run` is called at the same points on all nodes.
             return 0
@@ -109,7 +109,7 @@ class Timers:
 
     def _pause(self, id_: int, root: StateMachine, name: str, method: str, error: Exception) -> None:
         self._check([id_])
-        if not fails_call(root, serving(root), method, None, error):
+        if not fails_call(root, method, None, error):
             raise error
         pauses = self.pauses.setdefault(id_, {})
         length = min(2 * pauses.get(name, _NO_PAUSE)[1] or FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)

@@ -14,7 +14,7 @@ import sys
 import types
 import typing
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Annotated, Any, ClassVar, Final, TypeAlias, TypeVar
+from typing import Annotated, Any, ClassVar, Final
 
 import msgspec
 
@@ -24,14 +24,6 @@ from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.hints import alias_value, annotations_of, is_alias, resolved
 from paxos.machine.codec.leaves import leaf_of
 from paxos.machine.codec.urls import core_name, with_url_class
-
-T = TypeVar("T")
-
-_TRANSIENT: Final = "paxos.Transient"
-Transient: TypeAlias = Annotated[T, _TRANSIENT]
-"""Marks an attribute that is not part of the state, such as an index or a callback: ``by_name: Transient[dict[str, User]]``.
-
-Checkpoints do not contain the attribute. The method ``after_restore`` of its class sets it again."""
 
 #: The one built-in set that may be in a state. Its order has no visible effect.
 FIELDS_SET: Final = "__pydantic_fields_set__"
@@ -72,7 +64,6 @@ class Description(msgspec.Struct, frozen=True):
     """The annotations of the stored attributes, or of the items of a named tuple. An object may have more attributes."""
     defaults: Mapping[str, Callable[[], object]]
     """For each field, a function that returns its default. The user's factories are left out: only a constructor may run them."""
-    transient: frozenset[str]
     cached: frozenset[str]
     """The names of cached properties, which are not stored."""
     frozen: bool
@@ -86,7 +77,7 @@ class Description(msgspec.Struct, frozen=True):
     @property
     def skipped(self) -> frozenset[str]:
         """The attributes that the codec leaves out."""
-        return self.transient | self.cached | self.tables | _NO_CONTENT
+        return self.cached | self.tables | _NO_CONTENT
 
 
 def is_foreign(kind: type) -> bool:
@@ -123,14 +114,6 @@ def name_of_member(member: enum.Enum) -> str:
 
 
 # -- annotations
-
-
-def is_transient(hint: Any) -> bool:
-    if is_alias(hint):
-        return is_transient(alias_value(hint))
-    if typing.get_origin(hint) in (typing.Union, types.UnionType, Final):
-        return any(map(is_transient, typing.get_args(hint)))
-    return any(extra is _TRANSIENT for extra in getattr(hint, "__metadata__", ()))
 
 
 def is_table(hint: Any) -> bool:
@@ -316,13 +299,10 @@ def _model_annotations(kind: Any) -> tuple[dict[str, Any], tuple[Any, ...]]:
     fields = {}
     for name, info in kind.model_fields.items():
         hint = resolved(info.annotation, kind.__module__, {kind.__name__: kind}, kind.__name__)
-        hint = with_url_class(hint, info.metadata)[0]
-        fields[name] = Annotated[hint, _TRANSIENT] if any(extra is _TRANSIENT for extra in info.metadata) else hint
+        fields[name] = with_url_class(hint, info.metadata)[0]
     if not kind.__private_attributes__:
         return fields, ()
     private = tuple(hint for name, hint in _inherited_annotations(kind).items() if name in kind.__private_attributes__)
-    if any(map(is_transient, private)):
-        raise TypeError(f"{kind.__name__}: a private attribute of a pydantic model cannot be Transient. Use a property")
     return fields, private
 
 
@@ -336,9 +316,7 @@ def describe(kind: type) -> Description:
     container = _container_of(kind)
     slots = _slots(kind, container)
     style, frozen = _style(kind)
-    hints, private = _model_annotations(kind) if _is_model(kind) else (object_annotations(kind), ())
-    transient = frozenset(name for name, hint in hints.items() if is_transient(hint))
-    fields = {name: hint for name, hint in hints.items() if name not in transient}
+    fields, private = _model_annotations(kind) if _is_model(kind) else (object_annotations(kind), ())
     caches = {
         name for each in kind.__mro__ for name, found in vars(each).items() if isinstance(found, functools.cached_property)
     }  # fmt: skip
@@ -358,7 +336,6 @@ def describe(kind: type) -> Description:
         slots,
         fields,
         defaults,
-        transient,
         frozenset(caches),
         frozen,
         validates,

@@ -6,9 +6,6 @@ from typing import Final
 
 #: Many people annotate attributes in ``__init__``. So a message that asks for an annotation also says where to put it.
 IN_THE_BODY: Final = "in the body of its class (Python drops an annotation in __init__)"
-OR_TRANSIENT: Final = (
-    f"If it is not part of the state, annotate the attribute as paxos.Transient[its type] {IN_THE_BODY}"
-)
 
 
 class Unstorable(TypeError):

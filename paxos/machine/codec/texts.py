@@ -77,16 +77,6 @@ def parts_of(value: Any) -> Iterator[tuple[Any, object]]:
 
 def path_to(part: object, root: object) -> str:
     """Returns the shortest path from ``root`` to one of its parts. Returns an empty text if there is none."""
-    return path_text(step for _, step in _way_to(part, root))
-
-
-def holder_of(part: object, root: object) -> object:
-    """Returns the object that directly contains ``part``, on the shortest path from ``root``."""
-    way = _way_to(part, root)
-    return way[-1][0] if way else root
-
-
-def _way_to(part: object, root: object) -> list[tuple[object, Any]]:
     waiting: deque[tuple[object, Any]] = deque([(root, None)])
     seen = {id(root)}
     while waiting and part is not None:
@@ -96,9 +86,9 @@ def _way_to(part: object, root: object) -> list[tuple[object, Any]]:
             while way is not None:
                 step, way = way
                 steps.append(step)
-            return steps[::-1]
+            return path_text(steps[::-1])
         for step, each in parts_of(value):
             if type(each) not in _SCALARS and id(each) not in seen:
                 seen.add(id(each))
-                waiting.append((each, ((value, step), way)))
-    return []
+                waiting.append((each, (step, way)))
+    return ""

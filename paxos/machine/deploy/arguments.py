@@ -88,7 +88,6 @@ def _translated(value: Any, classes: Mapping[str, Any], done: dict[int, Any]) ->
         values = {
             name: inner(each) for name, each in attributes(value).items() if name not in new and can_hold(kind, name)
         }
-        values |= {name: getattr(value, name) for name in describe(kind).transient if hasattr(value, name)}
         for name in [each for each in describe(kind).fields if each not in values]:
             if name not in defaults_of(kind):
                 raise TypeError(

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import is_foreign, is_immutable, own_classes, written_defaults
+from paxos.machine.methods import Declaration
 
 _CONSTRUCTORS: Final = ("__init__", "__post_init__", "__attrs_post_init__", "model_post_init")
 #: The classes of these modules make equal objects on all nodes.
@@ -32,23 +33,29 @@ def _codes(code: types.CodeType) -> Iterator[types.CodeType]:
             yield from _codes(each)
 
 
-def uses_of_self(method: Any) -> Iterator[tuple[str, bool]]:
-    """Yields each attribute of a method's first parameter that the method names, and whether it assigns the attribute."""
+def _assigned_by(method: Any) -> Iterator[str]:
+    """Yields each attribute of a method's first parameter that the method assigns."""
     outer = method.__code__
     parameter = outer.co_varnames[0] if outer.co_argcount else None
     for code in _codes(outer):
+        if code is not outer and parameter not in code.co_freevars:  # such as a method of a local class
+            continue
         load = "LOAD_DEREF" if parameter in (*code.co_cellvars, *code.co_freevars) else "LOAD_FAST"
-        on_top = copied = reflects = False
+        on_top = copied = False
         for step in dis.get_instructions(code):
             names = step.argval if type(step.argval) is tuple else (step.argval,)  # one step may load two variables
-            if (on_top or copied) and step.opname in ("STORE_ATTR", "LOAD_ATTR", "LOAD_METHOD"):
-                yield step.argval, copied or step.opname == "STORE_ATTR"
-            if reflects and load in step.opname and names[0] == parameter:
-                yield "__dict__", False
+            if (on_top and step.opname == "STORE_ATTR") or (copied and step.opname == "LOAD_ATTR"):
+                yield step.argval
             if step.opname != "EXTENDED_ARG":
                 copied = on_top and step.opname == "COPY"  # as in `self.count += 1`
                 on_top = load in step.opname and names[-1] == parameter
-                reflects = step.opname == "LOAD_GLOBAL" and step.argval in ("setattr", "vars")
+
+
+def assigned_by_methods(kind: type) -> list[str]:
+    """Returns the attributes of ``self`` that the methods in the body of a class assign."""
+    members = [each for each in vars(kind).values() if inspect.isfunction(each) or isinstance(each, Declaration)]
+    methods = filter(inspect.isfunction, map(inspect.unwrap, members))  # type: ignore[arg-type]
+    return [name for each in methods for name in _assigned_by(each)]
 
 
 def _constructors(kind: type) -> list[Any]:
@@ -66,7 +73,7 @@ def _constructors(kind: type) -> list[Any]:
 @cached
 def set_by_constructor(kind: type) -> list[str]:
     """Returns the attributes that the constructor of a class assigns."""
-    names = {name for each in _constructors(kind) for name, assigns in uses_of_self(each) if assigns}
+    names = {name for each in _constructors(kind) for name in _assigned_by(each)}
     return sorted(name for name in names if not isinstance(inspect.getattr_static(kind, name, None), property))
 
 

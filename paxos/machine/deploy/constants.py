@@ -86,13 +86,10 @@ def _members(module: Module, kind: type) -> dict[str, list[ast.stmt]]:
 
 
 class Constants:
-    """The variables of a program. ``reached`` holds the statements that the state machine reaches.
+    """The variables of a program. ``reached`` holds the statements that the state machine reaches."""
 
-    With a state ``on_disk``, library objects such as database tables are accepted as constants.
-    """
-
-    def __init__(self, program: Program, reached: Collection[ast.AST] = (), *, on_disk: bool = False) -> None:
-        self.program, self._reached, self._on_disk = program, reached, on_disk
+    def __init__(self, program: Program, reached: Collection[ast.AST] = ()) -> None:
+        self.program, self._reached = program, reached
         #: The answers of :meth:`flaw`, by its arguments.
         self.flaws: dict[tuple[Variable, bool], str | None] = {}
 
@@ -132,10 +129,9 @@ class Constants:
         return self.flaws[key]
 
     def _flaw(self, variable: Variable, called: bool) -> str | None:
-        module, kind = variable.module, type(variable.value)
+        module = variable.module
         statements = [each for each in variable.statements if getattr(each, "value", True)]  # skip a bare `fee: int`
-        is_own = self.program.is_own(kind.__module__)
-        if (variable.is_code and not called) or (self._on_disk and not is_own and not _PURE.match(kind.__module__)):
+        if variable.is_code and not called:
             return None
         for each in variable.statements:
             if why := self.flaw_in(module, each, variable.holder, called or is_cached_result(each)):

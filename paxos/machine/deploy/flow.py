@@ -14,7 +14,7 @@ from paxos.machine.deploy.syntax import FUNCTIONS, bindings, has_allow, path_of
 ALLOW: Final = "# paxos: allow"
 #: Where a value is stored. "shared": in a module or in a class. "": local to the running call, or unknown.
 #: A "table" differs from other state: a query gets copies of its rows.
-Storage = Literal["state", "table", "transient", "shared", ""]
+Storage = Literal["state", "table", "shared", ""]
 
 _LOGS: Final = {"print", "debug", "info", "warning", "error", "exception", "critical", "observe", "set_attribute"}
 _METRICS: Final = {"log", "inc", "incr", "dec", "set", "add", "record", "timing", "gauge", "histogram", "write"}
@@ -159,8 +159,6 @@ class Flow:
                         each or "" for each in self._answers(self.storage, self._values(node.id, items=True))
                     }
                     storage = storages.pop() if len(storages) == 1 else ""
-                    if storage == "table" and self._storage_of(self, ["", *path]) == "transient":
-                        return "transient"
                     return self._storage_of(self, ["", *path]) if storage == "state" else storage
                 case ast.Attribute(value=node, attr=name):
                     path = [name, *path]
@@ -273,23 +271,19 @@ class Flow:
         return any(each.arg == name and isinstance(default, ast.List | ast.Dict) for each, default in pairs)
 
     def is_only_shown(self, node: ast.AST) -> bool:
-        """Whether a value goes only into logs, metrics and transient attributes, which may differ between nodes."""
+        """Whether a value goes only into logs and metrics, which may differ between nodes."""
         match statement := self.statement(node):
             case ast.Expr(value=ast.Call(func=function) as call):
                 if called(labels := getattr(function, "value", None)) == "labels":
                     function = vars(labels)["func"]
                 storage, name = self.storage(function), called(call)
-                return (
-                    storage == "transient"
-                    or (name in _LOGS and storage not in ("state", "table"))
-                    or (name in _METRICS and storage == "shared")
+                return (name in _LOGS and storage not in ("state", "table")) or (
+                    name in _METRICS and storage == "shared"
                 )
             case ast.If():
                 return all(self._answers(self.is_only_shown, [*statement.body, *statement.orelse]))
-            case ast.Assign(targets=[target]) | ast.AnnAssign(target=target) | ast.AugAssign(target=target):
-                if reads := self._reads(statement):
-                    return all(self._answers(self.is_only_shown, reads))
-                return self.storage(target) == "transient"
+            case ast.Assign() | ast.AnnAssign() if reads := self._reads(statement):
+                return all(self._answers(self.is_only_shown, reads))
         return False
 
     def is_stored(self, node: ast.AST) -> bool:

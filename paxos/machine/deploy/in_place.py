@@ -6,7 +6,6 @@ other objects (the *rest*), such as enum members and module constants, are copie
 
 from __future__ import annotations
 
-import enum
 import inspect
 import io
 from collections import deque
@@ -22,7 +21,7 @@ from paxos.machine.codec.errors import Malformed, Unstorable
 from paxos.machine.deploy.conversion import surprise
 from paxos.machine.deploy.old_state import OldReader, can_hold, fill
 from paxos.machine.deploy.old_tables import stays
-from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, UNDO, Schema, schema_of
+from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, Schema, schema_of
 from paxos.machine.deploy.schema_changes import Changes
 from paxos.machine.state import StateSpec
 from paxos.machine.tables.stored import pinned, stores_in, tables_in
@@ -48,16 +47,13 @@ def plan(
     stores = stores_in(machine)
     if any(len(each.indexes_for(stores[name])) < len(stores[name].specs) for name, each in tables.items()):
         return None  # a new index takes time, and may refuse the rows
-    if (tables_in(machine) and not tables) or (UNDO in schema_of(after) and UNDO not in schema):
+    if tables_in(machine) and not tables:
         return None  # the class gets its first table or becomes transactional, so `convert` must check the attributes
-    nested = [each for each in after.stored.classes if each is not type(machine) and not issubclass(each, enum.Enum)]
-    if any(describe(each).transient for each in nested):
-        return None  # their after_restore methods must run in the order of a restore
     reader = OldReader(changes, after, fill)
     try:
         owned = Owned(
             [value for name, value in attributes(old).items() if name != FIELDS_SET],
-            _transients(old) + ([] if root is old else _transients(root)),
+            [],
             cache(partial(_class_for, before, changes)),
         )
         new = dict(zip(owned.rest, _copies([*owned.rest.values()], before, reader, limit), strict=True))
@@ -82,12 +78,6 @@ def plan(
 def _keeps_types(schema: Schema, after: StateSpec) -> bool:
     types = {(key, text) for key, text in schema.items() if key.startswith(_TYPES) and "/initial " not in key}
     return schema[STORAGE] == IN_ATTRIBUTES and types <= schema_of(after).items()
-
-
-def _transients(machine: object) -> list[object]:
-    """Returns an old object's transient values. Their references into the state are harmless: the new object rebuilds them."""
-    names = describe(type(machine)).transient
-    return [value for name, value in vars(machine).items() if name in names]
 
 
 def _class_for(before: StateSpec, changes: Changes, kind: type, names: tuple[str, ...]) -> type | None:

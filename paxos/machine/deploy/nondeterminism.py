@@ -30,7 +30,6 @@ from paxos.machine.deploy.program import is_instrument
 from paxos.machine.deploy.source import outline_of, reached
 from paxos.machine.deploy.steps import methods_of
 from paxos.machine.deploy.syntax import has_allow, path_of, text_of
-from paxos.machine.hooks import hooks_of
 
 _CLOCK: Final = "reads the clock of one node. Use self.paxos.now for a date, or self.paxos.steady for a duration"
 _DATE: Final = "reads the clock of one node. Use datetime.fromtimestamp(self.paxos.now, UTC)"
@@ -45,9 +44,7 @@ _CODE: Final = "cannot be a part of the state, because a checkpoint holds only d
 _SHARED: Final = (
     "changes a global or a class, which no checkpoint has. Keep the value in an attribute of the state machine"
 )
-_QUERY: Final = (
-    "changes the state in a query, which runs on one node only. Use a command, a copy, or a paxos.Transient attribute"
-)
+_QUERY: Final = "changes the state in a query, which runs on one node only. Use a command or a copy"
 _CACHE: Final = "keeps results, which would be out of date on some nodes. Remove the cache"
 _DEFAULT: Final = "changes the default of a parameter, which no checkpoint has. Use None as the default"
 _NO_CONSTANT: Final = (
@@ -115,14 +112,11 @@ class _Scan:
 
     def __init__(self, owner: type) -> None:
         self._owner, self._rules = owner, rules_of(owner)
-        in_state = [] if self._rules.on_disk else [owner, *self._rules.stored.in_state]
+        in_state = [owner, *self._rules.stored.in_state]
         #: The classes whose attributes are state, by name.
         self._stored = {base.__name__: kind for kind in in_state for base in own_classes(kind)}
-        described = [kind for kind in self._stored.values() if kind is owner or kind in self._rules.stored.fields]
-        self._transient = {name for kind in described for name in describe(kind).skipped}
-        self.constants = Constants(
-            outline_of(owner).program, {each.node for each in reached(owner)}, on_disk=self._rules.on_disk
-        )
+        self._tables = describe(owner).tables
+        self.constants = Constants(outline_of(owner).program, {each.node for each in reached(owner)})
         self._named: dict[str, list[Flow]] = {}
         for definition in reached(owner):
             waiting: list[tuple[Any, str]] = [(definition.node, getattr(definition.member_of, "__name__", ""))]
@@ -138,7 +132,7 @@ class _Scan:
     def mistakes(self) -> Iterator[tuple[Flow, Any, str]]:
         """Yields each offending AST node, with its flow and the reason."""
         rules = self._rules
-        first = [] if rules.on_disk else [*_CONSTRUCTORS, *rules.hints]
+        first = [*_CONSTRUCTORS, *rules.hints]
         for names, check, callees in [
             (
                 [*first, *rules.commands.methods, "wake", "wake_at", *methods_of(self._owner), "upgrade_item"],
@@ -195,7 +189,7 @@ class _Scan:
                     paths = [".".join(to.path) for to in targets if to.module is None]
                     known = _SETTINGS if flow in running else (*_SETTINGS, "os.environ", "os.getenv")
                     settings = [each for each in paths if each.startswith(known)]
-                elif isinstance(node, ast.Attribute) and node.attr not in self._transient:
+                elif isinstance(node, ast.Attribute) and node.attr not in self._tables:
                     kinds = selves if path_of(node.value) in (("self",), ("cls",)) else classes
                     found = [each for kind in kinds for each in constants.member(kind, node.attr)]
                 if (found or settings) and not flow.is_allowed(node) and not flow.is_only_shown(node):
@@ -209,15 +203,15 @@ class _Scan:
             fields = self._rules.attributes if kind is self._owner else self._rules.stored.fields.get(kind, ())
             used = [each for each in self._members(kind.__mro__, annotated_names(kind)) if each in running]
             names = {*fields, *(each.name for each in used), *getattr(kind, "__members__", ())}
-            for flow in self._members(kind.__mro__, names - self._transient - class_constants(kind)):
+            for flow in self._members(kind.__mro__, names - self._tables - class_constants(kind)):
                 yield from (
                     (flow, ast.copy_location(ast.Name(each.title), flow.node), constants.flaw(each))
                     for each in constants.member(kind, flow.name)
                 )
 
     def _storage(self, flow: Flow, path: list[str]) -> Storage:
-        if skipped := self._transient.intersection(path):  # the codec skips tables, too
-            return "table" if skipped <= describe(self._owner).tables else "transient"
+        if self._tables.intersection(path):
+            return "table"
         if flow.holder not in self._stored or path[:1] == ["paxos"]:
             return ""
         if path and path[0] in class_constants(self._stored[flow.holder]):
@@ -284,11 +278,7 @@ class _Scan:
         hint = self._rules.hints.get(path[-1]) if path[:-1] == ("self",) and flow.definition.member_of else None
         if isinstance(kind := getattr(hint, "__origin__", hint), type):
             return self._members(kind.__mro__, [node.attr], functions=True)
-        if (
-            flow.storage(node.value) == "transient"
-            or node.attr in ("get", "keys", "values", "items")
-            or node.attr[:2] == "__"
-        ):
+        if node.attr in ("get", "keys", "values", "items") or node.attr[:2] == "__":
             return []
         is_usual = any(hasattr(each, node.attr) for each in (str, *_CONTAINERS))
         return [each for each in self._methods(node.attr) if each.holder in self._stored or not is_usual]
@@ -340,14 +330,12 @@ class _Scan:
             for each in flows
             if any("validator" in ast.unparse(one) for one in each.decorators)
         ]
-        return self._members(kind.__mro__, [*_CONSTRUCTORS, *(name for name in fields if name not in self._transient)])
+        return self._members(kind.__mro__, [*_CONSTRUCTORS, *fields])
 
     # -- finding mistakes
 
     def _in_query(self, flow: Flow, node: ast.AST) -> str | None:
-        changed, path = flow.changed_by(node), path_of(getattr(node, "func", node))
-        if isinstance(node, ast.Call) and len(path) == 3 and self._rules.hints.get(path[1]) is random.Random:
-            changed = None if path[2] == "getstate" else node.func  # drawing a number mutates the generator
+        changed = flow.changed_by(node)
         return _QUERY if changed and flow.storage(changed) == "state" and not _is_optional(flow, node) else None
 
     def _in_command(self, flow: Flow, node: ast.AST) -> str | None:
@@ -358,8 +346,7 @@ class _Scan:
         if flow.name not in self._rules.commands.methods and flow.changes_default(node):  # a command gets copies
             return _DEFAULT
         if not isinstance(getattr(node, "ctx", None), ast.Load | None):
-            hides = flow.definition.member_of and path_of(node) in [("self", name) for name in hooks_of(self._owner)]
-            return "hides a method of each paxos.Replicated. Use another name" if hides else None
+            return None
         why = self._of_value(flow, node) or (self._of_global(flow, node) if flow.definition.is_global(node) else None)
         return why if why and not flow.is_only_shown(node) else None
 
@@ -425,9 +412,7 @@ class _Scan:
         ):
             return _LOCAL if isinstance(generator or holder, random.SystemRandom) else _RANDOM
         is_factory = "factory" in str(getattr(flow.parents[node], "arg", ""))
-        if value is set and (
-            flow.is_stored(node) or (is_factory and flow.holder in self._stored and flow.name not in self._transient)
-        ):
+        if value is set and (flow.is_stored(node) or (is_factory and flow.holder in self._stored)):
             return _SET
         if hasattr(type(value), "cache_clear") and ("self",) in map(path_of, arguments) and flow.definition.member_of:
             return _CACHE

@@ -23,7 +23,7 @@ from paxos.machine.codec.texts import exact
 from paxos.machine.deploy.schema_changes import MODEL, Changes, OldClass, defaults_of, literal
 from paxos.machine.deploy.steps import full_name
 from paxos.machine.inspection import of_library
-from paxos.machine.state import StateSpec, value_checksum
+from paxos.machine.state import StateSpec
 
 T = TypeVar("T")
 
@@ -179,7 +179,7 @@ def replace(row: T, /, **fields: object) -> T:
 
 
 def _is_default(old: OldClass, name: str, value: object) -> bool:
-    return value_checksum(value) == old.initial[name] if name in old.initial else exact(value) == old.defaults.get(name)
+    return exact(value) == old.defaults.get(name)
 
 
 def _fill_record(record: object, values: dict[str, Any]) -> None:

@@ -47,7 +47,7 @@ class OldTable(Table[Any, Any]):
     @classmethod
     def of(cls, name: str, stored: Stored, reader: OldReader) -> OldTable:
         codec, stored = RowCodec(reader, stored.forms), stored.read_by(name, reader)
-        store = RowStore(TableTransaction(codec, frozenset()), name, stored.key_type, "as they were stored", codec)
+        store = RowStore(TableTransaction(codec, frozenset(), str), name, stored.key_type, "as they were stored", codec)
         store.load(stored.rows)
         (table := cls(store))._given = deque()
         return table
@@ -89,7 +89,7 @@ class Drafts:
 
     def __init__(self, machine: object, old: Mapping[str, Stored], reader: OldReader) -> None:
         self._machine, self._old, self._real = machine, old, stores_in(machine)
-        self._transaction = TableTransaction(RowCodec(reader), frozenset())
+        self._transaction = TableTransaction(RowCodec(reader), frozenset(), str)
         self._tables, hints = self._transaction.tables, rules_of(type(machine)).hints
         for name, real in self._real.items():
             key_type = _open(real.key_type)

@@ -24,7 +24,6 @@ from paxos.machine.deploy.steps import Conversions
 from paxos.machine.inspection import of_library
 from paxos.machine.state import StateSpec
 from paxos.machine.statemachine import StateMachine
-from paxos.machine.tables.binding import is_transactional
 from paxos.machine.tables.declared import indexes_of
 
 #: Maps each key to a type, as text. It is the same on every Python. A key is a noun and a name, such as ``class Order``.
@@ -35,13 +34,10 @@ Schema = Mapping[str, str]
 CODE, CONVERSIONS, _LAYOUT = "code", "conversion", "layout"
 #: A class with ``wake_at`` has this key.
 TIMER: Final = "timer"
-#: A transactional class has this key.
-UNDO: Final = "undo"
 #: The key that says where the state is, and its possible values.
 STORAGE, IN_ATTRIBUTES, _IN_SNAPSHOTS, ON_DISK = "state", "in attributes", "in its own snapshots", "on disk"
 _PART: Final = "/"
 _ORDER: Final = "order of the fields"
-_UNANNOTATED: Final = "not annotated"
 
 
 @cached
@@ -63,8 +59,6 @@ def schema_of(state: StateSpec) -> Schema:
     layout = hashlib.blake2b(msgspec.json.encode(own, order="sorted"), digest_size=8).hexdigest()
     if owner.wake_at is not StateMachine.wake_at:
         entries[TIMER] = "wake_at"
-    if is_transactional(owner):
-        entries[UNDO] = "a command that raises changes nothing"
     parts = {f"{CODE}{_PART}{name}": checksum for name, checksum in source.parts.items()}
     return entries | {CODE: source.checksum, CONVERSIONS: "", _LAYOUT: layout} | parts
 
@@ -108,7 +102,6 @@ def _entries(state: StateSpec) -> Iterator[tuple[str, str]]:
     yield from (
         (f"attribute {name}", shape.text + _default(rules.owner, name)) for name, shape in rules.attributes.items()
     )
-    yield from ((f"attribute {name}", _UNANNOTATED) for name in state.unannotated)
     for index in indexes_of(rules.owner):
         yield f"index {index.name}", f"{index.table} by {', '.join(index.fields)}" + ", unique" * index.unique
     for name, method in rules.commands.methods.items():
@@ -160,7 +153,7 @@ def differences(stored: Schema, own: Schema) -> list[str]:
         (was,), (now,) = old - new, new - old
         stored = {now + at[len(was) :] if at.partition(".")[0] == was else at: text for at, text in stored.items()}
     found, code = [], []
-    for key in dict.fromkeys([UNDO, *stored, *own]):  # first, because messages cut a long list
+    for key in dict.fromkeys([*stored, *own]):
         whole, _, part = key.partition(_PART)
         noun = whole.partition(" ")[0]
         on_both_sides = whole in stored and whole in own

@@ -60,13 +60,8 @@ _STANDARD: Final[dict[str, type]] = {
 def notes(state: StateSpec) -> Iterator[tuple[str, str]]:
     """Yields the entries of a schema that only a conversion reads. They never cause code to be refused."""
     owner = state.rules.owner
-    if state.rules.on_disk:
-        return
     if items := _items(state):
         yield f"{_NOTE}/items", items
-    if state.shown:
-        yield f"{_NOTE}/shown", " | ".join(map(type_name, state.shown))
-    yield from ((f"{_NOTE}/initial {name}", text) for name, text in (state.initial or {}).items())
     yield from _class_notes(state.stored.classes)
     for kind in (owner, *state.stored.in_state):
         for name, make in () if issubclass(kind, enum.Enum) else describe(kind).defaults.items():
@@ -247,9 +242,7 @@ class Changes:
             self._read(key, schema[key])
         self.old_tables = {name for name, text in self.old[""].fields.items() if text.startswith(f"{TABLE}[")}
         #: The type of each attribute of the new state machine.
-        self.attributes = dict.fromkeys(after.unannotated, ANY) | {
-            name: each.text for name, each in after.rules.attributes.items()
-        }
+        self.attributes = {name: each.text for name, each in after.rules.attributes.items()}
         if names is not None:
             self._take(names)
         #: The attributes and fields that the new code lacks, and that the conversion does not name.

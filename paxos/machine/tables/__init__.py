@@ -2,6 +2,6 @@
 
 ``_keys`` and :mod:`paxos.machine.codec.row_codec` turn keys and rows into bytes, and ``_rows`` holds these bytes in order.
 ``_transaction`` lends rows to a command as objects, and then commits or undoes the command. ``table`` is the public class,
-``declared`` says which classes are transactional, ``binding`` equips their objects, and ``stored`` puts tables in checkpoints.
+``declared`` checks the state of classes, ``binding`` equips their objects, and ``stored`` puts tables in checkpoints.
 ``row_shapes`` says which rows fit their annotation.
 """

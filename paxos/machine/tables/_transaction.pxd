@@ -12,8 +12,9 @@ cdef class TableTransaction:
     cdef bint has_node
     cdef uint64_t written
     cdef Codec codec
-    cdef frozenset exempt
-    cdef list names, values     # the attributes at the last commit; an exempt one has the value MISSING
+    cdef frozenset annotated
+    cdef object refusal
+    cdef list names, values     # the attributes at the last commit
     cdef int queries            # the number of running queries
 
     # Of the open transaction:

@@ -13,7 +13,7 @@ from paxos.machine.tables.index import IndexSpec
 
 _T = TypeVar("_T")
 
-#: By the id of each transactional state machine.
+#: By the id of each typed state machine.
 TRANSACTIONS: Final[dict[int, TableTransaction]]
 
 @final
@@ -76,7 +76,9 @@ def store_of(table: BaseTable) -> RowStore: ...
 
 @final
 class TableTransaction:
-    """The transactions of one state machine, one after the other. It does not undo the ``exempt`` attributes.
+    """The transactions of one state machine, one after the other.
+
+    ``refusal(name, value)`` returns the message for an attribute that is not ``annotated``, or that can change in place.
 
     It keeps no reference to the state machine, because that would keep the state machine alive for ever.
     """
@@ -84,7 +86,7 @@ class TableTransaction:
     limit: CallLimit
     least_room: int
     """About how many bytes of rows are held between two releases. Only tests change it. Below 0, each use of a row releases."""
-    def __init__(self, codec: RowCodec, exempt: frozenset[str]) -> None: ...
+    def __init__(self, codec: RowCodec, annotated: frozenset[str], refusal: Callable[[str, object], str]) -> None: ...
     @property
     def tables(self) -> dict[str, Any]: ...
     def join_node(self) -> None:
@@ -100,7 +102,7 @@ class TableTransaction:
         """Returns a checksum of all rows of all tables. It reads no row."""
 
     def accept_attributes(self, machine: object) -> int:
-        """Saves the current attributes for :meth:`undo` to restore. Raises TypeError if one can change in place."""
+        """Saves the current attributes for :meth:`undo` to restore. Raises TypeError if one is mutable or not annotated."""
 
     def begin(self, machine: object, defers: bool = True) -> int:
         """Opens a transaction for this thread. If ``defers`` is false, events do not wait for its commit."""

@@ -1,5 +1,5 @@
 # cython: language_level=3, overflowcheck=False
-"""Makes each command of a transactional class all or nothing (rule 77). See the stub _transaction.pyi.
+"""Makes each command all or nothing (rule 77). See the stub _transaction.pyi.
 
 A transaction holds each row that its command uses, as an object and with its earlier bytes. Inserts and deletes take effect
 immediately, so that ranges and lengths are right. A mutable row is encoded at the commit. The other attributes are immutable, so
@@ -610,8 +610,8 @@ cdef tuple _place(HeldRow held):
 cdef class TableTransaction:
     """See the stub _transaction.pyi."""
 
-    def __init__(self, Codec codec not None, frozenset exempt not None):
-        self.codec, self.exempt, self.tables, self.names, self.values = codec, exempt, {}, [], []
+    def __init__(self, Codec codec not None, frozenset annotated not None, refusal):
+        self.codec, self.annotated, self.refusal, self.tables, self.names, self.values = codec, annotated, refusal, {}, [], []
         self.used, self.watches, self.least_room, self.limit = [], [], HELD_BYTES, CallLimit()
 
     def join_node(self):
@@ -730,8 +730,7 @@ cdef class TableTransaction:
     def ask(self, function, machine, tuple args, dict kwargs):
         if self.is_open() and self.deferred is not None:
             return self.nested_query(function, machine, args, kwargs)
-        # An object without tables may be a part of another state. A query on another thread must not disturb its commands.
-        if self.thread or self.has_node or self.queries or not self.tables:
+        if self.thread or self.has_node or self.queries:
             return function(machine, *args, **kwargs)
         self.begin_query(machine)
         try:
@@ -792,11 +791,10 @@ cdef class TableTransaction:
     # -- the other attributes
 
     cdef dict attributes_of(self, machine):
-        cdef dict own = PyObject_GenericGetDict(machine, NULL)
-        return {name: value for name, value in own.items() if name not in self.exempt}
+        return dict(PyObject_GenericGetDict(machine, NULL))
 
     cdef dict saved(self):
-        return {name: value for name, value in zip(self.names, self.values) if value is not MISSING}
+        return dict(zip(self.names, self.values))
 
     cdef bint has_attributes(self, machine) except -1:
         if _matches(self, machine, False):
@@ -822,11 +820,16 @@ cdef class TableTransaction:
                 raise TypeError(f"{(<BaseTable>table).store.name} is a table, so it cannot be replaced. It begins empty by itself. "
                                 f"Use self.{name}.clear() and self.{name}.update(...)")
         cdef Py_ssize_t at
-        cdef list names = [*attributes], values = [MISSING if name in self.exempt else attributes[name] for name in names]
+        cdef list names = [*attributes], values = [*attributes.values()]
         for at, value in enumerate(values):
-            old = self.values[at] if at < len(self.names) and self.names[at] is names[at] else None
-            if not (is_scalar(value) or value is old or value is MISSING or names[at] in self.tables):
-                _check_immutable(self.codec, type(machine).__name__, names[at], value, old)
+            name = names[at]
+            old = self.values[at] if at < len(self.names) and self.names[at] is name else MISSING
+            if value is old or name in self.tables or name == "__orig_class__":     # typing sets it in `Shop[int]()`
+                continue
+            if name not in self.annotated:
+                raise TypeError(self.refusal(name, value))
+            if not is_scalar(value):
+                _check_immutable(self, type(machine).__name__, name, value, old)
         self.names, self.values = names, values
         return 0
 
@@ -854,7 +857,7 @@ cdef inline bint _matches(TableTransaction saved, machine, bint saves_scalars) e
         old = item_at(<PyObject *>saved.values, at)
         if name != item_at(<PyObject *>saved.names, at):
             return False
-        if value != old and old != <PyObject *>MISSING:
+        if value != old:
             if not (saves_scalars and count < MOST_SCALARS and value.ob_type == old.ob_type and is_scalar(<object>value)):
                 return False
             changed[count], places[count], count = value, at, count + 1
@@ -876,14 +879,11 @@ cdef tuple _new_items(tuple items, tuple old):
     ])
 
 
-cdef int _check_immutable(Codec codec, owner, name, value, old) except -1:
+cdef int _check_immutable(TableTransaction transaction, owner, name, value, old) except -1:
     try:
-        mutable = codec.mutable_parts(_new_items(value, old) if type(value) is type(old) is tuple and old else value)
+        mutable = transaction.codec.mutable_parts(_new_items(value, old) if type(value) is type(old) is tuple and old else value)
     except Unstorable as error:
         raise TypeError(f"{owner}.{name}{path_to(error.value, value)} {error}") from None
     for part in mutable:
-        raise TypeError(
-            f"{owner}.{name}{path_to(part, value)} is a {type(part).__name__}, whose changes could not be undone. "
-            f"Use a tuple or a frozen class, or write `{name}: paxos.Table[KEY, ROW]` in the body of {owner}"
-        )
+        raise TypeError(f"{owner}.{name}{path_to(part, value)} is a {type(part).__name__}. {transaction.refusal(name, value)}")
     return 0

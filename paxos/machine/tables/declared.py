@@ -1,12 +1,16 @@
-"""Decides whether a transaction can undo every change of a state. If not, refuses a class that has tables (rule 77)."""
+"""Refuses a class if a transaction could not undo every change of its state (rule 77)."""
 
 from __future__ import annotations
 
+import ast
 import collections.abc as abc
 import contextlib
+import dataclasses
 import enum
 import inspect
 import itertools
+import logging
+import random
 import re
 import typing
 from collections.abc import Collection, Iterator, Mapping
@@ -20,27 +24,35 @@ from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import (
     MISPLACED_TABLE,
     TABLE,
+    class_constants,
     describe,
+    is_foreign,
+    is_immutable,
     is_table,
-    is_transient,
     is_value,
     name_of_member,
     object_annotations,
     own_classes,
     type_name,
 )
-from paxos.machine.codec.errors import Unstorable
-from paxos.machine.codec.hints import alias_value, annotations_of, choices_of, is_alias
-from paxos.machine.codec.ordered_set import FrozenOrderedSet
-from paxos.machine.deploy.bytecode import uses_of_self
+from paxos.machine.codec.errors import IN_THE_BODY, Unstorable
+from paxos.machine.codec.hints import alias_value, annotations_of, choices_of, is_alias, is_type, parsed, resolved
 from paxos.machine.inspection import of_library
-from paxos.machine.methods import Declaration
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables._keys import CODES, DOTS, OR_NONE
 from paxos.machine.tables.enum_keys import KeyEnum
 from paxos.machine.tables.index import Index, IndexSpec, declared_indexes
 
 _OWN_STORAGE: Final = "snapshot", "restore", "open_files", "last_applied"
+#: Attributes that configure a state machine. They are not part of the state.
+SETTINGS: Final = frozenset({"own_thread", "commands_of", "emits", "own_packages"})
+#: Attributes that abc, namedtuple and pydantic put into classes.
+_OF_LIBRARIES: Final = frozenset(
+    {"_abc_impl", "_field_defaults", "model_config", "model_fields", "model_computed_fields"}
+)
+_MUTABLE: Final = abc.Mapping, abc.MutableSequence, abc.MutableSet, random.Random
+_NO_STATE: Final = "Keep a logger, a lock or a connection in the module. In place of a callback, emit an event"
+_NO_UNDO: Final = "can change in place, so a command that raises could not be undone"
 
 
 def _bare(hint: Any) -> Any:
@@ -98,90 +110,59 @@ def table_shape(annotations: Annotations, hint: Any, site: AnnotationSite) -> Sh
     return Shape(f"{TABLE}[{', '.join(annotations.shape(each, site).text for each in get_args(_bare(hint)))}]")
 
 
-def check_tables(owner: type) -> None:
-    """Raises TypeError if a class has tables but breaks the rules for them."""
-    mistake, recipes = None, [base.__name__ for base in owner.__mro__ if base.__module__.startswith("paxos.recipes.")]
+def check_state(owner: type) -> None:
+    """Raises TypeError if a class has another state than tables and immutable attributes, or a mistake in them."""
+    mistake = None
     # A forward reference may not resolve yet. The first use of the class checks again, and reports any that remain.
     with contextlib.suppress(TypeError):
-        if tables := [name for name, hint in object_annotations(owner).items() if is_table(hint)]:
-            title = "has tables" if recipes else f"has the table {tables[0]}"
-            mistake = next(_mistakes_in(owner, f"{owner.__name__} {title}"), None)
-        if mistake is not None and recipes:
-            mistake += f". The recipe {recipes[0]} keeps its data in tables, so a subclass follows the rules for tables"
-        mistake = next(_mistakes_of_indexes(owner), mistake)
+        mistake = next(_mistakes_in(owner), None)
     if mistake is not None:
         raise TypeError(mistake)
 
 
-def can_undo(owner: type, stored: Collection[type]) -> bool:
-    """Whether a class is transactional even without a table. Its state may have objects of the ``stored`` classes.
-
-    All nodes and frozen copies must agree. So only code that the checksum of the class covers may decide.
-    """
-    if any(_mistakes_in(owner, "")):
-        return False
-    own = object_annotations(owner)
-    hints = [hint for name, hint in own.items() if not is_transient(hint) and not _library_defines(owner, name)]
-    return not any(_is_mutable(hint, [], stored) for hint in hints) and not _has_other_attributes(owner, own)
-
-
-def _library_defines(owner: type, name: str) -> bool:
-    return any(name in vars(base) for base in owner.__mro__ if of_library(base))
-
-
-def _has_other_attributes(owner: type, annotated: Collection[str]) -> bool:
-    """Whether the commands, the constructor or a hook may change an attribute without an annotation."""
-    members = [each for base in own_classes(owner) if not of_library(base) for each in vars(base).items()]
-    reached = [name for name, _ in members if _library_defines(owner, name) or name == "__post_init__"]
-    reached += [name for base in own_classes(owner) if not of_library(base) for name in _commands(base)]
-    for member in (member for wanted in reached for name, member in members if name == wanted):  # `reached` grows
-        methods = (member.fget, member.fset) if isinstance(member, property) else [*_layers(member)]
-        for name, assigns in [use for each in methods if inspect.isfunction(each) for use in uses_of_self(each)]:
-            is_property = isinstance(inspect.getattr_static(owner, name, None), property)
-            if name == "__dict__" or (assigns and name not in annotated and not is_property):
-                return True
-            if name not in reached:
-                reached.append(name)
-    return False
-
-
-def _layers(member: object) -> Iterator[object]:
-    """Yields a method, and each function that its decorators wrap."""
-    yield member
-    if inspect.unwrap(member) is not member:  # type: ignore[arg-type]
-        yield from _layers(member.__wrapped__)  # type: ignore[attr-defined]
-
-
-def _commands(base: type) -> list[str]:
-    return [name for name, each in vars(base).items() if isinstance(each, Declaration) and not each.is_query]
-
-
-def _mistakes_in(owner: type, title: str) -> Iterator[str]:
-    for base in owner.__mro__:
-        if base.__module__.startswith("paxos.sql."):
-            yield (
-                f"{title}, but the changes of its base {base.__name__} could not be undone. Remove this base, and give the "
-                f"group two state machines: `state_machine={{0: {owner.__name__}, 1: {base.__name__}}}`"
-            )
+def _mistakes_in(owner: type) -> Iterator[str]:
     for base in [each for each in owner.__mro__ if not of_library(each)]:
         for name in [each for each in _OWN_STORAGE if each in vars(base)]:
-            yield f"{title}, so the library stores its state. Remove {base.__name__}.{name}(), or use no table"
+            yield (
+                f"{base.__name__} defines {name}(), but the library stores the state of a paxos.Replicated. Remove or rename "
+                "it. To store a state yourself, derive the class from paxos.StateMachine; see docs/how-to/snapshots.md"
+            )
         if vars(base).get("__slots__"):
-            yield f"{title}, so it must be an ordinary class: no pydantic model, and no class with slots"
-    for name, hint in object_annotations(owner).items():
-        if not hasattr(StateMachine, name):
-            yield from _mistakes_of_attribute(owner, name, hint)
+            yield f"{owner.__name__} must be an ordinary class: no pydantic model, and no class with slots"
+    yield from _mistakes_of_indexes(owner)
+    hints = object_annotations(owner)
+    for name in [each for each in hints if each not in SETTINGS]:
+        yield from _mistakes_of_attribute(owner, name, hints[name])
+    for base, name in class_attributes(owner):
+        kind = type(value := vars(base)[name])
+        is_field = kind.__module__.partition(".")[0] in ("dataclasses", "attr")  # its decorator has not run yet
+        if not (is_field or is_constant(value)):
+            yield (
+                f"{base.__name__}.{name} is a {kind.__name__}, which {_NO_UNDO}. {_instead(owner, name, kind)}. If no command "
+                f"changes it, write `{name}: ClassVar = ...`"
+            )
+
+
+def class_attributes(kind: type) -> Iterator[tuple[type, str]]:
+    """Yields the data in the bodies of a class and its bases, except for class constants and settings."""
+    if issubclass(kind, enum.Enum) or is_foreign(kind):
+        return
+    apart = class_constants(kind) | _OF_LIBRARIES | (SETTINGS if issubclass(kind, StateMachine) else frozenset())
+    for base in own_classes(kind):
+        for name, value in vars(base).items():
+            is_code = callable(value) or hasattr(type(value), "__get__")
+            if not is_code and name not in apart and not (name.startswith("__") and name.endswith("__")):
+                yield base, name
+
+
+def is_constant(value: object) -> bool:
+    """Whether a value may stand in the body of a class, where all objects share it."""
+    return is_type(value) or is_immutable(value)
 
 
 def _mistakes_of_attribute(owner: type, name: str, hint: Any) -> Iterator[str]:
     where = f"{owner.__name__}.{name}"
-    if is_transient(hint):
-        if not _is_callback(hint):
-            yield (
-                f"{where} is Transient, so a command that raises would leave it changed. Beside a table, only a callback may be "
-                f"Transient. For an index, write `{name}: paxos.Table[KEY, ROW]`. A logger belongs into the module"
-            )
-    elif is_table(hint):
+    if is_table(hint):
         if key_type(key_hint(hint)) is None:
             yield (
                 f"{where} cannot have the keys `{text_of(key_hint(hint))}`. Write `paxos.Table[KEY, ROW]`, where KEY is one of "
@@ -192,64 +173,109 @@ def _mistakes_of_attribute(owner: type, name: str, hint: Any) -> Iterator[str]:
             yield f"a row of {where} {MISPLACED_TABLE}"
         if isinstance(getattr(owner, name, None), Mapping):
             yield f"{where} is a table, which begins empty. Remove its value, and add any first rows in __init__"
+        if (field := _dataclass_field(owner, name)) and field.init:
+            yield f"{where} is a table, which __init__ cannot take. Write `{name}: paxos.{text_of(hint)} = field(init=False)`"
     elif _names_table(get_args(hint)):
         yield f"{where} {MISPLACED_TABLE}"
     elif _is_mutable(hint, []):
-        yield (
-            f"{where} is `{text_of(hint)}`, which can change in place. So a command that raises could not be undone. Beside a "
-            f"table, {_instead(name, _bare(choices_of(hint)[0]))}"
-        )
+        yield f"{where} is `{text_of(hint)}`, which {_NO_UNDO}. {_instead(owner, name, hint)}"
+
+
+def _dataclass_field(owner: type, name: str) -> dataclasses.Field[Any] | None:
+    found = vars(owner).get(name)  # until the decorator has run
+    return found if isinstance(found, dataclasses.Field) else getattr(owner, "__dataclass_fields__", {}).get(name)
 
 
 def _names_table(hints: tuple[Any, ...]) -> bool:
     return any(is_table(each) or _names_table(get_args(each)) for each in hints)
 
 
-def _is_callback(hint: Any) -> bool:
-    if len(choices := choices_of(hint := _bare(hint))) > 1:
-        return all(each is type(None) or _is_callback(each) for each in choices)
-    return isinstance(kind := get_origin(hint) or hint, type) and "__call__" in dir(kind)
-
-
-def _is_mutable(hint: Any, seen: list[Any], stored: Collection[type] | None = None) -> bool:
-    """Whether an annotation names a mutable class. Given the ``stored`` classes, whether it allows one, as ``Any`` does."""
+def _is_mutable(hint: Any, seen: list[Any]) -> bool:
+    """Whether an annotation names a mutable class. If it only allows one, as ``Any`` does, each commit checks the value."""
     # A frozenset is never valid in a state, but another check reports that.
     if hint in seen or get_origin(hint) in (Literal, type, frozenset):
         return False
     seen.append(hint)
     hint = _bare(hint)
     kind, parts = get_origin(hint) or hint, [*get_args(hint)]
-    is_open = kind in (Any, object, Final) or isinstance(kind, typing.TypeVar) or inspect.isabstract(kind)
-    if stored is not None and (is_open or (kind in (tuple, FrozenOrderedSet) and not parts)):
-        return True
     if isinstance(kind, type) and len(choices_of(hint)) == 1 and not issubclass(kind, enum.Enum):
-        if issubclass(kind, abc.Mapping | abc.MutableSequence | abc.MutableSet):
+        if issubclass(kind, _MUTABLE) or kind is abc.Callable or _is_open_value(kind):  # type: ignore[comparison-overlap]
             return True
         (known := Annotations()).shape(kind, AnnotationSite(kind.__name__, False))
         if kind in known.classes and not known.abstract:
             parts += describe(kind).fields.values()
             if not is_value(kind):
                 return True
-            parts += [each for each in stored or () if kind in each.__mro__[1:]]
-        has_dict = (
-            getattr(kind, "__private_attributes__", ()) or getattr(kind, "model_config", {}).get("extra") == "allow"
-        )
-        if stored is not None and (known.abstract or has_dict):
-            return True
-    return any(_is_mutable(each, seen, stored) for each in parts)
+    return any(_is_mutable(each, seen) for each in parts)
 
 
-def _instead(name: str, hint: Any) -> str:
-    kind, parts = get_origin(hint), [*map(text_of, get_args(hint))]
-    if isinstance(kind, type) and issubclass(kind, abc.Mapping):
-        return f"write `{name}: paxos.Table[{', '.join([*parts, 'int'][:2])}]`"  # a Counter names only its keys
-    if isinstance(kind, type) and issubclass(kind, abc.Set):
-        return f"write `{name}: paxos.Table[{parts[0]}, None]`"
-    if isinstance(kind, type) and issubclass(kind, abc.Sequence):
-        return f"write `{name}: paxos.Table[int, {parts[0]}]`, or use a tuple of immutable values"
-    return (
-        f"use a frozen class with immutable fields, or store it as a row: `{name}: paxos.Table[str, {text_of(hint)}]`"
-    )
+def _is_open_value(kind: type) -> bool:
+    """Whether a class looks immutable, as a subclass of str does, but its objects take attributes."""
+    return issubclass(kind, tuple | str | bytes | int | float) and bool(kind.__dictoffset__)
+
+
+# -- advice
+
+
+def _instead(owner: type, name: str, hint: Any) -> str:
+    """Says what to write in place of a mutable attribute."""
+    hint = next(_bare(each) for each in choices_of(_bare(hint)) if each is not type(None))
+    kind = found if isinstance(found := get_origin(hint) or hint, type) else object
+    parts = [*map(text_of, get_args(hint))]
+
+    def table(key: str, row: str) -> str:
+        field = " = field(init=False)" if dataclasses.is_dataclass(owner) or _dataclass_field(owner, name) else ""
+        return f"Write `{name}: paxos.Table[{key}, {row}]{field}` in the class body, and assign nothing: a table begins empty"
+
+    if kind is random.Random:
+        return "Remove it, and use self.paxos.random"
+    if kind is bytearray:
+        return f"Write `{name}: bytes = b''` in the class body"
+    if _is_open_value(kind):
+        return f"Write `__slots__ = ()` in the body of {kind.__name__}"
+    if issubclass(kind, abc.Mapping) and is_foreign(kind):
+        return table(*[*(parts or ["KEY", "ROW"]), "int"][:2])  # a Counter names only its keys
+    if issubclass(kind, abc.Set):
+        return table(parts[0] if parts else "KEY", "None")
+    if issubclass(kind, abc.Sequence) and is_foreign(kind):
+        return f"{table('int', parts[0] if parts else 'ROW')}. For a few immutable items, use a tuple"
+    if is_foreign(kind):
+        return _NO_STATE
+    return f"Use a frozen class with immutable fields, or store it as a row. {table('str', text_of(hint))}"
+
+
+def why_refused(owner: type, name: str, value: object) -> str:
+    """Returns the message for an attribute that has no annotation in the class body, or whose value can change in place."""
+    where, hint = f"{owner.__name__}.{name}", type(value)
+    if name in object_annotations(owner) and name not in SETTINGS:
+        return f"It {_NO_UNDO}. {_instead(owner, name, hint)}"
+    if any(name in vars(base) for base in owner.__mro__ if of_library(base)):
+        return f"{where} is assigned on the object, but the library reads it from the class. Use another name"
+    for base in own_classes(owner):
+        with contextlib.suppress(KeyError, TypeError):  # an unresolved name may exist only for type checkers
+            hint = resolved(dict(dropped_annotations(base))[name], base.__module__, {}, where)
+    if (callable(value) and not isinstance(value, type)) or isinstance(value, logging.Logger):
+        advice = _NO_STATE
+    elif not is_immutable(value) or _is_mutable(hint, []):
+        advice = f"It {_NO_UNDO}. {_instead(owner, name, hint)}"
+    else:
+        default = f" = {getattr(owner, name)!r:.80}" if name in dir(owner) else ""
+        advice = f"Write `{name}: {'TYPE | None' if hint is type(None) else text_of(hint)}{default}` there"
+    return f"{where} has no annotation {IN_THE_BODY}. {advice}"
+
+
+def dropped_annotations(kind: type) -> Iterator[tuple[str, str]]:
+    """Yields the name and the annotation of each ``self.name: annotation`` in ``__init__``, if its source is available."""
+    try:
+        source = inspect.getsource(vars(kind)["__init__"])
+        tree = parsed(f"if True:\n{source}" if source[0].isspace() else source)
+    except (KeyError, OSError, TypeError, SyntaxError):
+        return
+    for node in ast.walk(tree):
+        match node:
+            case ast.AnnAssign(target=ast.Attribute(value=ast.Name(id="self"), attr=name), annotation=hint):
+                private = name.startswith("__") and not name.endswith("__")
+                yield f"_{kind.__name__.lstrip('_')}{name}" if private else name, ast.unparse(hint)
 
 
 # -- indexes
@@ -257,7 +283,7 @@ def _instead(name: str, hint: Any) -> str:
 
 @cached
 def indexes_of(owner: type) -> list[IndexSpec]:
-    """Returns the indexes of a class that has passed :func:`check_tables`."""
+    """Returns the indexes of a class that has passed :func:`check_state`."""
     return [
         index._replace(key_type=[key_type(_fields(owner, index)[name]) for name in index.fields])
         for index in declared_indexes(owner)

@@ -122,7 +122,7 @@ class Table(BaseTable, SortedMapping[K, V], MutableMapping[K, V]):
     >>> bank.accounts
     Table({'alice': 10})
 
-    **Transactions.** In a class with a table, a command that raises has changed nothing, and has emitted nothing. The other
+    **Transactions.** A command that raises has changed nothing, and has emitted nothing. The other
     attributes of the class hold immutable values.
 
     **Keys** are ``str``, ``bytes``, ``int``, ``bool``, ``float``, ``Decimal``, ``date``, ``datetime``, ``time``, ``UUID``, enums

@@ -53,7 +53,7 @@ class Extract:
         for module in self.modules:
             if not module.has_source:
                 raise self._refusal(f"{module.name} has no source. Install that module as a library of its own")
-        self.constants = Constants(reach.program, self._kept, on_disk=rules_of(owner).on_disk)
+        self.constants = Constants(reach.program, self._kept)
         self._known = rules_of(owner).known.classes
         targets = [each for each in Reach(owner, ROOTS[:-1]).labels if isinstance(each, NameTarget)]
         self._counted = {each for target in targets for each in self.constants.named(target)}  # in the checksum

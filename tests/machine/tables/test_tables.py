@@ -34,7 +34,6 @@ from paxos.machine.replicated import report_writes_to
 from paxos.machine.tables._transaction import store_of
 from paxos.machine.tables.stored import checksums_in
 from paxos.recipes import Outbox
-from paxos.sql import Database
 
 
 class Color(enum.StrEnum):
@@ -81,11 +80,21 @@ class Refund(Entry):
     kind = "refund"
 
 
+ACTIONS: weakref.WeakKeyDictionary[object, Callable[[Any], Any]] = weakref.WeakKeyDictionary()
+
+
 class Shop(paxos.Replicated):
     emits = int
     rows: paxos.Table[str, Item | Person | Point | Packed | Color | Entry | Any]
     sold: Any = 0
-    action: paxos.Transient[Callable[[Any], Any] | None] = None
+
+    @property
+    def action(self) -> Callable[[Any], Any]:
+        return ACTIONS[self]
+
+    @action.setter
+    def action(self, action: Callable[[Any], Any]) -> None:
+        ACTIONS[self] = action
 
     @paxos.command(raises=Exception)
     def do(self) -> Any:
@@ -353,8 +362,9 @@ MISTAKES = {
     "is the state machine itself": lambda self: self.rows.update(z=[self]),
     r"rows\['a'\] and Shop.rows\['z'\] are one Item": lambda self: self.rows.update(z=self.rows["a"]),
     "are one list object": lambda self: self.rows.update(dict.fromkeys("yz", Money([]))),
-    r"Shop.sold\[0\] is a list, whose changes": lambda self: setattr(self, "sold", ([],)),
+    r"Shop.sold\[0\] is a list. It can change": lambda self: setattr(self, "sold", ([],)),
     "Shop.sold is a function": lambda self: setattr(self, "sold", len),
+    "Shop.more has no annotation": lambda self: setattr(self, "more", None),
     "cannot be replaced": lambda self: setattr(self, "rows", {}),
     "has a class that is not declared": lambda self: self.emit("topic", "text"),
 }
@@ -458,12 +468,11 @@ def test_an_effect_is_undone_with_its_command() -> None:
 @pytest.mark.parametrize(
     ("hint", "text"),
     [
-        (dict[str, Item], r"write `other: paxos.Table\[str, Item\]`"),
-        (list[int] | None, r"write `other: paxos.Table\[int, int\]`"),
-        (paxos.OrderedSet[str], r"write `other: paxos.Table\[str, None\]`"),
-        (Item, "use a frozen class"),
+        (dict[str, Item], r"Write `other: paxos.Table\[str, Item\]`"),
+        (list[int] | None, r"Write `other: paxos.Table\[int, int\]`"),
+        (paxos.OrderedSet[str], r"Write `other: paxos.Table\[str, None\]`"),
+        (Item, "Use a frozen class"),
         (tuple[Item, ...], "can change in place"),
-        (paxos.Transient[dict[str, int]], "only a callback"),
         (paxos.Table[str, paxos.Table[str, int]], "a key of two parts"),
         (paxos.Table[str, int] | None, "only be an attribute"),
         (paxos.Table[enum.IntFlag("Rights", "READ"), int], "cannot have the keys `Rights`.*For a Flag"),
@@ -478,10 +487,8 @@ def test_the_definition_refuses_an_attribute(hint: Any, text: str) -> None:
 
 
 def test_the_definition_refuses_other_storage() -> None:
-    with pytest.raises(TypeError, match=r"state_machine=\{0: Mine, 1: Database\}"):
-        defined({}, Database)
-    for name in "snapshot", "open_files":
-        with pytest.raises(TypeError, match=f"Remove Mine.{name}"):
+    for name in "snapshot", "restore", "open_files", "last_applied":
+        with pytest.raises(TypeError, match=f"Mine defines {name}.*paxos.StateMachine"):
             defined({}, **{name: override(lambda self, other: None)})
     with pytest.raises(TypeError, match="no pydantic model"):
         defined({}, paxos.Replicated, pydantic.BaseModel)
@@ -491,7 +498,7 @@ def test_the_definition_refuses_other_storage() -> None:
 def test_init_is_a_transaction() -> None:
     lists = {"rows": paxos.Table[str, list[int]]}
     assert defined(lists, __init__=lambda self: self.rows.setdefault("a", []).append(1))().rows == {"a": [1]}
-    with pytest.raises(TypeError, match=r"Mine\.log is a list"):
+    with pytest.raises(TypeError, match=r"Mine\.log has no annotation"):
         defined({}, __init__=lambda self: setattr(self, "log", []))()
 
 
@@ -501,6 +508,6 @@ class InInit(paxos.Replicated):
 
 
 def test_a_table_comes_only_from_the_body_of_its_class() -> None:
-    for make in InInit()._paxos_check, paxos.Table:
+    for make in InInit, paxos.Table:
         with pytest.raises((TypeError, paxos.ConfigError), match="in the body of"):
             make()

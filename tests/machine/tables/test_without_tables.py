@@ -1,18 +1,15 @@
-"""A class with only immutable attributes is transactional, although it has no table (rule 77)."""
+"""A command that raises has changed no attribute, also in a class without a table (rule 77)."""
 
 from __future__ import annotations
 
+import contextlib
 import io
-import logging
 from typing import Any
 
 import pytest
 
 import paxos
-from paxos.machine.deploy.schema import UNDO, schema_of
-from paxos.machine.replicated import convert_state, state_in
-from paxos.testing import SimCluster
-from two_releases import FROZEN, moved, releases, steps_between
+from two_releases import FROZEN, releases
 
 CARD = """
 {before}
@@ -44,79 +41,60 @@ UNDONE = [
     ("FEE = 1; own_thread = True; rates: ClassVar[dict] = {}",),
     ("x: tuple[tuple[str, Decimal | uuid.UUID | datetime.date | http.HTTPStatus | Literal[1]], ...] = ()",),
     ("x: paxos.FrozenOrderedSet[int]", "", "self.x = paxos.FrozenOrderedSet([1])"),
-    ("x: paxos.Transient[Callable[[], None] | None] = None",),
     ("@property\ndef x(self): ...\n@x.setter\ndef x(self, value): self.credit += value", "", "self.x = 0"),
-    ("def unused(self): self.x = []",),  # a frozen copy lacks it
     ("@paxos.query\ndef show(self) -> dict: return vars(self)",),  # a query changes without an upgrade
     ("", "", "self.add_effect(1)", "paxos.recipes.Outbox[int]"),
     ("", "", "pass", "paxos.recipes.Counter"),
     ("", "", "self.void_ticket('', '', True)", "paxos.recipes.Outbox[int]"),
     ("", "@dataclass"),
     *[("x: Order | None = None", f"{each} a: int", "self.x = Order(a=1)") for each in FROZEN],
-]
-KEPT = [
-    *[(f"x: {each}", "", "self.x = ([],)") for each in ("Any", "object", "tuple", "tuple[Any, ...]", "Sequence[int]")],
-    *[(f"x: {each}",) for each in ("dict[int, int] | None", "Final", "Hashable", "AnyStr", "paxos.Transient[int]")],
-    *[
-        (f"x: {each}", "import array, random, types")
-        for each in ("random.Random", "array.array", "types.SimpleNamespace")
-    ],
-    ("x: Order", "class Order(TypedDict): a: int"),
-    ("x: Order", ORDER + "a: Any"),
-    ("x: Order", "class Order(Protocol): ..."),
-    ("x: Order", ORDER + "a: int\n@dataclass(frozen=True)\nclass Large(Order): b: list[int]"),
-    ("x: Order", "class Order(pydantic.BaseModel, frozen=True): _a: list[int] = []", "self.x = Order()"),
-    ("x: Order", "class Order(pydantic.BaseModel, frozen=True, extra='allow'): ...", "self.x = Order(a=[])"),
-    ("def __init__(self): self.x = 0",),
-    ("def __post_init__(self): self.x = []", "@dataclass"),
-    ("def __attrs_post_init__(self): self.x = []", "@attrs.define(slots=False)"),
-    ("x = 0", "", "self.x += 1"),
-    ("def wake_at(self): ...\ndef wake(self): self.x = []",),
-    *[("", "", each) for each in ("self.x = []", "setattr(self, 'x', [])", "self.__dict__['x'] = []")],
+    *[(f"x: {each}", "", "self.x = (self.credit,)") for each in ("Any", "object", "tuple", "Sequence[int]")],
+    *[("x: int", "", each) for each in ("setattr(self, 'x', self.credit)", "self.__dict__['x'] = self.credit")],
 ]
 
 
-@pytest.mark.parametrize("case", UNDONE + KEPT, ids=" ".join)
-def test_the_attributes_decide_whether_a_command_is_undone(case: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("case", UNDONE, ids=" ".join)
+def test_a_command_that_raises_is_undone(case: tuple[str, ...]) -> None:
     card = cards(*case)[0]()
+    card._paxos_check()
     assert card.pay(1) == 4
+    before = dict(vars(card))
     with pytest.raises(ValueError, match=r"^$"):
         card.pay(10)
-    assert card.credit == (4 if case in UNDONE else -6)
-    assert (("paid", 10) not in card.paxos.emitted) == (UNDO in schema_of(state_in(card))) == (case in UNDONE)
+    assert vars(card) == before
+    assert ("paid", 10) not in card.paxos.emitted
 
 
-def test_the_code_in_force_decides_and_the_upgrade_tells_the_change(caplog: pytest.LogCaptureFixture) -> None:
-    old, new = cards("«→x: Any = None»")
-
-    async def credit_after_a_refusal(node: paxos.Node, kind: Any) -> Any:
-        with pytest.raises(ValueError, match=r"^$"):
-            await node.execute(kind.pay(10))
-        return await node.execute(kind.pay(-5))
-
-    async def main() -> None:
-        logging.getLogger("paxos").setLevel(logging.WARNING)  # until the simulation ends
-        await cluster.node(1).execute(old.pay(5))
-        assert await credit_after_a_refusal(cluster.node(1), old) == 5
-        for id_ in 1, 2, 3:
-            node = await cluster.deploy(id_, new)
-        assert await credit_after_a_refusal(node, new) == 10
-        await node.execute(new.pay(5))
-        await node.admin.upgrade()
-        assert await credit_after_a_refusal(node, new) == 0
-
-    with SimCluster(old, allow_half_done=True) as cluster:
-        cluster.run(main())
-    assert "Since version 1: the undo is missing in this code" in caplog.text
+#: The annotation of ``x``, the code above the class, and a value that can change in place.
+MUTABLE = [
+    *[(each, "", "([],)") for each in ("Any", "object", "tuple", "tuple[Any, ...]", "Sequence[int]", "Final")],
+    *[
+        (hint, "import array, random, types", f"{kind}({argument})")
+        for kind, argument in [("random.Random", 1), ("array.array", "'b'"), ("bytearray", ""), ("types.SimpleNamespace", "")]
+        for hint in (kind, "Any")
+    ],
+    ("Order", "class Order(TypedDict): a: int", "Order(a=1)"),
+    ("Order", "class Order(str): ...", "Order()"),
+    ("Order", ORDER + "a: Any", "Order([])"),
+    ("Order", ORDER + "a: int\n@dataclass(frozen=True)\nclass Large(Order): b: list[int]", "Large(1, [])"),
+    ("Order", "class Order(pydantic.BaseModel, frozen=True): _a: int = 0", "Order()"),
+    ("Order", "class Order(pydantic.BaseModel, frozen=True, extra='allow'): ...", "Order(a=[])"),
+]  # fmt: skip
 
 
-def test_a_conversion_may_call_commands_but_leaves_nothing_mutable() -> None:
-    old, new = cards("«→def upgrade_from_1(self, old): self.pay(0)»")
-    assert moved(old(), new).credit == 5
-    old, new = cards("x: tuple[int, ...] = ()", helper="«self.x = [1]; vars(self)→pass»")
-    (card := old()).pay(1)
-    with pytest.raises(TypeError, match=r"M\.x is a list"):
-        convert_state(card, new, schema_of(state_in(card)), steps_between(card, new()))
+@pytest.mark.parametrize(("hint", "before", "value"), MUTABLE)
+def test_no_attribute_ever_holds_a_mutable_value(hint: str, before: str, value: str) -> None:
+    with pytest.raises(TypeError, match=r"M\.x.* can change in place"):
+        cards(f"x: {hint}", before, f"self.x = {value}")[0]().pay(1)
+    if hint != "Final":  # with a value, that is a constant of the class
+        with pytest.raises(TypeError, match=r"M\.x.* can change in place"):
+            cards(f"x: {hint} = {value}", before)[0]()
+
+
+def test_a_generic_class_may_get_its_arguments() -> None:
+    card = cards(base="paxos.Replicated, Generic[AnyStr]")[0][str]()
+    card._paxos_check()
+    assert card.pay(1) == 4
 
 
 @pytest.mark.parametrize("value", ["(*self.x, [])", "([], *self.x)", "(self.x[0], [], self.x[2])", "[]"])
@@ -159,14 +137,15 @@ class Card(paxos.Replicated):
 
 
 class Wallet(paxos.Replicated):
-    card: Card
+    cards: paxos.Table[int, Card]
 
     def __init__(self) -> None:
-        self.card = Card()
+        self.cards[0] = Card()
 
     @paxos.command
     def refuse(self) -> None:
-        self.card.refuse()
+        with contextlib.suppress(KeyError):
+            self.cards[0].refuse()
 
 
 def test_a_state_machine_within_a_state_behaves_the_same_after_a_restore() -> None:
@@ -174,6 +153,5 @@ def test_a_state_machine_within_a_state_behaves_the_same_after_a_restore() -> No
     first.snapshot(stream := io.BytesIO())
     restored.restore(io.BytesIO(stream.getvalue()))
     for wallet in first, restored:
-        with pytest.raises(KeyError):
-            wallet.refuse()
-        assert wallet.card.credit == 5
+        wallet.refuse()
+        assert wallet.cards[0].credit == 5
