@@ -4,7 +4,6 @@ cimport cython
 cdef class CallLimit:
     cdef object clock           # None: there is no limit
     cdef double seconds
-    cdef bint for_commands
     cdef public bint replays
     cdef bint is_watched        # whether the clock's next tick looks at this limit
 

@@ -21,7 +21,7 @@ class CallLimit:
     replays: bool
     leaves_trace: bool
     draws: dict[object, int] | None  # the position of each AgreedRandom before the call drew from it
-    def enforce(self, clock: CallClock, seconds: float, for_commands: bool) -> None: ...
+    def enforce(self, clock: CallClock, seconds: float) -> None: ...
 
 def running_call() -> CallLimit | None:
     """Returns the limit of the command or query that runs on this thread."""

@@ -97,8 +97,8 @@ cdef class CallClock:
 
 @cython.final
 cdef class CallLimit:
-    def enforce(self, CallClock clock not None, double seconds, bint for_commands):
-        self.clock, self.seconds, self.for_commands = clock, seconds, for_commands
+    def enforce(self, CallClock clock not None, double seconds):
+        self.clock, self.seconds = clock, seconds
 
     cdef int start(self, bint is_limited) except -1:
         global running

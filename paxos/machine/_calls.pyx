@@ -236,7 +236,7 @@ cdef object _all_or_nothing(TableTransaction transaction, CallPlan plan, list va
     transaction.begin(machine)
     try:
         try:
-            limit.start(is_limited and limit.for_commands and not limit.replays)
+            limit.start(is_limited and not limit.replays)
             result = PyObject_Vectorcall(plan.run, PySequence_Fast_ITEMS(values), <size_t>len(values), NULL)
             try:
                 outcome = encode(result, True)

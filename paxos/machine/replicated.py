@@ -37,7 +37,6 @@ from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, Schema, conversi
 from paxos.machine.deploy.schema_changes import Changes
 from paxos.machine.deploy.steps import CONVERT, REVERSE, Steps
 from paxos.machine.events import Record, encoded, event_value
-from paxos.machine.failed_calls import REPORTS
 from paxos.machine.hooks import check_hooks
 from paxos.machine.inspection import NEWEST_VERSION
 from paxos.machine.methods import Declaration, name_in
@@ -336,7 +335,7 @@ def _check_time_limit(machine: Replicated) -> None:
 def limit_calls(root: StateMachine, clock: CallClock) -> None:
     """Puts the ``time_limit`` of a state machine in force. Only a node does so."""
     if isinstance(root, Replicated) and root.time_limit is not None:
-        _running_of(root).limit.enforce(clock, root.time_limit, for_commands=id(root) in REPORTS)
+        _running_of(root).limit.enforce(clock, root.time_limit)
 
 
 def expect_replay(root: StateMachine, end: int) -> None:

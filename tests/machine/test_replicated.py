@@ -114,16 +114,17 @@ def test_commands_for_another_state_machine_are_refused(tmp_path: Path) -> None:
         def deposit(self, account: str, amount: int) -> None: ...
 
     async def main() -> None:
-        async with cluster(tmp_path, 1, machine={0: Bank, 1: Journal}) as nodes:
-            for call, machine, words in (
-                (Shop.deposit("a", 1), 0, "the state machine is a Bank"),
-                (Bank.deposit("a", 1), 1, "the state machine takes bytes"),
-                (Bank.deposit("a", 1), 2, "there is no state machine 2"),
+        async with cluster(tmp_path, 1, machine=Bank, kinds={"bytes": Journal}) as nodes:
+            journal = await nodes[1].create_group("a", kind="bytes", timeout=DEADLINE)
+            for group, call, machine, words in (
+                (nodes[1], Shop.deposit("a", 1), 0, "the state machine is a Bank"),
+                (journal, Bank.deposit("a", 1), 0, "the state machine takes bytes"),
+                (nodes[1], Bank.deposit("a", 1), 2, "there is no state machine 2"),
             ):
                 with pytest.raises((TypeError, paxos.ConfigError), match=words):
-                    nodes[1].propose(call, machine=machine)
+                    group.propose(call, machine=machine)
                 with pytest.raises((TypeError, paxos.ConfigError), match=words):
-                    await nodes[1].propose_many([call], machine=machine)
+                    await group.propose_many([call], machine=machine)
             with pytest.raises(TypeError, match="is a query: give it to read"):
                 nodes[1].propose(Bank.balance("a"))
             with pytest.raises(TypeError, match=r"Bank answers queries such as Bank\.method\(\.\.\.\), not a str"):

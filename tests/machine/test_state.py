@@ -189,7 +189,7 @@ AT_OPEN = {
     ),
     "a class derived from set": Refusal(
         row("Tags", "Tags()", ADD, before="class Tags(set): ..."),
-        r"Derive it from paxos\.OrderedSet|Shop\.x is a built-in set", {"(set)": "(paxos.OrderedSet)"},
+        r"Shop\.x has a built-in Tags.*paxos\.OrderedSet", {"(set)": "(paxos.OrderedSet)"},
     ),
     "a lambda as a factory": Refusal(
         row("Any", "defaultdict(lambda: defaultdict(int))", "self.x[len(self.x)][0] += 1; return len(self.x)"),
@@ -363,7 +363,7 @@ LATER = {
         r"Shop\.x\[0\]\[0\] needs the class Order.*Name Order in the annotation", {"list[Any]": "list[Order]"},
     ),
     "a function": Refusal(
-        row("Order", "Order()", "self.x.key = lambda: 0; " + INNER, before=ORDER),
+        row("Order", "Order()", "self.x.key = lambda: 0; " + INNER, before="class Order: n = 0"),
         r"Shop\.x\[0\]\.key is a function", {"lambda: 0": "0"},
     ),
     "an attribute of the class": Refusal(
@@ -374,7 +374,7 @@ LATER = {
         row("dict[Order, int]", "{}", "self.x[key := Order()] = 0; key.n = len(self.x); return len(self.x)",
              before=ORDER.replace("dataclass", "dataclass(unsafe_hash=True)")),
         r"Shop\.x\[0\] has a key of the class Order that was changed.*keys that cannot change",
-        {"key := Order()] = 0; key.n = len(self.x)": "Order(len(self.x))] = 0"},
+        {"key := Order()] = 0; key.n = len(self.x[0])": "Order(len(self.x[0]))] = 0"},
     ),
 }  # fmt: skip
 

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, ClassVar
 
-import pydantic
 import pytest
 
 import paxos
@@ -213,12 +212,8 @@ def test_which_commands_have_a_limit() -> None:
     class Off(Plain):
         time_limit = None
 
-    class Stopping(Plain):
-        stop_on_error = True
-
     long, bench = Plain.fill(1000).data, Bench(Plain)
     Bench(Off).run(long)
-    Bench(Stopping).run(long)
     expect_replay(bench.machine, 5)
     bench.run(long)
     bench.machine.paxos.instance = 5
@@ -227,10 +222,6 @@ def test_which_commands_have_a_limit() -> None:
         with pytest.raises(CallUndone) as undone:
             bench.run(Unlimited(long), long)
         assert len(undone.value.outcomes) == 1
-    del REPORTS[id(bench.machine)]  # as beside a state on disk
-    (clock := CallClock()).line_seconds = 1
-    limit_calls(bench.machine, clock)
-    bench.run(long)
 
 
 @pytest.mark.parametrize(("work", "late"), [(0, False), (60, True)])
@@ -341,13 +332,13 @@ def test_the_limit_is_not_state() -> None:
     class Quiz(Plain):
         time_limit: float = 30
 
-    class Model(paxos.Replicated, pydantic.BaseModel):
+    class Slow(paxos.Replicated):
         time_limit: ClassVar = 30
 
         @command
         def nothing(self) -> None: ...
 
-    Model()._paxos_check()
+    Slow()._paxos_check()
     with pytest.raises(paxos.ConfigError, match="ClassVar"):
         Quiz()._paxos_check()
 

@@ -11,7 +11,7 @@ __all__ = ["STATE"]
 _WORKS: Final = "test machine/test_state.py::test_ordinary_python_survives_a_checkpoint"
 _AT_OPEN: Final = "test machine/test_state.py::test_a_mistake_is_refused_at_open_and_the_advice_works"
 _AT_CHECKPOINT: Final = (
-    "test machine/test_state.py::test_a_checkpoint_fails_with_the_path_to_the_value_and_the_advice_works"
+    "test machine/test_state.py::test_a_command_or_a_checkpoint_fails_with_the_path_to_the_value_and_the_advice_works"
 )
 _BY_NAMES: Final = "test machine/deploy/test_by_names.py::"
 _NAMES: Final = "test machine/deploy/test_names.py::"
@@ -19,7 +19,7 @@ _NAMES: Final = "test machine/deploy/test_names.py::"
 STATE: Final = (
     Mutant(
         "helper-becomes-a-hook",
-        "46: a helper of a mixin replaces restore()",
+        "46: a helper of a mixin replaces validate()",
         "machine/hooks.py:check_hooks",
         "kind.__mro__",
         "[kind]",
@@ -28,7 +28,7 @@ STATE: Final = (
     Mutant(
         "class-body-not-checked",
         "46: a list in the class body is taken for a part of the state",
-        "machine/state.py:check_new",
+        "machine/tables/declared.py:is_constant",
         "is_immutable(value)",
         "True",
         hunt=_AT_OPEN,
@@ -61,25 +61,25 @@ STATE: Final = (
         "restore-keeps-attributes",
         "46: a restore keeps an attribute that the checkpoint does not have",
         "machine/state.py:clear",
-        "vars(machine).pop(each, None)",
+        "del vars(machine)[name]",
         "pass",
         hunt=_WORKS,
     ),
     Mutant(
-        "index-not-rebuilt",
-        "46: a restore does not call after_restore",
-        "machine/replicated.py:restore",
-        "self.after_restore()",
-        "pass",
-        hunt="service",
+        "attribute-needs-no-annotation",
+        "46: a command stores an attribute that the schema lacks",
+        "machine/tables/_transaction.pyx:accept_attributes",
+        "name not in self.annotated",
+        "False",
+        hunt="test machine/tables/test_tables.py::test_a_call_that_fails_has_changed_nothing",
     ),
     Mutant(
-        "query-adds-a-key",
-        "46: a query adds a key to a defaultdict on one node",
-        "machine/_calls.pyx:run",
-        "len(mapping) > size",
+        "attribute-changes-in-place",
+        "77: an attribute holds a list, whose changes no undo covers",
+        "machine/tables/_transaction.pyx:accept_attributes",
+        "not is_scalar(value)",
         "False",
-        hunt="test machine/test_calls.py::test_a_query_does_not_change_the_state",
+        hunt="test machine/tables/test_without_tables.py::test_no_attribute_ever_holds_a_mutable_value",
     ),
     Mutant(
         "converted-state-not-checked",

@@ -360,4 +360,6 @@ def is_immutable(value: Any) -> bool:
         return True
     if isinstance(value, tuple | frozenset) or type_name(kind) == "paxos.FrozenOrderedSet":
         return all(map(is_immutable, value))
+    if _is_model(kind) and (value.__pydantic_private__, value.__pydantic_extra__) != (None, None):
+        return False  # these dicts can change, even in a frozen model
     return _style(kind)[1] and all(is_immutable(getattr(value, name, None)) for name in describe(kind).fields)

@@ -51,7 +51,8 @@ _OF_LIBRARIES: Final = frozenset(
     {"_abc_impl", "_field_defaults", "model_config", "model_fields", "model_computed_fields"}
 )
 _MUTABLE: Final = abc.Mapping, abc.MutableSequence, abc.MutableSet, random.Random
-_NO_STATE: Final = "Keep a logger, a lock or a connection in the module. In place of a callback, emit an event"
+#: The objects of these modules belong to one process.
+_OF_THE_PROCESS: Final = "logging", "threading", "_thread", "socket", "sqlite3", "_io"
 _NO_UNDO: Final = "can change in place, so a command that raises could not be undone"
 
 
@@ -66,7 +67,8 @@ def _bare(hint: Any) -> Any:
 
 def text_of(hint: Any) -> str:
     """Returns an annotation as its author might write it."""
-    return re.sub(r"[\w<>]+\.(?=[\w<])", "", hint.__name__ if isinstance(hint, type) else str(hint))
+    text = hint.__name__ if isinstance(hint, type) else str(hint)
+    return re.sub(r"[\w<>]+\.(?=[\w<])", "", text).replace("NoneType", "None")
 
 
 def key_hint(table: Any) -> Any:
@@ -239,8 +241,8 @@ def _instead(owner: type, name: str, hint: Any) -> str:
         return table(parts[0] if parts else "KEY", "None")
     if issubclass(kind, abc.Sequence) and is_foreign(kind):
         return f"{table('int', parts[0] if parts else 'ROW')}. For a few immutable items, use a tuple"
-    if is_foreign(kind):
-        return _NO_STATE
+    if "__call__" in dir(kind) or kind.__module__ in _OF_THE_PROCESS:
+        return "Keep a logger, a lock or a connection in the module. In place of a callback, emit an event"
     return f"Use a frozen class with immutable fields, or store it as a row. {table('str', text_of(hint))}"
 
 
@@ -254,10 +256,13 @@ def why_refused(owner: type, name: str, value: object) -> str:
     for base in own_classes(owner):
         with contextlib.suppress(KeyError, TypeError):  # an unresolved name may exist only for type checkers
             hint = resolved(dict(dropped_annotations(base))[name], base.__module__, {}, where)
-    if (callable(value) and not isinstance(value, type)) or isinstance(value, logging.Logger):
-        advice = _NO_STATE
-    elif not is_immutable(value) or _is_mutable(hint, []):
-        advice = f"It {_NO_UNDO}. {_instead(owner, name, hint)}"
+    if (
+        inspect.isroutine(value)
+        or isinstance(value, logging.Logger)
+        or not is_immutable(value)
+        or _is_mutable(hint, [])
+    ):
+        advice = _instead(owner, name, hint)
     else:
         default = f" = {getattr(owner, name)!r:.80}" if name in dir(owner) else ""
         advice = f"Write `{name}: {'TYPE | None' if hint is type(None) else text_of(hint)}{default}` there"

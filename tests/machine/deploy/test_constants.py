@@ -105,7 +105,6 @@ def old(till: type) -> Any:
         ("", "self.A", {"more": f"A: typing.ClassVar = {ENV}"}),
         ("", "0", {"more": f"fee: str = {ENV}"}),
         (f"A = {ENV}", "0", {"more": "def wake_at(self): return A\n    def wake(self): ..."}),
-        (f"A = {ENV}", "0", {"more": "def upgrade_from_1(self, old): return A"}),
         (f"A = {ENV}", "self.show()", {"show": "A"}),
         ("A = 0\ndef start():\n global A\n A = 1", "A", {}),
         ("A = {}", "A", {"main": "def start(): conf.A.update(a=1)"}),

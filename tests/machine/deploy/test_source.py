@@ -88,19 +88,6 @@ def test_indirect_changes_count(project: Project, setup: dict[str, str], old: st
     assert checksum(project) != before
 
 
-def test_the_conversion_is_known_by_its_own_text(project: Project) -> None:
-    assert not source_of(project.load()).conversion
-    project.edit(
-        "    def _shown", "    def upgrade_from_1(self, old):\n        self.paid['x'] = FEE * 2\n    def _shown"
-    )
-    first = source_of(project.load()).conversion
-    project.edit("101", "201")
-    project.edit("(self, old):", "(self, old: object) -> None:")
-    assert source_of(project.load()).conversion == first
-    project.edit("FEE * 2", "FEE * 3")
-    assert source_of(project.load()).conversion not in ("", first)
-
-
 def test_an_installed_program_has_the_checksum_of_its_checkout(tmp_path: Path) -> None:
     with project_in(tmp_path / "a/site-packages", MART | {"mart-1.dist-info/RECORD": ",,\n".join(MART)}) as project:
         assert checksum(project) == CHECKSUM

@@ -16,7 +16,7 @@ import pytest
 import paxos
 from paxos.machine.deploy.schema import differences, schema_of
 from paxos.machine.deploy.source import source_of
-from paxos.machine.replicated import moves_in_place, state_in
+from paxos.machine.replicated import state_in
 from paxos.machine.tables._transaction import TRANSACTIONS, store_of
 from paxos.machine.tables.stored import pinned, read_tables, write_tables
 from paxos.testing import SimCluster
@@ -213,7 +213,6 @@ def filled(kind: Any, names: Any) -> Any:
         ({"index": "a: paxos.Index[Order]"}, "unannotated"),
         ({"index": "a: Any = paxos.Index('orders', 'name')"}, "unannotated"),
         ({"fields": "name: list[str]"}, r"a key cannot be `list\[str\]`"),
-        ({"fields": "name: paxos.Transient[str]"}, ": none"),
         (
             {"style": "class Order(pydantic.BaseModel, use_enum_values=True):", "fields": "name: http.HTTPMethod"},
             "Remove use_",
@@ -253,28 +252,11 @@ def test_an_upgrade_builds_an_index_and_a_rollback_drops_it(style: str) -> None:
     assert differences(*(schema_of(state_in(each())) for each in (old, new))) == [
         "the index by_name is new in this code (orders by name, unique)"
     ]
-    assert not moves_in_place(filled(old, "ba"), new)
-    assert moves_in_place(filled(new, "ba"), old)
     machine = moved(filled(old, "ba"), new)
     assert ([*machine.by_name], machine.digest()) == (["a", "b"], filled(new, "ba").digest())
     assert moved(machine, old).digest() == filled(old, "ba").digest()
     with pytest.raises(paxos.DuplicateKey, match=r"M.orders\[0\] and M.orders\[2\]"):
         tried(filled(old, "aba"), new)
-
-
-def test_a_conversion_reads_the_index_and_removes_the_duplicates() -> None:
-    more = """«→
-    @paxos.conversion(changes=["Order.name"])
-    def upgrade_from_1(self, old):
-        self.orders[1].name = "c"
-        for order in self.orders.values():
-            if self.by_name[order.name] is not order:
-                order.name += "2"
-        assert [*self.by_name] == ["a", "a2", "c"]
-    downgrade_to_1 = None
-    »"""
-    old, new = releases(source(index=f"«→{UNIQUE}»", more=more))
-    assert moved(filled(old, "aba"), new).digest() == filled(new, ["a", "c", "a2"]).digest()
 
 
 def test_an_enum_in_an_index_may_get_members_and_names() -> None:
@@ -291,11 +273,9 @@ def test_an_index_follows_the_values_of_members_in_an_int_field() -> None:
     assert [*moved(filled(old["M"], old["Rank"]), new["M"]).by_name] == [1, 3]
 
 
-@pytest.mark.parametrize(
-    "body", ["name: paxos.Transient[str]", "name = property(len)", "name = functools.partialmethod(len)"]
-)
+@pytest.mark.parametrize("body", ["name = property(len)", "name = functools.partialmethod(len)"])
 def test_a_subclass_must_store_the_field(body: str) -> None:
-    kind, _ = releases(source(fields=f"name: str\nclass Gift(Order):\n    {body}\n    def after_restore(self): pass"))
+    kind, _ = releases(source(fields=f"name: str\nclass Gift(Order):\n    {body}"))
     with pytest.raises(TypeError, match=r"Gift\.name, which is not stored"):
         kind()
 
@@ -310,13 +290,6 @@ def test_subclasses_of_index_and_dict_keep_rows_unique() -> None:
 def test_an_index_has_one_name() -> None:
     with pytest.raises(TypeError, match="is the index by_invoice"):
         Shop.by_invoice.__set_name__(Shop, "other")
-
-
-def test_an_index_replaces_a_table_of_its_name() -> None:
-    more = "«→\n    @paxos.conversion(drops=['by_name'])\n    def upgrade_from_1(self, old): pass\n    downgrade_to_1 = None»"
-    old, new = releases(source(index=f"«by_name: paxos.Table[str, int]→{UNIQUE}»", more=more))
-    (machine := filled(old, "ba")).by_name["b"] = 0
-    assert [*moved(machine, new).by_name] == ["a", "b"]
 
 
 def test_duplicates_refuse_an_upgrade_and_then_their_calls() -> None:

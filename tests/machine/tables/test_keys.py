@@ -95,7 +95,7 @@ def test_none_does_not_hide_a_mix_of_zones(good: datetime, bad: datetime) -> Non
 # -- releases
 
 
-def prepared(members: str, hint: str, keys: str, more: str = "", base: str = "Enum") -> tuple[Any, Any]:
+def prepared(members: str, hint: str, keys: str, base: str = "Enum") -> tuple[Any, Any]:
     """Returns a filled object of each release."""
     old, new = releases(f"""
 class Size(enum.{base}): {members}
@@ -103,8 +103,7 @@ class M(paxos.Replicated):
  rows: paxos.Table[{hint}, int]
  @paxos.command
  def nothing(self) -> None: ...
- def fill(self): self.rows.update((key, n) for n, key in enumerate([{keys}])); return self
-«→{more}»""")
+ def fill(self): self.rows.update((key, n) for n, key in enumerate([{keys}])); return self""")
     return old().fill(), new().fill()
 
 
@@ -130,7 +129,7 @@ def test_a_new_or_reordered_member_touches_no_key(members: str, monkeypatch: pyt
         ("A = 1", "tuple[int, «int→...»]", "(1, 2)"),
     ],
 )
-def test_keys_that_fit_go_forward_and_back_without_a_conversion(members: str, hint: str, keys: str) -> None:
+def test_keys_that_fit_go_forward_and_back(members: str, hint: str, keys: str) -> None:
     old, new = prepared(members, hint, keys)
     check_move(check_move(type(old)().fill(), new), old)
 
@@ -153,62 +152,21 @@ def test_a_key_that_does_not_fit_refuses_the_release(members: str, hint: str, ke
     assert old.rows == type(old)().fill().rows
 
 
-RENAME = """
- @paxos.conversion(changes=["rows"])
- def upgrade_from_1(self, old):
-  for size, n in old.rows:
-   if size.name == "A": self.rows[Size.Z, n] = old.rows[size, n]; del self.rows[size, n]
- def downgrade_to_1(self, old):
-  for size, n in old.rows:
-   if size is Size.Z: old.rows[old.Size.A, n] = self.rows[size, n]; del old.rows[size, n]
-  assert [size.name for size, _ in old.rows] == ["A", "B"]
-"""
-
-
-@pytest.mark.parametrize("base", ["Enum", "IntEnum"])
-def test_a_conversion_and_its_reverse_move_the_rows_of_a_renamed_member(base: str) -> None:
-    parts = "«A→Z» = 1; B = 2", "tuple[Size, int]", "(Size.«A→Z», 1), (Size.B, 1)"
-    old, new = prepared(*parts, RENAME, base)
-    check_move(check_move(type(old)().fill(), new), old)
-    for slip, why in {
-        "; del self.rows[size, n]": "Size.A is not a member",
-        'changes=["rows"]': "Size.A is gone",
-    }.items():
-        old, new = prepared(*parts, RENAME.replace(slip, ""), base)
-        with pytest.raises(TypeError, match=why):
-            moved(old, type(new))
-
-
-def test_an_old_table_finds_a_member_that_has_become_an_alias() -> None:
-    method = " def upgrade_from_1(self, old): assert old.rows[Size.A] == self.rows[Size.Z] == 0"
-    check_move(*prepared("«→Z = 1; »A = 1; B = 2", "Size", "Size.A, Size.B", method))
-
-
-def test_a_dict_with_enums_becomes_a_table_and_goes_back() -> None:
-    old, new = releases("""
-class Size(enum.Enum): A = 1
-class M(paxos.Replicated):
- rows: «dict→paxos.Table»[Size | None, int]
- @paxos.command
- def nothing(self) -> None: ...
- def __init__(self): «self.rows = {None: 0, Size.A: 1}→pass»
-«→ @paxos.conversion(changes=["rows"])
- def upgrade_from_1(self, old): ...
- def downgrade_to_1(self, old): ...»""")
-    assert moved(moved(old(), new), old).rows == old().rows
+def test_a_table_finds_a_member_that_has_become_an_alias() -> None:
+    check_move(*prepared("«→Z = 1; »A = 1; B = 2", "Size", "Size.A, Size.B"))
 
 
 @pytest.mark.proof
 def test_a_frozen_copy_takes_the_members_of_the_new_code() -> None:
-    old, new = modules(f"""
+    old, new = modules("""
+«→@paxos.stored_as(Z="A")»
 class Size(enum.Enum): «A→Z» = 1; B = 2
 class M(paxos.Replicated):
  rows: paxos.Table[tuple[Size, int], int]
  @paxos.command
  def put(self, size: Size) -> None: self.rows[size, 1] = 0
  @paxos.query
- def since(self, size: Size) -> list[Size]: return [key[0] for key in self.rows.keys(after=(size, 0))]
-«→{RENAME}»""")
+ def since(self, size: Size) -> list[Size]: return [key[0] for key in self.rows.keys(after=(size, 0))]""")
 
     async def restart_and_read() -> Any:
         await cluster.node(1).admin.checkpoint()
@@ -220,7 +178,8 @@ class M(paxos.Replicated):
         await cluster.node(1).execute(old["M"].put(old["Size"].A))
         assert await restart_and_read() == [new["Size"].B]
         await cluster.node(1).admin.upgrade()
-        assert await restart_and_read() == [new["Size"].B, new["Size"].Z]
+        assert await restart_and_read() == [new["Size"].B]
+        assert await cluster.node(1).read(new["M"].since(new["Size"].Z)) == [new["Size"].Z, new["Size"].B]
 
     with SimCluster(old["M"], nodes=1, seed=1) as cluster:
         cluster.run(main())

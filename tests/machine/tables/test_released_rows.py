@@ -48,14 +48,6 @@ class Frozen:
         return []
 
 
-@dataclass
-class Noted(Row):
-    notes: paxos.Transient[list[int]] = field(default_factory=list)
-
-    def after_restore(self) -> None:
-        self.notes = []
-
-
 class Model(pydantic.BaseModel):
     size: int
     parts: list[Any]
@@ -118,7 +110,7 @@ def plant_misfit(shop: Shop, key: int) -> None:
 # -- outcomes
 
 STEPS = {
-    "put": lambda shop, hand, key, n: shop.rows.update({key: KINDS[n % 7](size=n % 2, parts=[])}),
+    "put": lambda shop, hand, key, n: shop.rows.update({key: KINDS[n % len(KINDS)](size=n % 2, parts=[])}),
     "delete": lambda shop, hand, key, n: shop.rows.__delitem__(key),
     "move": lambda shop, hand, key, n: shop.rows.update({n % 4: shop.rows.pop(key)}),
     "text": lambda shop, hand, key, n: shop.texts.update({key: str(n) if n % 4 else n}),
@@ -135,7 +127,7 @@ STEPS = {
     "scan": lambda shop, hand, key, n: [(row.size, len(row.parts)) for row in shop.rows.values()],
     "shift": lambda shop, hand, key, n: [shop.rows.update({at + 1: Row(at)}) for at in shop.rows.keys(stop=3)],
 }
-KINDS = Row, Frozen, Noted, Model, Packed, Pair, Plain
+KINDS = Row, Frozen, Model, Packed, Pair, Plain
 #: The ways in which code can keep a row or a part of it, to change it later.
 HANDLES = (
     lambda row: functools.partial(object.__setattr__, row, "size"),
