@@ -569,7 +569,10 @@ def prepare_state(root: StateMachine, kind: type, schema: Schema) -> Callable[[]
     """Checks the stored data against ``kind``, and changes nothing. Raises TypeError. The returned function switches."""
     assert isinstance(root, Replicated)
     drop = tuple(Changes(schema, state_in(new_object(root, kind))).gone)
-    convert_state(root, kind, schema, Steps(drop=drop), trial=True)
+    try:
+        convert_state(root, kind, schema, Steps(drop=drop), trial=True)
+    except InvalidValue as error:
+        raise TypeError(*error.args) from None
 
     def switch() -> None:
         convert_state(root, kind, schema, Steps(drop=drop))

@@ -242,8 +242,7 @@ def _go_on(
                 save(copy)
             # For a named group, use the schemas that include the version after the switch.
             schemas = source.schemas if source.row is None else agreed.typed.schemas()
-        while saved:
-            manifest, digest = saved.pop(0)
+        for manifest, digest in saved:
             with replica(factory, source.row, schemas, source.skips, revision) as again:
                 again.restore(store, manifest, "its own checkpoint")
                 digest.expect_in(

@@ -20,7 +20,6 @@ from process_cluster import wait_until
 from projects import Project, project_in
 
 Tool = Callable[..., str]
-NAMES = "@paxos.conversion(changes=['total'])\n    "
 FILES = {
     "node.toml": """
         cluster = { 1 = "127.0.0.1:1" }
@@ -38,20 +37,9 @@ FILES = {
             def add(self, amount: int) -> int:
                 self.total += amount
                 return self.paxos.instance
-
-            # more
     """,
 }
-UPGRADES = [
-    (
-        "# more",
-        NAMES + "def upgrade_from_1(self, old) -> None:\n        self.total = old.total * 100",
-    ),
-    (
-        "* 100",
-        "* 100\n    " + NAMES + "def upgrade_from_2(self, old) -> None:\n        self.total = old.total + 1",
-    ),
-]
+UPGRADES = [("+= amount", "+= amount * 10"), ("* 10", "* (99 + 1)")]
 
 
 def opened(till: Any, archive: str = "archive", **options: Any) -> paxos.SyncNode:
@@ -63,7 +51,7 @@ def opened(till: Any, archive: str = "archive", **options: Any) -> paxos.SyncNod
 
 @pytest.fixture(scope="module")
 def original(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, list[int]]:
-    """The folder, and the instance at which each version has added 7."""
+    """The folder, and the instance at which each version has run add(7)."""
     instances = []
     with project_in(tmp_path_factory.mktemp("upgraded"), FILES) as project:
         for edit in (None, *UPGRADES):
@@ -231,9 +219,9 @@ def test_the_first_group_comes_back_from_before_its_upgrades(
     with opened(till := project.load("till:Till")) as node:
         node.wait_ready(DEADLINE)
         settings = "-c node.toml"
-        for instance, total in zip(original[1], (701, 708, 715), strict=True):
+        for instance, total in zip(original[1], (7, 77, 777), strict=True):
             tool(f"backup restore {settings} --as g{total} --before {instance + 1}")
-            node.group(f"g{total}").execute(till.add(1000))
+            node.group(f"g{total}").execute(till.add(10))
             assert int(tool(f"inspect state total {settings} --group g{total}")) == total + 1000
 
 
@@ -250,14 +238,11 @@ def test_advice_about_code_assumes_no_option_app(
 def test_a_group_comes_back_without_the_release_that_was_taken_back(
     tmp_path_factory: pytest.TempPathFactory, tool: Tool
 ) -> None:
-    lossy = (
-        NAMES + "def upgrade_from_1(self, old): self.total //= 100\n    def downgrade_to_1(self, old): old.total *= 100"
-    )
     with project_in(tmp_path_factory.mktemp("till"), FILES) as project:
         tool("freeze till:Till")
         with opened(till := project.load("till:Till"), kinds={"old": till}) as node:
             instance = node.create_group("a", kind="old").execute(till.add(199))
-        project.edit("# more", lossy)
+        project.edit(*UPGRADES[0])
         with opened(till := project.load("till:Till"), kinds={"old": till}) as node:
             node.admin.upgrade(timeout=DEADLINE)
             node.admin.rollback()

@@ -15,7 +15,7 @@ import pytest
 
 import paxos
 from marks import proofs
-from nodes import DEADLINE, book
+from nodes import book
 from paxos.cli.app import run
 from paxos.machine.choice import Choice
 from paxos.machine.deploy.frozen import copies_of, folder_of
@@ -27,8 +27,6 @@ from projects import MART, Project, project_in
 
 Freeze = Callable[..., str]
 COPIES = Path("mart/paxos_frozen")
-NAMES = "    @paxos.conversion(drops=['paid'])\n"
-HOOK = NAMES + "    def upgrade_from_1(self, old) -> None:\n        self.spent = old.paid\n\n    def _shown"
 
 
 @pytest.fixture
@@ -109,7 +107,7 @@ class Line:
 class Bill:
     lines: list[Line]
 class Till(paxos.Replicated):
-    last: Bill | None = None
+    bills: paxos.Table[int, Bill]
     # new: count: int = 0
     @paxos.{}
     def pay(self) -> {}: ...
@@ -131,12 +129,6 @@ def changes(project: Project, freeze: Freeze, *releases: str) -> str:
         project.write({"mart/till.py": code})
         told = freeze(name="mart.till:Till")
     return told
-
-
-def test_the_end_of_the_undo_is_listed(project: Project, freeze: Freeze) -> None:
-    code = TILL.format("command", "int").replace("last: Bill", "last: int")
-    told = changes(project, freeze, code, code.replace("# new: count: int = 0", "seen: list[int] | None = None"))
-    assert "- the undo is missing in this code (a command that raises changes nothing)" in told
 
 
 def test_a_new_attribute_or_command_is_listed_once(project: Project, freeze: Freeze) -> None:
@@ -164,14 +156,12 @@ def test_each_change_of_the_rules_gets_a_copy(project: Project, freeze: Freeze) 
     assert "no upgrade is needed" in freeze()
     assert "809" in (COPIES / "shop_0001/mart/state.py").read_text()
     project.edit("paid", "spent")
-    assert "\n    def upgrade_from_1(self, old) -> None:\n" in freeze(status=1)
+    assert "@paxos.stored_as(" in freeze(status=1)
     assert written() == ["shop_0001"]
-    project.edit("    def _shown", HOOK)
-    assert "upgrade_from_1 runs at the upgrade" in freeze()
+    project.edit("class Shop(", "@paxos.stored_as(spent='paid')\nclass Shop(")
+    assert "changes since shop_0001" in freeze()
     project.edit("101", "201")
-    told = freeze()
-    assert "FEE" in told
-    assert "runs at the upgrade" not in told
+    assert "FEE" in freeze()
     freeze()
     assert written() == ["shop_0001", "shop_0002", "shop_0003"]
     shop = project.load()
@@ -290,26 +280,6 @@ def test_a_node_warns_if_no_copy_has_its_code(
 
 
 @pytest.mark.proof
-def test_an_old_state_does_not_pass_over_a_pruned_conversion(project: Project, freeze: Freeze, tmp_path: Path) -> None:
-    def start() -> None:
-        shop = project.load()
-        with paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(1), state_machine=shop) as node:
-            node.execute(shop.buy("ann"), timeout=DEADLINE)
-
-    freeze()
-    start()
-    hook = HOOK.replace("spent", "paid")
-    for old, new in ("    def _shown", hook), (hook, "    upgrade_from_1 = None\n    limit: int = 9\n\n    def _shown"):
-        project.edit(old, new)
-        freeze()
-    shop = project.load()
-    list(CopySeries(shop()).prune([copies_of(shop)[-1].checksum], {}))
-    assert written() == ["shop_0003"]
-    with pytest.raises(paxos.SchemaDiffers, match="has not had upgrade_from_1"):
-        start()
-
-
-@pytest.mark.proof
 def test_pruning_keeps_what_the_cluster_and_a_backup_need(
     project: Project, freeze: Freeze, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -346,14 +316,9 @@ def test_pruning_keeps_what_the_cluster_and_a_backup_need(
         assert node.execute(shop.buy("ann")) == paid + shop().buy("ann")
 
 
-def test_freeze_says_what_becomes_of_an_edited_conversion(project: Project, freeze: Freeze) -> None:
-    freeze()
-    project.edit("    def _shown", HOOK.replace("spent", "paid"))
-    assert "a rollback of this release would need downgrade_to_1" in freeze()
-    project.edit("old.paid", "{**old.paid}")
-    assert "upgrade_from_1 has changed, but does not run again" in freeze()
-    project.edit("@paxos.conversion(drops=['paid'])\n    def upgrade_from_1", "def unused")
-    assert "`upgrade_from_1 = None`" in freeze(status=1)
+def test_earlier_code_that_lacks_a_name_gets_a_copy_and_a_warning(project: Project, freeze: Freeze) -> None:
+    code = TILL.format("command", "int")
+    assert "only after `paxos admin rollback`" in changes(project, freeze, code, code.replace("# new: ", ""), code)
 
 
 @pytest.mark.parametrize("conflict", [False, True])

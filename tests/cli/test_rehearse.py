@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import json
-import logging
 import os
 import shlex
 import shutil
 import sys
 import tempfile
 import time
-import uuid
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -21,7 +20,7 @@ from typing_extensions import override
 
 import paxos
 from commands import complaint, printed, session, shows
-from disk_machines import OnDisk
+from disk_machines import Table
 from nodes import DEADLINE, book, cluster, until
 from paxos.cli import main
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
@@ -39,49 +38,29 @@ def fault() -> str | None:
 
 class OldBank(paxos.Replicated):
     total: int = 0
+    notes: paxos.Table[str, int | None]
 
     @paxos.command
     def deposit(self, amount: int) -> int:
         self.total += amount + (fault() == "state")
+        self.notes["too \x1b rich"] = None
+        if fault() == "prints":
+            print("this line must not reach the report")
+        if fault() == "exits":
+            sys.exit(0)  # paxos: allow
         if fault() == "fails":
             raise KeyError("zone")
         return 0 if fault() == f"result {amount}" else amount
-
-    @override
-    def after_restore(self) -> None:
-        if fault() == "raises":
-            raise KeyError("index")
-        if fault() == "loses":
-            self.total = 0
 
 
 @follows(OldBank)
 class Bank(OldBank):
     cents: int = 0
 
-    def upgrade_from_1(self, old: Any) -> None:
-        print("this line must not reach the report")
-        self.cents = 100 * old.total
-
 
 @follows(OldBank)
 class FailsOnRealState(Bank):
-    def upgrade_from_1(self, old: Any) -> None:
-        if old.total:
-            raise ValueError("too \x1b rich")
-
-
-@follows(OldBank)
-class Exits(Bank):
-    def upgrade_from_1(self, old: Any) -> None:
-        if old.total:
-            sys.exit(0)
-
-
-@follows(OldBank)
-class ByChance(Bank):
-    def upgrade_from_1(self, old: Any) -> None:
-        self.cents = uuid.uuid4().int  # paxos: allow
+    notes: paxos.Table[str, int]
 
 
 @follows(OldBank)
@@ -92,48 +71,36 @@ class ReadsTheClock(OldBank):
 
 
 @follows(OldBank)
-class NoCheckpoint(OldBank):
-    @override
-    def snapshot(self, writer: Any) -> None:
-        raise KeyError("index")
-
-
-@follows(OldBank)
-class LosesNewState(Bank):
-    @override
-    def after_restore(self) -> None:
-        self.cents //= 2
-
-
-@follows(OldBank)
 class DropsTheTotal(paxos.Replicated):
     @paxos.command
     def deposit(self, amount: int) -> None: ...
 
 
-class OldNotes(OnDisk, paxos.Replicated):
-    @paxos.command
-    def add(self, text: str) -> int:
-        return self.insert(text)
+class Notes(Table):
+    @override
+    def snapshot(self, writer: Any) -> None:
+        if fault() == "unwritten":
+            raise KeyError("index")
+        super().snapshot(writer)
 
-
-@follows(OldNotes)
-class Notes(OldNotes):
-    def upgrade_from_1(self, old: Any) -> None:
-        logging.getLogger(__name__).warning("converts %s", self.select())
+    @override
+    def restore(self, reader: Any) -> None:
+        if fault() == "raises":
+            raise KeyError("index")
+        super().restore(reader)
 
 
 async def _live(path: Path) -> None:
-    kinds: Any = {"bank": OldBank, "notes": OldNotes}
+    kinds: Any = {"bank": OldBank, "notes": Notes}
     async with cluster(path, 1, machine=OldBank, mirror=False, kinds=kinds) as nodes:
         node = nodes[1]
         for amount, name in ((1, "one"), (3, "three")):
             await (await node.create_group(name, kind="bank", timeout=DEADLINE)).execute(OldBank.deposit(amount))
         await node.create_group("idle", kind="bank", timeout=DEADLINE)
         notes = await node.create_group("notes", kind="notes", timeout=DEADLINE)
-        await notes.execute(OldNotes.add("a"))
+        await notes.execute(b"a")
         await notes.admin.checkpoint()
-        await notes.execute(OldNotes.add("b"))
+        await notes.execute(b"b")
         await node.execute(OldBank.deposit(1), key="wrapped in a record")
         await until(lambda: not node._runtime.first.applier.machines.results.unrecorded, "the log has the checksums")
         await node.admin.checkpoint()
@@ -172,8 +139,8 @@ def rehearse(original: Path, app_with_fault: Any) -> Rehearse:
     return run
 
 
-def test_right_code_passes_and_the_state_is_converted(rehearse: Rehearse) -> None:
-    report = rehearse(0, "Bank")
+def test_right_code_passes_and_the_state_is_taken_over(rehearse: Rehearse) -> None:
+    report = rehearse(0, "Bank prints")
     (group,) = report["groups"]
     assert (group["replayed"], group["compared"], group["problem"]) == (2, 2, None)
     assert group["digests"]
@@ -185,15 +152,35 @@ def test_right_code_passes_and_the_state_is_converted(rehearse: Rehearse) -> Non
 @pytest.mark.parametrize(
     ("app", "problem"),
     [
-        ("DropsTheTotal", "cannot follow version 1"), ("FailsOnRealState", "cannot convert the state of version 1"),
-        ("ReadsTheClock", "time.time"), ("Bank raises", "cannot restore checkpoint"),
-        ("Bank state", "the contents of the state"), ("Bank loses", "the contents of the state"),
-        ("Exits", "SystemExit(0)"), ("ByChance", "two conversions"), ("NoCheckpoint", "cannot write a checkpoint"),
-        ("LosesNewState", "gives back another state"),
+        ("DropsTheTotal", "cannot follow version 1"), ("FailsOnRealState", "cannot take over the state of version 1"),
+        ("ReadsTheClock", "time.time"), ("Bank state", "the contents of the state"), ("Bank exits", "SystemExit(0)"),
     ],
 )  # fmt: skip
 def test_wrong_code_fails(rehearse: Rehearse, app: str, problem: str) -> None:
     assert problem in rehearse(1, app)["groups"][0]["problem"]
+
+
+@pytest.mark.parametrize(
+    ("app", "problem"),
+    [("Notes raises", "cannot restore checkpoint"), ("Notes unwritten", "cannot write a checkpoint")],
+)
+def test_wrong_snapshots_fail(rehearse: Rehearse, app: str, problem: str) -> None:
+    assert problem in rehearse(1, app, "--kind", "notes")["groups"][0]["problem"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "problem"), [(OldBank, "the contents of the state"), (Bank, "gives back another state")]
+)
+def test_a_restore_that_loses_a_value_fails(
+    rehearse: Rehearse, monkeypatch: pytest.MonkeyPatch, kind: type, problem: str
+) -> None:
+    def lossy(self: paxos.Replicated, reader: Any, restore: Any = paxos.Replicated.restore) -> None:
+        restore(self, reader)
+        if type(self) is kind:
+            vars(self)["total"] = 0
+
+    monkeypatch.setattr(paxos.Replicated, "restore", functools.wraps(paxos.Replicated.restore)(lossy))
+    assert problem in rehearse(1, "Bank")["groups"][0]["problem"]
 
 
 def test_an_exception_without_a_verdict_is_named(
@@ -229,7 +216,6 @@ def test_a_state_on_disk_gets_a_temporary_folder_and_nothing_changes(
     original: Path,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-    caplog: pytest.LogCaptureFixture,
 ) -> None:
     def files() -> dict[Path, tuple[int, int]]:
         return {path: (path.stat().st_mtime_ns, path.stat().st_size) for path in [original, *original.rglob("*")]}
@@ -237,12 +223,11 @@ def test_a_state_on_disk_gets_a_temporary_folder_and_nothing_changes(
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     before = files()
     assert rehearse(0, "Notes", "--kind", "notes")["groups"][0]["compared"] == 2
-    assert caplog.messages == ["converts ['a', 'b']"] * 2
     assert files() == before
     assert not list(tmp_path.iterdir())
 
 
-def test_code_without_a_frozen_copy_converts_the_checkpoint_of_the_close(rehearse: Rehearse) -> None:
+def test_code_without_a_frozen_copy_takes_the_checkpoint_of_the_close(rehearse: Rehearse) -> None:
     for group in rehearse(3, "Bank pruned")["groups"] + rehearse(3, "Bank pruned", "--group", "one")["groups"]:
         assert (group["lacks_code"], group["upgrade"]["new"]) == (True, 2)
 
@@ -310,14 +295,14 @@ def test_the_text(original: Path, app_with_fault: Any) -> None:
         instances not compared, because no checksum covers them: 1 in group 'one', 1 in group 'three'
         no values to replay after the checkpoints of group 'idle'
         the log has checksums of another revision: --results-revision 0 compares them
-        the conversion from version 1 to 2 takes ~ s in group ~, and ~ s in all 3 groups
+        the upgrade from version 1 to 2 takes ~ s in group ~, and ~ s in all 3 groups
         groups not rehearsed (see --kind and --group): the main state machine, 1 of kind 'notes'
         code: Bank in ~/test_rehearse.py
         NOT COMPARED: nothing has failed, but no result could be compared
         $ {command} --group one --app {__name__}:OldBank
         groups: 1; instances with values replayed: 1
         found equal: the results of 1 instances, and ~ digests of the state
-        no conversion: this code is in force
+        no upgrade: this code is in force
         groups not rehearsed (see --kind and --group): the main state machine, 2 of kind 'bank', 1 of kind 'notes'
         code: OldBank in ~/test_rehearse.py
         PASSED

@@ -38,56 +38,43 @@ FIRST_RELEASE = """
     import paxos
 
     class Bookings(paxos.Replicated):
-        guests: list[str]
+        guests: paxos.Table[int, str]
         euros: int = 0
-
-        def __init__(self) -> None:
-            self.guests = []
 
         @paxos.command
         def book(self, guest: str) -> int:
-            self.guests.append(guest)
+            self.guests[len(self.guests)] = guest
             self.euros += 10
             return len(self.guests)
 
         @paxos.query
         def accounts(self) -> tuple[list[str], int]:
-            return list(self.guests), self.euros
+            return list(self.guests.values()), self.euros
 """
 
-#: It counts in cents, and has coupons. Its bug: a guest with an unknown coupon gets a seat, and pays nothing.
+#: It renames an attribute, and has coupons. Its bug: an unknown coupon raises KeyError.
 SECOND_RELEASE = """
     import paxos
 
-    PRICES = {"": 1000, "friend": 500}
+    PRICES = {"": 10, "friend": 5}
 
+    @paxos.stored_as(revenue="euros")
     class Bookings(paxos.Replicated):
-        guests: list[str]
-        cents: int = 0
-
-        def __init__(self) -> None:
-            self.guests = []
-
-        @paxos.conversion(drops=["euros"])
-        def upgrade_from_1(self, old) -> None:
-            self.cents = old.euros * 100
+        guests: paxos.Table[int, str]
+        revenue: int = 0
 
         @paxos.command
         def book(self, guest: str, coupon: str = "") -> int:
-            self.guests.append(guest)
-            self.cents += PRICES[coupon]
+            self.guests[len(self.guests)] = guest
+            self.revenue += PRICES[coupon]
             return len(self.guests)
-
-        @paxos.command
-        def charge(self, cents: int) -> None:
-            self.cents += cents
 
         @paxos.query
         def accounts(self) -> tuple[list[str], int]:
-            return list(self.guests), self.cents // 100
+            return list(self.guests.values()), self.revenue
 """
 
-THIRD_RELEASE = SECOND_RELEASE.replace("PRICES[coupon]", "PRICES.get(coupon, 1000)")
+THIRD_RELEASE = SECOND_RELEASE.replace("PRICES[coupon]", "PRICES.get(coupon, 10)")
 
 
 @pytest.mark.proof
@@ -159,7 +146,6 @@ def a_deployment_with_a_bug(week: Week) -> None:
     assert "typo" in machine.run(f"paxos inspect history -c node.toml --group acme --from {instance} --to {instance}")
 
     deploy(week, THIRD_RELEASE)
-    acme.execute(bookings.charge(1000))  # for Ada's seat
     acme.execute(bookings.book("Grace", coupon="typo"))
 
 

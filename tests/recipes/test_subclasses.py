@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from typing import Any, Union
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from paxos.recipes import Dict, Lock, Outbox, Queue
@@ -34,10 +33,6 @@ class Settings(Dict[Mail]):
 
     def __init__(self) -> None:
         super().__init__()
-
-    @override
-    def after_restore(self) -> None:
-        super().after_restore()
 
     @paxos.command
     def remember(self, key: str, ttl: float) -> None:

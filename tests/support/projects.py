@@ -181,11 +181,11 @@ MART = {
         class Shop(Base):
             emits = Sold
             PAGE = 908
-            lines: Lines
-            paid: dict[str, int]
+            lines: paxos.Table[int, Lines]
+            paid: paxos.Table[str, int]
 
             def __init__(self) -> None:
-                self.lines, self.paid = [], {"start": 123}
+                self.paid["start"] = 123
 
             @paxos.command(raises=SoldOut)
             def buy(self, who: str, count: int = DEFAULT) -> int:
@@ -216,10 +216,10 @@ MART = {
 
             @paxos.command
             def add(self, count: int) -> None:
-                self.lines.append(Line(count))
+                self.lines[len(self.lines)] = [Line(count)]
 
             @override
-            def after_restore(self) -> None:
+            def wake(self) -> None:
                 log.debug("%d", 126)
 
         print("the web app starts", 911, len(RATES), Shop.add(912))

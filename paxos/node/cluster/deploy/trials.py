@@ -106,15 +106,20 @@ class Trials:
         Returns a sentence about the groups without an answer, if there are any. Only with ``strict`` do these include the
         groups that have stopped before their switch.
         """
-        schemas = self._table.schemas
+        schemas, refusals, unknown = self._table.schemas, list[VersionRefused](), ""
         for kind in [kind for kind in kinds if schemas.newest(kind) > 1]:
+            self.failed.pop(kind, None)
             question = AskTrial(kind, schemas.newest(kind), schemas.in_force(kind).code)
             answers, silent = await self._survey(question, deadline, strict=strict)
-            self._raise_failure(answers, _ways_on(schemas, kind))
+            try:
+                self._raise_failure(answers, _ways_on(schemas, kind))
+            except VersionRefused as refusal:  # the corrected groups of the other kinds must still go on
+                refusals.append(refusal)
             if silent:
-                return f"no node has reported that version {question.version} is in force in {silent}. {_REPAIR}"
-            self.failed.pop(kind, None)
-        return ""
+                unknown = f"no node has reported that version {question.version} is in force in {silent}. {_REPAIR}"
+        if refusals:
+            raise VersionRefused(". And ".join(map(str, refusals))) from refusals[0].__cause__
+        return unknown
 
     def _raise_failure(self, answers: list[TrialReply], advice: str) -> None:
         if failures := [each for each in answers if each.failed]:

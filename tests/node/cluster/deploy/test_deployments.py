@@ -34,7 +34,6 @@ from releases import follows
 
 BANK = """
 import paxos
-from typing_extensions import override
 
 class Bank(paxos.Replicated):
     total: int = 0
@@ -49,22 +48,21 @@ class Bank(paxos.Replicated):
         return getattr(self, name)
 {more}
 """
-IN_CENTS = """
-    @paxos.conversion(changes=["total"])
-    def upgrade_from_1(self, old):
-        self.total = old.total * 100
+LIMIT = """
+    limit: int = 9
+
+    @paxos.command
+    def set_limit(self, limit: int) -> None:
+        self.limit = limit
 """
-IN_EUROS = """
-    def downgrade_to_1(self, old):
-        old.total = self.total // 100
+NARROW = """
+    notes: paxos.Table[int, int]
+
+    @paxos.command
+    def note(self, note: int | None) -> None:
+        self.notes[0] = note
 """
-REMOVED = "    upgrade_from_1 = None\n"
-EDITED = IN_CENTS.replace("old.total * 100", "100 * old.total")
-FAULTY = """
-    @paxos.conversion(changes=["total"])
-    def upgrade_from_1(self, old):
-        self.total = old.total * 100 + 0 // (old.total - 7)
-"""
+WIDE = NARROW.replace("int]", "int | None]")
 TIMER = """
     ticks: int = 0
     at: float = 0.0
@@ -74,15 +72,6 @@ TIMER = """
 
     def wake(self):
         self.ticks, self.at = self.ticks + 1, self.paxos.steady + 0.02
-"""
-SNAPSHOTS = """
-    @override
-    def snapshot(self, writer):
-        writer.write(b"%d" % self.total)
-
-    @override
-    def restore(self, reader):
-        self.total = int(reader.read(99), 0)
 """
 Release = Callable[..., Any]
 _numbers = itertools.count()
@@ -104,10 +93,6 @@ def release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Release
     yield make
     for name in names:
         del sys.modules[name]
-
-
-def numbered(conversion: str, number: int) -> str:
-    return conversion.replace("upgrade_from_1", f"upgrade_from_{number}")
 
 
 class Service:
@@ -179,44 +164,6 @@ def test_a_rolling_deployment_under_load_changes_no_acknowledged_result(release:
     play(story, old, kind, seed=seed)
 
 
-@both_kinds
-def test_an_upgrade_from_runs_once_also_if_its_code_returns(release: Release, kind: str) -> None:
-    codes = [release()]
-    for fee, more in (0, IN_CENTS), (1, IN_CENTS), (1, REMOVED), (0, numbered(IN_CENTS, 1)):
-        codes.append(release(fee, more, tuple(codes)))
-
-    async def story(bank: Service) -> None:
-        await bank.at(1).execute(codes[0].deposit(7))
-        for version, code in enumerate(codes[1:], 2):
-            assert await bank.upgrade(code) == version
-            assert await bank.at(1).execute(code.deposit(int(version in (3, 4)))) == 700
-
-    play(story, codes[0], kind)
-
-
-def test_a_release_must_not_pass_over_the_conversion_of_an_earlier_one(release: Release) -> None:
-    old = release()
-
-    async def story(bank: Service) -> None:
-        await bank.at(1).execute(old.deposit(7))
-        with pytest.raises(paxos.SchemaDiffers, match="has a conversion that this code lacks"):
-            await bank.upgrade(release(1, copies=(old, release(0, IN_CENTS))))
-
-    play(story, old)
-
-
-def test_older_code_does_not_convert_a_state_that_has_begun_after_it(release: Release) -> None:
-    earlier = release(0, IN_CENTS)
-    first = release(0, REMOVED, (earlier,))
-
-    async def story(bank: Service) -> None:
-        await bank.at(1).execute(first.deposit(700))
-        await bank.upgrade(release(0, numbered(IN_CENTS, 1), (earlier, first)))
-        assert await bank.everywhere(first.get()) == {700}
-
-    play(story, first)
-
-
 def test_older_code_drops_nothing_silently(release: Release) -> None:
     old = release()
     new = release(0, "    limit: int = 9", (old,))
@@ -232,19 +179,19 @@ def test_older_code_drops_nothing_silently(release: Release) -> None:
 
 
 @both_kinds
-def test_a_conversion_that_fails_on_the_real_state_upgrades_nothing(release: Release, kind: str) -> None:
-    old = release()
+def test_code_that_does_not_fit_the_real_state_upgrades_nothing(release: Release, kind: str) -> None:
+    old = release(0, WIDE)
 
     async def story(bank: Service) -> None:
-        await bank.at(1).execute(old.deposit(7))
+        await bank.at(1).execute(old.note(None))
         await bank.world.sleep(1)
-        with pytest.raises(paxos.VersionRefused, match=r"cannot convert.*ZeroDivisionError"):
-            await bank.upgrade(release(0, FAULTY, (old,)))
+        with pytest.raises(paxos.VersionRefused, match=r"(?s)does not fit.*notes.*Nothing was changed"):
+            await bank.upgrade(release(1, NARROW, (old,)))
         await bank.world.sleep(3)
-        assert await bank.everywhere(old.get()) == {7}
-        await bank.deploy(release(0, IN_CENTS, (old,)))
+        assert await bank.at(1).execute(old.deposit(7)) == 7
+        await bank.deploy(release(2, WIDE, (old,)))
         await bank.world.sleep(5)
-        assert await bank.everywhere(old.get()) == {700}
+        assert await bank.at(1).execute(old.deposit(7)) == 12
 
     play(story, old, kind, auto_upgrade=True)
 
@@ -337,22 +284,6 @@ def test_a_frozen_class_gets_the_arguments_and_keeps_its_timer(release: Release)
     play(story, partial(old, 50))
 
 
-def test_the_code_in_force_writes_its_own_snapshots(release: Release) -> None:
-    old = release(0, SNAPSHOTS.replace("99), 0", "99)"))
-    new = release(0, SNAPSHOTS.replace("%d", "%#x") + IN_CENTS, (old,))
-
-    async def story(bank: Service) -> None:
-        await bank.at(1).execute(old.deposit(7))
-        await bank.deploy(new, 1)
-        await bank.at(1).read(old.get())
-        await bank.at(1).admin.checkpoint()
-        await bank.deploy(old, 1)
-        await bank.upgrade(new)
-        assert await bank.everywhere(old.get()) == {700}
-
-    play(story, old)
-
-
 def test_a_new_release_of_a_recipe_needs_no_copy_and_its_rules_begin_at_the_upgrade() -> None:
     def shop(**body: Any) -> Any:
         recipe: Any = type("Recipe", (paxos.Replicated,), {"__module__": "paxos.recipes", **body})
@@ -385,53 +316,19 @@ def test_a_new_release_of_a_recipe_needs_no_copy_and_its_rules_begin_at_the_upgr
     play(story, old)
 
 
-# -- numbered conversions
-
-
-@pytest.mark.parametrize("frozen", [False, True])
-def test_only_a_new_number_runs_a_conversion(release: Release, frozen: bool, caplog: pytest.LogCaptureFixture) -> None:
-    codes = [release()]
-
-    async def story(bank: Service) -> None:
-        async def total_with(more: str) -> int:
-            await bank.close()
-            await bank.deploy(code := release(0, more, tuple(codes) * frozen), 1)
-            await bank.at(1).admin.upgrade()
-            codes.append(code)
-            return int(await bank.at(1).read(code.get()))
-
-        logging.getLogger("paxos").setLevel(logging.WARNING)  # until the simulation ends
-        await bank.at(1).execute(codes[0].deposit(7))
-        assert await total_with(IN_CENTS) == 700
-        for more, refusal in [
-            ("    limit: int = 1", "`upgrade_from_1 = None`"),
-            (numbered(EDITED, 3), "has not had upgrade_from_2"),
-            (numbered(EDITED, 1) + numbered(IN_CENTS, 2), "has run already, as conversion 1"),
-        ]:
-            with pytest.raises(paxos.SchemaDiffers, match=refusal):
-                await total_with(more)
-        assert await total_with(numbered(EDITED, 1)) == 700
-        assert "upgrade_from_1 has changed, but does not run again" in caplog.text
-        assert await total_with(numbered(IN_CENTS.replace("* 100", "+ 1"), 2)) == 701
-
-    play(story, codes[0], nodes=1)
-
-
 # -- rollbacks
 
 
-@pytest.mark.parametrize(("kind", "more"), [("", ""), ("bank", ""), pytest.param("", SNAPSHOTS, id="snapshots")])
-def test_after_a_rollback_the_previous_build_starts_and_the_conversion_runs_again(
-    release: Release, kind: str, more: str
-) -> None:
-    old = release(0, more)
-    new = release(100, more + IN_CENTS + IN_EUROS, (old,))
+@pytest.mark.parametrize("kind", ["", "bank"])
+def test_after_a_rollback_the_previous_build_starts_and_keeps_the_newer_values(release: Release, kind: str) -> None:
+    old = release()
+    new = release(1, LIMIT, (old,))
 
     async def story(bank: Service) -> None:
         await bank.at(1).execute(old.deposit(7))
         await bank.upgrade(new)
-        assert await bank.at(1).execute(old.deposit(300)) == 900
-        for code in old, release(0, more, (old, new)):  # the second may only have been tidied
+        assert await bank.at(1).execute_many([new.set_limit(5), new.deposit(3)]) == [None, 9]
+        for code in old, release(copies=(old, new)):  # the second may only have been tidied
             with pytest.raises(paxos.SchemaDiffers, match="paxos admin rollback"):
                 await bank.deploy(code, 1)
         await bank.deploy(new, 1)
@@ -440,8 +337,9 @@ def test_after_a_rollback_the_previous_build_starts_and_the_conversion_runs_agai
             await bank.world.crash(node)
         await bank.deploy(old)
         assert await bank.at(3).execute(old.deposit(1), timeout=30) == 10
+        await bank.close()  # the previous build writes the checkpoints
         assert await bank.upgrade(new) == 4
-        assert await bank.everywhere(old.get()) == {1000}
+        assert (await bank.everywhere(old.get()), await bank.everywhere(old.get("limit"))) == ({10}, {5})
 
     play(story, old, kind)
 
@@ -479,27 +377,19 @@ def test_a_rollback_names_missing_checkpoints_and_nothing_repeats_or_undoes_it(r
     play(story, first, kind, auto_upgrade=True)
 
 
-@pytest.mark.parametrize(
-    ("more", "refusal"),
-    [
-        (IN_CENTS, "no reverse downgrade_to_1"),
-        (IN_CENTS + IN_EUROS.replace("100", "(self.total - 701)"), "ZeroDivision"),
-        ("", "no frozen copy"),
-    ],
-    ids=["no reverse", "bad reverse", "no copy"],
-)
-def test_a_rollback_that_would_fail_changes_nothing(release: Release, more: str, refusal: str) -> None:
-    old = release()
+@pytest.mark.parametrize(("frozen", "refusal"), [(True, "does not fit.*notes"), (False, "no frozen copy")])
+def test_a_rollback_that_would_fail_changes_nothing(release: Release, frozen: bool, refusal: str) -> None:
+    old = release(0, NARROW)
 
     async def story(bank: Service) -> None:
         await bank.at(1).execute(old.deposit(7))
         await bank.close()
-        await bank.deploy(release(1, more, (old,) * bool(more)), 1)
+        await bank.deploy(release(1, WIDE, (old,) * frozen), 1)
         await bank.at(1).admin.upgrade()
-        await bank.at(1).execute(old.deposit(2))  # the trial of the upgrade has not seen this state
+        await bank.at(1).execute(old.note(None))
         with pytest.raises(paxos.VersionRefused, match=refusal):
             await bank.at(1).admin.rollback()
-        assert await bank.at(1).execute(old.deposit(1)) == (701 if more else 8)
+        assert (await bank.at(1).execute(old.deposit(2)), await bank.at(1).admin.upgrade()) == (8, 2)
 
     play(story, old, nodes=1)
 
@@ -509,7 +399,7 @@ def test_a_rollback_waits_for_the_file_by_which_open_judges_the_previous_build(r
 
     async def story(bank: Service) -> None:
         await bank.at(1).execute(old.deposit(7))
-        await bank.deploy(release(0, IN_CENTS + IN_EUROS, (old,)), 1)
+        await bank.deploy(release(0, LIMIT, (old,)), 1)
         await bank.at(1).admin.upgrade()
         full = mock.patch("paxos.group.system.deploy.schemas.Schemas.write", side_effect=OSError("no space"))
         with full, pytest.raises(paxos.OutcomeUnknown, match="a write has failed"):
@@ -544,7 +434,7 @@ def test_a_rollback_takes_back_all_kinds_of_the_last_release_and_no_other(releas
         world.run(story(world))
 
 
-def test_the_command_drops_a_new_field_only_at_the_word_of_the_operator(release: Release, tmp_path: Path) -> None:
+def test_the_command_takes_back_a_release_with_a_new_attribute(release: Release, tmp_path: Path) -> None:
     old, addresses = release(), book(2)
 
     def start(code: Any) -> paxos.SyncNode:
@@ -552,18 +442,12 @@ def test_the_command_drops_a_new_field_only_at_the_word_of_the_operator(release:
             tmp_path / "1", node_id=1, cluster={1: addresses[1]}, state_machine=code, serve=addresses[2]
         )
 
-    def roll_back(*words: str) -> str:
-        return (
-            CliRunner().invoke(admin.command, ["rollback", "--at", addresses[2], *words], catch_exceptions=False).output
-        )
-
     with start(old) as node:
         node.execute(old.deposit(7), timeout=DEADLINE)
     with start(release(0, "    limit: int = 9", (old,))) as node:
         node.admin.upgrade(timeout=DEADLINE)
-        with pytest.raises(paxos.PaxosError, match="`--drop limit`"):
-            roll_back("--drop", "total")
-        assert "backups and moments" in roll_back("--drop", "limit", "--drop", "total")
+        result = CliRunner().invoke(admin.command, ["rollback", "--at", addresses[2]], catch_exceptions=False)
+        assert "backups and moments" in result.output
     with start(old) as node:
         assert (node.read(old.get(), timeout=DEADLINE), node.status().version) == (7, 3)
 
@@ -572,27 +456,21 @@ def test_the_command_drops_a_new_field_only_at_the_word_of_the_operator(release:
 
 
 @both_kinds
-@pytest.mark.parametrize(
-    "typo", ["    limt: int = 9\n", "    def __init__(self): self.limt = 9\n"], ids=["body", "init"]
-)
-@pytest.mark.parametrize("value", [9, 0])
-def test_a_lone_node_drops_a_field_only_if_it_has_its_default(
-    release: Release, kind: str, typo: str, value: int
-) -> None:
-    old = release(0, typo + "    @paxos.command\n    def put(self, value: int) -> None: self.limt = value")
+def test_a_lone_node_refuses_code_that_would_lose_a_value(release: Release, kind: str) -> None:
+    old = release(0, LIMIT + WIDE)
 
     async def story(bank: Service) -> None:
-        await bank.at(1).execute(old.deposit(7))
-        await bank.at(1).execute(old.put(value))
+        await bank.at(1).execute(old.note(None))
         await bank.close()
-        if value == 9:
-            await bank.deploy(release(), 1)
-            assert await bank.at(1).read(old.get()) == 7
-            return
-        with pytest.raises(paxos.VersionRefused, match="limt is gone"):
-            await bank.deploy(release(), 1)
+        with pytest.raises(paxos.SchemaDiffers, match="limit"):
+            await bank.deploy(release(0, WIDE), 1)
+        with pytest.raises(paxos.VersionRefused, match=r"does not fit.*notes"):
+            await bank.deploy(release(0, LIMIT + NARROW), 1)
         await bank.deploy(old, 1)
-        assert await bank.at(1).read(old.get("limt")) == 0
+        await bank.at(1).execute(old.note(1))
+        await bank.close()
+        await bank.deploy(release(1, LIMIT + NARROW), 1)
+        assert await bank.at(1).execute(old.deposit(7)) == 6
 
     play(story, old, kind, nodes=1)
 
@@ -601,10 +479,10 @@ def test_a_lone_node_drops_a_field_only_if_it_has_its_default(
 @pytest.mark.parametrize("nodes", [1, *proofs(3)])
 @pytest.mark.parametrize("seed", [0, *proofs(*range(1, 8))])
 def test_edit_stop_and_start_need_nothing_more(release: Release, kind: str, nodes: int, seed: int) -> None:
-    codes = [release(0, TIMER), release(1, TIMER + IN_CENTS), release(2, TIMER + IN_CENTS)]
+    codes = [release(0, TIMER), release(1, TIMER + LIMIT), release(2, TIMER + LIMIT)]
 
     async def story(bank: Service) -> None:
-        total = await bank.at(1).execute(codes[0].deposit(7)) * 100
+        total = await bank.at(1).execute(codes[0].deposit(7))
         for fee in (1, 2):
             await bank.world.sleep(bank.world.random.random())
             ticks = await bank.at(1).read(codes[0].get("ticks"))
@@ -637,7 +515,7 @@ def test_a_leader_leaves_no_due_timer_in_its_log_while_its_majority_closes(relea
     play(story, release(0, TIMER.replace("0.02", "0.001")), nodes=nodes)
 
 
-def test_a_due_timer_waits_for_the_conversion_of_tables_if_the_old_code_is_gone(release: Release) -> None:
+def test_a_due_timer_waits_for_the_switch_if_the_old_code_is_gone(release: Release) -> None:
     old = release(0, more := "    rows: paxos.Table[int, int]" + TIMER)
 
     async def story(bank: Service) -> None:
@@ -883,7 +761,8 @@ def test_a_group_that_has_missed_an_upgrade_names_the_code_that_it_needs(
         with monkeypatch.context() as patch:
             patch.setattr(Versions, "wanted", lambda self, kind: 1)
             await bank.deploy(release(1, copies=(old,)), 1)
-            await bank.world.node(1).admin.upgrade()
+            with pytest.raises(paxos.OutcomeUnknown, match="version 2 is in force in group 'a'"):
+                await bank.world.node(1).admin.upgrade()
             await bank.close()
         with pytest.raises(paxos.SchemaDiffers, match="needs the code of version 2"):
             await bank.deploy(release(2), 1)
@@ -911,7 +790,7 @@ def accept(path: Path) -> str:
 def test_one_step_lets_a_killed_single_node_go_on(
     release: Release, tmp_path: Path, kind: str, checkpoint: bool
 ) -> None:
-    old, new, killed = release(), release(1, "    limit: int = 9" + IN_CENTS), tmp_path / "killed"
+    old, new, killed = release(), release(1, LIMIT), tmp_path / "killed"
     with opened(tmp_path / "node", old, kind) as (_, bank):
         bank.execute(old.deposit(7), timeout=DEADLINE)
         if checkpoint:
@@ -926,17 +805,16 @@ def test_one_step_lets_a_killed_single_node_go_on(
     assert "an acknowledged write may get another effect" in accept(killed)
     for _ in range(2):
         with opened(killed, new, kind) as (_, bank):
-            assert bank.read(new.get(), timeout=DEADLINE) == (706 if checkpoint else 12)
+            assert bank.read(new.get(), timeout=DEADLINE) == (13 if checkpoint else 12)
             assert (bank.status().version, bank.status().alarms) == (2, {})
 
 
 STOPS = """
-    stop_on_error = True
-
     @paxos.command
     def spoil(self) -> None:
         self.total += 1000
-        assert False
+        if not False:
+            raise SystemError  # stops the group
 """
 
 
@@ -951,8 +829,8 @@ def test_corrected_code_begins_at_the_instance_that_has_failed(
         if kind:
             node.create_group("b", kind=kind, timeout=DEADLINE).execute(old.deposit(5), timeout=DEADLINE)
         assert [bank.execute(old.deposit(each), timeout=DEADLINE) for each in (100, 3)] == [100, 103]
-        with pytest.raises(paxos.PaxosError, match="AssertionError"):
-            bank.execute(old.spoil(), timeout=DEADLINE)
+        with pytest.raises(paxos.PaxosError, match="SystemError"):
+            bank.execute_many([old.deposit(1), old.spoil()], timeout=DEADLINE)  # half of the instance is applied
         asyncio.run(
             until(lambda: b"stopped" in (tmp_path / "node/checkpoints/schemas").read_bytes(), "the stop is noted")
         )
@@ -985,7 +863,7 @@ def test_a_stopped_state_is_built_again_from_new_objects_of_the_factory(
 
     with opened(tmp_path / "node", cache(make) if same else make, "") as (node, _):
         node.execute(old.add(), timeout=DEADLINE)
-        with pytest.raises(paxos.PaxosError, match="AssertionError"):
+        with pytest.raises(paxos.PaxosError, match="SystemError"):
             node.execute(old.spoil(), timeout=DEADLINE)
     if same:
         with pytest.raises(paxos.ConfigError, match="neither a checkpoint"):
@@ -1008,7 +886,7 @@ def test_an_old_stop_lets_no_code_stand_in_for_a_later_version(
     for code, name in (first, "a"), (second, "b"):
         with opened(path, code, "bank") as (node, bank):
             total = bank.execute(first.deposit(10), timeout=DEADLINE)
-            with pytest.raises(paxos.PaxosError, match="AssertionError"):
+            with pytest.raises(paxos.PaxosError, match="SystemError"):
                 node.create_group(name, kind="bank", timeout=DEADLINE).execute(first.spoil(), timeout=DEADLINE)
         accept(path)
     with opened(path, release(5, STOPS.replace("False", "True"), (first, second)), "bank") as (_, bank):
@@ -1030,31 +908,26 @@ def test_accepted_code_may_raise_where_the_old_code_has_succeeded(release: Relea
 
 
 @both_kinds
-def test_accepted_code_must_keep_a_conversion_that_no_checkpoint_has(
+def test_accepted_code_replays_a_switch_that_no_checkpoint_has(
     release: Release, tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(deployment, "CHECKPOINTS_PER_SECOND", 0)
     old, killed = release(), tmp_path / "killed"
     with opened(tmp_path / "node", old, kind) as (_, bank):
         bank.execute(old.deposit(7), timeout=DEADLINE)
-    with opened(tmp_path / "node", release(0, IN_CENTS), kind) as (_, bank):
-        assert bank.execute(old.deposit(2), timeout=DEADLINE) == 702
+    with opened(tmp_path / "node", release(0, LIMIT), kind) as (_, bank):
+        assert bank.execute(old.deposit(2), timeout=DEADLINE) == 9
         shutil.copytree(tmp_path / "node", killed)
     accept(killed)
-    with (
-        pytest.raises(paxos.UnknownVersion, match="has not had upgrade_from_1"),
-        opened(killed, release(1, REMOVED), kind),
-    ):
-        pass
-    with opened(killed, release(1, IN_CENTS), kind) as (_, bank):
-        assert bank.read(old.get(), timeout=DEADLINE) == 701
+    with opened(killed, release(1, LIMIT), kind) as (_, bank):
+        assert bank.read(old.get(), timeout=DEADLINE) == 8
 
 
 def test_after_a_stop_the_old_code_serves_the_other_groups_despite_a_permission(
     release: Release, tmp_path: Path
 ) -> None:
     old, path = release(0, STOPS), tmp_path / "node"
-    with opened(path, old, "bank") as (node, _), pytest.raises(paxos.PaxosError, match="AssertionError"):
+    with opened(path, old, "bank") as (node, _), pytest.raises(paxos.PaxosError, match="SystemError"):
         node.create_group("b", kind="bank", timeout=DEADLINE).execute(old.spoil(), timeout=DEADLINE)
     assert "acknowledged writes stay" in accept(path)
     with opened(path, old, "bank") as (_, bank):
@@ -1071,7 +944,7 @@ def test_a_stop_just_before_the_close_is_recorded(
         bank.execute(old.deposit(7), timeout=DEADLINE)
         notice = (versions := node._runtime.cluster.versions).notice
         monkeypatch.setattr(versions, "notice", lambda group: group.error or notice(group))
-        with pytest.raises(paxos.PaxosError, match="AssertionError"):
+        with pytest.raises(paxos.PaxosError, match="SystemError"):
             bank.execute(old.spoil(), timeout=DEADLINE)
     assert "acknowledged writes stay" in accept(path)
 
@@ -1086,29 +959,6 @@ def test_a_start_with_the_old_code_takes_the_permission_back(release: Release, t
         accept(tmp_path / "node")
     with pytest.raises(paxos.SchemaDiffers, match="accept-code"), opened(tmp_path / "killed", release(1), ""):
         pass
-
-
-def test_a_corrected_conversion_replaces_one_that_has_stopped_a_group(
-    release: Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def no_trial(*arguments: object) -> tuple[float, list[str]]:
-        """A value may change the state between the trial and the upgrade."""
-        return 0, []
-
-    old = release()
-    faulty = release(0, FAULTY, (old,))
-    with opened(tmp_path / "node", old, "bank") as (node, bank):
-        bank.execute(old.deposit(7), timeout=DEADLINE)
-        node.create_group("b", kind="bank", timeout=DEADLINE).execute(old.deposit(8), timeout=DEADLINE)
-    with monkeypatch.context() as patch, opened(tmp_path / "node", faulty, "bank") as (node, bank):
-        patch.setattr("paxos.node.cluster.deploy.trials.Trials.run", no_trial)
-        node.admin.upgrade(timeout=DEADLINE)
-        assert node.group("b").execute(old.deposit(0), timeout=DEADLINE) == 800
-        with pytest.raises(paxos.PaxosError, match="ZeroDivisionError"):
-            bank.execute(old.deposit(0), timeout=DEADLINE)
-    accept(tmp_path / "node")
-    with opened(tmp_path / "node", release(0, IN_CENTS, (old, faulty)), "bank") as (node, _):
-        assert [node.group(name).read(old.get(), timeout=DEADLINE) for name in "ab"] == [700, 800]
 
 
 @pytest.mark.proof

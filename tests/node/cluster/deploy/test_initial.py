@@ -11,7 +11,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import pydantic
 import pytest
 
 import paxos
@@ -43,22 +42,18 @@ class Orders(paxos.Replicated):
 
 
 class Store(Orders):
-    label: paxos.Transient[str] = ""
-
     def __init__(self, fee: int = 0, label: str = "") -> None:
-        self.fee, self.label = fee, label
+        self.fee = fee
 
 
 class ThreadStore(Store):
     own_thread = True
 
 
-class Model(Orders, pydantic.BaseModel):
-    pass
-
-
 @follows(Store)
 class Taxed(Orders):
+    tax: int = 10
+
     def __init__(self, fee: int = 0, tax: int = 0) -> None:
         self.fee, self.tax = fee, tax
 
@@ -105,7 +100,7 @@ class Stores(SimCluster):
 
 
 @both_kinds
-@pytest.mark.parametrize(("code", "nodes"), [(Store, 1), (ThreadStore, 3), (Model, 1)])
+@pytest.mark.parametrize(("code", "nodes"), [(Store, 1), (ThreadStore, 3)])
 def test_other_arguments_are_refused_after_a_kill(kind: str, code: Any, nodes: int) -> None:
     async def story() -> None:
         await sim.begin()
@@ -175,20 +170,18 @@ def test_after_a_checkpoint_other_arguments_reach_only_new_groups() -> None:
 
 
 @both_kinds
-def test_a_replay_across_an_upgrade_compares_only_new_attributes(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_upgrade_takes_nothing_from_the_arguments(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     async def story() -> None:
         await sim.begin()
         await sim.at(1).execute(Orders.order(100))
         await sim.restart(1, partial(Taxed, SECRET, 10))
         await sim.refuses(1, "fee")  # the frozen copy gets the arguments, too
-        await sim.restart(1, partial(Taxed, 2, 10))
+        await sim.restart(1, partial(Taxed, 2, 77))
         assert await sim.owed(1) == 102
         await sim.at(1).admin.checkpoint()
         await sim.node(1).admin.upgrade()
         await sim.at(1).execute(Orders.order(100))
         await sim.restart(1, partial(Taxed, 5, SECRET))
-        await sim.refuses(1, "tax")
-        await sim.restart(1, partial(Taxed, 5, 10))
         assert await sim.owed(1) == 214
 
     monkeypatch.setattr(deployment, "CHECKPOINTS_PER_SECOND", 0)

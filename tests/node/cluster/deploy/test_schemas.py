@@ -146,9 +146,7 @@ def test_other_code_is_refused_at_open_and_the_old_code_opens_again(tmp_path: Pa
             node.admin.checkpoint()
     if where == "checkpoint":
         (tmp_path / "checkpoints" / "schemas").write_bytes(b"damaged" * 10)
-    with pytest.raises(
-        paxos.SchemaDiffers, match=r"(?s)Lossy cannot follow version 1.*conversion.*total.*upgrade_from_1"
-    ):
+    with pytest.raises(paxos.SchemaDiffers, match=r"(?s)Lossy cannot follow version 1.*total.*retired"):
         opened(tmp_path, **code(Lossy))
     with opened(tmp_path, **code(Shop)) as node:
         assert (node.group("a") if kind else node).execute(Shop.add(1), timeout=DEADLINE) == 2
@@ -160,7 +158,7 @@ def test_the_schema_survives_a_loss_of_power_after_the_first_write(seed: int) ->
     async def story(world: SimCluster) -> None:
         await world.node(1).propose(Shop.add(1))
         await world.crash(1, power=True)
-        with pytest.raises(paxos.SchemaDiffers, match=r"Lossy\.total is gone"):
+        with pytest.raises(paxos.SchemaDiffers, match=r"(?s)Lossy cannot follow.*total"):
             await world.deploy(1, Lossy)
         assert await (await world.deploy(1, Shop)).execute(Shop.add(1)) == 2
 
@@ -197,7 +195,7 @@ def test_a_restored_or_recovered_cluster_keeps_its_schemas(tmp_path: Path, how: 
         with Recovery([tmp_path / "old"], copies=True) as recovery:
             make_cluster(recovery, tmp_path / "new", [1])
     for machine, kind in ((Lossy, Shop), (Shop, Lossy)):
-        with pytest.raises(paxos.SchemaDiffers, match=r"Lossy\.total is gone"):
+        with pytest.raises(paxos.SchemaDiffers, match=r"(?s)Lossy cannot follow.*total"):
             opened(tmp_path / "new" / "1", machine, kinds={"shop": kind})
     with opened(tmp_path / "new" / "1", kinds={"shop": Shop}) as node:
         assert node.group("a").execute(Shop.add(1), timeout=DEADLINE) == 2
@@ -697,7 +695,7 @@ def test_a_mirror_replays_each_value_with_the_code_that_was_in_force(
         assert bank.execute(Bank.deposit(10), timeout=DEADLINE) == 30
         node.admin.upgrade(timeout=DEADLINE)
         assert bank.execute(Bank.deposit(10), timeout=DEADLINE) == 39
-        bank.admin.checkpoint()  # this mirror also converts the state
+        bank.admin.checkpoint()  # this mirror also replays the switch
         assert node.status().alarms == {}
     with opened(tmp_path, **code(FeeBank)) as node:
         bank = node.group("a") if kind else node

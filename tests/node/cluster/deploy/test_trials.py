@@ -1,4 +1,4 @@
-"""The trial before an upgrade: whether it runs, where it runs, and what the operator hears."""
+"""The trial before an upgrade: where it runs, and what the operator hears."""
 
 from __future__ import annotations
 
@@ -20,35 +20,32 @@ from paxos.group.system.deploy.code_in_force import CodeInForce
 from releases import follows
 
 
-class Euros(paxos.Replicated):
-    total: int = 0
+class Prices(paxos.Replicated):
+    prices: paxos.Table[int, int | None]
 
     @paxos.command
-    def add(self, amount: int) -> int:
-        self.total += amount
-        return self.total
+    def put(self, price: int | None) -> None:
+        self.prices[0] = price
 
 
-@follows(Euros)
-class WithReset(Euros):
+@follows(Prices)
+class WithReset(Prices):
     @paxos.command
     def reset(self) -> None:
-        self.total = 0
+        self.prices.clear()
 
 
-@follows(Euros)
-class Cents(Euros):
-    @paxos.conversion(changes=["total"])
-    def upgrade_from_1(self, old: Any) -> None:
-        self.total = old.total * 100 + 0 // (old.total - 7)
+@follows(Prices)
+class Narrow(Prices):
+    prices: paxos.Table[int, int]
 
 
 @pytest.fixture
 def trials(monkeypatch: pytest.MonkeyPatch) -> list[object]:
-    """Has an entry for each trial in this process. Each state counts as large, and each conversion as long."""
+    """Has an entry for each trial in this process. Each state counts as large, and each scan as long."""
     found: list[object] = []
-    real: Any = CodeInForce.try_upgrade
-    monkeypatch.setattr(CodeInForce, "try_upgrade", lambda *arguments: found.append(real(*arguments)) or {})
+    real: Any = CodeInForce.try_switch
+    monkeypatch.setattr(CodeInForce, "try_switch", lambda *arguments: found.append(arguments) or real(*arguments))
     monkeypatch.setattr("paxos.node.cluster.deploy.trials.NOTICEABLE_SECONDS", 0)
     monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS_PER_SECOND", 0)
     monkeypatch.setattr(maker, "SMALL_IN_MEMORY_BYTES", 0)
@@ -57,19 +54,19 @@ def trials(monkeypatch: pytest.MonkeyPatch) -> list[object]:
 
 @contextlib.contextmanager
 def deployed(path: Path, new: type, kind: str = "", *, mirror: bool = False) -> Iterator[Any]:
-    """Yields a node before its upgrade, and a group with one euro in its checkpoint and one in its log."""
-    for code in Euros, new:
+    """Yields a node before its upgrade, and a group with one write in its checkpoint and one in its log."""
+    for code in Prices, new:
         given: dict[str, Any] = {"kinds": {kind: code}} if kind else {"state_machine": code}
         given |= {"mirror": mirror and code is new, "serve": f"unix:{path}/s"}
         with paxos.SyncNode.open(path / "node", node_id=1, cluster=book(1), **given) as node:
             group = node.create_group("a", kind=kind, timeout=DEADLINE) if kind else node
-            group.execute(Euros.add(1), timeout=DEADLINE)
+            group.execute(Prices.put(1), timeout=DEADLINE)
             if code is new:
                 yield node, group
 
 
-@pytest.mark.parametrize(("new", "count"), [(WithReset, 0), (Cents, 1)])
-def test_only_a_conversion_has_a_trial_and_a_warning(
+@pytest.mark.parametrize(("new", "count"), [(WithReset, 0), (Narrow, 1)])
+def test_only_a_scan_of_rows_has_a_warning(
     tmp_path: Path,
     trials: list[object],
     capsys: pytest.CaptureFixture[str],
@@ -80,19 +77,19 @@ def test_only_a_conversion_has_a_trial_and_a_warning(
     with deployed(tmp_path, new):
         assert main(["admin", "upgrade", "--at", f"unix:{tmp_path}/s"]) == 0
     said, _ = capsys.readouterr().out.split("version 2")
-    assert said.count("writes will wait") == caplog.text.count("writes will wait") == len(trials) == count
+    assert said.count("writes will wait") == caplog.text.count("writes will wait") == count
+    assert len(trials) == 1 or not count, "the upgrade reuses a long trial"
 
 
 @pytest.mark.processes
 @pytest.mark.parametrize("kind", proofs("", "bank"))
 def test_the_mirror_tries_the_present_state(tmp_path: Path, trials: list[object], kind: str) -> None:
-    with deployed(tmp_path, Cents, kind, mirror=True) as (node, group):
-        group.execute(Euros.add(5), timeout=DEADLINE)
-        with pytest.raises(paxos.VersionRefused, match="ZeroDivisionError"):
+    with deployed(tmp_path, Narrow, kind, mirror=True) as (node, group):
+        group.execute(Prices.put(None), timeout=DEADLINE)
+        with pytest.raises(paxos.VersionRefused, match=r"does not fit.*prices"):
             node.admin.upgrade(timeout=DEADLINE)
-        group.execute(Euros.add(1), timeout=DEADLINE)
-        node.admin.upgrade(timeout=DEADLINE)
-        assert group.execute(Euros.add(0), timeout=DEADLINE) == 800
+        group.execute(Prices.put(1), timeout=DEADLINE)
+        assert node.admin.upgrade(kind=kind, timeout=DEADLINE) == 2
     assert not trials
 
 
@@ -100,6 +97,6 @@ def test_the_node_runs_the_trial_if_its_mirror_fails(
     tmp_path: Path, trials: list[object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Mirror, "answer", answer := Mock(side_effect=OtherCode("bank.py")))
-    with deployed(tmp_path, Cents, mirror=True) as (node, _):
+    with deployed(tmp_path, Narrow, mirror=True) as (node, _):
         assert node.admin.upgrade(timeout=DEADLINE) == 2
         assert len(trials) == answer.call_count == 1
