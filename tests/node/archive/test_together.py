@@ -11,8 +11,8 @@ import pytest
 
 import paxos
 from archives import Archiving, Notes, notes_in, scene
-from failing import Sum
 from campaign.brought_back import call
+from failing import Sum
 from paxos.errors import StorageError
 from paxos.group.system.deploy.schemas import Schemas
 from paxos.node.archive import checkpoint_uploads
