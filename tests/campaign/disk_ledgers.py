@@ -6,6 +6,7 @@ import random
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from functools import cache
 from pathlib import Path
 from typing import Final
 from zlib import crc32
@@ -188,6 +189,11 @@ class Companion(StateMachine):
         self._count = int(reader.read(20))
 
 
+@cache
 def with_companion(ledger: type[StateMachine]) -> dict[int, type[StateMachine]]:
     """Returns the state machines of a group with this ledger and a companion."""
-    return {0: ledger, 1: Companion}
+
+    class Versioned(Companion):
+        versions = ledger.versions
+
+    return {0: ledger, 1: Versioned}

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import io
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Any, cast
+
+from msgspec import ValidationError, msgpack
 
 from campaign.disk_ledgers import DiskLedger
 from campaign.ledgers import POISON, AnyLedger, Entry
@@ -13,16 +16,16 @@ from campaign.poisoned_values import Poisoned
 from campaign.sql_writers import SimDatabase
 from campaign.undone_calls import HostError
 from campaign.workload import Registers
-from paxos.errors import StateMachineFailed
+from paxos.errors import StateMachineFailed, VersionRefused
 from paxos.group.system.machines import Machines, ValueHeld
 from paxos.machine.failed_calls import CallUndone
-from paxos.machine.outcomes import compared
+from paxos.machine.outcomes import compared, is_exception
 from paxos.machine.statemachine import StateMachine
 from paxos.offline.backups.archive_reader import ArchiveSource
 from paxos.offline.replay import replica
 from paxos.testing.cluster import Cluster, Violation
 
-__all__ = ["RestoredRegisters", "judge_state", "length_of"]
+__all__ = ["RestoredRegisters", "entries_in", "judge_state", "length_of"]
 
 History = Sequence[tuple[Sequence[bytes], Sequence[object]]]
 
@@ -36,6 +39,16 @@ class RestoredRegisters(Registers):
 def length_of(cluster: Cluster, group: int) -> int:
     """Returns the number of instances of a group that some node has applied."""
     return min((len(history) for (id_, _), history in cluster.histories.items() if id_ == group), default=0)
+
+
+def entries_in(results: Sequence[Any], *, on_disk: bool) -> Iterator[Entry]:
+    """Yields the entries among the encoded results of a ledger."""
+    for data in results:
+        with suppress(ValidationError, VersionRefused):  # the result is no entry
+            if on_disk:
+                yield msgpack.decode(data, type=Entry)
+            elif not is_exception(data) and isinstance(entry := AnyLedger.state().method.result(data), Entry):
+                yield entry
 
 
 def judge_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: bool) -> Counter[str]:
@@ -85,8 +98,8 @@ def _has_state(machine: StateMachine, history: History, end: int) -> bool:
             model.apply_batch(instance, values)
         return (machine.instance, machine.state) == (model.instance, model.state)
     if isinstance(machine, AnyLedger | DiskLedger):
-        entries = set(machine.entries())
-        made = [(at, each) for at, (_, results) in enumerate(history) for each in results if isinstance(each, Entry)]
+        entries, on_disk = set(machine.entries()), isinstance(machine, DiskLedger)
+        made = [(at, each) for at, (_, results) in enumerate(history) for each in entries_in(results, on_disk=on_disk)]
         return all((each in entries) == (at < end) for at, each in made) and all(e.request != POISON for e in entries)
     if isinstance(machine, SimDatabase):
         machine.snapshot(cast("Any", io.BytesIO()))()  # it compares its pages with those of the writers

@@ -26,6 +26,7 @@ from campaign.archives import Archives, is_listed
 from campaign.deployments import Version
 from campaign.ledgers import AnyLedger, Entry
 from campaign.procedures import SlowOperator
+from campaign.restored_states import entries_in
 from campaign.service import FIRST, Answers, Service, ServiceCluster
 from paxos.errors import PaxosError, RecoveryRefused
 from paxos.node.backups.backup_stream import BackupStream
@@ -92,7 +93,7 @@ def restore_archive(sim: ServiceCluster, service: Service, archives: Archives) -
     for name in [FIRST] if isinstance(moment, int) else lengths.keys() & groups.keys():
         with suppress(RecoveryRefused), group_in_archive(sim.archive, name, moment) as source:
             results = [each for _, all_ in sim.cluster.histories[source.id, 0][: source.end] for each in all_]
-            lengths[name] = max((each.place + 1 for each in results if isinstance(each, Entry)), default=0)
+            lengths[name] = max((each.place + 1 for each in entries_in(results, on_disk=sim.on_disk)), default=0)
     # The other tenants may not exist at that moment.
     kept = {name: length for name, length in lengths.items() if length or name == FIRST or moment is None}
     _restore(sim, service, [sim.archive], kept, dice.choice([3, 6, 9] if sim.zones else [1, 2, 3]), moment)
