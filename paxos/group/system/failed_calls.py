@@ -24,7 +24,7 @@ from paxos.group.system.skip_list import ValueId
 from paxos.machine.codec.classes import type_name
 from paxos.machine.failed_calls import REPORTS
 from paxos.machine.replicated import Replicated
-from paxos.machine.statemachine import StateMachine, stores_state, unwrapped
+from paxos.machine.statemachine import StateMachine, unwrapped
 from paxos.native.engine._receiver import json_records
 from paxos.native.protocol._codec import checksum
 
@@ -99,14 +99,12 @@ class FailedCalls:
         self.unreported: dict[str, tuple[int, Exception]] = {}
         self._watcher: Callable[[], object] = int
         self._reports = []
-        # A group with any state on disk uses no verdicts, because that state would commit the instance before its verdict.
-        if not any(map(stores_state, machines.values())):
-            agreed.typed.watch(partial(self._note_initial, machines))
-            for id_, machine in machines.items():
-                root = unwrapped(machine)
-                if isinstance(root, Replicated):
-                    REPORTS[id(root)] = report = partial(self._note, id_, root)
-                    self._reports.append(report)
+        agreed.typed.watch(partial(self._note_initial, machines))
+        for id_, machine in machines.items():
+            root = unwrapped(machine)
+            if isinstance(root, Replicated):
+                REPORTS[id(root)] = report = partial(self._note, id_, root)
+                self._reports.append(report)
 
     def watch(self, call: Callable[[], object]) -> None:
         """Calls ``call`` whenever the node starts to wait for a verdict, on the thread of the state machine."""

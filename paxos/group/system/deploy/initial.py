@@ -13,7 +13,6 @@ from paxos.group.system.records import Initial
 from paxos.machine.codec._checksum import whole_checksum
 from paxos.machine.codec._objects import attributes
 from paxos.machine.codec.caching import cached
-from paxos.machine.codec.classes import FIELDS_SET
 from paxos.machine.codec.hints import signature_of
 from paxos.machine.deploy.schema import Schema
 from paxos.machine.replicated import serving
@@ -29,7 +28,7 @@ def _takes_arguments(kind: type[object]) -> bool:
 def initial_checksums(id_: int, root: StateMachine, schema: Schema) -> Iterator[tuple[str, int]]:
     """Yields (name, checksum) for each attribute of a new group."""
     keys = [key.partition(" ") for key in schema]
-    names = sorted(name for noun, _, name in keys if noun == "attribute" and name != FIELDS_SET)
+    names = sorted(name for noun, _, name in keys if noun == "attribute")
     # Check the signature, not the actual arguments: another node may pass an argument that this node leaves at its default.
     if names and _takes_arguments(type(machine := serving(root))):
         for name in names:
