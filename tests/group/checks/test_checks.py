@@ -332,10 +332,12 @@ def test_a_node_without_a_tail_is_compared_with_those_of_a_stopped_majority(
 class Deposits(paxos.Replicated):
     """No checksum of the code shows its settings."""
 
+    emits = int
     total: int = 0
 
     @paxos.command
     def deposit(self, amount: int) -> int:
+        self.emit("asked", amount)  # counts in the checksum at once, also if the instance then fails
         self.total += amount if amount >= int(os.environ.get("LEAST", "0")) else 0  # paxos: allow
         return self.total
 
@@ -347,11 +349,10 @@ class Deposits(paxos.Replicated):
     def balance(self) -> int:
         return self.total
 
-    def wake_at(self) -> None:
+    @paxos.command
+    def audit(self) -> None:
         if self.total > int(os.environ.get("MOST", "1000")):  # paxos: allow
-            raise GeneratorExit  # the result of the failed instance is there already
-
-    def wake(self) -> None: ...
+            raise SystemError  # stops the node
 
 
 class ThreadDeposits(Deposits):
@@ -368,14 +369,14 @@ def test_a_hidden_change_undoes_no_acknowledged_write(
     c, ids = Checked(code, group=group, nodes=nodes, first=nodes), range(1, nodes + 1)
 
     async def story() -> None:
-        c.cluster.may_raise += (GeneratorExit,)
+        c.cluster.may_raise += (SystemError,)
         await c.sleep(1)
         await c.at(1).execute(code.deposit(100))
         await c.sleep(5 if end == "kill" else 0)
         assert await c.at(1).execute(code.deposit(3)) == 103
         if "failure" in end:
             with pytest.raises(paxos.OutcomeUnknown):
-                await c.at(1).execute(code.deposit(1000))
+                await c.at(1).execute_many([code.deposit(1000), code.audit()])
         await c.sleep(0.11 if "busy" in end else 0)
         if "close" in end:
             await asyncio.gather(*[node.close() for node in c.nodes])

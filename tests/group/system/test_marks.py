@@ -706,7 +706,7 @@ def test_a_damaged_state_is_built_again(machine: Any, method: str, nodes: int, c
             sim.machine(1).damage = method
             if method == "select":
                 with contextlib.suppress(paxos.NotAvailable):  # a client may ask again by itself
-                    await client.read(None, timeout=WAIT)
+                    await client.read(b"", timeout=WAIT)
                 assert await node.read(None, consistency="stale", timeout=WAIT) == [b"a", b"b"]
             elif method == "snapshot":
                 with pytest.raises(paxos.PaxosError):

@@ -300,7 +300,7 @@ def test_the_context_is_no_part_of_the_state() -> None:
     timer = Timer()
     timer.paxos.now = 2e9
     assert timer.note() == 2e9
-    assert vars(timer).keys() == {"times", "at", "late"}
+    assert vars(timer).keys() == {"times"}
     assert Timer().paxos.now == 0
 
 
