@@ -79,7 +79,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/marks.py:_emit",
         "files.events.append((self.system.events.end, topic, data))",
         "pass",
-        hunt="test group/system/test_marks.py::test_an_upgrade_converts_the_files_once",
+        hunt="test group/system/test_marks.py::test_restarts_and_repairs_keep_the_version_of_each_value",
     ),
     Mutant(
         "marks-lack-the-results",
@@ -103,7 +103,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "group/system/deploy/code_in_force.py:_convert_files",
         "choice.kind is not None and self._applies(id_)",
         "choice.kind is not None",
-        hunt="test group/system/test_marks.py::test_an_upgrade_converts_the_files_once",
+        hunt="test group/system/test_marks.py::test_restarts_and_repairs_keep_the_version_of_each_value",
     ),
     Mutant(
         "repaired-state-is-read-early",
