@@ -72,11 +72,11 @@ class Archiving(SimCluster):
         data[at] ^= 1
         self.objects[name] = bytes(data)
 
-    async def add(self, *items: int, group: str = "", pause: float = 0.01, ballast: int = 0) -> int:
-        """Returns the instance of the last item."""
+    async def add(self, *items: int | bytes, group: str = "", pause: float = 0.01, ballast: int = 0) -> int:
+        """Returns the instance of the last item. Bytes are values for a state machine of bytes."""
         for item in items:
             handle = self.nodes[0].group(group) if group else self.nodes[0]
-            instance = await handle.execute(Notes.add(item, bytes(ballast)))
+            instance = await handle.execute(item if isinstance(item, bytes) else Notes.add(item, bytes(ballast)))
             await asyncio.sleep(pause)
         return instance
 
@@ -89,11 +89,11 @@ class Archiving(SimCluster):
         await self.sleep(2)  # a node looks for new values once in a second
         await self.until(lambda: not any(each.runtime.survey.archive_lag() for each in self._up()), within)
 
-    async def uploader(self) -> int:
-        """Writes the item 0, and returns the node that has uploaded it."""
+    async def uploader(self, item: int | bytes = 0) -> int:
+        """Writes an item, and returns the node that has uploaded it."""
         await self.caught_up()
         before = {node: store.requests["put"] for node, store in self.stores.items()}
-        await self.add(0)
+        await self.add(item)
         await self.caught_up()
         (node,) = [node for node, store in self.stores.items() if store.requests["put"] > before[node]]
         return node

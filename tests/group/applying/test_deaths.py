@@ -8,7 +8,7 @@ import copy
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
-from unittest.mock import MagicMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 from typing_extensions import override
@@ -20,8 +20,10 @@ from marks import proofs
 from nodes import DEADLINE, book
 from paxos.group.applying.deaths import Deaths
 from paxos.group.life_cycle.failures import DiedTwice
+from paxos.machine.replicated import prepare_state
 from paxos.native.engine._running import SIZE, TIMER, VALUE, CallSlots, RunningCall
 from paxos.native.log._data_dir import DataDir
+from paxos.node.cluster.deploy.trials import Trials
 from paxos.testing import SimCluster
 from process_cluster import wait_until
 from releases import follows
@@ -239,6 +241,31 @@ class Retimed(Timed):
         self.count = 10
 
 
+@follows(Typed)
+class Greedy(Typed):
+    rows: paxos.Table[int, int]
+
+
+@follows(Typed, Greedy)
+class Modest(Greedy):
+    @paxos.command
+    def add(self, value: bytes) -> int:
+        self.count += 10
+        return self.count
+
+
+@pytest.fixture
+def deadly_switch(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The switch to ``Greedy`` kills the node, as an index would that does not fit into the memory."""
+
+    def prepare(machine: paxos.StateMachine, kind: type, *rest: Any) -> Callable[[], None]:
+        if kind is Greedy:
+            meet(b"bad")
+        return prepare_state(machine, kind, *rest)
+
+    monkeypatch.setattr("paxos.group.system.deploy.code_in_force.prepare_state", prepare)
+
+
 class Real:
     """A real node. A death leaves the file of running calls as it was in the call."""
 
@@ -274,21 +301,42 @@ class Real:
 
 @pytest.mark.proof
 @pytest.mark.parametrize("name", ["", "a"])
-def test_accept_code_replaces_a_timer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+@pytest.mark.parametrize(("old", "bad", "good"), [(Timed, Timed, Retimed), (Typed, Greedy, Modest)])
+@pytest.mark.usefixtures("deadly_switch")
+def test_accept_code_replaces_a_timer_or_a_switch(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, old: Any, bad: Any, good: Any
+) -> None:
+    monkeypatch.setattr(Trials, "run", AsyncMock(return_value=(0, [])))
     real = Real(tmp_path, name)
     with monkeypatch.context() as patch:  # a dead process notes no failure
         patch.setattr("paxos.node.cluster.deploy.schema_guard.SchemaChecks.note_stop", Mock())
-        with real.open(Timed) as group:
-            group.execute(Timed.add(b""), timeout=DEADLINE)
-            real.dies()
-        with real.open(Timed, auto_upgrade=True):
-            real.dies()
+        with real.open(old) as group:
+            group.execute(old.add(b""), timeout=DEADLINE)
+            if old is bad:
+                real.dies()
+        for _ in range(2 - (old is bad)):
+            with real.open(bad, auto_upgrade=True):
+                real.dies()
     for _ in range(2):
-        with real.open(Timed):
+        with real.open(bad):
             real.stops()
     assert "acknowledged writes stay" in printed(0, "admin", "accept-code", tmp_path)
-    with real.open(Retimed) as group:
-        assert group.execute(Retimed.add(b""), timeout=DEADLINE) == 11
+    with real.open(good) as group:
+        assert group.execute(good.add(b""), timeout=DEADLINE) == 11
+
+
+@pytest.mark.proof
+@pytest.mark.usefixtures("deadly_switch")
+def test_a_trial_is_refused_after_two_deaths_until_the_code_is_corrected(tmp_path: Path) -> None:
+    real = Real(tmp_path, "")
+    with real.open(Typed) as node:
+        node.execute(Typed.add(b""), timeout=DEADLINE)
+    for text in "Killed", "Killed", "has ended twice in a switch":
+        with real.open(Greedy, auto_upgrade=False) as node, pytest.raises(paxos.VersionRefused, match=text):
+            node.admin.upgrade(timeout=DEADLINE)
+    with real.open(Modest) as node:
+        node.admin.upgrade(timeout=DEADLINE)
+        assert node.execute(Modest.add(b""), timeout=DEADLINE) == 11
 
 
 class Joining(paxos.StateMachine):

@@ -14,6 +14,7 @@ import pytest
 import paxos
 from paxos.cli import status
 from paxos.group.calls.slow import PARTS, SlowCall, Slowness
+from paxos.machine.replicated import prepare_state
 from paxos.node.status.overview import take_overview
 from paxos.testing import SimCluster
 
@@ -248,24 +249,27 @@ def test_the_limit_0_turns_it_off() -> None:
     play(story, limit=0)
 
 
-class Converting(Bank):
-    def upgrade_from_1(self, old: Any) -> None:
-        STALL[0](self)
+class NewBank(Bank):
+    fees: int = 0
 
 
-def test_a_slow_conversion_is_no_slow_command() -> None:
+def test_a_slow_switch_is_no_slow_command(monkeypatch: pytest.MonkeyPatch) -> None:
+    def prepare(*arguments: Any) -> Callable[[], None]:
+        sim.cluster.world.clock(0, jump=NS)
+        return prepare_state(*arguments)
+
     async def story() -> None:
         await sim.execute(Bank.deposit(1))
-        node = await sim.deploy(1, Converting)
+        node = await sim.deploy(1, NewBank)
         await node.admin.upgrade()
-        await node.execute(Converting.deposit(1))
+        await node.execute(NewBank.deposit(1))
         overview = take_overview(node._runtime, 0)
         assert overview is not None
-        assert overview.slow[0].text.startswith("node 1: the conversion of the state in the main state machine took")
+        assert overview.slow[0].text.startswith("node 1: the switch to other code in the main state machine took")
         assert "only once" in overview.slow[0].advice
 
+    monkeypatch.setattr("paxos.group.system.deploy.code_in_force.prepare_state", prepare)
     with SimCluster(Bank, nodes=1, slow_call=0.2) as sim:
-        STALL[:] = [lambda machine: sim.cluster.world.clock(0, jump=NS)]
         sim.run(story())
 
 

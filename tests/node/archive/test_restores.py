@@ -6,12 +6,12 @@ import asyncio
 import contextlib
 from pathlib import Path
 from typing import Any
-from weakref import WeakSet
 
 import pytest
 
 import paxos
 from archives import Archiving, Notes, notes_in, scene
+from hosts import host_of, set_host
 from paxos.offline import NewCluster, restore
 from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.offline.replay import StoredGroup
@@ -103,18 +103,17 @@ async def test_a_skipped_value_stays_skipped(sim: Archiving, tmp_path: Path) -> 
     assert states(made, Picky)[""] == notes_in(sim.archive, "", alarm.instance + 1, Picky) == [b"good"]
 
 
-#: The state machines whose host has little memory.
-CRAMPED: WeakSet[object] = WeakSet()  # paxos: allow
-
-
 class Roomy(paxos.Replicated):
     rows: paxos.Table[int, None]
+
+    def __init__(self) -> None:
+        set_host(self, "roomy")
 
     @paxos.command
     def add(self, item: int) -> None:
         self.rows[item] = None
         # AddressSanitizer would end the process at a real allocation of this size.
-        if self in CRAMPED and item >= 1 << 40:
+        if host_of(self) == "cramped" and item >= 1 << 40:
             raise MemoryError
 
     def all(self) -> list[int]:
@@ -122,7 +121,7 @@ class Roomy(paxos.Replicated):
 
 
 def cramped() -> Roomy:
-    CRAMPED.add(machine := Roomy())
+    set_host(machine := Roomy(), "cramped")
     return machine
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock, patch
@@ -14,8 +15,8 @@ import paxos
 from archives import Archiving, Notes, notes_in, scene
 from paxos.group.checkpoints.snapshot import Writing
 from paxos.group.checks.checksum_vote import Checks
+from paxos.group.system.records import NO_STATE
 from paxos.group.system.results import Results
-from paxos.machine import samples
 from paxos.node.archive import archiver, checkpoint_uploads
 from paxos.node.archive.archive_format import Archive, Span
 from paxos.node.archive.uploaders import Uploaders
@@ -261,52 +262,77 @@ async def test_no_damage_goes_unnoticed(sim: Archiving, monkeypatch: pytest.Monk
             sim.objects[name] = data
 
 
-@scene(window=70)
+class Digested(paxos.StateMachine):
+    """Has a list that may change outside the log, unlike a table."""
+
+    def __init__(self) -> None:
+        self.items: list[Any] = []
+
+    def apply(self, instance: int, value: bytes) -> int:
+        self.items.append(int(value))
+        return instance
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        writer.write(json.dumps(self.items).encode())
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        self.items = json.loads(reader.read(1 << 16))
+
+    def digest(self) -> int:
+        return sum(self.items)
+
+    def all(self) -> list[Any]:
+        return self.items
+
+
+@scene(factory=Digested, window=70)
 async def test_an_idle_state_is_checked_again_before_its_checkpoint(sim: Archiving) -> None:
     sim.cluster.may_raise += (paxos.PaxosError,)
-    node = await sim.uploader()
+    node = await sim.uploader(b"0")
     await sim.sleep(3)
     sim.machine(node).items[0] = 99  # as a query might
     await sim.until(lambda: sim.names("checkpoints"))
-    assert notes_in(sim.archive) == [0]
+    assert notes_in(sim.archive, factory=Digested) == [0]
     await sim.sleep(60)
     assert len(sim.names("checkpoints")) == 1
 
 
-class Digested(Notes):
-    @override
-    def digest(self) -> int:
-        return sum(self.items)
-
-
 @pytest.mark.parametrize("busy", [False, True])
 @scene(factory=Digested, window=70)
-async def test_a_state_whose_sample_fails_only_on_its_node_is_not_uploaded(
+async def test_a_state_whose_digest_fails_only_on_its_node_is_not_uploaded(
     sim: Archiving, busy: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("paxos.node.archive.checkpoint_uploads.CONFIRM_NS", 30 * 10**9)
     sim.cluster.compare = lambda *anything: None
-    sim.machine(await sim.uploader()).items[0] = None
+    sim.machine(await sim.uploader(b"0")).items[0] = None
     while not sim.names("checkpoints"):
-        await (sim.add(1, pause=0.5) if busy else sim.sleep(1))
+        await (sim.add(b"1", pause=0.5) if busy else sim.sleep(1))
     assert notes_in(sim.archive, factory=Digested)[0] == 0
 
 
-@scene(window=70)
-async def test_a_sample_that_no_node_could_take_is_repeated(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
+@scene(factory=Digested, window=70)
+async def test_a_digest_that_no_node_could_take_is_repeated(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
     sim.cluster.may_raise += (paxos.PaxosError,)
-    node, take, too_large = await sim.uploader(), samples.take, [None] * 3
+    node, take, failures = await sim.uploader(b"0"), Results._take, [None] * 3
     await sim.sleep(3)
     sim.machine(node).items[0] = 99
-    monkeypatch.setattr(samples, "take", lambda *arguments: too_large.pop() if too_large else take(*arguments))
+    monkeypatch.setattr(
+        Results, "_take", lambda self, scope: failures.pop() if scope and failures else take(self, scope)
+    )
     await sim.until(lambda: sim.names("checkpoints"))
-    assert notes_in(sim.archive) == [0]
+    assert (notes_in(sim.archive, factory=Digested), failures) == ([0], [])
 
 
-@scene(window=70)
-async def test_a_state_whose_samples_always_fail_is_uploaded(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
+class Indigestible(Notes):
+    @override
+    def digest(self) -> str:
+        raise TypeError
+
+
+@scene(factory=Indigestible, window=70)
+async def test_a_state_whose_digests_always_fail_is_uploaded(sim: Archiving) -> None:
     """Otherwise a bug in digest() would leave the archive without checkpoints."""
-    monkeypatch.setattr(samples, "take", Mock(side_effect=TypeError))
+    sim.cluster.compare = lambda *anything: None
     assert await _write_until_a_checkpoint(sim)
 
 
@@ -437,28 +463,28 @@ async def _write_until_a_checkpoint(sim: Archiving) -> bool:
 
 
 @scene(window=70)
-async def test_a_checkpoint_waits_for_the_first_sample(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node that has loaded a checkpoint knows of no earlier sample either."""
+async def test_a_checkpoint_waits_for_the_first_digest(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node that has loaded a checkpoint knows of no earlier digest either."""
     with monkeypatch.context() as patch:
-        patch.setattr(Checks, "_choose", lambda self: [])
+        patch.setattr(Checks, "_next_scope", lambda self: NO_STATE)
         assert not await _write_until_a_checkpoint(sim)
     assert await _write_until_a_checkpoint(sim)
 
 
 @scene(window=70)
-async def test_a_checkpoint_gets_its_sample_early(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A sample takes a second, so a busy group would take its next one after 100 seconds."""
+async def test_a_checkpoint_gets_its_digest_early(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A digest takes a second, so a busy group would take its next one after 100 seconds."""
     await sim.add(0, pause=5)
     monkeypatch.setattr(Results, "cost", property(lambda self: 10**9, lambda self, value: None))
     assert await _write_until_a_checkpoint(sim)
-    assert not any(node._calls.group.applier.machines.results.sample_wanted for node in sim.nodes)
+    assert not any(node._calls.group.applier.machines.results.digest_wanted for node in sim.nodes)
 
 
 @scene(window=70)
-async def test_a_state_that_has_no_more_samples_is_uploaded(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A new version of a class may write its own snapshots."""
+async def test_a_state_that_has_no_more_digests_is_uploaded(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A new version of a class of bytes may have no digest()."""
     await sim.add(0, pause=5)
-    monkeypatch.setattr(samples, "choose", lambda machine, seed: None)
+    monkeypatch.setattr(Results, "scope", lambda self: NO_STATE)
     assert await _write_until_a_checkpoint(sim)
 
 
@@ -471,12 +497,12 @@ async def test_a_group_whose_max_value_has_no_room_for_checks_is_uploaded(
 
 
 @scene(window=70)
-async def test_a_checkpoint_asks_again_after_a_last_check_without_a_sample(
+async def test_a_checkpoint_asks_again_after_a_last_check_without_a_digest(
     sim: Archiving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A leader makes such a check if only system records follow the last value, as when groups are created."""
     with monkeypatch.context() as patch:
-        patch.setattr(Checks, "_choose", lambda self: [])
+        patch.setattr(Checks, "_next_scope", lambda self: NO_STATE)
         await sim.add(0, pause=30)
         assert not sim.names("checkpoints")
     await sim.until(lambda: sim.names("checkpoints"), within=15)
