@@ -114,5 +114,8 @@ def test_a_typed_class_shares_no_group_with_a_class_of_bytes(other: Any, tmp_pat
     for options in {"state_machine": mixed}, {"kinds": {"shop": mixed}}:
         with pytest.raises(paxos.ConfigError, match=why):
             paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(1), **options)
-        with pytest.raises(paxos.ConfigError, match=why), SimCluster(**options):
+        with (
+            pytest.raises(paxos.ConfigError, match=why),
+            SimCluster(options.get("state_machine"), kinds=options.get("kinds")),
+        ):
             pass

@@ -260,15 +260,17 @@ def test_each_kind_of_a_new_cluster_has_the_newest_rules() -> None:
 
 
 def test_the_versions_of_a_class_of_bytes_are_not_those_of_the_recipes() -> None:
-    mixed = {0: Plain, 1: knowing(1, 2, 3)}
+    own = knowing(1, 2, 3)
 
     async def story(world: SimCluster) -> None:
-        assert await (await world.node(1).create_group("a", kind="mixed")).execute(Plain.version()) == 3
-        node = await world.deploy(1, kinds={"mixed": mixed, "old": Next, "new": Next})
+        group = await world.node(1).create_group("a", kind="own")
+        await group.execute(b"1")
+        assert (await group.status()).version == 3
+        node = await world.deploy(1, kinds={"own": own, "old": Next, "new": Next})
         with pytest.raises(paxos.VersionRefused):
             await Next.on(await node.create_group("b", kind="new"), "visits").reset()
 
-    with SimCluster(mixed, nodes=1, kinds={"mixed": mixed, "old": Counter}) as world:
+    with SimCluster(own, nodes=1, kinds={"own": own, "old": Counter}) as world:
         world.run(story(world))
 
 

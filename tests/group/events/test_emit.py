@@ -125,7 +125,7 @@ def test_a_bad_event_undoes_wake_and_raises_an_alarm() -> None:
         assert await sim.node(1).execute(Careless.say()) == 1
 
     simulated(story, Careless, nodes=1, on_alarm=alarms.append)
-    assert any("Careless.wake" in alarm.text and "not declared" in alarm.text for alarm in alarms)
+    assert any("Careless.wake" in alarm.text and "not declared" in str(alarm.error) for alarm in alarms)
 
 
 @everywhere
