@@ -151,17 +151,15 @@ class Replicated(StateMachine):
         :raises TypeError: the topic or the event is bad, or the call is outside a command and ``wake``.
         """
         running = _running.get(id(self))
-        record = None if running is None else running.record
-        if id(self) in ANSWERING or (running is not None and record is not None and not running.emitting.allowed):
+        if running is not None and running.record is not None:
+            if not running.emitting.allowed:
+                raise _not_in_command(self, event)
+            running.transaction.defer(partial(running.record, *_encoded_event(running.state.rules, topic, event)))
+        elif id(self) in ANSWERING:
             raise _not_in_command(self, event)
-        try:
-            name, data = encoded(rules_of(type(self)), topic, event)
-        except Unfit as why:
-            raise TypeError(f"the event {brief(event)} of {type(self).__name__} {why}") from None
-        if record is None:
-            TRANSACTIONS[id(self)].defer(partial(self.paxos.emitted.append, (topic, event_value(type(self), data))))
         else:
-            TRANSACTIONS[id(self)].defer(partial(record, name, data))
+            _, data = _encoded_event(rules_of(type(self)), topic, event)
+            TRANSACTIONS[id(self)].defer(partial(self.paxos.emitted.append, (topic, event_value(type(self), data))))
 
     def _paxos_check(self) -> None:
         """Raises ConfigError if the class has a mistake, or if checkpoints would lose a part of this new object."""
@@ -394,6 +392,13 @@ def _call_without_caller(machine: Replicated, name: str, call: Callable[[], T]) 
         return call()
     finally:
         emitting.allowed = False
+
+
+def _encoded_event(rules: ClassRules, topic: str, event: object) -> tuple[bytes, bytes]:
+    try:
+        return encoded(rules, topic, event)
+    except Unfit as why:
+        raise TypeError(f"the event {brief(event)} of {rules.owner.__name__} {why}") from None
 
 
 def _not_in_command(machine: Replicated, event: object) -> TypeError:

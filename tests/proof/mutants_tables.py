@@ -127,8 +127,8 @@ TABLES = (
         "event-before-the-commit",
         "77: a command that raises has emitted its events",
         "machine/replicated.py:emit",
-        "running.transaction is None",
-        "True",
+        "running.transaction.defer(",
+        "(lambda action: action())(",
         hunt=_MODEL + "tables_follow_their_model",
     ),
     Mutant(

@@ -347,8 +347,6 @@ class Flow:
                 # The order does not matter if each item has its own container, as in self.index[item].append(...).
                 is_per_item = isinstance(value, ast.Subscript) and _names(value, ast.Load) & _names(loop, ast.Store)
                 return self.storage(value) in ("state", "table") and not is_per_item
-            case ast.Subscript(value=ast.Attribute(attr=name), ctx=ast.Store()):  # a Counter adds missing keys
-                return str(self._hints.get(name)).startswith("collections.Counter")
             case ast.Return():
                 return not isinstance(node.value, ast.Constant | None)
         return called(node) == "emit"

@@ -17,7 +17,7 @@ from paxos.machine.deploy.source import source_of
 from projects import MART, Project, project_in
 
 #: A change of this number makes the frozen copies of all users useless.
-CHECKSUM = "abbffacbe51b3d19"
+CHECKSUM = "c2ff051414eccdd1"
 
 
 @pytest.fixture
