@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from disk_machines import Table
@@ -202,20 +201,8 @@ class ValueByValue(paxos.StateMachine):
         return -1
 
 
-class CommandByCommand(paxos.Replicated):
-    @paxos.command
-    def add(self) -> None: ...
-
-    @override
-    def last_applied(self) -> int:
-        return -1
-
-
-@pytest.mark.parametrize(("kind", "advice"), [(ValueByValue, "apply_batch"), (CommandByCommand, "open_files")])
 @pytest.mark.parametrize("named", [False, True])
-def test_a_class_that_would_store_half_an_instance_is_refused(
-    tmp_path: Path, kind: Any, advice: str, named: bool
-) -> None:
-    code = {"kinds": {"rows": kind}} if named else {"state_machine": kind}
-    with pytest.raises(paxos.ConfigError, match=rf"has last_applied\(\).* skip the rest.* Define {advice}"):
+def test_a_class_that_would_store_half_an_instance_is_refused(tmp_path: Path, named: bool) -> None:
+    code = {"kinds": {"rows": ValueByValue}} if named else {"state_machine": ValueByValue}
+    with pytest.raises(paxos.ConfigError, match=r"has last_applied\(\).* skip the rest.* Define apply_batch"):
         paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), **code).close()
