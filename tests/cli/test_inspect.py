@@ -214,7 +214,8 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
         assert files(data) == before
         assert await tool.state(*shop, "--backup", tmp_path / "backup", "items", 0, "price") == "1.50"
         assert await tool.state(*shop, "--path", data, "--depth", 1) == {"stock": "<3 items>", "items": "<1 item>"}
-        assert "stock has no 'c'. It has 'a'" in await tool("state", *shop, "--path", data, "stock", "c", status=1)
+        assert "has no 'c'. It has '" in await tool("state", *shop, "--path", data, "c", status=1)
+        assert "stock has no 'c'. Its keys" in await tool("state", *shop, "--path", data, "stock", "c", status=1)
         assert "the last instance" in await tool("state", *shop, "--path", data, "--before", 999, status=1)
         assert "are gone" in await tool("state", *shop, "--backup", tmp_path / "backup", "--before", 1, status=1)
 

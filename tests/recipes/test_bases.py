@@ -78,8 +78,8 @@ def test_a_name_that_a_recipe_needs_is_refused() -> None:
 
 
 @pytest.mark.parametrize("hint", ["list[str]", "dict[str, int]"])
-def test_a_subclass_learns_why_the_rules_for_tables_hold(hint: str) -> None:
-    with pytest.raises(TypeError, match=r"Mine\.names .*paxos\.Table.*The recipe Queue keeps its data in tables"):
+def test_a_subclass_follows_the_rules_for_tables(hint: str) -> None:
+    with pytest.raises(TypeError, match=r"Mine\.names .*paxos\.Table"):
         type("Mine", (Queue,), {"__annotations__": {"names": hint}, "__module__": __name__})
 
 
@@ -105,7 +105,8 @@ class Everything(Queue[list[int]], Outbox[list[int]], Dict[list[int]], Counter, 
 def test_the_recipes_store_copies_and_are_undone_with_the_rows() -> None:
     machine = Everything()
     machine.use("a", 1)
-    assert (machine.rows, [*machine._paxos_items()]) == ({"a": [1, 2]}, [[1]] * 3)
+    items = [*machine._job_items.values(), *[value for _, value in machine._entries.values()]]
+    assert (machine.rows, items) == ({"a": [1, 2]}, [[1]] * 3)
     before = machine.digest(), [*machine.paxos.emitted]
     with pytest.raises(ZeroDivisionError):
         machine.use("b", 0)
@@ -128,10 +129,12 @@ class Talker(paxos.Replicated):
 
 @pytest.mark.parametrize("inner", ["Dict", "list[Lock]", "dict[str, Queue]", "Talker | None", "Forgetful | None"])
 def test_a_state_machine_with_events_or_a_timer_cannot_be_in_the_state(inner: str) -> None:
-    def holder(hint: str) -> Any:
+    def holder(row: str) -> Any:
+        hint = f"paxos.Table[str, {row}]"
         return type("Outer", (Holder,), {"__annotations__": {"inner": hint}, "__module__": __name__})()
 
-    with pytest.raises(paxos.ConfigError, match="events or a timer" if "None" in inner else "derive your class"):
+    error, text = (paxos.ConfigError, "events or a timer") if "None" in inner else (TypeError, "derive your class")
+    with pytest.raises(error, match=text):
         holder(inner)._paxos_check()
     holder("list[Quiet]")._paxos_check()
 

@@ -74,10 +74,11 @@ def test_a_class_gets_its_rows_back_without_kinds(tmp_path: Path) -> None:
             assert node.group("old").read(Seats.owner("2B"), timeout=DEADLINE) == "Bob"
 
 
-@pytest.mark.parametrize("made_from", [lambda live: live, copy.copy], ids=["object", "dict"])
-def test_a_copy_never_gets_the_live_data(tmp_path: Path, made_from: Any) -> None:
+def test_a_copy_never_gets_the_live_data(tmp_path: Path) -> None:
     live = Seats()
-    with opened(tmp_path, lambda: made_from(live)) as node:
+    with pytest.raises(paxos.ConfigError, match=r"Seats\.owners is a table"):  # two objects would share it
+        opened(tmp_path, lambda: copy.copy(live))
+    with opened(tmp_path, lambda: live) as node:
         with pytest.raises(paxos.ChangeRefused, match="must make a new object"):
             lose_and_copy(node, tmp_path)
         assert node.read(Seats.owner("2B"), timeout=DEADLINE) == "Later"
