@@ -118,7 +118,7 @@ asyncio.run(main(*sys.argv[1:]))
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize(("phase", "seconds"), [("CONVERSION", "1"), ("TIMER", "0")])
+@pytest.mark.parametrize(("phase", "seconds"), [("SWITCH", "1"), ("TIMER", "0")])
 def test_a_conversion_or_a_call_in_an_embedded_node_is_only_named(tmp_path: Path, phase: str, seconds: str) -> None:
     words = sys.executable, "-c", BLOCKS, tmp_path, book(1)[1], phase, seconds
     said = subprocess.run(words, check=True, capture_output=True, text=True).stderr

@@ -6,6 +6,8 @@ from proof.mutant import Mutant
 
 _TEST = "test node/cluster/deploy/test_deployments.py::test_"
 _KILL = _TEST + "after_a_kill_new_code_applies_nothing_and_the_old_code_can_return"
+_REFUSED = "test node/cluster/deploy/test_refused_switches.py::test_"
+_SERVES = _REFUSED + "the_group_serves_with_its_old_code_until_the_operator_repeats"
 _RECIPES = "test recipes/test_recipe_versions.py::test_"
 
 DEPLOYMENTS = (
@@ -48,22 +50,6 @@ DEPLOYMENTS = (
         "identity(stored) == identity(self.schema[id_])",
         "identity(stored)[1] == identity(self.schema[id_])[1]",
         hunt=_TEST + "a_rolling_deployment_under_load_changes_no_acknowledged_result",
-    ),
-    Mutant(
-        "hook-runs-in-each-version",
-        "38: an upgrade_from_1 that stays in the code converts the state again",
-        "machine/deploy/steps.py:steps_to",
-        "range(self.count + 1, count + 1)",
-        "[*new._up]",
-        hunt=_TEST + "an_upgrade_from_runs_once_also_if_its_code_returns",
-    ),
-    Mutant(
-        "accepted-code-loses-hook",
-        "38: accepted code replays an upgrade without its upgrade_from_1",
-        "machine/deploy/steps.py:steps_to",
-        "range(self.count + 1, count + 1)",
-        "[each for each in new._up if each > self.count]",
-        hunt=_TEST + "accepted_code_must_keep_a_conversion_that_no_checkpoint_has",
     ),
     Mutant(
         "timer-of-missing-code-lost",
@@ -130,28 +116,12 @@ DEPLOYMENTS = (
         hunt=_TEST + "corrected_code_begins_at_the_instance_that_has_failed",
     ),
     Mutant(
-        "lost-conversion-accepted",
-        "38: new code without the last conversion passes for older code",
-        "machine/deploy/steps.py:check_count",
-        "new.count < self.count",
-        "False",
-        hunt=_TEST + "a_release_must_not_pass_over_the_conversion_of_an_earlier_one",
-    ),
-    Mutant(
-        "rollback-without-reverse",
-        "38: the previous code gets a converted state",
-        "machine/deploy/steps.py:steps_to",
-        "range(self.count, count, -1)",
-        "()",
-        hunt=_TEST + "after_a_rollback_the_previous_build_starts_and_the_conversion_runs_again",
-    ),
-    Mutant(
         "rollback-before-checkpoints",
         "38: the previous build starts on a log that needs the newer code",
         "node/cluster/deploy/deployment.py:unsaved",
         "if behind:",
         "if False:",
-        hunt=_TEST + "after_a_rollback_the_previous_build_starts_and_the_conversion_runs_again",
+        hunt=_TEST + "after_a_rollback_the_previous_build_starts_and_keeps_the_newer_values",
     ),
     Mutant(
         "rollback-undone-by-itself",
@@ -162,20 +132,68 @@ DEPLOYMENTS = (
         hunt=_TEST + "a_rollback_names_missing_checkpoints_and_nothing_repeats_or_undoes_it",
     ),
     Mutant(
-        "rollback-drops-unasked",
-        "38: a conversion drops fields that no record names",
-        "machine/deploy/schema_changes.py",
-        " if each in drop]",
-        "]",
-        hunt="test machine/deploy/test_by_names.py::test_a_loss_is_refused_without_the_state",
+        "silent-group-upgraded",
+        "38: an upgrade goes on without the trial of a group",
+        "node/cluster/deploy/trials.py:_try_groups",
+        "if silent:",
+        "if False:",
+        hunt=_REFUSED + "each_group_has_its_trial_at_one_of_its_nodes",
     ),
     Mutant(
-        "lone-node-drops-a-value",
-        "38: a start drops a field that a write has filled",
-        "node/cluster/deploy/schema_guard.py:goal",
-        "only_defaults=True",
-        "only_defaults=False",
-        hunt=_TEST + "a_lone_node_drops_a_field_only_if_it_has_its_default",
+        "awaited-kind-not-withdrawn",
+        "38: auto_upgrade finishes a release that was rolled back",
+        "group/system/deploy/version_table.py:roll_back",
+        " | old.awaited()",
+        "",
+        hunt=_REFUSED + "a_rollback_also_withdraws_the_kinds_that_await_their_upgrade",
+    ),
+    Mutant(
+        "late-row-stops-the-group",
+        "38: a row that comes after the trial stops its group",
+        "group/system/deploy/code_in_force.py:switch_to",
+        "if stands_in:",
+        "if True:",
+        hunt=_SERVES,
+    ),
+    Mutant(
+        "stand-in-refuses-a-switch",
+        "38: a node keeps old code although the others may have switched",
+        "group/system/deploy/code_in_force.py:switch_to",
+        "if stands_in:",
+        "if False:",
+        hunt=_REFUSED + "a_misfit_of_code_that_stands_in_for_one_state_machine_stops_the_group",
+    ),
+    Mutant(
+        "host-error-refuses-a-switch",
+        "38: a node without memory goes on alone with the old code",
+        "group/system/deploy/code_in_force.py:switch_to",
+        "except TypeError",
+        "except Exception",
+        hunt=_REFUSED + "an_error_of_the_host_stops_the_group_and_corrected_code_repairs_it",
+    ),
+    Mutant(
+        "restart-repeats-a-switch",
+        "38: a node that starts from a checkpoint switches alone",
+        "group/system/agreed.py:restore",
+        "goal, saved.refused,",
+        "goal, 0,",
+        hunt=_SERVES,
+    ),
+    Mutant(
+        "refused-switch-not-reported",
+        "38: an upgrade succeeds although a group has kept its code",
+        "node/cluster/deploy/trials.py:_has_switched",
+        "group.agreed.typed.taking.version",
+        "group.agreed.goal",
+        hunt=_SERVES,
+    ),
+    Mutant(
+        "refused-code-stands-in",
+        "38: accept-code gives a group the code that it has refused",
+        "node/cluster/deploy/schema_guard.py:note_stop",
+        "agreed.refused or ",
+        "",
+        hunt=_REFUSED + "the_code_that_a_group_has_refused_does_not_stand_in_after_a_stop",
     ),
     Mutant(
         "own-package-not-copied",

@@ -91,7 +91,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "seed-keeps-old-code",
-        "73: the tool does not convert the state",
+        "73: the tool does not switch to the code in force",
         "group/system/agreed.py:move",
         "= version, newest",
         "= version, version",

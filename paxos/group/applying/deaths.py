@@ -19,7 +19,7 @@ from paxos.group.life_cycle.failures import DiedTwice
 from paxos.group.system.machines import Begun, Machines
 from paxos.group.system.skip_list import ValueId
 from paxos.logger import logger
-from paxos.native.engine._running import CONVERSION, SIZE, VALUE, CallSlots
+from paxos.native.engine._running import SIZE, SWITCH, VALUE, CallSlots
 from paxos.native.log import quarantine_mark
 from paxos.native.log._python_files import Files
 from paxos.native.protocol._codec import checksum
@@ -154,7 +154,7 @@ class _Inquiry(msgspec.Struct):
         if self.suspect.twice and self.suspect.call[1:3] == (phase, part):
             raise DiedTwice(
                 _WHY
-                % {VALUE: "apply_batch", CONVERSION: "a switch to other code"}.get(phase, "a timer")
+                % {VALUE: "apply_batch", SWITCH: "a switch to other code"}.get(phase, "a timer")
                 + ". Stop the node, run `paxos admin accept-code`, and start it with corrected code. With the same code, it "
                 "then tries once more; see docs/how-to/repair.md"
             )

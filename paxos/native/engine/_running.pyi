@@ -11,7 +11,7 @@ SIZE: Final[int]
 VALUE: Final[int]
 TIMER: Final[int]
 NEXT_WAKE: Final[int]
-CONVERSION: Final[int]
+SWITCH: Final[int]
 QUERY: Final[int]
 
 def end_process_after(seconds: float) -> None:

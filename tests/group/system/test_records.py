@@ -37,7 +37,7 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
         '"texts":{"c":{"0":{"p":"t"}}}}')),
     (r.Bind(3, "c", 1, {0: {"p": "t"}}), tagged(
         '{"type":"Bind","instance":3,"code":"c","number":1,"schema":{"0":{"p":"t"}}}')),
-    (r.Raise([(1, "ab")], 3), tagged('{"type":"Raise","members":[[1,"ab"]],"format":3,"kind":null,"overrules":{},"drop":[],'
+    (r.Raise([(1, "ab")], 3), tagged('{"type":"Raise","members":[[1,"ab"]],"format":3,"kind":null,"overrules":{},'
                                      '"only_code":false}')),
     (r.Lifetime(5), tagged('{"type":"Lifetime","ns":5}')),
     (r.Failing(1, 2, "0000abcd"), tagged('{"type":"Failing","instance":1,"index":2,"checksum":"0000abcd"}')),
@@ -60,12 +60,12 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.SetReplicas(3), tagged('{"type":"SetReplicas","replicas":3}')),
     (r.NodeLeaving(1, None), tagged('{"type":"NodeLeaving","node":1,"instead":null}')),
     (r.NodeRemoved(1), tagged('{"type":"NodeRemoved","node":1}')),
-    (r.Verdict(1, 3, [r.Failure(2, 7, "x")]), tagged('{"type":"Verdict","first":1,"end":3,"failures":[[2,7,"x",[],false]]}')),
+    (r.Verdict(1, 3, [r.Failure(2, 7, "x")]), tagged('{"type":"Verdict","first":1,"end":3,"failures":[[2,7,"x",[]]]}')),
     (r.SetHosts(1, [2]), tagged('{"type":"SetHosts","group":1,"hosts":[2],"placement":0}')),
     (r.SetVoters(1, None), tagged('{"type":"SetVoters","group":1,"voters":null,"wanted":0,"placement":null}')),
     (r.NewEpoch(7, "", True, "cd"), tagged('{"type":"NewEpoch","least":7,"paused":true,"cluster":"cd"}')),
-    (r.Rollback({"": 2}, ("a",)), tagged('{"type":"Rollback","versions":{"":2},"drop":["a"]}')),
-    (r.ConvertAgain(7), tagged('{"type":"ConvertAgain","failed_at":7}')),
+    (r.Rollback({"": 2}), tagged('{"type":"Rollback","versions":{"":2}}')),
+    (r.SwitchAgain(), tagged('{"type":"SwitchAgain"}')),
     (r.CheckAgain(), tagged('{"type":"CheckAgain"}')),
     (r.Resume(), tagged('{"type":"Resume"}')),
     (r.ResetTime(), tagged('{"type":"ResetTime"}')),

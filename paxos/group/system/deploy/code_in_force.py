@@ -33,7 +33,7 @@ from paxos.group.tasks.garbage import unfreeze
 from paxos.machine.deploy.schema import Schema, schema_of
 from paxos.machine.replicated import prepare_state, reads_rows, serve_new, serve_with, serving, state_in
 from paxos.machine.statemachine import StateMachine
-from paxos.native.engine._running import CONVERSION, RunningCall
+from paxos.native.engine._running import SWITCH, RunningCall
 from paxos.native.protocol._codec import checksum
 
 #: A trial belongs to no instance. Its deaths are counted under this number.
@@ -225,7 +225,7 @@ class CodeInForce:
         if len(classes) < len(choices):
             raise self.missing(version, "the log needs")
         stands_in = any(each.stands_in for each in choices.values())
-        self.running.begin(CONVERSION, version)
+        self.running.begin(SWITCH, version)
         self.misfit = None
         self.switched_at = instance if self.begun else -1  # also for a refusal: a checkpoint spares replays the check
         try:
@@ -286,5 +286,5 @@ class CodeInForce:
         self.running.run(_TRIAL_INSTANCE, self._try_switch, (goal,))
 
     def _try_switch(self, goal: GroupSchema) -> None:
-        self.running.begin(CONVERSION, checksum(self._code.name.encode()))  # corrected code gets a new trial
+        self.running.begin(SWITCH, checksum(self._code.name.encode()))  # corrected code gets a new trial
         self._prepare(self._code.classes_for(goal, self.machines))

@@ -535,12 +535,10 @@ def lagging(tmp_path: Path) -> Callable[..., paxos.SyncNode]:
 def test_the_code_that_a_group_has_refused_does_not_stand_in_after_a_stop(
     lagging: Callable[..., paxos.SyncNode], tmp_path: Path
 ) -> None:
-    with (
-        lagging(state_machine=New) as node,
-        mock.patch.object(Old, "apply_batch", side_effect=Bug),
-        pytest.raises(paxos.PaxosError, match="Bug"),
-    ):
-        node.execute(Old.put(2, "b"), timeout=DEADLINE)
+    with lagging(state_machine=New) as node:
+        node.execute(Old.put(2, "c"), timeout=DEADLINE)
+        with mock.patch.object(Person, "__init__", side_effect=SystemError), pytest.raises(paxos.PaxosError):
+            node.execute(Old.put(2, "b"), timeout=DEADLINE)
     assert main(["admin", "accept-code", str(tmp_path)]) == 0
     for _ in range(2):
         with lagging(state_machine=Tolerant) as node:
