@@ -6,6 +6,7 @@ import io
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, cast
 
 from msgspec import ValidationError, msgpack
@@ -14,12 +15,13 @@ from campaign.disk_ledgers import DiskLedger
 from campaign.ledgers import POISON, AnyLedger, Entry
 from campaign.poisoned_values import Poisoned
 from campaign.sql_writers import SimDatabase
+from campaign.stumbling_calls import Stumble
 from campaign.undone_calls import HostError
 from campaign.workload import Registers
-from paxos.errors import StateMachineFailed, VersionRefused
+from paxos.errors import PaxosError, StateMachineFailed
 from paxos.group.system.machines import Machines, ValueHeld
 from paxos.machine.failed_calls import CallUndone
-from paxos.machine.outcomes import compared, is_exception
+from paxos.machine.outcomes import compared
 from paxos.machine.statemachine import StateMachine
 from paxos.offline.backups.archive_reader import ArchiveSource
 from paxos.offline.replay import replica
@@ -43,11 +45,10 @@ def length_of(cluster: Cluster, group: int) -> int:
 
 def entries_in(results: Sequence[Any], *, on_disk: bool) -> Iterator[Entry]:
     """Yields the entries among the encoded results of a ledger."""
+    decode = partial(msgpack.decode, type=Entry) if on_disk else AnyLedger.decline("", b"").method.result
     for data in results:
-        with suppress(ValidationError, VersionRefused):  # the result is no entry
-            if on_disk:
-                yield msgpack.decode(data, type=Entry)
-            elif not is_exception(data) and isinstance(entry := AnyLedger.state().method.result(data), Entry):
+        with suppress(ValidationError, PaxosError, Stumble):  # the result is no entry
+            if isinstance(entry := decode(data), Entry):
                 yield entry
 
 

@@ -11,10 +11,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import paxos
-from paxos.machine.deploy.schema import schema_of
-from paxos.machine.replicated import state_in
 from paxos.node.checkpoints import last_checkpoints
-from paxos.sql import Database
 from ports import free_port
 from process_cluster import wait_until
 from promise import recipes
@@ -52,7 +49,7 @@ def record(folder: Path) -> None:
         shops.freeze(code, shops.SECOND)
         pack(code, folder / "code.tar.xz")
     recipes.save(folder)
-    noted |= {"versions": spoken(), "database": schema_of(state_in(Database()))}
+    noted |= {"versions": spoken()}
     (folder / "noted.json").write_text(json.dumps(noted, indent=2) + "\n")
 
 

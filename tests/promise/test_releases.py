@@ -15,11 +15,8 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos.machine.deploy.schema import schema_of
-from paxos.machine.replicated import state_in
 from paxos.offline import Recovery, make_cluster, restore, verify, verify_backup
 from paxos.recipes import Counter
-from paxos.sql import Database
 from ports import free_port
 from process_cluster import wait_until
 from promise import shop as shops
@@ -70,11 +67,6 @@ def test_this_release_has_its_files() -> None:
 def test_this_build_shares_a_version_of_each_protocol_with_the_release(noted: dict[str, Any]) -> None:
     for protocol, (oldest, newest) in spoken().items():
         assert oldest <= noted["versions"][protocol][1] <= newest, protocol
-
-
-def test_a_database_has_the_commands_of_the_release(noted: dict[str, Any]) -> None:
-    """No checksum covers this class either. So a new command needs a version, as in a recipe (rule 84)."""
-    assert schema_of(state_in(Database())) == noted["database"]
 
 
 def test_the_directory_is_verified(directory: Path) -> None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from campaign.deployments import Version, judge_releases
-from campaign.ledgers import Entry
+from campaign.ledgers import Entry, Ledger
+from campaign.restored_states import entries_in
 from campaign.runner import Outcome, Plan, run, workload_of
 from campaign.service import Answers, judge
 from marks import nightly, proofs
@@ -103,6 +104,12 @@ def test_the_operator_follows_a_procedure_slowly(seed: int, feature: str) -> Non
 def test_a_seed_of_the_service_gives_the_same_run_twice() -> None:
     plan = Plan(seconds=2, groups=2, workload="service")
     assert run(plan, 1).hash == run(plan, 1).hash != run(plan, 2).hash
+
+
+def test_the_judge_of_an_archive_finds_the_entries_among_the_results() -> None:
+    calls = Ledger.decline("a", b""), Ledger.enter("b", b"", False)
+    results = Ledger().apply_batch(0, [call.data for call in calls])
+    assert [entry.request for entry in entries_in(results, on_disk=False)] == ["b"]
 
 
 def test_a_mixed_campaign_has_all_workloads() -> None:
