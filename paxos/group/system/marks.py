@@ -18,7 +18,6 @@ import threading
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -36,8 +35,7 @@ from paxos.group.system.shared_folders import SharedFolder
 from paxos.group.system.skip_list import SkipList
 from paxos.kernel import show_in_top
 from paxos.machine._checksums import Tally
-from paxos.machine.replicated import emit_into
-from paxos.machine.statemachine import StateMachine, has_marks, share_hook, stores_state, unwrapped
+from paxos.machine.statemachine import StateMachine, has_marks, share_hook, stores_state
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.protocol._codec import checksum
 
@@ -218,8 +216,6 @@ class MarkedMachines(Machines):
         self._closed = False
         #: Whether the files are closed for good. May be read on any thread.
         self.ended = False
-        for id_, machine in machines.items():
-            emit_into(unwrapped(machine), partial(self._emit, id_))
 
     # -- startup
 
@@ -518,7 +514,7 @@ class MarkedMachines(Machines):
         ]
         if self.results.revision is not None:
             tally = Tally(True)  # the group's tally also counts events, but a replay adds those separately
-            tally.add(mark.instance, mark.machine, list(results), self._machines[mark.machine].commands_of is not None)
+            tally.add(mark.instance, mark.machine, list(results), False)
             mark.revision, mark.total = self.results.revision, tally.total
 
     def _emit(self, id_: int, topic: bytes, data: bytes) -> None:
