@@ -40,7 +40,7 @@ def silent(what: str, done: int, of: int) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Write:
+class StoredWrite:
     """One write to the log. It contains one or more records, which became durable together."""
 
     offset: int
@@ -251,7 +251,7 @@ class StoppedNode:
             "previous": f"{previous:08x}",
         }  # fmt: skip
 
-    def writes(self, number: int) -> Iterator[Write]:
+    def writes(self, number: int) -> Iterator[StoredWrite]:
         """The undamaged writes of a segment, in order."""
         end = self.end
         if end is None or number > end[0]:
@@ -264,7 +264,7 @@ class StoppedNode:
             restart_count, length, records, oldest = _WRITE.unpack_from(data, offset)[-4:]
             if length < BLOCK_BYTES:
                 return
-            yield Write(offset, restart_count, length, records, oldest, bool(flags & LOG_END_FLAG))
+            yield StoredWrite(offset, restart_count, length, records, oldest, bool(flags & LOG_END_FLAG))
             offset += length
             if flags & LOG_END_FLAG:
                 return

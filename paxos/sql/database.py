@@ -28,9 +28,9 @@ from paxos.sql.protocol import (
     PART_SECONDS,
     SEEN,
     UNSEEN,
-    Call,
     Leave,
     Renew,
+    SqlCall,
     WriteLock,
     WriteOutcome,
     following,
@@ -115,7 +115,7 @@ def _read(reader: paxos.SnapshotReader, size: int) -> bytes:
     return data
 
 
-def _call_in(data: bytes, read: Callable[[bytes], Call]) -> Call:
+def _call_in(data: bytes, read: Callable[[bytes], SqlCall]) -> SqlCall:
     try:
         return read(data)
     except MALFORMED as error:
@@ -170,7 +170,7 @@ class Database(paxos.StateMachine):
     def read(self, query: bytes) -> object:
         return self._run(_call_in(query, read_query))
 
-    def _run(self, call: Call) -> object:
+    def _run(self, call: SqlCall) -> object:
         return getattr(self, call.method)(*msgspec.structs.astuple(call))
 
     # -- the write lock. Safety does not depend on it; it only saves writers from retries.

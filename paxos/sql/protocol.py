@@ -80,7 +80,7 @@ class WriteLock(msgspec.Struct, array_like=True, frozen=True):
         return int.from_bytes(self.base[:8], "little"), self.serial
 
 
-class Call(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=lambda name: f"sql.{name.lower()}"):
+class SqlCall(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=lambda name: f"sql.{name.lower()}"):
     """A value or a query. It has the name and the arguments of a method of the database, which describes it."""
 
     @property
@@ -91,7 +91,7 @@ class Call(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=lamb
         return msgspec.msgpack.encode(self)
 
 
-class Take(Call):
+class Take(SqlCall):
     owner: int
     seconds: float
     limit: float = LEASE_SECONDS[1]
@@ -99,17 +99,17 @@ class Take(Call):
     site: str = ""
 
 
-class Renew(Call):
+class Renew(SqlCall):
     owner: int
     busy: bool
 
 
-class Leave(Call):
+class Leave(SqlCall):
     owner: int
     serial: int | None = None
 
 
-class Write(Call):
+class Write(SqlCall):
     owner: int
     onto: bytes
     packed: bytes
@@ -117,26 +117,26 @@ class Write(Call):
     keep: bool
 
 
-class Locate(Call):
+class Locate(SqlCall):
     pass
 
 
-class Holder(Call):
+class Holder(SqlCall):
     pass
 
 
-class Sees(Call):
+class Sees(SqlCall):
     owner: int
 
 
-class Verify(Call):
+class Verify(SqlCall):
     number: int
 
 
 #: The errors of the decoders below.
 MALFORMED: Final = msgspec.DecodeError, UnicodeDecodeError
-read_value: Final[Callable[[bytes], Call]] = msgspec.msgpack.Decoder(Take | Renew | Leave | Write).decode
-read_query: Final[Callable[[bytes], Call]] = msgspec.msgpack.Decoder(Locate | Holder | Sees | Verify).decode
+read_value: Final[Callable[[bytes], SqlCall]] = msgspec.msgpack.Decoder(Take | Renew | Leave | Write).decode
+read_query: Final[Callable[[bytes], SqlCall]] = msgspec.msgpack.Decoder(Locate | Holder | Sees | Verify).decode
 read_lock: Final = msgspec.msgpack.Decoder(WriteLock).decode
 read_written: Final = msgspec.msgpack.Decoder(tuple[WriteOutcome, WriteLock]).decode
 read_located: Final = msgspec.msgpack.Decoder(tuple[bytes, WriteLock, str]).decode

@@ -82,9 +82,7 @@ class Machines(Storage):
         self._only = next(iter(machines)) if len(machines) == 1 else None
         self._last = last
         #: Whether the group has typed commands, and each start builds its whole state from a checkpoint and the log.
-        self.typed_in_memory = any([each.commands_of for each in machines.values()]) and not any(
-            map(stores_state, machines.values())
-        )
+        self.typed_in_memory = any([each.commands_of for each in machines.values()])
         self.system = SystemMachine(machines, last, table, results)
         #: The checksums of the results and of the state.
         self.results = self.system.results

@@ -214,7 +214,7 @@ class OldNamed:
 
 @dataclass
 class Named:
-    first: str
+    name: str
     last: str
 
 
