@@ -31,9 +31,9 @@ if TYPE_CHECKING:
     from paxos.group.members.member_table import Member, Members
     from paxos.group.system.outcome import Outcome
     from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
+    from paxos.machine.codec.stored_names import retired, stored_as
     from paxos.machine.commands import Command, Query, command, query
     from paxos.machine.context import Context
-    from paxos.machine.deploy.old_state import replace
     from paxos.machine.replicated import Replicated
     from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
     from paxos.machine.tables.index import Index
@@ -133,7 +133,8 @@ __all__ = [
     "connect_sync",
     "init",
     "query",
-    "replace",
+    "retired",
+    "stored_as",
 ]
 
 #: The modules that define the public names. All other public names are exceptions from paxos.errors.
@@ -149,7 +150,7 @@ _MODULES = {
     "config": ("Access", "Options", "Tuning"),
     "machine.commands": ("Command", "Query", "command", "query"),
     "machine.context": ("Context",),
-    "machine.deploy.old_state": ("replace",),
+    "machine.codec.stored_names": ("retired", "stored_as"),
     "machine.replicated": ("Replicated",),
     "machine.statemachine": ("Consistency", "SnapshotReader", "SnapshotWriter", "StateMachine"),
     "machine.tables.index": ("Index",),

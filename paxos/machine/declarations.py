@@ -18,7 +18,6 @@ from paxos.machine.codec.classes import describe, is_foreign, is_immutable, type
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.hints import annotations_of, choices_of
 from paxos.machine.codec.urls import check_urls
-from paxos.machine.deploy.steps import check_methods
 from paxos.machine.inspection import of_library
 from paxos.machine.methods import CallDecoder, Declaration, Method, Signature
 from paxos.machine.tables.declared import SETTINGS, check_indexed_fields, check_state, table_shape
@@ -29,7 +28,6 @@ class ClassRules:
 
     def __init__(self, owner: type) -> None:
         self.owner = owner
-        check_methods(owner, on_disk=False)
         check_state(owner)
         declarations = _declarations(owner)
 
@@ -51,7 +49,7 @@ class ClassRules:
         _declare_subclasses(self.stored, self.stored.in_state, owner)
         check_indexed_fields(owner, self.stored.classes)
         #: The classes of the rows of tables.
-        self.rows = ClassCodec(self.stored.classes, self.stored.fields, owner)
+        self.rows = ClassCodec(self.stored.classes, self.stored.fields)
 
         #: Like ``stored``, plus the classes of queries, results and exceptions.
         self.known = known = self.stored.copy()

@@ -9,7 +9,6 @@ import inspect
 from typing import Final
 
 from paxos.machine.codec.hints import annotated_names
-from paxos.machine.deploy.steps import is_step
 from paxos.machine.methods import Declaration
 from paxos.machine.statemachine import StateMachine
 
@@ -26,7 +25,7 @@ def hooks_of(kind: type) -> dict[str, type]:
         for base in kind.__mro__
         if base.__module__.startswith("paxos.")
         for name, found in vars(base).items()
-        if inspect.isfunction(found) and not name.startswith("_") and not is_step(name)
+        if inspect.isfunction(found) and not name.startswith("_")
     }
 
 
@@ -40,7 +39,7 @@ def check_hooks(kind: type[StateMachine], root: type) -> None:
         for name in sorted({*body, *annotated_names(base)}):
             found = body.get(name)
             if isinstance(found, Declaration):
-                taken = name in hooks or is_step(name) or hasattr(root, name)
+                taken = name in hooks or hasattr(root, name)
                 if taken and (name != "wake" or kind.wake_at is not StateMachine.wake_at):
                     raise TypeError(_taken(base, name, hooks.get(name, root)))
             elif name in hooks and not (name in _TIMER and all(inspect.isfunction(body.get(each)) for each in _TIMER)):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import io
-import math
 import struct
 import weakref
 from collections import deque
@@ -22,20 +21,13 @@ from paxos.machine.codec._checksum import whole_checksum
 from paxos.machine.codec._objects import attributes
 from paxos.machine.codec.errors import Malformed, MissingResource, NotInForce, Unknown
 from paxos.machine.codec.hints import annotated_names, signature_of
+from paxos.machine.codec.stored_names import stored_name
 from paxos.machine.codec.texts import brief
 from paxos.machine.commands import Command, Query, takes_calls_of
 from paxos.machine.context import attach
 from paxos.machine.declarations import ClassRules, rules_of
 from paxos.machine.deploy.arguments import new_like
-from paxos.machine.deploy.comparison import Counts, summed
-from paxos.machine.deploy.conversion import convert
 from paxos.machine.deploy.imported import note_files
-from paxos.machine.deploy.in_place import plan
-from paxos.machine.deploy.old_state import fill
-from paxos.machine.deploy.route import check_conversion, route
-from paxos.machine.deploy.schema import IN_ATTRIBUTES, STORAGE, Schema, conversions_in, schema_of
-from paxos.machine.deploy.schema_changes import Changes
-from paxos.machine.deploy.steps import CONVERT, REVERSE, Steps
 from paxos.machine.events import Record, encoded, event_value
 from paxos.machine.hooks import check_hooks
 from paxos.machine.inspection import NEWEST_VERSION
@@ -51,15 +43,15 @@ from paxos.machine.tables._rows import Rows
 from paxos.machine.tables._transaction import TRANSACTIONS, TableTransaction
 from paxos.machine.tables.binding import bind
 from paxos.machine.tables.declared import check_state
-from paxos.machine.tables.stored import pinned, read_tables, restore_tables, stores_in, tables_in, write_tables
+from paxos.machine.tables.loading import load, scans_rows
+from paxos.machine.tables.stored import StoredState, pinned, read_state, stores_in, tables_in, write_state
 from paxos.machine.topics import Unfit
 
 M = TypeVar("M", bound=StateMachine)
 T = TypeVar("T")
 
-_FORMAT: Final = 3  # of the snapshots
+_FORMAT: Final = 4  # of the snapshots
 _HEAD: Final = struct.Struct("<I")  # the format
-_MAX_COPY_BYTES: Final = 1 << 19  # bytes that an in-place move may copy; more would stall writes
 
 
 class Replicated(StateMachine):
@@ -91,9 +83,8 @@ class Replicated(StateMachine):
     ``typing_extensions.override`` or ``typing.override``. Otherwise the definition of the class raises TypeError.
 
     **New code.** The cluster records a checksum of the code, and only the code in force applies values. For a rolling deployment,
-    ``paxos freeze`` keeps a copy of that code. The upgrade converts the state by names and defaults. Only a rename, a removal or
-    a new type needs a numbered method such as ``upgrade_from_1(self, old)``, which runs once, and names its changes with
-    :func:`conversion`. A rollback runs its reverse, ``downgrade_to_1(self, old)``. See docs/how-to/change-your-code.md.
+    ``paxos freeze`` keeps a copy of that code. A release may add to the schema, and gives no stored value another meaning.
+    A rename needs :func:`stored_as`, and a removal needs :func:`retired`. See docs/how-to/change-your-code.md.
     """
 
     emits: ClassVar[Any] = ()
@@ -214,21 +205,21 @@ class Replicated(StateMachine):
         return _running_of(machine).answerer.answer(self, machine, queries)
 
     def snapshot(self, writer: SnapshotWriter) -> Callable[[], object] | None:
-        if (write_rest := _snapshot(self, writer)) is not None:
-            write_rest()
+        _snapshot(self, writer)()
         return None
 
     def restore(self, reader: SnapshotReader) -> None:
         TRANSACTIONS[id(self)].take_written()  # of an instance that has stopped half way
-        _running_of(self).state.read(self, _after_head(reader, type(self)))
-        if tables_in(self):
-            free_rows(self)  # first, so that the old and the new rows need no memory at the same time
-            restore_tables(self, read_tables(partial(next_piece, reader, type(self).__name__)))
+        _free_rows(self)  # first, so that the old and the new rows need no memory at the same time
+        try:
+            load(self, _read_snapshot(reader, type(self)))
+        except TypeError as error:
+            raise ValueError(f"the state in the checkpoint does not fit {type(self).__name__}: {error}") from None
 
     def digest(self) -> str:
         """Returns a checksum of the attributes and the tables. It reads no row. The nodes compare it every few seconds."""
         machine = serving(self)
-        values = sorted(attributes(machine).items())
+        values = sorted((stored_name(type(machine), name), value) for name, value in attributes(machine).items())
         return f"{whole_checksum(values) ^ checksum_of_tables(machine):016x}"
 
 
@@ -243,19 +234,18 @@ def begin_snapshot(root: StateMachine, writer: SnapshotWriter) -> Callable[[], o
     return _snapshot(cast("Replicated", machine), writer) if tables_in(machine) else machine.snapshot(writer)
 
 
-def _snapshot(machine: Replicated, writer: SnapshotWriter) -> Callable[[], object] | None:
+def _snapshot(machine: Replicated, writer: SnapshotWriter) -> Callable[[], object]:
     running = _running_of(machine)
     running.state.check_class_values(running.class_values)
     writer.write(_HEAD.pack(_FORMAT))
-    running.state.write(machine, writer)
-    return partial(write_tables, pinned(machine), partial(write_pieces, writer)) if tables_in(machine) else None
+    return partial(write_state, pinned(machine), partial(write_pieces, writer))
 
 
-def _after_head(reader: SnapshotReader, kind: type) -> SnapshotReader:
+def _read_snapshot(reader: SnapshotReader, kind: type) -> StoredState:
     (number,) = _HEAD.unpack(read_exactly(reader, _HEAD.size, f"the values of {kind.__name__}"))
     if number != _FORMAT:
         raise ValueError(f"the state in the checkpoint has format {number}; this release knows {_FORMAT}")
-    return reader
+    return read_state(partial(next_piece, reader, kind.__name__))
 
 
 class _Running:
@@ -379,19 +369,12 @@ def wake(root: StateMachine, call: Callable[[], object] | None = None) -> None:
         machine.wake()
         return
     running, call = _running_of(machine), call or machine.wake
-    call = partial(running.transaction.run, machine, call)
-    _quiet_in_replay(root, _call_without_caller, machine, "wake", call)
-    running.report_writes(machine.paxos.instance)
-
-
-def _call_without_caller(machine: Replicated, name: str, call: Callable[[], T]) -> T:
-    """Calls a method that may emit, but is not a command. All nodes must call it at the same position in the log."""
-    emitting = _running_of(machine).emitting
-    emitting.allowed = True
+    running.emitting.allowed = True
     try:
-        return call()
+        _quiet_in_replay(root, running.transaction.run, machine, call)
     finally:
-        emitting.allowed = False
+        running.emitting.allowed = False
+    running.report_writes(machine.paxos.instance)
 
 
 def _encoded_event(rules: ClassRules, topic: str, event: object) -> tuple[bytes, bytes]:
@@ -412,11 +395,9 @@ def _not_in_command(machine: Replicated, event: object) -> TypeError:
 
 # -- the code in force
 
-Actions = list[Callable[[], object]]
-
 
 class _Unread(StateMachine):
-    """Holds a snapshot whose code this node lacks, until a later version converts it."""
+    """Holds a snapshot whose code this node lacks, until a later version takes it."""
 
     data = b""
 
@@ -482,85 +463,43 @@ def serve_new(root: StateMachine) -> None:
     _running_of(root).server = None
 
 
-def call_steps(machine: StateMachine, names: Sequence[str]) -> None:
-    """Calls conversions or their reverses on a class with its own storage or snapshots. Each gets ``self`` as ``old``."""
-    for name in names:
-        assert isinstance(machine, Replicated)
-        _call_without_caller(machine, name, partial(getattr(machine, name), machine))
-
-
-def _plan(root: StateMachine, machine: Replicated, limit: float = math.inf) -> Callable[[], None] | None:
-    old = serving(root)
-    return None if isinstance(old, _Unread) else plan(root, old, state_in(old), machine, state_in(machine), limit)
-
-
-def moves_in_place(root: StateMachine, kind: type) -> bool:
-    """Checks, without side effects, whether ``kind`` can adopt the state with little copying and the same ``after_restore``."""
-    try:
-        machine = new_object(root, kind)
-        return _plan(root, machine, _MAX_COPY_BYTES) is not None and _rebuilding(machine) == _rebuilding(serving(root))
-    except Exception:
-        return False  # the trial conversion will report this error in the user's code
-
-
-def _rebuilding(machine: StateMachine) -> set[str]:
-    return {text for key, text in schema_of(state_in(machine)).items() if key.endswith(".after_restore")}
-
-
-def convert_state(
-    root: StateMachine, kind: type, schema: Schema, steps: Steps, *, trial: bool = False, later: Actions | None = None
-) -> Counts:
-    """Moves an in-memory state into a new object of ``kind``. ``schema`` describes the current state.
-
-    A ``trial`` changes nothing, and emits no event. It also runs the reverses, and returns the counts of the changes.
-    With ``later``, the old object keeps the state, until the caller runs the action that this function appends.
-    """
+def prepare_state(root: StateMachine, kind: type) -> Callable[[], None]:
+    """Checks the stored data against ``kind``, and changes nothing. Raises TypeError. The returned function switches."""
     assert isinstance(root, Replicated)
-    old: StateMachine = serving(root)
-    machine, counts = _successor(root, kind, trial), Counts()
-    may_fail_late = later is not None and _rebuilding(machine)  # after a move in place, there is no way back
-    move = None if steps.up or steps.down or trial or may_fail_late else _plan(root, machine)
-    if move is None:
-        for each, step in route(schema, type(root), kind, steps):
-            new = machine if each is kind else _successor(root, each, trial)
-            counts = summed([counts, _fill(root, new, old, schema, step, trial)])
-            if trial and step.up and schema[STORAGE] == IN_ATTRIBUTES and not isinstance(old, _Unread):
-                counts |= _try_reverse(root, new, type(old))
-            old, schema = new, schema_of(state_in(new))
-    if later is not None:
-        later.append(partial(_adopt, root, machine, move))
-    elif not trial:
-        _adopt(root, machine, move)
-    return counts
+    load(trial := _empty_object(kind), _stored_state(root))
+    state = pinned(trial)  # with the new indexes
+
+    def switch() -> None:
+        old, machine = serving(root), _object_for(root, kind, new=False)
+        _free_rows(old)
+        load(machine, state)
+        _running_of(root).server = None if machine is root else machine
+
+    return switch
 
 
-def _try_reverse(root: Replicated, new: Replicated, kind: type) -> Counts:
-    """Takes the result of a trial back to ``kind``, so that a reverse does not first fail in an emergency."""
-    own = schema_of(state_in(new))
-    steps = Steps(down=(name := f"{REVERSE}_{conversions_in(own).count}",))
-    if not getattr(type(new), name, None) or own[STORAGE] != IN_ATTRIBUTES:
-        return {}
-    earlier = _successor(root, kind, True)
+def reads_rows(root: StateMachine, kind: type) -> bool:
+    """Whether :func:`prepare_state` may take long."""
     try:
-        drop = check_conversion(own, state_in(earlier), steps, type(new), may_drop=True)
-        counts = _fill(root, earlier, new, own, steps._replace(drop=drop), True)
-    except Exception as error:
-        error.add_note(f"The upgrade has tried {name}, because a rollback would need it")
-        raise
-    return {f"in a rollback, {text}": numbers for text, numbers in counts.items()}
+        return scans_rows(_empty_object(kind), _stored_state(root))
+    except TypeError:
+        return False  # the class is refused by its types alone
 
 
-def _adopt(root: Replicated, machine: Replicated, move: Callable[[], None] | None) -> None:
-    if move is not None:
-        move()
-        if serving(root) is root:  # the program still holds `root`, so give `root` fresh attributes
-            fill(root, attributes(new_object(root, type(root))))
-    free_rows(serving(root))
-    _running_of(root).server = None if machine is root else machine
+def _empty_object(kind: type) -> object:
+    bind(machine := object.__new__(kind))
+    return machine
 
 
-def free_rows(machine: StateMachine) -> None:
+def _stored_state(root: StateMachine) -> StoredState:
+    old = serving(root)
+    return _read_snapshot(io.BytesIO(old.data), type(root)) if isinstance(old, _Unread) else pinned(old)
+
+
+def _free_rows(machine: StateMachine) -> None:
     """Empties the tables of an object that does not hold the state. The program may keep that object for ever."""
+    if id(machine) in TRANSACTIONS:
+        TRANSACTIONS[id(machine)].hidden.tables.clear()
     for table in stores_in(machine).values():
         # Freeing a gigabyte in one step would keep the GIL from the event loop. Loops in Python let other threads run.
         shares = [each for rows in (table.rows, *(index.rows for index in table.indexes)) for each in rows.shares()]
@@ -568,72 +507,6 @@ def free_rows(machine: StateMachine) -> None:
         table.build_indexes()
         while shares:
             shares.pop()
-
-
-def prepare_state(root: StateMachine, kind: type, schema: Schema) -> Callable[[], None]:
-    """Checks the stored data against ``kind``, and changes nothing. Raises TypeError. The returned function switches."""
-    assert isinstance(root, Replicated)
-    drop = tuple(Changes(schema, state_in(new_object(root, kind))).gone)
-    try:
-        convert_state(root, kind, schema, Steps(drop=drop), trial=True)
-    except InvalidValue as error:
-        raise TypeError(*error.args) from None
-
-    def switch() -> None:
-        convert_state(root, kind, schema, Steps(drop=drop))
-
-    return switch
-
-
-def reads_rows(root: StateMachine, kind: type, schema: Schema) -> bool:
-    """Whether :func:`prepare_state` would scan rows."""
-    return not moves_in_place(root, kind)
-
-
-def prepare_steps(root: StateMachine, kind: type, schema: Schema, steps: Steps) -> Actions:
-    """Converts a state, but changes nothing. Returns the actions that emit the events, and let the new object take over."""
-    running = _running_of(cast("Replicated", root))
-    record, actions = running.record, Actions()
-    assert record is not None
-    running.record = lambda topic, data: actions.append(partial(record, topic, data))  # the new objects inherit it
-    try:
-        convert_state(root, kind, schema, steps, later=actions)
-    finally:
-        running.record = record
-    return [*actions, partial(emit_into, root, record)]
-
-
-def _successor(root: Replicated, kind: type, trial: bool) -> Replicated:
-    if not trial:
-        return _object_for(root, kind, new=True)
-    machine = new_object(root, kind)
-    for name in ("instance", "now", "steady", "epoch"):
-        setattr(machine.paxos, name, getattr(root.paxos, name))
-    emit_into(machine, lambda topic, data: None)
-    report_writes_to(machine, None)
-    return machine
-
-
-def _fill(
-    root: Replicated, machine: Replicated, old: StateMachine, schema: Schema, steps: Steps, trial: bool
-) -> Counts:
-    counts, caller = Counts(), machine
-    if steps.down:
-        _fill(root, caller := _successor(root, type(old), trial), old, schema, Steps(), trial)  # a reverse gets a copy
-        old = caller
-    if schema[STORAGE] == IN_ATTRIBUTES:
-        source = _after_head(io.BytesIO(old.data), type(machine)) if isinstance(old, _Unread) else (old, state_in(old))
-        call = partial(convert, source, schema, machine, state_in(machine), steps, trial=trial)
-        if caller is not machine:  # a reverse may emit, and may call the commands of `old`
-            call = partial(_call_without_caller, caller, REVERSE, call)
-        counts = _call_without_caller(machine, CONVERT, call)
-    else:
-        call_steps(old, steps.down)
-        if callable(write := old.snapshot(written := io.BytesIO())):
-            write()
-        machine.restore(io.BytesIO(written.getvalue()))
-        call_steps(machine, steps.up)
-    return counts
 
 
 def _not_in_force(root: StateMachine, error: Exception, outcome: str) -> str:

@@ -7,24 +7,21 @@ import inspect
 import struct
 import sys
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
 
-from paxos.machine.codec._objects import attributes
 from paxos.machine.codec.annotations import MODEL_BASES, AnnotationSite
+from paxos.machine.codec.bytecode import assigned_by_methods
 from paxos.machine.codec.caching import cached
-from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.classes import (
     describe,
     is_foreign,
     own_classes,
     type_name,
 )
-from paxos.machine.codec.errors import IN_THE_BODY, Malformed, Unstorable
+from paxos.machine.codec.errors import IN_THE_BODY
 from paxos.machine.codec.hints import resolved
 from paxos.machine.codec.leaves import LEAVES
-from paxos.machine.codec.texts import path_to
 from paxos.machine.declarations import ClassRules, rules_of, subclasses, unnamed_subclasses
-from paxos.machine.deploy.bytecode import assigned_by_methods
 from paxos.machine.inspection import of_library
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 from paxos.machine.tables.declared import class_attributes, dropped_annotations, is_constant, why_refused
@@ -51,8 +48,6 @@ class StateSpec:
         self.rules, owner = rules, rules.owner
         #: The annotations that belong to the schema, and those of all classes that may be stored.
         self.logged, self.stored = rules.logged, rules.stored
-        #: The codec of the state.
-        self.codec = ClassCodec(self.stored.classes, {**self.stored.fields, owner: rules.attributes}, owner)
         #: The attributes of classes that a command might assign by mistake, with their classes.
         self._in_classes = [each for kind in (owner, *self.stored.in_state) for each in class_attributes(kind)]
         _check_caches(owner)
@@ -77,33 +72,6 @@ class StateSpec:
                     f"of the {self.rules.owner.__name__} object. If no command uses it, annotate it as ClassVar"
                 )
 
-    def write(self, machine: object, writer: SnapshotWriter) -> None:
-        """Writes the state. Raises TypeError with the path to a value that could not be restored exactly."""
-
-        def write(piece: bytes) -> None:
-            writer.write(_SIZE.pack(len(piece)))
-            writer.write(piece)
-
-        try:
-            self.codec.write_state(machine, write)
-        except Unstorable as error:
-            raise TypeError(_refusal(machine, error)) from None
-        writer.write(_SIZE.pack(0))
-
-    def clear(self, machine: object) -> None:
-        """Removes the stored attributes."""
-        for name in attributes(machine):
-            del vars(machine)[name]
-
-    def read(self, machine: Any, reader: SnapshotReader) -> None:
-        """Replaces the state. Raises ValueError if the bytes do not fit."""
-        name = self.rules.owner.__name__
-        self.clear(machine)
-        try:
-            self.codec.read_state(machine, lambda: next_piece(reader, name))
-        except Malformed as error:
-            raise ValueError(f"the state in the checkpoint does not fit {name}: {error}") from error.__cause__
-
 
 def write_pieces(writer: SnapshotWriter, stream: Iterable[bytes]) -> None:
     """Writes a stream of bytes for :func:`next_piece`."""
@@ -121,10 +89,6 @@ def next_piece(reader: SnapshotReader, name: str) -> bytes:
     if size > _LARGEST_PIECE_BYTES:
         raise ValueError(f"the checkpoint has a piece of {size} bytes; the limit is {_LARGEST_PIECE_BYTES}")
     return read_exactly(reader, size, f"the values of {name}") if size else b""
-
-
-def _refusal(machine: object, error: Unstorable) -> str:
-    return f"{type(machine).__name__}{path_to(error.value, machine)} {error}"
 
 
 _state: Final = cached(StateSpec)

@@ -10,8 +10,8 @@ from typing import Any, Final, TypeVar
 
 from paxos import InvalidValue, Replicated, Table, query
 from paxos.machine._calls import ANSWERING
+from paxos.machine.codec.bytecode import assigned_by_methods
 from paxos.machine.codec.hints import annotated_names, choices_of
-from paxos.machine.deploy.bytecode import assigned_by_methods
 from paxos.machine.methods import Declaration
 from paxos.machine.tables.stored import copy_for
 

@@ -9,8 +9,9 @@ import sys
 import types
 from typing import Any
 
-from paxos.machine.deploy.schema import schema_of
-from paxos.machine.replicated import prepare_state, serve_with, serving, state_in
+from paxos.machine.replicated import prepare_state, serve_with, serving
+from paxos.machine.tables.changes import Changes
+from paxos.machine.tables.names import names_of
 
 HEAD = """
 from __future__ import annotations
@@ -38,15 +39,17 @@ FROZEN = [
 _NUMBERS = itertools.count()
 
 
+def module(text: str) -> dict[str, Any]:
+    """Returns the globals of one release."""
+    name = f"release_{next(_NUMBERS)}"
+    sys.modules[name] = types.ModuleType(name)
+    exec(HEAD + text, vars(sys.modules[name]))
+    return vars(sys.modules[name])
+
+
 def modules(text: str) -> list[dict[str, Any]]:
     """Returns the globals of both releases."""
-    found = []
-    for side in r"\1", r"\2":
-        name = f"release_{next(_NUMBERS)}"
-        module = sys.modules[name] = types.ModuleType(name)
-        exec(HEAD + re.sub("«(.*?)→(.*?)»", side, text, flags=re.S), vars(module))
-        found.append(vars(module))
-    return found
+    return [module(re.sub("«(.*?)→(.*?)»", side, text, flags=re.S)) for side in (r"\1", r"\2")]
 
 
 def releases(text: str) -> list[Any]:
@@ -54,17 +57,23 @@ def releases(text: str) -> list[Any]:
 
 
 def tried(machine: Any, kind: Any) -> None:
-    prepare_state(machine, kind, schema_of(state_in(serving(machine))))
+    prepare_state(machine, kind)
 
 
 def moved(machine: Any, kind: Any) -> Any:
     """Switches the object after a trial, and also its snapshot on a node that lacks its code."""
-    old, lacking = schema_of(state_in(serving(machine))), kind()
+    lacking = kind()
     serving(machine).snapshot(stream := io.BytesIO())
     tried(machine, kind)
-    prepare_state(machine, kind, old)()
+    prepare_state(machine, kind)()
     serve_with(lacking, None)
     serving(lacking).restore(io.BytesIO(stream.getvalue()))
-    prepare_state(lacking, kind, old)()
+    prepare_state(lacking, kind)()
     assert lacking.digest() == machine.digest()
     return serving(machine)
+
+
+def upgraded(machine: Any, kind: Any) -> Any:
+    """Like :func:`moved`, but with the rules for a new release. A rollback needs none of them."""
+    Changes(names_of(type(serving(machine))), kind).check_release()
+    return moved(machine, kind)

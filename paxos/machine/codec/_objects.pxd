@@ -10,6 +10,7 @@ cdef class ContentAccess:
     cdef bint is_flag
     cdef int leaf                   # the index in LEAVES, or -1
     cdef bytes name
+    cdef dict renames
 
     cdef tuple gather(self, object value, list values)
 

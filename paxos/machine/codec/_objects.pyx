@@ -8,6 +8,7 @@ from paxos.machine.codec._cache cimport Cache
 from paxos.machine.codec.classes import describe, is_value, name_in_checksums
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.leaves import leaf_of
+from paxos.machine.codec.stored_names import renames_of
 
 cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)
@@ -23,6 +24,7 @@ cdef class ContentAccess:
         code = leaf_of(kind)
         self.leaf = -1 if code is None else code
         self.name = name_in_checksums(kind).encode()
+        self.renames = dict(renames_of(kind))
         self.is_enum = issubclass(kind, enum.Enum)
         self.is_flag = issubclass(kind, enum.Flag)
         if code is not None or self.is_enum:

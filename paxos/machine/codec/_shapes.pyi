@@ -55,3 +55,6 @@ def first_misfit(shapes: tuple[Shape, ...], values: Iterable[object], size: int)
 
     ``size`` is the bytes of a new call, which limit the time of the check. It is -1 for a call in the log.
     """
+
+def row_misfit(shape: Shape, row: object) -> Misfit | None:
+    """Like :meth:`Shape.misfit`, but the value may contain itself."""

@@ -268,6 +268,10 @@ cdef misfit_in_row(shape, row):
     return (<Shape>shape).check(row, 0, &walk)
 
 
+def row_misfit(shape, row):
+    return misfit_in_row(shape, row)
+
+
 @cython.boundscheck(True)
 cpdef first_misfit(tuple shapes, values, Py_ssize_t size):
     cdef Py_ssize_t index = 0

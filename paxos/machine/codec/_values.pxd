@@ -5,19 +5,22 @@ from paxos.machine.codec._cache cimport Cache
 # The stub _values.pyi explains the classes.
 @cython.final
 cdef class Layout:
-    cdef object kind, container, adapt, blank
+    cdef object kind, container, adapt
     cdef bytes text
-    cdef tuple names, setters, defaults, resets, positions, tags
-    cdef Py_ssize_t fields_set
+    cdef tuple names, setters, defaults, resets, positions, tags, fillers
+    cdef dict renames
+    cdef Py_ssize_t fields_set, tuple_size
     cdef bint is_struct, is_value
 
 cdef class Codec:
+    cdef public tuple hiding
     cdef dict _written
     cdef Cache _read, _members
 
     cdef Layout written(self, object value, tuple names)
     cdef bytes write_row(self, PyObject *row, list shared)
     cdef object read_row(self, bytes data)
+    cdef bytes replacing(self, bytes before, bytes row)
     cdef list mutable_parts(self, object value)
 
 cdef inline bint is_scalar(object value) noexcept:

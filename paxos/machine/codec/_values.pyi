@@ -12,17 +12,20 @@ SUMMED: Final[bytes]
 FIELD_TAG: Final[bytes]
 """In a row, the first byte of the tag of a field."""
 
+NO_VALUE: Final[bytes]
+"""In a row, these bytes stand for a field that the object has lacked."""
+
 @final
 class Layout:
     """A class, and the names of the attributes that one of its objects has. ``text`` names both in the bytes.
 
     - ``setters`` has an entry for each name: the descriptor of a slot, None for an ordinary attribute, or True for an entry of
-      ``__dict__`` that a descriptor hides. A str entry describes a field that the class lacks, and needs ``adapt``.
+      ``__dict__`` that a descriptor hides. The reader passes over a field with False. A str describes a field that the class
+      lacks, and that must be at its default. In a row, an int is the index of an item in a named tuple.
     - ``defaults`` has the encoded default for each name, or None.
     - ``resets`` names the attributes that a new object gets as None.
     - ``adapt(target, values)`` sets the attributes, if the writer had other fields than this class.
-    - ``positions`` has the new index of each item, if the writer had other fields in a named tuple. ``blank(filler)`` returns the
-      items of a new tuple then, with the filler at these positions. An item with the index -1 is left out.
+    - ``positions`` has the new index of each item, if the writer had other fields in a named tuple. -1 leaves an item out.
     """
 
     def __init__(
@@ -34,14 +37,19 @@ class Layout:
         setters: tuple[object, ...],
         defaults: tuple[bytes | None, ...] | None,
         resets: tuple[str, ...],
-        adapt: Callable[[Any, dict[str, Any]], None] | None = None,
+        adapt: Callable[..., None] | None = None,
         positions: tuple[int, ...] | None = None,
-        blank: Callable[[object], list[object]] | None = None,
     ) -> None: ...
-    def for_row(self, defaults: tuple[bytes | None, ...], tags: tuple[bytes, ...]) -> Layout:
+    def renaming(self, renames: dict[str, Any]) -> Layout:
+        """Sets the names that change in pydantic's set of fields. None leaves a name out."""
+
+    def for_row(self, tags: tuple[bytes | None, ...], fillers: tuple[object, ...]) -> Layout:
         """Makes this a layout for rows. A field with a default is omitted if equal to it, and otherwise gets a 3-byte tag.
 
-        For a writer, ``positions`` then has the index of each name among the attributes of the object.
+        For a writer, ``positions`` has the index of each name among the attributes of the object, followed by the ``fillers``.
+
+        For a reader, ``positions`` has the indexes of the names to set, in that order. For each name, ``fillers`` has the
+        encoded value for an object that lacks it, or None. ``adapt(target)`` completes the object.
         """
 
 def hashable(keys: list[Any]) -> list[Any]:
@@ -59,6 +67,8 @@ class Codec:
 
     A subclass says which classes exist: see :class:`paxos.machine.codec.class_codec.ClassCodec`.
     """
+
+    hiding: tuple[bytes, ...]
 
     def encode_arguments(
         self, head: bytes, values: tuple[object, ...], defaults: tuple[bytes | None, ...] | None
@@ -81,17 +91,8 @@ class Codec:
 
     def decode_result(self, data: bytes, start: int = 0) -> Any: ...
     def encode_row(self, row: object) -> bytes: ...
-    def decode_row(self, data: bytes) -> Any: ...
+    def decode_row(self, data: bytes, objects: list[Any] | None = None) -> Any:
+        """Appends each object of the row to ``objects``, except those in hidden fields."""
+
     def check_default(self, data: bytes) -> None:
         """Raises Malformed if a reader would refuse these bytes as the default of a field in a row."""
-
-    def write_state(
-        self, root: object, write: Callable[[bytes], object], replace: Callable[[Any], object] | None = None
-    ) -> None:
-        """Writes an object in pieces of 1 to 3 MiB. The last piece may be shorter.
-
-        ``replace`` returns the object to write for each value that is not a scalar, tuple, list, dict or class.
-        """
-
-    def read_state(self, root: object, more: Callable[[], bytes]) -> None:
-        """Sets the attributes of ``root``. ``more`` returns the next piece, or no bytes after the last one."""

@@ -28,7 +28,7 @@ from fractions import Fraction
 
 import msgspec
 
-from paxos.machine.codec import classes, containers, leaves
+from paxos.machine.codec import _shapes, classes, containers, leaves
 from paxos.machine.codec._checksum import Checksum
 from paxos.machine.codec.errors import Malformed, MissingResource, Unknown, Unstorable
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet, in_order
@@ -45,7 +45,7 @@ cdef enum:
     # The bytes below NONE are the numbers from 0 to 127.
     NONE = 0x80
     FALSE, TRUE, INT, BIG_INT, FLOAT, STR, BYTES, TUPLE, LIST, DICT, OBJECT, LEAF, MEMBER, CLASS, SHARED, AGAIN, DEFAULT
-    FIELD, END      # only in rows
+    FIELD, END, NOTHING     # only in rows
 
 # The values are literals, because Cython cannot compile an operator in an enum when overflow checks are on.
 cdef enum:
@@ -57,7 +57,6 @@ cdef enum:
     FEW_KEYS = 64               # so many texts or numbers are cheap to insert, whatever their hashes are
     MEAN_PROBES = 100           # the slots of a dict that a key in a new call may try, on average
     MOST_KEY_VALUES = 0x400000  # values
-    PIECE_BYTES = 0x100000      # bytes of a state that are written at once
     CACHED_LAYOUTS = 1024       # layouts in a codec
     LONGEST_CACHED_BYTES = 0x4000  # bytes of a layout
     KEY_LEVELS = 1000           # of tuples in a key
@@ -69,10 +68,11 @@ cdef enum:
 cdef enum Mode:
     CALL            # the arguments of a new call, which have limits; see call_codec.py
     ARGUMENTS       # those of a call in the log, and defaults
-    RESULT, STATE, ROW
+    RESULT, ROW
 
 SUMMED = b"\xc1"
 FIELD_TAG = bytes([FIELD])
+NO_VALUE = bytes([NOTHING])
 
 #: A placeholder for an unread item. None would not do: the garbage collector stops tracking a tuple that holds only None.
 cdef list UNREAD = []
@@ -81,6 +81,7 @@ cdef tuple OF_ONE_BYTE = (*range(<int>NONE), None, False, True)
 cdef tuple ONE_BYTE = tuple([bytes([byte]) for byte in range(len(OF_ONE_BYTE))])
 #: The canonical NaN. It is needed because the bits of a computed NaN depend on the processor.
 cdef bytes ONE_NAN = bytes.fromhex("000000000000f87f")
+cdef object ABSENT = _shapes.ABSENT
 cdef tuple NO_ARGUMENTS = ()
 cdef object BY_ADDRESS = object.__hash__
 cdef object DICTS = containers.CONTAINERS[dict], DEFAULT_DICTS = containers.CONTAINERS[defaultdict]
@@ -97,19 +98,25 @@ cdef class Layout:
     """See the stub _values.pyi."""
 
     def __init__(self, kind, container, bytes text not None, tuple names not None, tuple setters not None, tuple defaults,
-                 tuple resets not None, adapt=None, tuple positions=None, blank=None):
+                 tuple resets not None, adapt=None, tuple positions=None):
         if len(setters) != len(names) or (defaults is not None and len(defaults) != len(names)):
             raise ValueError("a layout needs an entry for each name")
         self.kind, self.container, self.text, self.names, self.setters = kind, container, text, names, setters
         self.defaults, self.resets, self.adapt = defaults, resets, adapt
-        self.positions, self.blank = positions, blank
+        self.positions, self.renames, self.tuple_size = positions, {}, len(classes.tuple_fields(kind))
         self.fields_set = names.index(FIELDS_SET) if FIELDS_SET in names else -1
         self.is_struct = issubclass(kind, msgspec.Struct)
 
-    def for_row(self, tuple defaults not None, tuple tags not None):
-        if not len(defaults) == len(tags) == len(self.names):
+    def renaming(self, dict renames not None):
+        self.renames = renames
+        return self
+
+    def for_row(self, tuple tags not None, tuple fillers not None):
+        if not len(self.defaults) == len(tags) == len(self.names):
             raise ValueError("a layout needs an entry for each name")
-        self.defaults, self.tags = defaults, tags
+        self.tags, self.fillers = tags, fillers
+        if not hasattr(self.kind, FIELDS_SET):
+            self.fields_set = -1
         self.is_value = classes.is_value(self.kind)
         return self
 
@@ -143,7 +150,7 @@ cdef class Codec:
     """See the stub _values.pyi."""
 
     def __cinit__(self):
-        self._written, self._read, self._members = {}, Cache(), Cache()
+        self._written, self._read, self._members, self.hiding = {}, Cache(), Cache(), ()
 
     cdef Layout written(self, object value, tuple names):
         cdef tuple last = self._written.get(type(value))
@@ -210,6 +217,14 @@ cdef class Codec:
             return OF_ONE_BYTE[<uint8_t>data[0]]
         return new_reader(self, ROW, data, 0).whole()
 
+    cdef bytes replacing(self, bytes before, bytes row):
+        """Returns the bytes for a row that takes the place of another one. Either may be None."""
+        if before is not None and row is not None and before != row:
+            for mark in self.hiding:
+                if mark in before:
+                    return self.keep_hidden(before, row)
+        return row
+
     cdef list mutable_parts(self, object value):
         """Returns mutable parts of a value, including at least the outermost ones."""
         cdef Writer writer = new_writer(self, ROW)
@@ -219,25 +234,15 @@ cdef class Codec:
     def encode_row(self, row):
         return self.write_row(<PyObject *>row, None)
 
-    def decode_row(self, bytes data not None):
-        return self.read_row(data)
+    def decode_row(self, bytes data not None, list objects=None):
+        cdef Reader reader = new_reader(self, ROW, data, 0)
+        reader.objects = objects
+        return reader.whole()
 
     def check_default(self, bytes data not None):
         cdef Reader reader = new_reader(self, ROW, b"", 0)
         reader.is_trial = True
         reader.default(data, 0)
-
-    def write_state(self, root, write, replace=None):
-        cdef Writer writer = new_writer(self, STATE)
-        writer.sink, writer.replace = write, replace
-        writer.whole(root)
-        writer.flush()
-
-    def read_state(self, root, more):
-        cdef Reader reader = new_reader(self, STATE, b"", 0)
-        reader.source, reader.root = more, root
-        if reader.whole() is not root:
-            raise Malformed("the bytes are not a state")
 
 
 # -- limits of new calls
@@ -309,9 +314,8 @@ def crowd_together(list hashes not None):
 @cython.no_gc
 @cython.freelist(4)
 cdef class Writer:
-    """Writes one state, one row, one result, or the arguments of one call.
+    """Writes one row, one result, or the arguments of one call.
 
-    In a state, each object that has several references is numbered, so that a restored state is no larger than the original.
     Rows and results must have the same bytes wherever they are made. For those, a first pass finds the mutable objects
     that are repeated, and only a second pass numbers them. Arguments are trees: a repeated part is written again.
     """
@@ -321,7 +325,6 @@ cdef class Writer:
     cdef uint8_t *data
     cdef Py_ssize_t size, room
     cdef uint8_t first[256]
-    cdef object sink, replace
     cdef dict numbers           # by address
     cdef list kept              # the objects in `numbers`, so that no other object gets their address
     cdef set repeated           # addresses
@@ -344,12 +347,6 @@ cdef class Writer:
 
     cdef bytes taken(self):
         return PyBytes_FromStringAndSize(<char *>self.data, self.size)
-
-    cdef int flush(self) except -1:
-        if self.size:
-            self.sink(self.taken())
-            self.size = 0
-        return 0
 
     cdef int grow(self, Py_ssize_t more) except -1:
         cdef Py_ssize_t room = max(self.size + more, 2 * self.room)
@@ -378,16 +375,10 @@ cdef class Writer:
         return self.put_byte(<int>number)
 
     cdef int put(self, const void *data, Py_ssize_t size) except -1:
-        cdef Py_ssize_t part
-        while size:
-            part = size if self.sink is None else min(size, <Py_ssize_t>PIECE_BYTES)
-            if self.room - self.size < part:
-                self.grow(part)
-            memcpy(self.data + self.size, data, <size_t>part)
-            self.size += part
-            data, size = <const uint8_t *>data + part, size - part
-            if size:
-                self.flush()
+        if self.room - self.size < size:
+            self.grow(size)
+        memcpy(self.data + self.size, data, <size_t>size)
+        self.size += size
         return 0
 
     cdef inline int put_all(self, bytes data) except -1:
@@ -443,7 +434,7 @@ cdef class Writer:
                 raise Unstorable(None, "repeats its parts too often. Pass each part once, and refer to it by a key")
             return False
         if number is not None:
-            if self.mode != STATE and not self.second_pass:
+            if not self.second_pass:
                 if self.repeated is None:
                     self.repeated = set()
                 self.repeated.add(address)
@@ -454,27 +445,22 @@ cdef class Writer:
             return False
         self.numbers[address] = len(self.numbers)
         self.kept.append(value)
-        if self.mode == STATE or self.second_pass:
+        if self.second_pass:
             self.put_byte(SHARED)
         return False
 
     cdef int value(self, PyObject *pointer, Py_ssize_t owners, int depth) except -1:
         """Writes a value. `owners` counts the references known to the caller; with no others, the value is not shared."""
         cdef bint shared = references(pointer) > owners
-        cdef bint numbered = shared and self.mode == STATE
         cdef int overflow = 0
         cdef int64_t number
         cdef double real
         value = <object>pointer
         kind = type(value)
-        if self.size >= PIECE_BYTES and self.sink is not None:
-            self.flush()
         if kind is int:
             number = PyLong_AsLongLongAndOverflow(value, &overflow)
             if not overflow and 0 <= number < NONE:
                 return self.put_byte(<int>number)
-            if numbered and self.refers(value):
-                return 0
             if overflow:
                 self.put_byte(BIG_INT)
                 return self.put_sized(int_bytes(_small(value) if self.mode == CALL else value))
@@ -482,8 +468,6 @@ cdef class Writer:
             return self.put_number(_zigzag(number))
         if value is None or kind is bool:
             return self.put_byte(NONE if value is None else TRUE if value is True else FALSE)
-        if numbered and self.refers(value):
-            return 0
         if kind is str:
             self.put_byte(STR)
             if not PyUnicode_IS_ASCII(value):
@@ -500,7 +484,7 @@ cdef class Writer:
             return self.put_all(ONE_NAN) if real != real and self.mode == ROW else self.put(&real, 8)
         if kind is tuple or kind is list or kind is dict:
             self.mutables += kind is not tuple
-            if shared and not numbered and kind is not tuple and self.refers(value):
+            if shared and kind is not tuple and self.refers(value):
                 return 0
             self.put_byte(TUPLE if kind is tuple else LIST if kind is list else DICT)
             self.put_number(<uint64_t>len(value))
@@ -509,9 +493,7 @@ cdef class Writer:
             if self.mode == CALL:
                 raise Unstorable(value, HAS_CLASS)
             return self.put_class(value)
-        if self.replace is not None:
-            value = self.replace(value)
-        return self.other(value, shared and not numbered, depth)
+        return self.other(value, shared, depth)
 
     cdef int put_class(self, object kind) except -1:
         self.put_byte(CLASS)
@@ -543,7 +525,7 @@ cdef class Writer:
             return self.repeated_value(value, access, depth)
         if may_repeat and self.refers(value):
             return 0
-        if access.is_set and (self.mode == STATE or self.mode == ROW):
+        if access.is_set and self.mode == ROW:
             raise Unstorable(value, "is a built-in set, whose order differs between the nodes. Use paxos.OrderedSet, or "
                                     "paxos.FrozenOrderedSet")
         if _is_call(self.mode) and (type(value) is set or type(value) is frozenset):
@@ -581,7 +563,10 @@ cdef class Writer:
         cdef Layout layout = self.codec.written(value, access.gather(value, parts))
         self.put_byte(OBJECT)
         self.put_layout(layout)
+        if layout.container is None:        # in a row, the items of a named tuple are fields
+            container, count = None, 0
         if layout.positions is not None:
+            parts.extend(layout.fillers)
             parts[count:] = [parts[count + index] for index in layout.positions]
         if container is not None:
             self.put_number(<uint64_t>count)
@@ -619,8 +604,15 @@ cdef class Writer:
             start, default = self.size, layout.defaults[index]
             if default is not None:
                 self.put_all(layout.tags[index])
+            if PyList_GET_ITEM(parts, first + index) == <PyObject *>ABSENT:
+                self.put_byte(NOTHING)
+                if default == NO_VALUE:
+                    self.size = start
+                continue
             if index == layout.fields_set:
-                self.put_sized(_names_text(written ^ parts[first + index]))
+                differing = written ^ parts[first + index]
+                self.put_byte(BYTES)
+                self.put_sized(json.dumps(_stored_names(layout, differing)).encode() if differing else b"")
             elif layout.kind is FROZEN_SET:
                 self.frozen_items(parts[first + index], depth)
             else:
@@ -657,18 +649,19 @@ cdef class Writer:
                 start = self.size
                 item = PyList_GET_ITEM(content, index)
                 if index >= first and index - first == layout.fields_set and type(<object>item) is set:
-                    self.instance(<object>item, access_of(<object>item), depth + 1)
+                    names = set(_stored_names(layout, <set>item)) if layout.renames else <object>item
+                    self.instance(names, access_of(names), depth + 1)
                     continue
                 if self.mode == CALL and _is_factory(layout, index - first) and <object>item is not None:
                     self.put_class(self.codec.factory(<object>item))
                     continue
                 self.value(item, 2, depth + 1)
-                if self.mode != STATE and layout.defaults is not None and index >= first:
+                if layout.defaults is not None and index >= first:
                     self.mark_default(start, layout.defaults[index - first])
         elif type(content) is tuple:
-            # Tuples are numbered only in a state. Elsewhere, a shared tuple is written again, so any of its items may repeat.
+            # A shared tuple is written again, so any of its items may repeat.
             for index in range(count):
-                self.value(PyTuple_GET_ITEM(content, index), self.mode == STATE, depth + 1)
+                self.value(PyTuple_GET_ITEM(content, index), 0, depth + 1)
         else:
             for index in range(count):
                 if len(content) != count or (type(content) is dict and not PyDict_Next(content, &at, &key, &item)):
@@ -693,11 +686,9 @@ cdef inline int _note_field(set fields, str name) except -1:
     return 0
 
 
-cdef bytes _names_text(set names):
-    if not names:
-        return b""
+cdef list _stored_names(Layout layout, set names):
     try:
-        return json.dumps(sorted(names)).encode()
+        return sorted([str.__str__(layout.renames.get(each, each)) for each in names])
     except TypeError:
         raise Unstorable(None, "has a pydantic model with a field whose name is not a string") from None
 
@@ -748,15 +739,14 @@ cdef int _raise_malformed(object error, Mode mode, str what="an argument") excep
 @cython.no_gc
 @cython.freelist(4)
 cdef class Reader:
-    """Reads one state, one row, one result, or the arguments of one call. The bytes may come from an attacker."""
+    """Reads one row, one result, or the arguments of one call. The bytes may come from an attacker."""
 
     cdef Codec codec
     cdef Mode mode
     cdef bytes buffer
     cdef const uint8_t *at
     cdef const uint8_t *end
-    cdef object source, root
-    cdef bint in_source         # whether an exception comes from `source`
+    cdef list objects           # gets each object of a row, except those in hidden fields; or None
     cdef Py_ssize_t promised    # the values whose memory is allocated, but that were not read yet
     cdef Py_ssize_t copyable    # the bytes received, minus those that objects have copied
     cdef list shared, layouts
@@ -770,32 +760,9 @@ cdef class Reader:
     cdef bint is_trial          # whether defaults are only checked, so that no code of the user runs
 
     cdef int need(self, uint64_t size) except -1:
-        """Makes sure that `size` more bytes are available. It allocates memory only for bytes that have arrived."""
-        cdef uint64_t there = <uint64_t>(self.end - self.at)
-        if there >= size:
-            return 0
-        if self.source is None:
+        if <uint64_t>(self.end - self.at) < size:
             raise Malformed("the bytes end early")
-        pieces = [PyBytes_FromStringAndSize(<const char *>self.at, self.end - self.at)]
-        cdef uint64_t copied = there
-        while there < size or there < 2 * copied:       # the second test limits how often a byte is copied
-            piece = self.next_piece()
-            if not piece:
-                self.source = None
-                break
-            pieces.append(piece)
-            there += <uint64_t>len(piece)
-        self.buffer = b"".join(pieces)
-        self.at = <const uint8_t *><const char *>self.buffer
-        self.end = self.at + len(self.buffer)
-        return self.need(size)
-
-    cdef bytes next_piece(self):
-        self.in_source = True
-        piece = self.source()
-        self.in_source = False
-        self.copyable += len(piece)
-        return piece
+        return 0
 
     cdef inline int byte(self) except -1:
         if self.at == self.end:
@@ -894,8 +861,6 @@ cdef class Reader:
             value = self.value(0)
             self.finish()
         except Exception as error:
-            if self.in_source:
-                raise
             _raise_malformed(error, self.mode)
         self.complete()
         return value
@@ -904,7 +869,7 @@ cdef class Reader:
         while self.waiting:
             target, count, layout = self.waiting.popleft()
             self.content(target, count, layout, 0, None)
-        if self.at != self.end or (self.source is not None and self.next_piece()):
+        if self.at != self.end:
             raise Malformed("more bytes follow the value")
         return 0
 
@@ -962,7 +927,7 @@ cdef class Reader:
 
     cdef object value(self, int depth):
         cdef int tag = self.byte()
-        if tag == DEFAULT and self.mode != STATE:
+        if tag == DEFAULT:
             self.byte()
             tag = self.byte()
         if tag < NONE:
@@ -1036,7 +1001,7 @@ cdef class Reader:
 
     cdef object member(self):
         cdef Py_ssize_t size = 0, there = self.end - self.at
-        for _ in range(2):      # the two names are the key in the cache, if they are short and have arrived
+        for _ in range(2):      # the two names are the key in the cache, if they are short
             size += 1 + (self.at[size] if size < there and self.at[size] < 0x80 else there)
         if size <= there and (value := self.codec._members.get_bytes(self.at, size)) is not None:
             self.at += size
@@ -1079,8 +1044,8 @@ cdef class Reader:
             if not self.in_fields_set or layout.kind is not set:
                 raise Malformed("a built-in set is in a state or an argument")
         self.in_fields_set = False
-        if self.root is not None and isinstance(self.root, layout.kind) and len(self.layouts) == 1 and index == 0:
-            target = self.root
+        if container is None and layout.tuple_size:
+            target = tuple.__new__(layout.kind, _unread_tuple(layout.tuple_size))
         elif layout.is_struct:              # a Struct has no __new__ that skips defaults and __post_init__
             target = PyType_GenericAlloc(<PyTypeObject *>layout.kind, 0)
         elif container is None and (<PyTypeObject *>layout.kind).tp_new == PyBaseObject_Type.tp_new:
@@ -1089,8 +1054,8 @@ cdef class Reader:
             target = object.__new__(layout.kind)
         else:
             count = self.count()
-            if layout.positions is not None:
-                target = tuple.__new__(layout.kind, layout.blank(UNREAD))
+            if layout.positions is not None and layout.tuple_size:
+                target = tuple.__new__(layout.kind, _unread_tuple(layout.tuple_size))
                 if count != len(layout.positions) or max(layout.positions, default=-1) >= tuple.__len__(target):
                     raise Malformed("an old named tuple has a wrong length")
             elif container.kind is tuple:
@@ -1111,6 +1076,8 @@ cdef class Reader:
                     _check_keys(items, 1)
                 target, count = container.make(layout.kind, items), 0
         self.made(index, target)
+        if self.objects is not None:
+            self.objects.append(target)
         self.content(target, count, layout, depth, guide)
         return target
 
@@ -1140,7 +1107,6 @@ cdef class Reader:
 
     cdef int content(self, object target, Py_ssize_t count, Layout layout, int depth, tuple guide) except -1:
         cdef Py_ssize_t index, position
-        cdef PyObject *old
         if depth >= MOST_LEVELS:
             if _is_call(self.mode):
                 raise Malformed(f"an argument {TOO_DEEP}")
@@ -1165,18 +1131,24 @@ cdef class Reader:
                     self.expected = (<dict>guide[2]).get(index, guide[1])
                 item = self.value(depth + 1)
                 position = index
-                if layout is not None and layout.positions is not None:
+                if layout is not None and layout.positions is not None and layout.tuple_size:
                     position = layout.positions[index]
                     if position < 0:
                         continue
-                old = PyTuple_GET_ITEM(target, position)
-                Py_INCREF(item)
-                PyTuple_SET_ITEM(target, position, item)
-                Py_XDECREF(old)
+                _set_item(target, position, item)
         elif layout.container is not None and layout.container.fill is not None:
             self.fill_or_wait(target, layout.container, self.items(layout.container, count, depth, guide))
-        if layout is not None:
+        if layout is None:
+            return 0
+        if layout.fields_set >= 0 and layout.kind.__dictoffset__:
+            # Use a plain dict, as pydantic does. The instance dict that Python 3.13 creates reserves room for 30 attributes.
+            PyObject_GenericSetDict(target, dict(PyObject_GenericGetDict(target, NULL).items()), NULL)
+        if self.mode == ROW:
+            self.fields(target, layout, depth)
+        else:
             self.attributes(target, layout, depth, guide)
+        for name in layout.resets:
+            PyObject_GenericSetAttr(target, name, None)
         return 0
 
     cdef int dict_items(self, dict target, Py_ssize_t count, int depth, tuple guide) except -1:
@@ -1198,11 +1170,9 @@ cdef class Reader:
             items.append(item)
         return 0 if items is None else self.fill_or_wait(target, DICTS, items)
 
-    cdef inline object attribute(self, Layout layout, Py_ssize_t index, int depth, set written, tuple guide):
-        if self.mode == ROW:
-            return self.attribute_in_row(layout, index, depth, written)
+    cdef inline object attribute(self, Layout layout, Py_ssize_t index, int depth, tuple guide):
         if guide is not None:
-            self.expected = (<dict>guide[2]).get(layout.names[index])
+            self.expected = None if layout.setters[index] is False else (<dict>guide[2]).get(layout.names[index])
         if self.mode == CALL and _is_factory(layout, index):
             if self.at == self.end or self.at[0] != CLASS:
                 return self.codec.factory(self.value(depth + 1))
@@ -1213,18 +1183,96 @@ cdef class Reader:
         self.in_fields_set = False
         return value
 
-    cdef object attribute_in_row(self, Layout layout, Py_ssize_t index, int depth, set written):
-        cdef bytes default = layout.defaults[index]
-        if default is not None:
-            if self.end - self.at < TAG_BYTES or memcmp(self.at, <char *>layout.tags[index], TAG_BYTES) != 0:
-                return self.default(default, depth)
-            self.at += TAG_BYTES
+    cdef int attributes(self, object target, Layout layout, int depth, tuple guide) except -1:
+        cdef Py_ssize_t index
+        if layout.adapt is None:
+            for index in range(len(layout.names)):
+                _set(target, layout.names[index], layout.setters[index], self.attribute(layout, index, depth, guide))
+            return 0
+        cdef dict values = {}
+        for index in range(len(layout.names)):
+            if type(layout.setters[index]) is str:
+                self.skip_default(layout.setters[index])
+            elif layout.setters[index] is False:
+                self.attribute(layout, index, depth, guide)
+            else:
+                values[layout.names[index]] = self.attribute(layout, index, depth, guide)
+        layout.adapt(target, values)
+        return 0
+
+    # -- rows
+
+    cdef int fields(self, object target, Layout layout, int depth) except -1:
+        """Reads the fields of an object in the order of its form, and sets them in the order of its class."""
+        cdef Py_ssize_t index
+        cdef set written = set() if layout.fields_set >= 0 else None
+        cdef list values
+        if layout.positions is None:
+            for index in range(len(layout.names)):
+                value = self.field(layout, index, depth, written)
+                if value is not ABSENT:
+                    _set(target, layout.names[index], layout.setters[index], value)
+        else:
+            values = [
+                self.pass_over(layout, index, depth) if layout.setters[index] is False else self.field(layout, index, depth, written)
+                for index in range(len(layout.names))
+            ]
+            for index in layout.positions:
+                if type(layout.setters[index]) is int:
+                    if values[index] is ABSENT:
+                        raise Unknown(f"{layout.kind.__name__}.{layout.names[index]} is missing")
+                    _set_item(target, layout.setters[index], values[index])
+                elif values[index] is not ABSENT:
+                    _set(target, layout.names[index], layout.setters[index], values[index])
+        if self.byte() != END:
+            raise Malformed("an object has more fields than its class")
+        if layout.adapt is not None:
+            layout.adapt(target)
+        return 0
+
+    cdef inline bint is_omitted(self, Layout layout, Py_ssize_t index) except -1:
+        """Reads the tag of a field, if it has one."""
+        if layout.defaults[index] is None:
+            return False
+        if self.end - self.at < TAG_BYTES or memcmp(self.at, <char *>layout.tags[index], TAG_BYTES) != 0:
+            return True
+        self.at += TAG_BYTES
+        return False
+
+    cdef inline bint has_no_value(self) noexcept:
+        if self.at == self.end or self.at[0] != NOTHING:
+            return False
+        self.at += 1
+        return True
+
+    cdef inline object field(self, Layout layout, Py_ssize_t index, int depth, set written):
+        """Returns the value of a field. If the writer's class lacked it, returns the present default, or ABSENT."""
         if index == layout.fields_set:
-            text = self.sized()
-            return written.symmetric_difference(json.loads(text)) if text else set(written)
-        if written is not None:
-            _note_field(written, layout.names[index])
-        return self.value(depth + 1)
+            return self.fields_set(layout, index, written)
+        if self.is_omitted(layout, index):
+            if (<const uint8_t *><char *>layout.defaults[index])[0] != NOTHING:
+                return self.default(layout.defaults[index], depth)
+        elif not self.has_no_value():
+            if written is not None:
+                _note_field(written, layout.names[index])
+            return self.value(depth + 1)
+        return ABSENT if layout.fillers[index] is None else self.default(layout.fillers[index], depth)
+
+    cdef object fields_set(self, Layout layout, Py_ssize_t index, set written):
+        if self.is_omitted(layout, index):
+            return set(written)
+        if self.has_no_value():
+            return ABSENT
+        if self.byte() != BYTES:
+            raise Malformed("a set of fields is not valid")
+        return written ^ ({layout.renames.get(each, each) for each in json.loads(self.sized())} - {None})
+
+    cdef object pass_over(self, Layout layout, Py_ssize_t index, int depth):
+        """Reads a hidden field. It makes the value, because another field may share a part of it."""
+        if not self.is_omitted(layout, index) and not self.has_no_value():
+            objects, self.objects = self.objects, None
+            self.value(depth + 1)
+            self.objects = objects
 
     cdef object default(self, bytes data, int depth):
         """Reads the default of a field in a row. It comes from a checkpoint, so it may contain itself, or multiply."""
@@ -1235,7 +1283,7 @@ cdef class Reader:
         if len(data) == 1:
             return self.codec.read_row(data)
         cdef Reader reader = new_reader(self.codec, ROW, data, 0)
-        reader.in_default, reader.inner, reader.is_trial = level, self.inner, self.is_trial
+        reader.in_default, reader.inner, reader.is_trial, reader.objects = level, self.inner, self.is_trial, self.objects
         value = reader.value(0)
         reader.finish()
         if not self.is_trial:
@@ -1243,31 +1291,6 @@ cdef class Reader:
         self.inner = reader.inner
         return value
 
-    cdef int attributes(self, object target, Layout layout, int depth, tuple guide) except -1:
-        cdef Py_ssize_t index
-        cdef dict values
-        cdef set written = set() if self.mode == ROW and layout.fields_set >= 0 else None
-        if layout.fields_set >= 0 and layout.kind.__dictoffset__:
-            # Use a plain dict, as pydantic does. The instance dict that Python 3.13 creates reserves room for 30 attributes.
-            PyObject_GenericSetDict(target, dict(PyObject_GenericGetDict(target, NULL).items()), NULL)
-        if layout.adapt is None:
-            for index in range(len(layout.names)):
-                is_plain = self.mode == ROW and written is None and layout.defaults[index] is None
-                value = self.value(depth + 1) if is_plain else self.attribute(layout, index, depth, written, guide)
-                _set(target, layout.names[index], layout.setters[index], value)
-        else:
-            values = {}
-            for index in range(len(layout.names)):
-                if type(layout.setters[index]) is str:
-                    self.skip_default(layout.setters[index])
-                else:
-                    values[layout.names[index]] = self.attribute(layout, index, depth, written, guide)
-            layout.adapt(target, values)
-        if self.mode == ROW and self.byte() != END:
-            raise Malformed("an object has more fields than its class")
-        for name in layout.resets:
-            PyObject_GenericSetAttr(target, name, None)
-        return 0
 
 
 cdef Reader new_reader(Codec codec, Mode mode, bytes data, Py_ssize_t start):
@@ -1283,6 +1306,13 @@ cdef Reader new_reader(Codec codec, Mode mode, bytes data, Py_ssize_t start):
 @cython.overflowcheck(False)
 cdef inline uint64_t _shifted(int bits, int shift) noexcept:
     return <uint64_t>bits << shift
+
+
+cdef inline void _set_item(object target, Py_ssize_t position, object item) noexcept:
+    cdef PyObject *old = PyTuple_GET_ITEM(target, position)
+    Py_INCREF(item)
+    PyTuple_SET_ITEM(target, position, item)
+    Py_XDECREF(old)
 
 
 cdef tuple _unread_tuple(Py_ssize_t size):

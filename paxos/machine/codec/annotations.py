@@ -22,6 +22,7 @@ from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.hints import alias_value, annotations_of, bounds_of, is_alias, is_unpacked
 from paxos.machine.codec.leaves import leaf_of
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
+from paxos.machine.codec.stored_names import retired_of
 from paxos.machine.codec.texts import exact
 from paxos.machine.codec.urls import with_url_class
 
@@ -246,7 +247,7 @@ class Annotations:
             qualifiers = {key: _need(hint) for key, hint in hints.items()}
             required = [key for key in hints if qualifiers[key] is typing.Required or key in kind.__required_keys__]
             required = [key for key in required if qualifiers[key] is not typing.NotRequired]
-            shape.keys(items, tuple(required), self.further)
+            shape.keys(dict.fromkeys(retired_of(kind), Shape("Any")) | items, tuple(required), self.further)
             self.fields[kind] = {
                 key: item if key in required else Shape(f"NotRequired[{item.text}]") for key, item in items.items()
             }

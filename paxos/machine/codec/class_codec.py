@@ -10,7 +10,7 @@ import random
 import sys
 import types
 import zlib
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from decimal import Decimal
 from fractions import Fraction
 from typing import Any, Final, NamedTuple
@@ -21,11 +21,23 @@ from paxos.machine.codec._objects import attributes
 from paxos.machine.codec._shapes import Shape
 from paxos.machine.codec._values import Codec, Layout, set_attribute
 from paxos.machine.codec.caching import cached
-from paxos.machine.codec.classes import FIELDS_SET, Description, describe, name_of_member, type_name
+from paxos.machine.codec.classes import (
+    EXTRA,
+    FIELDS_SET,
+    PRIVATE,
+    Description,
+    describe,
+    model_slots,
+    name_of_member,
+    private_defaults,
+    tuple_fields,
+    type_name,
+)
 from paxos.machine.codec.containers import CONTAINERS
 from paxos.machine.codec.errors import Malformed, Undeclared, Unknown, Unstorable
 from paxos.machine.codec.leaves import leaf_of
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
+from paxos.machine.codec.stored_names import renames_of, retired_of, stored_name
 from paxos.machine.codec.texts import brief
 from paxos.machine.codec.urls import allows, stand_ins
 
@@ -36,7 +48,6 @@ _ALWAYS: Final = (
 )  # fmt: skip
 #: Class objects that can be stored as values, such as ``list`` in ``defaultdict(list)``. Their objects have no layout.
 FACTORIES: Final = (bool, int, float, str, bytes, list, tuple, dict, Decimal, Fraction)
-_ROOT: Final = ""  # stands for the state machine's class, so that the class can be renamed at any time
 _ATTRS_HASH: Final = "_attrs_cached_hash"
 
 
@@ -88,19 +99,14 @@ def _is_plain(value: object) -> bool:
 class ClassCodec(Codec):
     """A codec for some ``classes``. ``fields`` has the shapes of their fields. Any thread may use it.
 
-    With a ``root``, the codec handles the state of that state machine class, and all fields must match the writer's.
-    Otherwise it handles arguments and results, whose writer may run another version. A field known to only one side must then
-    hold its default value.
+    It handles arguments, results and events, whose writer may run another release. They have the stored names. A field known to
+    only one side must hold its default value, unless the reader has retired it.
     """
 
-    def __init__(
-        self, classes: Iterable[type], fields: Mapping[type, Mapping[str, Shape]], root: type | None = None
-    ) -> None:
+    def __init__(self, classes: Iterable[type], fields: Mapping[type, Mapping[str, Shape]]) -> None:
         self._names = names_for(dict.fromkeys([*_ALWAYS, *FACTORIES, *classes]))
-        self._root = root
-        if root is not None:
-            self._names[root] = _ROOT
-        self._classes = {name: kind for kind, name in self._names.items()}
+        #: The classes by their stored names.
+        self.by_name = {name: kind for kind, name in self._names.items()}
         self._fields = fields
         self._urls = stand_ins(self._names)
 
@@ -116,14 +122,25 @@ class ClassCodec(Codec):
         """Whether the objects of a class are written with the names of their attributes."""
         return kind not in FACTORIES and not issubclass(kind, enum.Enum) and leaf_of(kind) is None
 
-    def types_of(self, kind: type) -> dict[str, int]:
-        """Returns a checksum of the type of each field."""
-        if issubclass(kind, tuple):
-            return dict.fromkeys(getattr(kind, "_fields", ()), 0)
-        return self._types(kind)
-
     def _types(self, kind: type) -> dict[str, int]:
-        return {name: zlib.crc32(shape.text.encode()) for name, shape in self._fields.get(kind, {}).items()}
+        """Returns a checksum of the type of each field, by its stored name."""
+        if issubclass(kind, tuple):
+            return {stored_name(kind, name): 0 for name in tuple_fields(kind)}
+        fields = self._fields.get(kind, {})
+        return {stored_name(kind, name): zlib.crc32(shape.text.encode()) for name, shape in fields.items()}
+
+    @staticmethod
+    def stored_names(value: object, names: tuple[Any, ...]) -> tuple[str, ...]:
+        """Returns the stored names for the attributes of an object. Raises Unstorable if the bytes cannot have them."""
+        renames = renames_of(type(value))
+        stored = tuple(renames.get(each, each) for each in names)
+        if not all(type(each) is str for each in names) or len({*stored}) != len(names):
+            raise Unstorable(value, "has an attribute whose name is not a string, or two attributes with one name")
+        try:
+            "".join(stored).encode()
+        except UnicodeError:
+            raise Unstorable(value, "has an attribute whose name is not valid Unicode") from None
+        return stored
 
     # -- the compiled writer calls these methods
 
@@ -146,23 +163,20 @@ class ClassCodec(Codec):
 
     def layout_to_write(self, value: object, names: tuple[Any, ...]) -> Layout:
         kind = type(value)
-        name, description, types = self.name_of(kind, value), describe(kind), self.types_of(kind)
-        if not all(type(each) is str for each in names) or len(names) != len(attributes(value)):
-            raise Unstorable(value, "has an attribute whose name is not a string, or two attributes with one name")
+        name, description, types = self.name_of(kind, value), describe(kind), self._types(kind)
+        stored = self.stored_names(value, names)
         base = [description.container.kind.__name__] if description.container and kind not in _ALWAYS else []
-        try:
-            text = msgspec.msgpack.encode((name.decode(), types, None if names == (*types,) else names, *base))
-        except UnicodeError:
-            raise Unstorable(value, "has an attribute whose name is not valid Unicode") from None
-        made = description.defaults
+        text = msgspec.msgpack.encode((name.decode(), types, None if stored == (*types,) else stored, *base))
+        made = {**description.defaults, EXTRA: type(None), PRIVATE: type(None)}
         defaults = tuple(self.encoded_default(made[each]()) if each in made else None for each in names)
-        return Layout(kind, description.container, text, names, names, defaults if any(defaults) else None, ())
+        layout = Layout(kind, description.container, text, names, names, defaults if any(defaults) else None, ())
+        return layout.renaming(dict(renames_of(kind)))
 
     # -- the compiled reader calls these methods
 
     def class_named(self, name: bytes) -> type:
         text = name.decode()
-        kind = self._classes.get(text)
+        kind = self.by_name.get(text)
         if kind is None:
             raise Unknown(f"there is no class {text!r:.80}")
         return kind
@@ -172,7 +186,7 @@ class ClassCodec(Codec):
         if not issubclass(kind, enum.Enum):
             raise Unknown(f"{kind.__name__} is not an enum")
         if not issubclass(kind, enum.Flag):
-            found = kind.__members__.get(member.decode())
+            found = {stored_name(kind, name): each for name, each in kind.__members__.items()}.get(member.decode())
         else:
             try:
                 found = kind(int(member, 16))
@@ -187,61 +201,72 @@ class ClassCodec(Codec):
 
     def _layout(self, text: bytes, tolerant: Collection[type]) -> Layout:
         """The ``tolerant`` classes ignore the fields that only the writer has."""
-        name, theirs, names, _ = read_layout(text)
+        name, theirs, names, base = read_layout(text)
         kind = self.class_named(name.encode())
         if not self.has_layout(kind):
             raise Unknown(f"{kind.__name__} has no fields")
         description, own = describe(kind), self._types(kind)
-        # Python finds interned names faster. It may never free them, so the bytes must not choose them.
-        names = tuple(sys.intern(each) if each in own else each for each in (theirs if names is None else names))
-        if description.container is not None and description.container.kind is tuple:
-            if (*theirs,) != getattr(kind, "_fields", ()):
-                if kind in tolerant and own and own.keys() < theirs.keys() and not names:
-                    positions = tuple([*own].index(each) if each in own else -1 for each in theirs)
-                    layout = functools.partial(Layout, kind, description.container, text, (), (), None, ())
-                    return layout(positions=positions, blank=lambda filler: [filler] * len(own))
-                raise Unknown(f"{kind.__name__} has other fields than {', '.join(theirs):.200}")
+        if (base == "tuple") != issubclass(kind, tuple):
+            raise Unknown(f"{kind.__name__} is a tuple in only one of the releases")
+        stored = tuple(theirs if names is None else names)
+        if issubclass(kind, tuple):
+            if [*theirs] != [*own]:
+                is_known = own.keys() == theirs.keys() or (kind in tolerant and own.keys() < theirs.keys())
+                if not (own and is_known and not stored):
+                    raise Unknown(f"{kind.__name__} has other fields than {', '.join(theirs):.200}")
+                positions = tuple([*own].index(each) if each in own else -1 for each in theirs)
+                return Layout(kind, description.container, text, (), (), None, (), None, positions)
             own = theirs
-        unknown = dict.fromkeys(each for each in theirs if each not in own)
-        missing = [each for each in own if each not in theirs and kind is not self._root]
-        changed = [each for each in own if theirs.get(each, own[each]) != own[each]]
-        if self._root is not None and (differing := [*unknown, *missing, *changed]):
-            raise Unknown(f"the field {kind.__name__}.{differing[0]:.80} was added, removed or changed since then")
-        if lacking := [each for each in missing if each not in description.defaults and each not in names]:
+        # Python finds interned names faster. It may never free them, so the bytes must not choose them.
+        in_code = {stored_name(kind, each): sys.intern(each) for each in (*description.fields, *renames_of(kind))}
+        foreign_slots = {EXTRA, PRIVATE, FIELDS_SET}.intersection(stored).difference(description.slots)
+        unknown = {*theirs, *foreign_slots, *retired_of(kind).intersection(stored)} - own.keys()
+        missing = [in_code[each] for each in own if each not in theirs and each not in stored]
+        changed = [in_code[each] for each in own if theirs.get(each, own[each]) != own[each]]
+        if lacking := [each for each in missing if each not in description.defaults]:
             raise Unknown(f"the field {kind.__name__}.{lacking[0]} is missing")
-        if skipped := description.skipped.intersection(names).difference(unknown):
+        if skipped := description.skipped.intersection(stored).difference(unknown):
             raise Unknown(f"{kind.__name__}.{min(skipped)} is not stored")
-        # If a field is missing, an unknown field may be the same one renamed. The default would then hide the real value.
-        ignores = kind in tolerant and not missing
-        refusals = {each: None if ignores else f"field {kind.__name__}.{each:.80}" for each in unknown}
-        setters = [refusals[each] if each in unknown else setter_of(description, each) for each in names]
-        resets = resets_of(description)
+        # If a field is missing, an unknown field may have its value. The default would then hide the real value.
+        ignored = {FIELDS_SET, *(() if missing else unknown if kind in tolerant else retired_of(kind))}
+        refusals = {each: False if each in ignored else f"field {kind.__name__}.{each:.80}" for each in unknown}
+        names = tuple(in_code.get(each, each) for each in stored)
+        setters = [
+            refusals[each] if each in unknown else setter_of(description, in_code.get(each, each)) for each in stored
+        ]
         adapt = None
-        if unknown or missing or changed or issubclass(kind, OrderedSet | FrozenOrderedSet):
-            adapt = functools.partial(self._adapt, description, unknown, missing, changed)
-        return Layout(kind, description.container, text, names, tuple(setters), None, resets, adapt)
+        is_alike = (
+            [*theirs] == [*own] and {*model_slots(kind)} <= {*names} and not (renames_of(kind) and FIELDS_SET in names)
+        )
+        if unknown or changed or not is_alike or completion_of(kind):
+            adapt = functools.partial(self._adapt, description, dict.fromkeys(unknown, "") | in_code, missing, changed)
+        return Layout(kind, description.container, text, names, tuple(setters), None, resets_of(description), adapt)
 
     def _adapt(
-        self, description: Description, unknown: Collection[str], missing: list[str], changed: list[str], target: object,
+        self, description: Description, in_code: Mapping[str, str], missing: list[str], changed: list[str], target: object,
         values: dict[str, Any],
     ) -> None:  # fmt: skip
-        """Sets the attributes of an object that another version has written, or of an ordered set."""
+        """Sets the attributes of an object that another release has written, or that needs more than its bytes."""
         kind = description.kind
-        if issubclass(kind, OrderedSet | FrozenOrderedSet) and type(values.get("_items")) is not dict:
-            raise Malformed("an ordered set has no items")
         for name in changed if description.validates else ():  # other classes are checked with the whole argument
             if name in values and not self._fits(kind, name, values[name]):
                 raise Unknown(f"the field {kind.__name__}.{name} cannot be {brief(values[name])}")
-        for name in missing:
-            if name not in values:
-                values[name] = description.defaults[name]()
-        if FIELDS_SET in values:
-            if not isinstance(extra := values.get("__pydantic_extra__"), dict | None):  # a range may have any length
+        if slots := model_slots(kind):
+            if not isinstance(extra := values.get(EXTRA), dict | None):  # a range may have any length
                 raise Malformed("the extra fields of a model are not a dict")
-            values[FIELDS_SET] &= {*description.fields, *(extra or ())}
+            given = (
+                {in_code.get(each, each) for each in set.copy(values[FIELDS_SET])}
+                if FIELDS_SET in values
+                else {*values}
+            )
+            values = dict.fromkeys(slots) | values | {FIELDS_SET: given & {*description.fields, *(extra or ())}}
+        for name in missing:
+            values[name] = description.defaults[name]()
         for name in dict.fromkeys([*description.fields, *values]):
-            if name in values and name not in unknown:
+            if name in values:
                 set_attribute(target, name, setter_of(description, name), values[name])
+        if (complete := completion_of(kind)) is not None:
+            complete(target)
 
     def _fits(self, kind: type, name: str, value: object) -> bool:
         try:
@@ -266,7 +291,7 @@ class TolerantCodec(ClassCodec):
         try:
             self.encode_result(value, False)  # raises Undeclared if a stand-in would reach the caller
         except Undeclared as error:
-            raise Unknown(error.kind.__doc__) from None
+            raise Unknown(stands_for(error.kind)) from None
         except Unstorable as error:
             raise Malformed(f"a value {error}") from None
         return value
@@ -275,27 +300,62 @@ class TolerantCodec(ClassCodec):
         try:
             return self._codec.class_named(name)
         except Unknown as error:
-            return _stand_in(str(error))
+            return stand_in(str(error))
 
     def member_named(self, name: bytes, member: bytes) -> Any:
         try:
             return self._codec.member_named(name, member)
         except Unknown as error:
-            return _stand_in(str(error))()
+            return stand_in(str(error))()
 
     def layout_to_read(self, text: bytes) -> Layout:
         try:
             return self._codec._layout(text, self._tolerant)
         except Unknown as error:
             _, theirs, names, base = read_layout(text)
-            kind, names = _stand_in(str(error), base), (*theirs,) if names is None else names
+            kind, names = stand_in(str(error), base), (*theirs,) if names is None else names
             return Layout(kind, describe(kind).container, text, names, (True,) * len(names), None, ())
 
 
 @cached
-def _stand_in(why: str, base: str = "") -> type:
+def stand_in(text: str, base: str = "") -> type:
+    """Returns a class in the place of one that the reader lacks. ``base`` names its built-in container."""
     bases = tuple(each for each in CONTAINERS if each.__name__ == base)
-    return type("StandIn", bases, {"__doc__": why, "__hash__": object.__hash__})
+    return type("StandIn", bases, {"__stands_for__": text, "__hash__": object.__hash__})
+
+
+def stands_for(value: object) -> str:
+    """Returns the text of a stand-in, and an empty text for any other class or object."""
+    return str(getattr(value if isinstance(value, type) else type(value), "__stands_for__", ""))
+
+
+@cached
+def completion_of(kind: Any) -> Callable[[Any], None] | None:
+    """Returns the function that a reader must call with each new object of a class, if any."""
+    if issubclass(kind, OrderedSet | FrozenOrderedSet):
+        return _check_items
+    allows_extras = EXTRA in model_slots(kind) and kind.model_config.get("extra") == "allow"
+    if allows_extras or (PRIVATE in model_slots(kind) and kind.__private_attributes__):
+        return functools.partial(_complete_model, allows_extras, private_defaults(kind))
+    return None
+
+
+def _check_items(ordered_set: Any) -> None:
+    if type(attributes(ordered_set).get("_items")) is not dict:
+        raise Malformed("an ordered set has no items")
+
+
+def _complete_model(allows_extras: bool, defaults: Mapping[str, Callable[[], object]], model: Any) -> None:
+    """Gives a pydantic model the private attributes and the extras that the writer's release has lacked."""
+    for slot, is_used in (EXTRA, allows_extras), (PRIVATE, model.__private_attributes__):
+        if is_used and getattr(model, slot) is None:
+            object.__setattr__(model, slot, {})
+    for name, make in defaults.items():
+        if name not in dict.keys(private := getattr(model, PRIVATE)):
+            private[name] = make()
+    for name in describe(type(model)).fields if allows_extras else ():
+        if name in dict.keys(extra := getattr(model, EXTRA)) and name not in renames_of(type(model)):
+            vars(model)[name] = extra.pop(name)  # the extra has become a field
 
 
 def resets_of(description: Description) -> tuple[str, ...]:

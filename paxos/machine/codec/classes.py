@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import dataclasses
 import enum
 import functools
@@ -13,6 +14,7 @@ import struct
 import sys
 import types
 import typing
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Annotated, Any, ClassVar, Final
 
@@ -27,6 +29,10 @@ from paxos.machine.codec.urls import core_name, with_url_class
 
 #: The one built-in set that may be in a state. Its order has no visible effect.
 FIELDS_SET: Final = "__pydantic_fields_set__"
+#: The other slots of a pydantic model. Each holds None or a dict.
+EXTRA, PRIVATE = "__pydantic_extra__", "__pydantic_private__"
+#: ``paxos.stored_as`` sets these attributes of a class.
+STORED_NAME, STORED_FIELDS = "__paxos_name__", "__paxos_fields__"
 #: Attributes that typing, attrs and msgspec add. They are not stored; cached hashes, for example, differ between processes.
 _NO_CONTENT: Final = frozenset({"__orig_class__", "__msgspec_cached_hash__", "_attrs_cached_hash"})
 #: Classes whose objects no command changes.
@@ -99,7 +105,20 @@ def type_name(kind: type) -> str:
     if is_foreign(kind):
         package = kind.__module__.partition(".")[0].lstrip("_")
         return kind.__name__ if package == "builtins" else f"{package}.{kind.__name__}"
-    return kind.__qualname__.rpartition("<locals>.")[2]
+    name: str = vars(kind).get(STORED_NAME) or kind.__qualname__.rpartition("<locals>.")[2]
+    for each in _generic_parts(kind):
+        if STORED_NAME in vars(each):
+            name = re.sub(rf"\b{each.__name__}\b", type_name(each), name)
+    return name
+
+
+def _generic_parts(hint: Any) -> Iterator[type]:
+    """Yields the classes after which pydantic has named a model such as ``Page[Line]``."""
+    generic = getattr(hint, "__pydantic_generic_metadata__", {})
+    for each in filter(None, (generic.get("origin"), *generic.get("args", ()), *typing.get_args(hint))):
+        if isinstance(each, type):
+            yield each
+        yield from _generic_parts(each)
 
 
 def name_in_checksums(kind: type) -> str:
@@ -109,7 +128,7 @@ def name_in_checksums(kind: type) -> str:
 
 def name_of_member(member: enum.Enum) -> str:
     """Returns the name that identifies an enum member in schemas and encoded values, regardless of the Python version."""
-    name = member._name_
+    name: str = getattr(type(member), STORED_FIELDS, {}).get(member._name_, member._name_)
     return OLD_MEMBER_NAMES[name] if name in OLD_MEMBER_NAMES and is_foreign(type(member)) else name
 
 
@@ -250,6 +269,10 @@ def written_defaults(kind: Any, fields: Mapping[str, Any]) -> Iterator[tuple[str
         for name, default in zip(kind.__struct_fields__[::-1], kind.__struct_defaults__[::-1], strict=False):
             factory = getattr(default, "factory", None)
             yield name, msgspec.NODEFAULT if factory else default, factory, msgspec.NODEFAULT
+    elif tuple_fields(kind):
+        yield from (
+            (name, default, None, dataclasses.MISSING) for name, default in getattr(kind, "_field_defaults", {}).items()
+        )
     elif _is_model(kind):
         for name, info in kind.model_fields.items():
             yield _pydantic_default(name, info)
@@ -263,18 +286,45 @@ def _pydantic_default(name: str, info: Any) -> tuple[str, Any, Any, object]:
     return name, info.default, info.default_factory, sys.modules["pydantic_core"].PydanticUndefined
 
 
+def _makes_empty(factory: object) -> bool:
+    """Whether a default factory makes an empty container. That counts as a constant."""
+    is_own = isinstance(factory, type) and type_name(factory) in ("paxos.OrderedSet", "paxos.FrozenOrderedSet")
+    return is_own or factory in (list, dict, tuple, deque, Counter, OrderedDict)
+
+
 def _defaults(kind: type, fields: Mapping[str, Any]) -> dict[str, Callable[[], object]]:
     found: dict[str, Callable[[], object]] = {}
     for name, default, factory, nothing in written_defaults(kind, fields):
         if type(default) in (list, dict) and not default:
             factory = type(default)
-        if name in fields and (factory in (list, dict, tuple) or default is not nothing):
-            found[name] = factory if factory in (list, dict, tuple) else _constant(default)
+        if name in fields and (_makes_empty(factory) or default is not nothing):
+            found[name] = factory if _makes_empty(factory) else _constant(default)
     return found
 
 
 def _is_model(kind: type) -> bool:
     return hasattr(kind, FIELDS_SET)
+
+
+def model_slots(kind: type) -> list[str]:
+    """Returns the attributes that pydantic adds to each object of a class. A root model has only one."""
+    return [each for each in (EXTRA, PRIVATE, FIELDS_SET) if getattr(kind, each) is not None] if _is_model(kind) else []
+
+
+def private_defaults(kind: type) -> dict[str, Callable[[], object]]:
+    """Returns the constant defaults of the private attributes of a pydantic model."""
+    found = {}
+    for name, each in getattr(kind, "__private_attributes__", {}).items():
+        if _makes_empty(each.default_factory):
+            found[name] = each.default_factory
+        elif each.default is not type(each)().default:
+            found[name] = functools.partial(copy.deepcopy, each.default)
+    return found
+
+
+def tuple_fields(kind: type) -> tuple[str, ...]:
+    """Returns the fields of a named tuple, and none for any other class."""
+    return tuple(getattr(kind, "_fields", ())) if issubclass(kind, tuple) else ()
 
 
 def _style(kind: Any) -> tuple[str, bool]:
@@ -327,7 +377,7 @@ def describe(kind: type) -> Description:
     if not kind.__dictoffset__ and container is None and not issubclass(kind, msgspec.Struct):
         style += " with slots"
     validates = _is_model(kind) or hasattr(kind, "__pydantic_validator__")
-    defaults = _defaults(kind, fields)
+    defaults = _defaults(kind, dict.fromkeys(tuple_fields(kind)) | fields)
     tables = frozenset(name for name, hint in fields.items() if is_table(hint))
     return Description(
         kind,

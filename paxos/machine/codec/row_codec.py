@@ -1,7 +1,7 @@
-"""The codec for the rows of a table. The bytes of a row depend only on its value and on the classes.
+"""The codec for rows and attributes. Their bytes follow the *forms* that a state has recorded, and not the present classes.
 
-An object names its class by a checksum, and stores no field names. A field at its default value is left out. So a new field
-with a default changes no row, and rows have the same checksums no matter when a node switched to the new code (rule 77).
+An object names its class by a checksum, and stores no field names. A field at its recorded default is left out. A form only
+grows, so no release changes the meaning of a row. A class is a view of its form: the fields that it lacks are *hidden* (rule 77).
 """
 
 from __future__ import annotations
@@ -11,87 +11,67 @@ import enum
 import functools
 import inspect
 import zlib
-from collections import Counter, OrderedDict, deque
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
-from weakref import WeakKeyDictionary
 
 import msgspec
-from msgspec.structs import replace
 
-from paxos.machine.codec._values import FIELD_TAG, Codec, Layout
-from paxos.machine.codec.class_codec import ClassCodec
-from paxos.machine.codec.classes import FIELDS_SET, describe, written_defaults
+from paxos.machine.codec._shapes import ABSENT
+from paxos.machine.codec._values import FIELD_TAG, NO_VALUE, Codec, Layout
+from paxos.machine.codec.bytecode import set_by_constructor
+from paxos.machine.codec.class_codec import ClassCodec, completion_of, resets_of, setter_of, stand_in, stands_for
+from paxos.machine.codec.classes import FIELDS_SET, describe, model_slots, tuple_fields
 from paxos.machine.codec.errors import Malformed, Unknown, Unstorable
-from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
+from paxos.machine.codec.stored_names import renames_of, retired_of, stored_name
 
-_OF_MODELS: Final = "__pydantic_extra__", "__pydantic_private__"
-#: These factories give a constant default, like list and dict.
-_EMPTY: Final = OrderedSet, FrozenOrderedSet, deque, Counter, OrderedDict
-_ID_BYTES: Final = 4
-_read_irregular: Final = msgspec.msgpack.Decoder(tuple[set[str], list[str]]).decode
+_ID_BYTES, _TAG_BYTES = 4, 2
+_MOST_FIELDS: Final = 4096  # of a form, so that each one finds a free tag
+_read_further: Final = msgspec.msgpack.Decoder(list[str]).decode
 
 
 class Form(msgspec.Struct, frozen=True, array_like=True):
     """How the objects of one class are written."""
 
+    base: str = ""
+    """The name of the built-in container that the class is derived from."""
     fields: dict[str, bytes | None] = {}
-    """The attributes in their order, each with its encoded default."""
-    types: dict[str, int] = {}
-    """A checksum of the type of each field."""
-    traits: tuple[str, ...] = ()
-    """Any other properties of the class that affect the meaning of the bytes."""
-    irregular: bool = False
-    """Whether any object was written with a missing or an extra attribute. The bytes of that object list these attributes."""
-
-    def continues(self, old: Form) -> bool:
-        """Whether every object written in the form ``old`` would have the same bytes in this form."""
-        shared = [each for each in self.fields.items() if each[0] in old.fields or each[1] is None or old.irregular]
-        return shared == [*old.fields.items()] and self.traits == old.traits
+    """The stored names in the order of their first appearance, each with its first default. None: each object has the field."""
 
 
-def _id(name: str) -> bytes:
+def base_of(kind: type) -> str:
+    """Returns :attr:`Form.base` for a class. A named tuple has fields, like a dataclass."""
+    container = describe(kind).container if ClassCodec.has_layout(kind) and not tuple_fields(kind) else None
+    return "" if container is None else container.kind.__name__
+
+
+def _fields_of(kind: type) -> list[str]:
+    return [*(tuple_fields(kind) or describe(kind).fields), *model_slots(kind)] if ClassCodec.has_layout(kind) else []
+
+
+def attributes_of(kind: type) -> list[str]:
+    """Returns the names that an object of a class is known to have in the code, also those without an annotation."""
+    if not ClassCodec.has_layout(kind):
+        return []
+    description, of_attrs = describe(kind), [each.name for each in getattr(kind, "__attrs_attrs__", ())]
+    apart = {*description.skipped, *getattr(kind, "__private_attributes__", ())}
+    others = [each for each in (*of_attrs, *set_by_constructor(kind)) if each not in apart]
+    return [*dict.fromkeys([*_fields_of(kind), *others])]
+
+
+def class_id(name: str) -> bytes:
+    """Returns the bytes that stand for the stored name of a class in a row."""
     return zlib.crc32(name.encode()).to_bytes(_ID_BYTES, "little")
 
 
-def _tag(field: str) -> bytes:
-    return FIELD_TAG + _id(field)[:2]
-
-
-#: The keys are weak, because the codec of a conversion refers to a whole state.
-_forms: Final = WeakKeyDictionary[ClassCodec, dict[type, dict[str, Form]]]()
-
-
-def _forms_for(classes: ClassCodec, kind: type) -> dict[str, Form]:
-    known = _forms.setdefault(classes, {})
-    return known.get(kind) or known.setdefault(kind, _new_forms(classes, kind))
-
-
-def _new_forms(classes: ClassCodec, kind: Any) -> dict[str, Form]:
-    """Returns the form of a class, and those of the classes in its defaults."""
-    name = classes.name_of(kind, kind).decode()
-    if issubclass(kind, enum.Flag):  # flags are stored as bits, not names
-        return {name: Form(traits=tuple(f"{key}={each._value_}" for key, each in kind.__members__.items()))}
-    if issubclass(kind, enum.Enum):  # a member that has become an alias is written under another name
-        return {name: Form(traits=tuple(key for key, each in kind.__members__.items() if key != each._name_))}
-    if not classes.has_layout(kind):
-        return {name: Form()}
-    description, scratch = describe(kind), RowCodec(classes)
-    if issubclass(kind, tuple):
-        return {name: Form(types=classes.types_of(kind), traits=(description.style,))}
-    names, defaults, traits = [*description.fields], dict(description.defaults), [description.style]
-    defaults |= {field: make for field, _, make, _ in written_defaults(kind, description.fields) if make in _EMPTY}
-    if hasattr(kind, FIELDS_SET):
-        names += [*_OF_MODELS, FIELDS_SET]
-        defaults |= dict.fromkeys([each for each in _OF_MODELS if getattr(kind, each) is not None], lambda: None)
-        traits += [*kind.__private_attributes__, str(kind.model_config.get("extra") == "allow")]
-    fields: dict[str, bytes | None] = dict.fromkeys(names)
-    for field in {_tag(each): each for each in reversed(names) if each in defaults}.values():  # one field per tag
-        # An unstorable default is code, and never a part of a row. A default beyond the reader's limits is written in each row.
-        with contextlib.suppress(Unstorable, Malformed):
-            scratch.check_default(data := scratch.encode_row(defaults[field]()))
-            fields[field] = data
-    return scratch.forms | {name: Form(fields, classes.types_of(kind), (*traits,))}
+def _tags(form: Form) -> dict[str, bytes]:
+    """Returns the tag of each field. If two names have one checksum, the later field takes the next free number."""
+    names: dict[int, str] = {}
+    for name in form.fields:
+        number = zlib.crc32(name.encode()) & 0xFFFF
+        while names.setdefault(number, name) != name:
+            number = (number + 1) & 0xFFFF
+    return {name: FIELD_TAG + number.to_bytes(_TAG_BYTES, "little") for number, name in names.items()}
 
 
 @functools.lru_cache(maxsize=1024)
@@ -106,91 +86,230 @@ def comes_back_alike(kind: type, names: tuple[str, ...]) -> bool:
 
 
 class RowCodec(Codec):
-    """The codec of one table. ``forms`` are those of existing rows. One thread may write while others read."""
+    """Writes and reads rows with some ``classes``. It adds their new names to the ``recorded`` forms. Any thread may use it.
 
-    def __init__(self, classes: ClassCodec, forms: Mapping[str, Form] = {}) -> None:
+    A stand-in takes the place of each class or member that ``classes`` lacks. Raises TypeError if a class cannot have its form.
+    """
+
+    def __init__(self, classes: ClassCodec, recorded: Mapping[str, Form] = {}) -> None:
         self.classes, self.url_prefix = classes, classes.url_prefix
-        #: The classes that rows may contain, by name.
-        self.forms = dict(forms)
-        self._names = {_id(name): name for name in forms}
-        self._ids: dict[type, bytes] = {}
+        #: By the stored name of the class.
+        self.forms = dict(recorded)
+        self._names: dict[bytes, str] = {}
+        self._defaults: dict[type, dict[str, bytes]] = {}  # the present ones, by stored name
+        for name in sorted({*recorded, *classes.by_name}):
+            if (other := self._names.setdefault(class_id(name), name)) != name:
+                raise TypeError(
+                    f"the names of the classes {name} and {other} have one checksum. Rename the newer class"
+                )
+        for kind in classes.by_name.values():
+            self._record(kind)
+        self.forms = dict(sorted(self.forms.items()))
+        self._hidden = {name: found for name, kind in classes.by_name.items() if (found := self._hidden_in(name, kind))}
+        #: A row can have hidden values only if it contains one of these bytes.
+        self.hiding = self.with_defaults(self._marks_of_hidden())
 
-    def continues(self, forms: Mapping[str, Form]) -> bool:
-        """Whether rows that were written in these forms have the bytes that this codec would give them."""
-        try:
-            kinds = {name: self.classes.class_named(name.encode()) for name in forms}
-        except Unknown:
-            return False
-        return all(_forms_for(self.classes, kind)[name].continues(forms[name]) for name, kind in kinds.items())
+    def _record(self, kind: type) -> None:
+        if kind in self._defaults:
+            return
+        name, defaults = self.classes.name_of(kind, kind).decode(), self._defaults.setdefault(kind, {})
+        old = self.forms.pop(name, None)  # so a default that contains its own class finds no form
+        for field, make in describe(kind).defaults.items() if self.classes.has_layout(kind) else ():
+            # An unstorable default is code, and never a part of a row. Each row has a default that is beyond the reader's limits.
+            with contextlib.suppress(Unstorable, Malformed):
+                self.check_default(data := self.encode_row(make()))
+                defaults[stored_name(kind, field)] = data
+        defaults |= {each: self.encode_row(b"" if each == FIELDS_SET else None) for each in model_slots(kind)}
+        fields = {} if old is None else dict(old.fields)
+        for field in [stored_name(kind, each) for each in _fields_of(kind)]:
+            fields.setdefault(field, defaults.get(field, None if old is None else NO_VALUE))
+        if len(fields) > _MOST_FIELDS or (old is not None and old.base != base_of(kind)):
+            raise TypeError(f"{name} has too many fields, or is stored with another built-in base. Use another class")
+        self.forms[name] = Form(base_of(kind), fields)
 
-    def adopt(self, forms: Mapping[str, Form]) -> None:
-        """Prepares to use the rows of an old table, for which :meth:`continues` is true."""
-        for name, old in forms.items():
-            self.name_of(self.classes.class_named(name.encode()), None)
-            if old.irregular:
-                self.forms[name] = replace(self.forms[name], irregular=True)
+    def _hidden_in(self, name: str, kind: type) -> frozenset[str]:
+        own = {stored_name(kind, each) for each in attributes_of(kind)}
+        return retired_of(kind).union(self.forms[name].fields).difference(own, [FIELDS_SET])
+
+    def _marks_of_hidden(self) -> Iterator[bytes]:
+        for name, hidden in self._hidden.items():
+            fields, tags = self.forms[name].fields, _tags(self.forms[name])
+            for field in sorted(hidden):
+                yield msgspec.msgpack.encode(field)  # as a further attribute
+                if field in fields:
+                    yield class_id(name) if fields[field] is None else tags[field]
+
+    def with_defaults(self, wanted: Iterable[bytes]) -> tuple[bytes, ...]:
+        """Returns the bytes to search a row for: the ``wanted`` ones, and the classes that have them in an omitted default."""
+        marks = [*dict.fromkeys(wanted)]
+        for mark in marks:  # the list grows
+            for name, form in self.forms.items():
+                if class_id(name) not in marks and any(mark in each for each in form.fields.values() if each):
+                    marks.append(class_id(name))
+        return tuple(marks)
 
     # -- the compiled writer calls these methods
 
     def name_of(self, kind: type, value: object) -> bytes:
-        if kind not in self._ids:
-            if not (own := self.classes.name_of(kind, value).decode()):
-                raise Unstorable(value, "is the state machine itself, which no row can hold")
-            for name, form in _forms_for(self.classes, kind).items():
-                if (other := self._names.setdefault(_id(name), name)) != name:
-                    raise Unstorable(
-                        value, f"needs the class {name}, whose name has the checksum of {other}. Rename it"
-                    )
-                self.forms.setdefault(name, form)
-            self._ids[kind] = _id(own)
-        return self._ids[kind]
+        return class_id(self.classes.name_of(kind, value).decode())
 
-    member_name = staticmethod(ClassCodec.member_name)
+    def member_name(self, member: enum.Enum) -> bytes:
+        return self.classes.member_name(member)
 
     def layout_to_write(self, value: object, names: tuple[Any, ...]) -> Layout:
-        self.classes.layout_to_write(value, names)  # refuses bad names
-        text = self.name_of(type(value), value)
-        form = self.forms[self._names[text]]
-        index = {name: at for at, name in enumerate(names)}  # an object may have very many attributes
-        lacking = [each for each in form.fields if each not in index and not self._has_default(type(value), each, form)]
-        further = [each for each in names if each not in form.fields]
-        if lacking or further:
-            self.forms[self._names[text]] = replace(form, irregular=True)
-            text += msgspec.msgpack.encode((lacking, further))
-        order = tuple(each for each in _attributes(form, text) if each in index)
-        positions = None if order == names else tuple(index[each] for each in order)
-        return _for_row(Layout(type(value), None, text, order, order, None, (), None, positions), form, order)
-
-    def _has_default(self, kind: type, field: str, form: Form) -> bool:
-        """Whether an object without an attribute gets the default from its class. A subclass may override that value."""
-        try:
-            return self.encode_row(inspect.getattr_static(kind, field)) == form.fields[field]
-        except (AttributeError, Unstorable):
-            return False
+        kind = type(value)
+        name = self._names[text := self.name_of(kind, value)]
+        if name in self.classes.by_name:
+            self._record(kind)  # the default of another class may need this form first
+        if (form := self.forms.get(name)) is None:
+            raise Unstorable(value, "is a part of a default of its own class")
+        stored = [*(stored_name(kind, each) for each in tuple_fields(kind)), *self.classes.stored_names(value, names)]
+        index = {each: at for at, each in enumerate(stored)}  # an object may have very many attributes
+        if name in self.classes.by_name and (hidden := self._hidden_in(name, kind).intersection(index)):
+            raise Unstorable(
+                value, f"has the attribute {min(hidden)}, but only another release has that field. Remove it"
+            )
+        own, fillers = {stored_name(kind, each): each for each in attributes_of(kind)}, []
+        for field in [each for each in form.fields if each not in index and (each in own or form.fields[each] is None)]:
+            # A value in the class stands in for a missing attribute. The row needs it, because a release may change it.
+            has_default = field in own and field in self._defaults[kind] and own[field] not in describe(kind).slots
+            index[field] = len(index)
+            fillers.append(inspect.getattr_static(kind, own[field], ABSENT) if has_default else ABSENT)
+        if further := [each for each in stored if each not in form.fields]:
+            text += msgspec.msgpack.encode(further)
+        order = [each for each in _in_order(form) if each in index] + further
+        positions = None if order == stored else tuple(index[each] for each in order)
+        in_code, tags = tuple(own.get(each, each) for each in order), _tags(form)
+        container = describe(kind).container if form.base else None
+        layout = Layout(
+            kind, container, text, in_code, in_code, tuple(map(form.fields.get, order)), (), None, positions
+        )
+        return layout.renaming(dict(renames_of(kind))).for_row(tuple(map(tags.get, order)), tuple(fillers))
 
     # -- the compiled reader calls these methods
 
     def _name(self, text: bytes) -> str:
-        if text[:_ID_BYTES] not in self._names:
+        if self._names.get(text[:_ID_BYTES]) not in self.forms:
             raise Malformed("a row names no class")
         return self._names[text[:_ID_BYTES]]
 
-    def class_named(self, name: bytes) -> type:
-        return self.classes.class_named(self._name(name).encode())
+    def class_named(self, text: bytes) -> type:
+        name = self._names.get(text[:_ID_BYTES], "")
+        return self.classes.by_name.get(name) or stand_in(self._name(text), self.forms[name].base)
 
-    def member_named(self, name: bytes, member: bytes) -> enum.Enum:
-        return self.classes.member_named(self._name(name).encode(), member)
+    def member_named(self, text: bytes, member: bytes) -> enum.Enum:
+        name = self._names.get(text) or self._name(text)
+        with contextlib.suppress(Unknown):
+            found = self.classes.member_named(name.encode(), member)
+            if self.classes.member_name(found) == member:  # an alias would give the row another member
+                return found
+        return _stand_in_member(name, member)
 
     def layout_to_read(self, text: bytes) -> Layout:
-        form = self.forms[name := self._name(text)]
-        order = _attributes(form, text)
-        return _for_row(self.classes.layout_to_read(msgspec.msgpack.encode((name, form.types, order))), form, order)
+        form, kind = self.forms[name := self._name(text)], self.class_named(text)
+        if not self.classes.has_layout(kind) or len(form.fields) > _MOST_FIELDS:
+            raise Malformed(f"{name} has no fields, or too many")
+        further = _read_further(text[_ID_BYTES:]) if text[_ID_BYTES:] else []
+        fields, description, items = _in_order(form), describe(kind), tuple_fields(kind)
+        own = {stored_name(kind, each): each for each in attributes_of(kind)}
+        hidden = self._hidden_in(name, kind) | ({FIELDS_SET} - own.keys()) if kind in self._defaults else frozenset()
+        order = [*fields, *further]
+        in_code = tuple(own.get(each, each) for each in order)
+        # A further attribute may have become a field since. Then the form has the name too, but the row's value comes last.
+        index = {in_code[at]: at for at, each in enumerate(order) if each not in hidden}
+        setters: list[object] = [False] * len(order)
+        for each, at in index.items():
+            setters[at] = items.index(each) if each in items else setter_of(description, each)
+        declared = tuple(index[each] for each in dict.fromkeys([*_fields_of(kind), *index]))
+        positions = None if declared == tuple(range(len(order))) and not items else declared
+        defaults = (*map(form.fields.get, fields), *[None] * len(further))
+        container, resets = description.container if form.base else None, resets_of(description)
+        layout = Layout(kind, container, text, in_code, (*setters,), defaults, resets, completion_of(kind), positions)
+        fillers = tuple(map(self._defaults.get(kind, {}).get, order))
+        return layout.renaming(dict.fromkeys(hidden) | own).for_row(tuple(map(_tags(form).get, order)), fillers)
+
+    # -- hidden values
+
+    def keep_hidden(self, before: bytes, row: bytes) -> bytes:
+        """Returns a row with the hidden values of the row that it replaces. Raises Unstorable if such a value would be lost.
+
+        The outermost object keeps them, as after an UPDATE in SQL. An object further down has no identity. So it keeps them
+        only if it is unchanged. Otherwise its retired values go with it.
+        """
+        bare, old, new = self._bare, list[Any](), list[Any]()
+        old_top = _outermost(bare.decode_row(before, old))
+        taken = [(each, self._take_hidden(each)) for each in old if stands_for(each) in self._hidden]
+        if not any(values for _, values in taken):
+            return row
+        new_top = _outermost(result := bare.decode_row(row, new))
+        if type(old_top) is not type(new_top):
+            old_top = new_top = None
+        equal = defaultdict[bytes, tuple[list[Any], list[Any]]](
+            lambda: ([], [])
+        )  # hidden values, and their new objects
+        for each, values in taken:
+            equal[b"" if each is old_top else bare.encode_row(each)][0].append((stands_for(each), values))
+        new = [each for each in new if stands_for(each) in self._hidden]
+        for each in new:
+            equal[b"" if each is new_top else bare.encode_row(each)][1].append(each)
+        for sources, targets in equal.values():
+            for at, (name, values) in enumerate(sources):
+                if len(sources) == len(targets):
+                    vars(targets[at]).update(values)
+                elif lost := values.keys() - retired_of(self.classes.by_name[name]):
+                    raise Unstorable(
+                        None,
+                        f"would lose a value of {name}.{min(lost)}, which only another release knows. Deploy a release that "
+                        f'has this field, or one with @paxos.retired("{min(lost)}") above that class',
+                    )
+        return bare.encode_row(result)
+
+    def _take_hidden(self, part: Any) -> dict[str, object]:
+        own, hidden = vars(part), self._hidden[stands_for(part)]
+        return {name: own.pop(name) for name in [*own] if name in hidden}
+
+    @functools.cached_property
+    def _bare(self) -> BareCodec:
+        """Its objects lack each hidden field that is at its default, so that only real values count."""
+        forms = dict(self.forms)
+        for name, hidden in self._hidden.items():
+            optional = [each for each in hidden if forms[name].fields.get(each)]
+            forms[name] = Form(forms[name].base, forms[name].fields | dict.fromkeys(optional, NO_VALUE))
+        bare = BareCodec(forms)
+        bare.url_prefix = self.url_prefix
+        return bare
 
 
-def _attributes(form: Form, text: bytes) -> tuple[str, ...]:
-    lacking, further = _read_irregular(text[_ID_BYTES:]) if text[_ID_BYTES:] else ((), ())
-    return *(each for each in form.fields if each not in lacking), *further
+class BareCodec(RowCodec):
+    """Reads rows without any class of the user, and writes them back. Each object is a stand-in with the stored names."""
+
+    def __init__(self, forms: Mapping[str, Form]) -> None:
+        super().__init__(ClassCodec((), {}), forms)
+
+    def name_of(self, kind: type, value: object) -> bytes:
+        if issubclass(kind, enum.Enum):
+            return class_id(stands_for(kind).removesuffix(f".{kind['MEMBER'].value.decode()}"))
+        return class_id(stands_for(value)) if stands_for(value) else super().name_of(kind, value)
+
+    def member_name(self, member: Any) -> bytes:
+        return bytes(member.value)
 
 
-def _for_row(layout: Layout, form: Form, names: tuple[str, ...]) -> Layout:
-    return layout.for_row(tuple(map(form.fields.get, names)), tuple(map(_tag, names)))
+def _in_order(form: Form) -> list[str]:
+    """Returns the fields as a row has them. Pydantic's set of fields comes last, because it refers to the others."""
+    return sorted(form.fields, key=FIELDS_SET.__eq__)
+
+
+def _outermost(row: Any) -> Any:
+    """Returns the object that a row is about. That may be the only object in a tuple, as in the rows of the recipe Dict."""
+    if type(row) is not tuple or len(row) < 2:
+        return row
+    objects = [each for each in row if stands_for(each) and not isinstance(each, enum.Enum)]
+    return objects[0] if len(objects) == 1 else row
+
+
+@functools.lru_cache(maxsize=4096)
+def _stand_in_member(name: str, member: bytes) -> Any:
+    kind: Any = enum.Enum("StandInMember", {"MEMBER": member})  # type: ignore[misc]
+    kind.__stands_for__ = f"{name}.{member.decode()}"
+    return kind.MEMBER

@@ -10,7 +10,7 @@ from typing import Any, Final
 from paxos.machine.codec._checksum import Checksum
 from paxos.machine.codec._objects import attributes
 from paxos.machine.codec._shapes import ABSENT
-from paxos.machine.codec.classes import name_in_checksums, name_of_member, type_name
+from paxos.machine.codec.classes import STORED_FIELDS, name_in_checksums, name_of_member, type_name
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.leaves import leaf_of
 
@@ -40,6 +40,8 @@ def brief(value: Any) -> str:
     """Returns a short text for a message. Calls no methods of the value."""
     if type(value) in (str, bytes) and not _is_short(value):
         return f"{value[:_SHORT_CHARS]!r}..."
+    if isinstance(value, enum.Enum) and hasattr(type(value), STORED_FIELDS):
+        return f"{type(value).__name__}.{value._name_}"
     if _is_short(value) or isinstance(value, enum.Enum):
         return exact(value)
     return f"<{type(value).__name__}>"

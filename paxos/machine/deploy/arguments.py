@@ -5,22 +5,23 @@ from __future__ import annotations
 import contextlib
 import enum
 import inspect
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
 import msgspec
 
 from paxos.machine.codec._objects import attributes
+from paxos.machine.codec._values import set_attribute
 from paxos.machine.codec.annotations import AnnotationSite
-from paxos.machine.codec.class_codec import resets_of
-from paxos.machine.codec.classes import describe, is_foreign, type_name
+from paxos.machine.codec.bytecode import named_by
+from paxos.machine.codec.class_codec import completion_of, resets_of, setter_of
+from paxos.machine.codec.classes import describe, is_foreign, model_slots, name_of_member, tuple_fields, type_name
 from paxos.machine.codec.hints import annotations_of, signature_of
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
+from paxos.machine.codec.row_codec import attributes_of
+from paxos.machine.codec.stored_names import stored_name
 from paxos.machine.declarations import rules_of
-from paxos.machine.deploy.bytecode import named_by
-from paxos.machine.deploy.old_state import can_hold, fill
-from paxos.machine.deploy.schema_changes import defaults_of
 
 
 def new_like(kind: type, live: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> object:
@@ -73,27 +74,37 @@ def _translated(value: Any, classes: Mapping[str, Any], done: dict[int, Any]) ->
             made = {inner(key): inner(each) for key, each in value.items()} if kind is dict else kind(map(inner, value))
     elif kind is type(value):
         return value
+    elif isinstance(value, enum.Flag):
+        made = kind(value.value)
     elif isinstance(value, enum.Enum):
-        if not isinstance(value, enum.Flag) and value.name not in kind.__members__:
+        if (made := {name_of_member(each): each for each in kind}.get(name_of_member(value))) is None:
             raise TypeError(
                 f"the old code has no {kind.__name__}.{value.name}. Use it only when the new code is in force"
             )
-        made = kind(value.value) if isinstance(value, enum.Flag) else kind[value.name]
-    elif issubclass(kind, msgspec.Struct) or hasattr(kind, "_fields"):
-        names = getattr(kind, "_fields", describe(kind).fields)
-        made = kind(**{name: inner(getattr(value, name)) for name in names if hasattr(value, name)})
+    elif issubclass(kind, msgspec.Struct) or tuple_fields(kind):
+        made = kind(**_fields_for(kind, value, inner))
     elif describe(kind).container is None:
         done[id(value)] = made = object.__new__(kind)
-        new = describe(type(value)).fields.keys() - describe(kind).fields.keys()
-        values = {
-            name: inner(each) for name, each in attributes(value).items() if name not in new and can_hold(kind, name)
-        }
-        for name in [each for each in describe(kind).fields if each not in values]:
-            if name not in defaults_of(kind):
-                raise TypeError(
-                    f"the old code needs {kind.__name__}.{name}. Keep this field until the new code is in force"
-                )
-            values[name] = defaults_of(kind)[name]()
-        fill(made, values | dict.fromkeys(resets_of(describe(kind))))
+        empty = dict.fromkeys([*model_slots(kind), *resets_of(describe(kind))])
+        for name, each in (empty | _fields_for(kind, value, inner)).items():
+            set_attribute(made, name, setter_of(describe(kind), name), each)
+        if (complete := completion_of(kind)) is not None:
+            complete(made)
     done[id(value)] = made
     return made
+
+
+def _fields_for(kind: type, value: Any, translate: Callable[[object], object]) -> dict[str, object]:
+    """Returns the attributes of an object for the class that another release has in its place."""
+    given = dict(zip(tuple_fields(type(value)), value, strict=True)) if tuple_fields(type(value)) else attributes(value)
+    names, values = {stored_name(kind, each): each for each in attributes_of(kind)}, {}
+    for name, each in given.items():
+        if (stored := stored_name(type(value), name)) in names or name not in attributes_of(type(value)):
+            values[names.get(stored, name)] = translate(each)
+    for name in [each for each in describe(kind).fields if each not in values]:
+        if name not in describe(kind).defaults:
+            raise TypeError(
+                f"the old code needs {kind.__name__}.{name}. Keep this field until the new code is in force"
+            )
+        values[name] = describe(kind).defaults[name]()
+    return values

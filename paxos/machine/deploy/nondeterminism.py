@@ -28,7 +28,6 @@ from paxos.machine.deploy.constants import Constants, Variable, is_settings_clas
 from paxos.machine.deploy.flow import ALLOW, Flow, Storage, called
 from paxos.machine.deploy.program import is_instrument
 from paxos.machine.deploy.source import outline_of, reached
-from paxos.machine.deploy.steps import methods_of
 from paxos.machine.deploy.syntax import has_allow, path_of, text_of
 
 _CLOCK: Final = "reads the clock of one node. Use self.paxos.now for a date, or self.paxos.steady for a duration"
@@ -135,7 +134,7 @@ class _Scan:
         first = [*_CONSTRUCTORS, *rules.hints]
         for names, check, callees in [
             (
-                [*first, *rules.commands.methods, "wake", "wake_at", *methods_of(self._owner), "upgrade_item"],
+                [*first, *rules.commands.methods, "wake", "wake_at"],
                 self._in_command,
                 self._callees,
             ),

@@ -19,23 +19,21 @@ from paxos.machine.codec.class_codec import names_for
 from paxos.machine.codec.classes import describe, is_foreign, type_name
 from paxos.machine.codec.hints import annotated_names
 from paxos.machine.codec.texts import exact
-from paxos.machine.deploy.schema_changes import notes
-from paxos.machine.deploy.steps import Conversions
 from paxos.machine.inspection import of_library
 from paxos.machine.state import StateSpec
 from paxos.machine.statemachine import StateMachine
+from paxos.machine.tables.changes import Changes
 from paxos.machine.tables.declared import indexes_of
+from paxos.machine.tables.names import Names, names_of
 
 #: Maps each key to a type, as text. It is the same on every Python. A key is a noun and a name, such as ``class Order``.
 #: A key for a part adds ``_PART`` and the part's name, as in ``class Order/field note``.
 Schema = Mapping[str, str]
 
-#: The keys of the checksums of the user's code, of its conversions, and of the entries that the user has declared.
-CODE, CONVERSIONS, _LAYOUT = "code", "conversion", "layout"
-#: A class with ``wake_at`` has this key.
-TIMER: Final = "timer"
-#: The key that says where the state is, and its possible values.
-STORAGE, IN_ATTRIBUTES, _IN_SNAPSHOTS, ON_DISK = "state", "in attributes", "in its own snapshots", "on disk"
+#: The keys of the checksums of the user's code, and of the entries that the user has declared.
+CODE, _LAYOUT = "code", "layout"
+#: The key of the stored names, by which the next release is judged.
+_NAMES: Final = "names"
 _PART: Final = "/"
 _ORDER: Final = "order of the fields"
 
@@ -48,19 +46,20 @@ def schema_of(state: StateSpec) -> Schema:
     owner: Any = state.rules.owner
     entries, source, apart = dict(_entries(state)), source_of(owner), set(_library_keys(state))
     recipes = [base.__name__ for base in owner.__mro__ if of_library(base) and _is_named_base(base, owner)]
-    entries |= {STORAGE: _storage(owner), "bases": ", ".join(recipes)}
+    entries["bases"] = ", ".join(recipes)
     # The layout checksum omits subclasses that no annotation names, because they may be unrelated to the state.
-    # It also omits the notes, which only a conversion reads.
     own = {
         key: text
         for key, text in entries.items()
-        if key.partition(_PART)[0] not in apart and not key.startswith(("subclass ", "note/"))
+        if key.partition(_PART)[0] not in apart and not key.startswith("subclass ")
     }
     layout = hashlib.blake2b(msgspec.json.encode(own, order="sorted"), digest_size=8).hexdigest()
-    if owner.wake_at is not StateMachine.wake_at:
-        entries[TIMER] = "wake_at"
     parts = {f"{CODE}{_PART}{name}": checksum for name, checksum in source.parts.items()}
-    return entries | {CODE: source.checksum, CONVERSIONS: "", _LAYOUT: layout} | parts
+    return (
+        entries
+        | {CODE: source.checksum, _NAMES: msgspec.json.encode(names_of(owner)).decode(), _LAYOUT: layout}
+        | parts
+    )
 
 
 def identity(schema: Schema) -> tuple[str, str]:
@@ -68,9 +67,9 @@ def identity(schema: Schema) -> tuple[str, str]:
     return schema[CODE], schema[_LAYOUT]
 
 
-def conversions_in(schema: Schema) -> Conversions:
-    """Returns the conversions of a schema. The empty schema has none."""
-    return Conversions(schema.get(CONVERSIONS, ""))
+def check_release(stored: Schema, after: StateSpec) -> None:
+    """Raises TypeError if the schemas alone show that a class cannot follow a stored one."""
+    Changes(msgspec.json.decode(stored[_NAMES], type=Names), after.rules.owner).check_release()
 
 
 def _is_named_base(base: type, owner: type) -> bool:
@@ -78,13 +77,6 @@ def _is_named_base(base: type, owner: type) -> bool:
     return issubclass(base, StateMachine) and (
         base is owner or any(base in each.__bases__ for each in owner.__mro__ if not of_library(each))
     )
-
-
-def _storage(owner: Any) -> str:
-    if owner.open_files is not StateMachine.open_files:
-        return ON_DISK
-    defining = [next(base for base in owner.__mro__ if name in vars(base)) for name in ("snapshot", "restore")]
-    return IN_ATTRIBUTES if all(map(of_library, defining)) else _IN_SNAPSHOTS
 
 
 def _library_keys(state: StateSpec) -> Iterator[str]:
@@ -98,7 +90,6 @@ def _library_keys(state: StateSpec) -> Iterator[str]:
 
 def _entries(state: StateSpec) -> Iterator[tuple[str, str]]:
     rules = state.rules
-    # Include the defaults: checkpoints omit an attribute until it is assigned, so a new class-level default changes the state.
     yield from (
         (f"attribute {name}", shape.text + _default(rules.owner, name)) for name, shape in rules.attributes.items()
     )
@@ -116,7 +107,6 @@ def _entries(state: StateSpec) -> Iterator[tuple[str, str]]:
     for kind in state.stored.classes:
         if kind not in state.logged.classes:
             yield from _class_entries(f"subclass {type_name(kind)}", kind, state.stored)
-    yield from notes(state)
 
 
 def _class_entries(key: str, kind: type, annotations: Annotations) -> Iterator[tuple[str, str]]:
@@ -157,7 +147,7 @@ def differences(stored: Schema, own: Schema) -> list[str]:
         whole, _, part = key.partition(_PART)
         noun = whole.partition(" ")[0]
         on_both_sides = whole in stored and whole in own
-        if stored.get(key) == own.get(key) or key in (CODE, CONVERSIONS, _LAYOUT):
+        if stored.get(key) == own.get(key) or key in (CODE, _NAMES, _LAYOUT):
             continue
         if whole == CODE:
             change = "is new" if key not in stored else "has changed" if key in own else "is gone"

@@ -11,7 +11,10 @@ cdef class TableTransaction:
     cdef public CallLimit limit
     cdef bint has_node
     cdef uint64_t written
-    cdef Codec codec
+    cdef readonly Codec codec
+    cdef bint has_changed
+    cdef public object hidden
+    cdef public dict kept
     cdef frozenset annotated
     cdef object refusal
     cdef list names, values     # the attributes at the last commit
@@ -22,14 +25,14 @@ cdef class TableTransaction:
     cdef list used              # the stores whose rows the transaction has used
     cdef list watches           # one for each nested call that is running
     cdef Py_ssize_t room        # the weight of the rows that may still be held before the next release
-    cdef list deferred          # actions to run after the commit; None: actions run at once
+    cdef list deferred          # actions to run after the commit
     cdef Py_ssize_t changes     # counts the assigned rows and the deferred actions
     cdef uint64_t checksum_before
     cdef object half_done       # the name and the exception of a nested command that has raised after a change
 
     cdef bint is_open(self) noexcept
     cpdef uint64_t checksum(self) except? 0
-    cpdef int begin(self, machine, bint defers=*) except -1
+    cpdef int begin(self, machine) except -1
     cpdef int commit(self, machine) except -1
     cpdef int undo(self, machine) except -1
     cdef int end(self) except -1

@@ -10,6 +10,7 @@ from paxos.machine.tables._entries import Entries
 from paxos.machine.tables._keys import RangeEnd
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables.index import IndexSpec
+from paxos.machine.tables.stored import StoredState
 
 _T = TypeVar("_T")
 
@@ -18,7 +19,7 @@ TRANSACTIONS: Final[dict[int, TableTransaction]]
 
 @final
 class RowStore:
-    """The storage behind a table. ``name`` looks like ``Shop.products``. Without a ``shape``, all rows fit."""
+    """The storage behind a table. ``name`` looks like ``Shop.products``."""
 
     rows: Final[Rows]
     codec: Final[RowCodec]
@@ -26,10 +27,9 @@ class RowStore:
     key_type: Final[Any]
     specs: Final[dict[str, IndexSpec]]
     indexes: Final[list[Entries]]
-    """The indexes that are built. Only a draft of a conversion lacks some, until its code reads them."""
     def __init__(
-        self, transaction: TableTransaction, name: str, key_type: Any, key_text: str, codec: RowCodec,
-        shape: Shape | None = None, specs: Iterable[IndexSpec] = (),
+        self, transaction: TableTransaction, name: str, stored_name: str, key_type: Any, key_text: str, shape: Shape,
+        specs: Iterable[IndexSpec],
     ) -> None: ...  # fmt: skip
     def load(self, rows: Rows, indexes: Iterable[Entries] = ()) -> None:
         """Replaces the content, which no undo brings back. An open transaction must not have used a row of the table."""
@@ -41,9 +41,6 @@ class RowStore:
         """Returns an index, with the changes of this thread's transaction."""
 
     def location(self, encoded: bytes) -> str: ...
-    def misfit(self, key: bytes, row: object) -> str:
-        """Returns where and why a row does not fit the annotation of the table, or an empty text."""
-
     def encoded(self, key: object, is_bound: bool = False, is_prefix: bool = False) -> bytes: ...
     def scan(
         self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool, stop: RangeEnd | None
@@ -83,12 +80,20 @@ class TableTransaction:
     It keeps no reference to the state machine, because that would keep the state machine alive for ever.
     """
 
+    codec: Final[RowCodec]
+    hidden: StoredState
+    """The recorded schema, and the attributes and tables that the class lacks."""
+    kept: dict[str, bytes]
+    """The bytes of each attribute whose objects may have hidden fields. A commit keeps them up to date."""
     limit: CallLimit
     least_room: int
     """About how many bytes of rows are held between two releases. Only tests change it. Below 0, each use of a row releases."""
     def __init__(self, codec: RowCodec, annotated: frozenset[str], refusal: Callable[[str, object], str]) -> None: ...
     @property
     def tables(self) -> dict[str, Any]: ...
+    def use(self, codec: RowCodec, has_changed: bool) -> None:
+        """Replaces the codec, also in the tables. ``has_changed``: another class may have written the rows."""
+
     def join_node(self) -> None:
         """From now on, only :meth:`begin` opens a transaction, and no table changes outside of one."""
 
@@ -104,8 +109,8 @@ class TableTransaction:
     def accept_attributes(self, machine: object) -> int:
         """Saves the current attributes for :meth:`undo` to restore. Raises TypeError if one is mutable or not annotated."""
 
-    def begin(self, machine: object, defers: bool = True) -> int:
-        """Opens a transaction for this thread. If ``defers`` is false, events do not wait for its commit."""
+    def begin(self, machine: object) -> int:
+        """Opens a transaction for this thread."""
 
     def commit(self, machine: object) -> int:
         """Stores the rows, and runs the deferred actions. After an exception, call :meth:`undo`."""

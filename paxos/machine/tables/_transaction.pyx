@@ -89,10 +89,22 @@ cdef class HeldRow:
     cdef bytes checked(self, list shared):
         """Returns the bytes to store. Raises TypeError if the transaction has changed the row, and it does not fit."""
         cdef bytes data = self.encoded(shared) if self.is_mutable else self.stored
+        if self.store.codec.hiding and self.is_mutable:
+            data = self.with_hidden(data)
         if data is not None and data != self.before and (why := self.store.misfit(self.key, self.row)):
             if self.store.original is None or data != self.store.original.get(self.key):
                 raise TypeError(why)
         return data
+
+    cdef bytes with_hidden(self, bytes data):
+        """Adds the hidden values that the row had when the transaction began. So a release in between changes nothing."""
+        cdef RowStore store = self.store
+        if store.deleted is not None and self.key in store.deleted:
+            return data
+        try:
+            return store.codec.replacing(self.before if store.original is None else store.original.get(self.key), data)
+        except Unstorable as error:
+            raise TypeError(f"{store.location(self.key)} {error}") from None
 
     cdef int write(self, bytes data) except -1:
         if data != self.stored:
@@ -200,7 +212,7 @@ cdef class CallWatch:
 
     cdef uint64_t checksum(self, HeldRow held, bytes data) except? 0:
         try:
-            data = held.key + (data or held.encoded(None))
+            data = held.key + (held.encoded(None) if not data or self.transaction.has_changed else data)
         except TypeError:       # the code may still correct the row
             self.is_unsure = True
             return 0
@@ -246,12 +258,13 @@ cdef class RowStore:
     cdef dict held              # by the encoded key
     cdef Rows original          # the rows as they were at the beginning; None until a changed row is released
     cdef Rows added             # for each key that was added during a loop: the value of `additions` then; or None
+    cdef set deleted            # the keys whose rows were deleted, if rows may have hidden values; or None
 
-    def __init__(self, TableTransaction transaction not None, name, key_type, str key_text, Codec codec not None, shape=None,
-                 specs=()):
-        self.transaction, self.name, self.key_type, self.key_text, self.codec = transaction, name, key_type, key_text, codec
+    def __init__(self, TableTransaction transaction not None, name, str stored_name, key_type, str key_text, shape, specs):
+        self.transaction, self.name, self.key_type, self.key_text = transaction, name, key_type, key_text
+        self.codec = transaction.codec
         self.rows, self.held, self.has_datetimes, self.shape = Rows(), {}, has_datetimes(key_type), shape
-        self.weight = zlib.crc32(name.rpartition(".")[2].encode()) | 1
+        self.weight = zlib.crc32(stored_name.encode()) | 1
         self.specs, self.indexes, self.fields = {each.name: each for each in specs}, [], ()
 
     def load(self, Rows rows not None, indexes=()):
@@ -264,8 +277,8 @@ cdef class RowStore:
         self.check_indexes()
         self.end()
 
-    cpdef str misfit(self, bytes key, row):
-        if self.shape is None or (found := misfit_in_row(self.shape, row)) is None:
+    cdef str misfit(self, bytes key, row):
+        if (found := misfit_in_row(self.shape, row)) is None:
             return ""
         where = self.location(key) + path_text(found.path)
         if found.expected is None:
@@ -352,6 +365,9 @@ cdef class RowStore:
         else:
             if row is not MISSING:
                 data = self.codec.write_row(<PyObject *>row, None)
+            elif self.codec.hiding:
+                self.deleted = self.deleted or set()
+                self.deleted.add(key)
             old = self.rows.swap(key, data)
         cdef HeldRow held = self.held.get(key)
         if held is None:
@@ -368,11 +384,11 @@ cdef class RowStore:
     cdef int assign_alone(self, bytes key, row) except -1:
         """Stores or deletes a row outside a transaction, as a unit test does."""
         if self.transaction.has_node or self.transaction.queries or self.transaction.thread:
-            raise TypeError(f"{self.name} must be equal on all nodes, so only a command, wake() or a conversion may change it")
+            raise TypeError(f"{self.name} must be equal on all nodes, so only a command or wake() may change it")
         cdef HeldRow held = HeldRow.__new__(HeldRow)
         held.store, held.key, held.row, held.is_mutable = self, key, row, row is not MISSING
-        data = held.checked(None)
         held.before = self.rows.get(key)
+        data = held.checked(None)
         try:
             held.reindex(held.moves())
             self.check_indexes()
@@ -414,7 +430,7 @@ cdef class RowStore:
         return 0
 
     cdef int end(self) except -1:
-        self.used, self.original, self.added = False, None, None
+        self.used, self.original, self.added, self.deleted = False, None, None, None
         for held in self.held.values():
             (<HeldRow>held).note_size()
         self.held.clear()
@@ -433,17 +449,13 @@ cdef class RowStore:
         return self.build(Entries(spec))
 
     cdef Entries build(self, Entries index):
-        cdef HeldRow held
         found = self.rows.after(b"", True)
         while found is not None:
             key, data = found
-            held = self.held.get(key)
-            row = self.codec.read_row(data) if held is None else held.row
+            row = self.codec.read_row(data)
             _move(key, self.moves([index], key, (), tuple([_field(row, name) for name in index.fields])))
             found = self.rows.after(key, False)
         self.load(self.rows, [*self.indexes, index])
-        for held in self.held.values():
-            held.indexed = self.values_of(held.row)
         return index
 
     def scan_index(self, spec, bytes low, bytes high, bint reverse, bint keys, bint rows, RangeEnd stop):
@@ -613,6 +625,12 @@ cdef class TableTransaction:
     def __init__(self, Codec codec not None, frozenset annotated not None, refusal):
         self.codec, self.annotated, self.refusal, self.tables, self.names, self.values = codec, annotated, refusal, {}, [], []
         self.used, self.watches, self.least_room, self.limit = [], [], HELD_BYTES, CallLimit()
+        self.kept, self.deferred = {}, []
+
+    def use(self, Codec codec not None, bint has_changed):
+        self.codec, self.has_changed = codec, has_changed
+        for table in self.tables.values():
+            (<BaseTable>table).store.codec = codec
 
     def join_node(self):
         self.has_node, self.written = True, 0
@@ -622,7 +640,7 @@ cdef class TableTransaction:
         return written
 
     def close(self):
-        self.tables, self.names, self.values = {}, [], []
+        self.tables, self.names, self.values, self.hidden = {}, [], [], None
 
     cdef bint is_open(self) noexcept:
         """Whether this thread has the transaction open. Other threads, such as one in `validate`, are not part of it."""
@@ -638,12 +656,10 @@ cdef class TableTransaction:
                 total += (<Entries>index).rows.checksum
         return total
 
-    cpdef int begin(self, machine, bint defers=True) except -1:
+    cpdef int begin(self, machine) except -1:
         if self.thread:
             raise RuntimeError(f"two commands of one {type(machine).__name__} object run at once. Use it on one thread")
         _save_attributes(self, machine)
-        if not defers or self.deferred is None:
-            self.deferred = [] if defers else None
         self.room = self.least_room
         self.checksum_before, self.thread = self.checksum() if self.tables else 0, PyThread_get_thread_ident()
         return 0
@@ -664,11 +680,10 @@ cdef class TableTransaction:
         cdef list actions = self.deferred
         cdef uint64_t change = self.checksum() - self.checksum_before if self.tables else 0
         self.end()
-        if actions is not None:
-            if change:
-                self.written = joined_checksum(self.written, change)
-            for action in actions:
-                action()
+        if change:
+            self.written = joined_checksum(self.written, change)
+        for action in actions:
+            action()
         return 0
 
     cpdef int undo(self, machine) except -1:
@@ -684,7 +699,7 @@ cdef class TableTransaction:
         cdef RowStore store
         self.thread, self.half_done = 0, None
         if self.deferred:       # the next transaction reuses an empty list
-            self.deferred = None
+            self.deferred = []
         for store in self.used:
             store.end()
         if self.used:
@@ -711,7 +726,7 @@ cdef class TableTransaction:
         return result
 
     def defer(self, action):
-        if self.is_open() and self.deferred is not None:
+        if self.is_open():
             self.deferred.append(action)
             self.changes += 1
         else:
@@ -728,7 +743,7 @@ cdef class TableTransaction:
         return self.run(machine, partial(function, machine, *args, **kwargs))
 
     def ask(self, function, machine, tuple args, dict kwargs):
-        if self.is_open() and self.deferred is not None:
+        if self.is_open():
             return self.nested_query(function, machine, args, kwargs)
         if self.thread or self.has_node or self.queries:
             return function(machine, *args, **kwargs)
@@ -830,6 +845,8 @@ cdef class TableTransaction:
                 raise TypeError(self.refusal(name, value))
             if not is_scalar(value):
                 _check_immutable(self, type(machine).__name__, name, value, old)
+        if self.kept:
+            self.kept = _with_hidden(self, type(machine).__name__, attributes)
         self.names, self.values = names, values
         return 0
 
@@ -868,6 +885,20 @@ cdef inline bint _matches(TableTransaction saved, machine, bint saves_scalars) e
 
 cdef inline int _save_attributes(TableTransaction transaction, machine) except -1:
     return 0 if _matches(transaction, machine, True) else transaction.accept_attributes(machine)
+
+
+cdef dict _with_hidden(TableTransaction transaction, owner, dict attributes):
+    """Returns the new bytes of the attributes that may have hidden values."""
+    cdef dict kept = {}, saved = transaction.saved()
+    for name, before in transaction.kept.items():
+        if is_scalar(value := attributes.get(name)):
+            continue
+        try:
+            is_same = value is saved.get(name)
+            kept[name] = before if is_same else transaction.codec.replacing(before, transaction.codec.encode_row(value))
+        except Unstorable as error:
+            raise TypeError(f"{owner}.{name} {error}") from None
+    return kept
 
 
 cdef tuple _new_items(tuple items, tuple old):

@@ -9,20 +9,23 @@ from functools import partial
 from paxos.machine.codec._shapes import Shape
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import describe
-from paxos.machine.codec.row_codec import RowCodec
+from paxos.machine.codec.stored_names import stored_name
 from paxos.machine.declarations import rules_of
 from paxos.machine.methods import in_transaction
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, TableTransaction
 from paxos.machine.tables.declared import indexes_of, key_hint, key_type, row_hint, text_of, why_refused
-from paxos.machine.tables.row_shapes import RowShapes
+from paxos.machine.tables.names import shapes_of
+from paxos.machine.tables.stored import StoredState
 from paxos.machine.tables.table import Table
+from paxos.machine.tables.view import view_of
 
 
 @cached
-def _row_shapes(owner: type) -> dict[str, Shape]:
-    shapes = RowShapes((rules := rules_of(owner)).stored)
-    return {name: shapes.shape(row_hint(rules.hints[name])) for name in sorted(describe(owner).tables)}
+def row_shapes(owner: type) -> dict[str, Shape]:
+    """Returns the shape of the rows of each table."""
+    hints = rules_of(owner).hints
+    return {name: shapes_of(owner).shape(row_hint(hints[name])) for name in sorted(describe(owner).tables)}
 
 
 def bind(machine: object) -> None:
@@ -31,12 +34,13 @@ def bind(machine: object) -> None:
         id(machine) in TRANSACTIONS or getattr(owner := type(machine), "commands_of", None) is None
     ):  # None: a mixin alone
         return
-    rules = rules_of(owner)
-    transaction = TableTransaction(RowCodec(rules.rows), frozenset(rules.hints), partial(why_refused, owner))
-    for name, shape in _row_shapes(owner).items():
-        keys, codec = key_hint(rules.hints[name]), RowCodec(rules.rows)
+    rules, view = rules_of(owner), view_of(owner, b"")
+    transaction = TableTransaction(view.codec, frozenset(rules.hints), partial(why_refused, owner))
+    transaction.hidden = StoredState(view.recorded, {}, {}, {})
+    for name, shape in row_shapes(owner).items():
+        keys, title = key_hint(rules.hints[name]), f"{owner.__name__}.{name}"
         indexes = [each for each in indexes_of(owner) if each.table == name]
-        store = RowStore(transaction, f"{owner.__name__}.{name}", key_type(keys), text_of(keys), codec, shape, indexes)
+        store = RowStore(transaction, title, stored_name(owner, name), key_type(keys), text_of(keys), shape, indexes)
         store.build_indexes()
         vars(machine)[name] = transaction.tables[name] = Table(store)
     TRANSACTIONS[id(machine)] = transaction

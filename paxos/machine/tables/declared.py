@@ -37,6 +37,7 @@ from paxos.machine.codec.classes import (
 )
 from paxos.machine.codec.errors import IN_THE_BODY, Unstorable
 from paxos.machine.codec.hints import alias_value, annotations_of, choices_of, is_alias, is_type, parsed, resolved
+from paxos.machine.codec.stored_names import stored_name
 from paxos.machine.inspection import of_library
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables._keys import CODES, DOTS, OR_NONE
@@ -290,9 +291,17 @@ def dropped_annotations(kind: type) -> Iterator[tuple[str, str]]:
 def indexes_of(owner: type) -> list[IndexSpec]:
     """Returns the indexes of a class that has passed :func:`check_state`."""
     return [
-        index._replace(key_type=[key_type(_fields(owner, index)[name]) for name in index.fields])
+        index._replace(
+            key_type=[key_type(_fields(owner, index)[name]) for name in index.fields],
+            stored_fields=_stored_fields(owner, index),
+        )
         for index in declared_indexes(owner)
     ]
+
+
+def _stored_fields(owner: type, index: IndexSpec) -> tuple[tuple[str, ...], ...]:
+    rows = [get_origin(_bare(each)) or _bare(each) for each in _row_choices(owner, index)]
+    return tuple(tuple(sorted({stored_name(kind, name) for kind in rows})) for name in index.fields)
 
 
 def check_indexed_fields(owner: type, stored: Collection[type]) -> None:

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
 import enum
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from paxos.machine.codec.class_codec import ClassCodec
-from paxos.machine.codec.classes import name_of_member, type_name
-from paxos.machine.codec.errors import Unknown
+from paxos.machine.codec.classes import name_of_member
 from paxos.machine.codec.texts import brief
 
 
@@ -20,25 +17,15 @@ class KeyEnum:
 
     name: str
     by_name: dict[str, Any] = field(compare=False)
-    #: Whether it learns the members of any enum with this name. A conversion mixes those of two releases.
-    is_open: bool = field(default=False, compare=False)
 
     def name_of(self, key: object) -> str:
-        if isinstance(key, enum.Enum) and type(name := name_of_member(key)) is str:
-            if self.is_open and type_name(type(key)) == self.name:
-                self.by_name.setdefault(name, key)
-                return name
-            if self.by_name.get(name) is key:
-                return name
+        if isinstance(key, enum.Enum) and self.by_name.get(name := name_of_member(key)) is key:
+            return name
         raise TypeError(f"{brief(key)} is not a member of {self.name}")
 
-    def read_by(self, classes: ClassCodec) -> KeyEnum:
-        """Returns an open key type, with the members that these names have for a reader."""
-        found = {}
-        for name in self.by_name:
-            with contextlib.suppress(Unknown):  # this matters only if a key has the name, and then decoding fails
-                found[name] = classes.member_named(self.name.encode(), name.encode())
-        return KeyEnum(self.name, found, is_open=True)
+    def with_texts(self) -> KeyEnum:
+        """Returns a key type that reads each member as a text, so that it needs no class."""
+        return KeyEnum(self.name, {name: f"{self.name}.{name}" for name in self.by_name})
 
 
 def with_enums(key_type: Any, change: Callable[[KeyEnum], object]) -> Any:
@@ -51,5 +38,5 @@ def with_enums(key_type: Any, change: Callable[[KeyEnum], object]) -> Any:
 def keeps_keys(old: Any, new: Any) -> bool:
     """Whether each key of one key type has the same bytes in another. A member may have gone, or have become an alias."""
     if old == new and isinstance(old, KeyEnum):
-        return all(name in new.by_name and name_of_member(new.by_name[name]) == name for name in old.by_name)
+        return old.by_name.keys() <= new.by_name.keys()
     return old == new and (isinstance(old, int) or all(map(keeps_keys, old, new)))

@@ -10,7 +10,7 @@ from typing import Any, Generic, NamedTuple, NoReturn, Self, TypeVar, overload
 from paxos.machine.codec.texts import brief
 from paxos.machine.tables._keys import RangeEnd, encode_bound
 from paxos.machine.tables._transaction import RowStore, store_of
-from paxos.machine.tables.table import SortedMapping, Table, end_of
+from paxos.machine.tables.table import SortedMapping, end_of
 
 V = TypeVar("V")
 
@@ -65,11 +65,7 @@ class Index(Generic[V]):
     def __get__(self, machine: object, owner: type | None = None) -> Self | IndexView[V]:
         if machine is None:
             return self
-        if (
-            type(table := getattr(machine, self._table, None)) is not Table
-        ):  # as in a conversion that has assigned a dict
-            raise AttributeError(f"the index {self._name} does not exist here. Read the rows from {self._table} itself")
-        return IndexView(store_of(table), self._name)
+        return IndexView(store_of(getattr(machine, self._table)), self._name)
 
     def __set__(self, machine: object, value: NoReturn) -> None:
         raise TypeError(
@@ -86,6 +82,9 @@ class IndexSpec(NamedTuple):
     fields: tuple[str, ...]
     unique: bool
     key_type: list[Any]
+    stored_fields: tuple[
+        tuple[str, ...], ...
+    ] = ()  # the classes of the rows may have different stored names for a field
 
     @property
     def has_bare_keys(self) -> bool:

@@ -10,7 +10,7 @@ import enum
 import inspect
 from typing import Annotated, Any, Final, Literal, get_args, get_origin
 
-from paxos.machine.codec._shapes import Shape
+from paxos.machine.codec._shapes import Misfit, Shape, row_misfit
 from paxos.machine.codec.annotations import ANY_NAME, Annotations, AnnotationSite
 from paxos.machine.codec.classes import Description, type_name
 
@@ -36,9 +36,16 @@ class RowShapes(Annotations):
         self._stored, self._family, self._in_pydantic = stored, family or {}, settings is not None
         self._enums_as_values, allows_extras = settings or (False, False)
         self.further = ANY_NAME if allows_extras else ()
-        self._family[settings] = self
+        self._family[settings], self._of_objects = self, dict[type, list[Shape]]()
         for kind in stored.classes:
             self.declare(kind, _SITE)
+
+    def object_misfit(self, value: object) -> Misfit | None:
+        """Checks an object against its own class. Its place is not known, so the settings of any class may hold."""
+        if (kind := type(value)) not in self._of_objects:
+            self._of_objects[kind] = [each.shape(kind) for each in [*self._family.values()]]
+        found = [row_misfit(each, value) for each in self._of_objects[kind]]
+        return found[0] if all(found) else None
 
     def _within(self, kind: type) -> RowShapes:
         config = getattr(kind, "model_config", getattr(kind, "__pydantic_config__", None))

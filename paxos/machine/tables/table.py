@@ -136,7 +136,7 @@ class Table(BaseTable, SortedMapping[K, V], MutableMapping[K, V]):
 
     **Loops** may delete rows. In a command they may also add rows, and do not visit the new rows.
 
-    Any thread may read a table. With a node, only commands, ``wake`` and conversions may change it; others get TypeError.
+    Any thread may read a table. With a node, only commands and ``wake`` may change it; others get TypeError.
     """
 
     __slots__ = ()

@@ -1,178 +1,291 @@
-"""Generated releases with their reverses: a sound one gives the state of a model, and one with a slip is refused (rule 46)."""
+"""Chains of generated releases: a sound one passes, one with a slip is refused, and no stored value changes (rule 38).
+
+A model keeps each value by its stored name. Commands change rows between the releases, and some releases are taken back.
+"""
 
 from __future__ import annotations
 
+import copy
+import enum
+import random
+from collections import Counter
 from dataclasses import dataclass, field
-from random import Random
 from typing import Any
 
 import pytest
 
-from two_releases import FROZEN, MUTABLE, moved, releases
+from paxos.machine.codec.row_codec import BareCodec
+from paxos.machine.replicated import serving
+from paxos.machine.tables._transaction import TRANSACTIONS
+from paxos.machine.tables.stored import pinned
+from paxos.machine.tables.view import Recorded
+from tests.support.two_releases import module, moved, upgraded
 
-ROWS = 4
-HOLDERS = {"paxos.Table[int, Order]": "pass", "dict[int, Order]": "self.orders = {}", "list[Order]": "self.orders = []"}
-#: The keys of a second table, which no method touches: their type, and the key of row n.
-KEYS = {
-    "tuple[Size, int]": "(Size.LARGE if n % 2 else Size.SMALL, n)",
-    "tuple[Size«→ | None», Decimal]": "(Size.LARGE, Decimal(n) / 4)",
-    "int«→ | None»": "n",
-    "tuple[bool, «bool→...»] | None": "(n > 1, n > 2) if n else None",
-}
-#: For each type: its default, and the value in row n, which is never the default.
-TYPES = {
-    "int": ("0", "n + 1"),
-    "str": ("''", "f'text {n}'"),
-    "bool": ("False", "True"),
-    "Decimal": ("Decimal(0)", "Decimal(n) + Decimal('0.50')"),
-    "Size": ("Size.SMALL", "Size.LARGE"),
-    "Address | None": ("None", "Address(f'city {n}')"),
-    "tuple[int, ...]": ("()", "(n, 7)"),
-}
-#: For each slip: the words of its refusal.
-SLIPS = {
-    "forgets a field": r"Order.kept: .* changed",
-    "misspells a field": "amuont|amount.* unset",
-    "changes another field": r"Order.kept: .* changed",
-    "leaves a row out": "unset",
-    "removes a row": "orders: 1 of",
-    "changes the source": "read-only",
-    "changes an attribute": "count: 1 of 1",
-    "lacks the name": "Order.amount",
-}
+STYLES = [
+    "@dataclass\nclass {}:",
+    "@attrs.define\nclass {}:",
+    "class {}(msgspec.Struct):",
+    "class {}(pydantic.BaseModel):",
+    "class {}(NamedTuple):",
+]
+#: The model has the stored name of a member in its place.
+VALUES: dict[str, list[Any]] = {
+    "int": [0, 1, 500], "str": ["", "a", "b"], "tuple[int, ...]": [(), (1,), (2, 3)], "Color": ["RED", "GREEN", "BLUE"],
+}  # fmt: skip
+RELEASES_PER_SEED = 10
 
 
 @dataclass
-class Side:
-    """One release: its fields with their types and values, and what its method sets in each row from the other side's row."""
-
-    fields: dict[str, tuple[str, str]] = field(default_factory=dict)
-    sets: dict[str, str] = field(default_factory=dict)
-
-    def body(self) -> str:
-        return "; ".join(f"{name}: {hint} = {TYPES[hint][0]}" for name, (hint, _) in self.fields.items())
-
-    def rows(self) -> str:
-        return f"[Order({', '.join(f'{name}={each[1]}' for name, each in self.fields.items())}) for n in range({ROWS})]"
+class Field:
+    name: str
+    type: str
+    is_optional: bool = False
+    default: Any = ...
 
 
+@dataclass
+class Class:
+    name: str
+    fields: dict[str, Field]  # by stored name
+    style: str = ""
+    retired: list[str] = field(default_factory=list)
+
+
+@dataclass
 class Release:
-    def __init__(self, seed: int) -> None:
-        dice = self.dice = Random(seed)
-        self.style, self.holder = dice.choice(MUTABLE + FROZEN), dice.choice([*HOLDERS])
-        self.slip, self.slips_back = dice.choice([*SLIPS]) if seed % 2 else "", dice.random() < 0.5
-        self.old, self.new = old, new = Side(), Side()
-        self.names: dict[str, Any] = {"renames": {}, "changes": ["Order.amount"], "drops": []}
-        for name in ["kept", *(f"field_{each}" for each in range(dice.randrange(5)))]:
-            self._add_field(name, "keep" if name == "kept" else dice.choice(["keep", "rename", "drop", "add"]))
-        old.fields["amount"] = "int", "n + 1"
-        if self.slip == "leaves a row out" or dice.random() < 0.5:
-            new.fields["amount"] = "str", "str(n + 1)"
-            new.sets["amount"], old.sets["amount"] = "str(was.amount)", "int(was.amount)"
-        else:
-            new.fields["amount"] = "int", "(n + 1) * 100"
-            new.sets["amount"], old.sets["amount"] = "row.amount * 100", "row.amount // 100"
-        new.fields = dict(dice.sample([*new.fields.items()], len(new.fields)))
-        if self.slip == "lacks the name":
-            self.names["changes"] = []
+    """The table ``rows`` has objects of ``Row``, each with one ``Part``. ``M`` has the attributes."""
 
-    def _add_field(self, name: str, how: str) -> None:
-        default, value = TYPES[hint := self.dice.choice([*TYPES])]
-        if how == "add":
-            self.new.fields[name] = hint, default
-            return
-        self.old.fields[name] = hint, value
-        if how == "keep":
-            self.new.fields[name] = hint, value
-        elif how == "rename":
-            self.new.fields[f"new_{name}"], self.names["renames"][f"Order.{name}"] = (hint, value), f"new_{name}"
-        else:
-            self.names["drops"].append(f"Order.{name}")
-            self.old.sets[name] = "old." * value.startswith(("Size", "Address")) + value
+    classes: dict[str, Class]
+    members: dict[str, str]
+    table: str = "rows"
+    #: The stored names that the decorators leave out by mistake.
+    undeclared: set[str] = field(default_factory=set)
 
-    def _method(self, side: Side, target: str, source: str, slip: str) -> str:
-        sets = {
-            "amuont" if (slip, name) == ("misspells a field", "amount") else name: each
-            for name, each in side.sets.items()
-        }
-        if slip == "changes another field":
-            sets["kept"] = TYPES[side.fields["kept"][0]][0]
-        if slip == "changes the source":
-            target, sets = source, {"kept": TYPES[side.fields["kept"][0]][0]}
-        given = ", ".join(f"{name}={each}" for name, each in sets.items())
-        if slip == "forgets a field" or (not slip and self.dice.random() < 0.3):
-            rest = [f"{name}=row.{name}" for name in side.fields if name not in sets and not (slip and name == "kept")]
-            change = f"{target}.orders[n] = {'old.' * (side is self.old)}Order({', '.join([given, *rest])})"
-        elif self.style in FROZEN or self.dice.random() < 0.3:
-            change = f"{target}.orders[n] = paxos.replace(row, {given})"
-        else:
-            change = "; ".join(f"row.{name} = {each}" for name, each in sets.items())
-        last = {"removes a row": f"del {target}.orders[2]", "changes an attribute": f"{target}.count = 0"}
-        return (
-            f"  for n in range({ROWS - (slip == 'leaves a row out')}):\n"
-            f"   row, was = {target}.orders[n], {source}.orders[n]; {change}\n  {last.get(slip, '')}\n"
-        )
+    def literal(self, kind: str, value: Any) -> str:
+        return f"Color.{self.members[value]}" if kind == "Color" and value else repr(value)
+
+    def decorators(self, stored: str, name: str, names: dict[str, str], retired: list[str]) -> str:
+        words = [repr(stored)] if stored != name and stored not in self.undeclared else []
+        words += [f"{own}={each!r}" for each, own in names.items() if own != each and each not in self.undeclared]
+        text = f"@paxos.stored_as({', '.join(words)})\n" if words else ""
+        return text + (f"@paxos.retired(*{retired})\n" if retired else "")
 
     def text(self) -> str:
-        fill = "self.orders.extend(rows())" if "list" in self.holder else "self.orders.update(enumerate(rows()))"
-        keys = self.dice.choice([*KEYS])
-        ranks = f"ranks: paxos.Table[{keys}, int]" if "Table" in self.holder else ""
-        fill += f"; self.ranks.update(({KEYS[keys]}, n) for n in range({ROWS}))" * bool(ranks)
-        return f"""
-class Size(enum.Enum): «SMALL = 1; LARGE = 2→LARGE = 2; SMALL = 1»
-@dataclass
-class Address: city: str
-{self.style} «{self.old.body()}→{self.new.body()}»
-def rows(): return «{self.old.rows()}→{self.new.rows()}»
-class M(paxos.Replicated):
- orders: {self.holder}
- {ranks}
- count: int = 0
- def __init__(self): {HOLDERS[self.holder]}
- @paxos.command
- def fill(self) -> None: self.count = 9; {fill}
-«→ @paxos.conversion(**{self.names})
- def upgrade_from_1(self, old):
-{self._method(self.new, "self", "old", "" if self.slips_back else self.slip)}
- def downgrade_to_1(self, old):
-{self._method(self.old, "old", "self", self.slip if self.slips_back else "")}»"""
+        lines = [self.decorators("Color", "Color", self.members, []) + "class Color(enum.Enum):"]
+        lines += [f"    {name} = enum.auto()" for name in self.members.values()]
+        first = {
+            "Part": "size: int",
+            "Row": f"part: {self.classes['Part'].name}",
+            "M": f"{self.table}: paxos.Table[int, {self.classes['Row'].name}]",
+        }
+        for stored, kind in self.classes.items():
+            names = {each: own.name for each, own in kind.fields.items()} | (
+                {"rows": self.table} if stored == "M" else {}
+            )
+            lines += [self.decorators(stored, kind.name, names, kind.retired) + kind.style.format(kind.name)]
+            lines += [f"    {first[stored]}"]
+            for each in sorted(kind.fields.values(), key=lambda each: each.default is not ...):
+                default = "" if each.default is ... else f" = {self.literal(each.type, each.default)}"
+                lines.append(f"    {each.name}: {each.type}{' | None' if each.is_optional else ''}{default}")
+        return "\n".join([*lines, "    @paxos.command", "    def nothing(self) -> None: ..."])
 
 
-def judge(release: Release, text: str) -> None:
-    def content(machine: Any) -> object:
-        ranks = repr(getattr(machine, "ranks", None))
-        return machine.count, ranks, len(machine.orders), [repr(machine.orders[n]) for n in range(ROWS)]
+class Story:
+    def __init__(self, seed: int) -> None:
+        self.random, self.names = random.Random(seed), (f"n{number}" for number in range(1000))
+        classes = {name: Class(name, {}, self.random.choice(STYLES)) for name in ("Part", "Row")}
+        classes["M"] = Class("M", {}, "class {}(paxos.Replicated):")
+        for name, kind in classes.items():
+            for each in VALUES:
+                own = self.new_field(each)
+                own.default = own.default if name == "M" or self.random.random() < 0.5 else ...
+                kind.fields[own.name] = own
+        self.release = Release(classes, {each: each for each in VALUES["Color"]})
+        self.code = module(self.release.text())
+        self.root = self.code["M"]()
+        #: By class, key and stored name.
+        self.model: dict[str, dict[int, dict[str, Any]]] = {name: {} for name in classes}
+        self.model["M"][0] = {name: each.default for name, each in classes["M"].fields.items()}
+        for key in range(4):
+            self.write(key, with_part=True)
 
-    old, new = releases(text)
-    (machine := old()).fill()
-    (model := new()).fill()
-    before = content(machine)
-    if release.slip:
-        with pytest.raises((TypeError, ValueError, AttributeError), match=SLIPS[release.slip]):
-            moved(machine, new)
-    else:
-        machine = moved(machine, new)
-        assert content(machine) == content(model)
-        machine = moved(machine, old, drop=[f"Order.{each}" for each in release.new.fields])
-    assert content(machine) == before
+    def value(self, each: Field) -> Any:
+        return self.random.choice(VALUES[each.type] + ([None] if each.is_optional else []))
+
+    def new_field(self, kind: str) -> Field:
+        each = Field(next(self.names), kind, self.random.random() < 0.4)
+        each.default = self.value(each)
+        return each
+
+    # -- data
+
+    def drawn(self, stored: str, key: int) -> dict[str, Any]:
+        """Gives new values to an object of the model. Returns those that the code must pass."""
+        given, values = {}, self.model[stored].setdefault(key, {})
+        for name, each in self.release.classes[stored].fields.items():
+            if each.default is ... or self.random.random() < 0.5:
+                values[name] = self.value(each)
+                given[each.name] = eval(self.release.literal(each.type, values[name]), self.code)
+            elif stored != "M":
+                values[name] = each.default
+        return given
+
+    def write(self, key: int, *, with_part: bool = False) -> None:
+        machine, classes = serving(self.root), self.release.classes
+        table = getattr(machine, self.release.table)
+
+        def command() -> None:
+            list(table.values())  # a row that is only read must stay as it is
+            part = (
+                self.code[classes["Part"].name](size=key, **self.drawn("Part", key)) if with_part else table[key].part
+            )
+            table[key] = self.code[classes["Row"].name](part=part, **self.drawn("Row", key))
+            vars(machine).update(self.drawn("M", 0))
+
+        TRANSACTIONS[id(machine)].least_room = self.random.choice([-1, 1 << 20])
+        TRANSACTIONS[id(machine)].run(machine, command)
+
+    def check(self) -> None:
+        """The class shows the values of the model, and a reader without classes also finds the hidden ones."""
+        machine = serving(self.root)
+        state, rows = pinned(machine), [*getattr(machine, self.release.table).values()]
+        for stored, objects in {"M": [machine], "Row": rows, "Part": [each.part for each in rows]}.items():
+            for found, values in zip(objects, self.model[stored].values(), strict=True):
+                for name, each in self.release.classes[stored].fields.items():
+                    assert getattr(found, each.name) == eval(self.release.literal(each.type, values[name]), self.code)
+        read = BareCodec(Recorded.decode(state.recorded).forms).decode_row
+        bare = [vars(read(data)) for _, data in state.tables["rows"].encoded()]
+        attributes = {name: read(data) for name, data in (state.assigned | state.defaults).items()}
+        for stored, dicts in {"M": [attributes], "Row": bare, "Part": [vars(each["part"]) for each in bare]}.items():
+            for found, values in zip(dicts, self.model[stored].values(), strict=True):
+                plain = {
+                    name: each.value.decode() if isinstance(each, enum.Enum) else each for name, each in found.items()
+                }
+                assert {name: plain[name] for name in values} == values
+
+    def values_of(self, stored: str, name: str, default: Any) -> list[Any]:
+        return [each.get(name, default) for each in self.model[stored].values()]
+
+    # -- releases
+
+    def edit(self, release: Release) -> None:
+        stored, kind = self.random.choice([*release.classes.items()])
+        name, each = self.random.choice([*kind.fields.items()])
+        match self.random.randrange(11):
+            case 0:
+                new = self.new_field(self.random.choice([*VALUES]))
+                kind.fields[new.name] = new
+            case 1:
+                each.name = next(self.names)
+            case 2 if stored != "M":
+                kind.name = next(self.names).upper()
+            case 3:
+                release.table = next(self.names)
+            case 4:
+                release.members[self.random.choice([*release.members])] = next(self.names).upper()
+                release.members = dict(self.random.sample([*release.members.items()], len(release.members)))
+            case 5 if len(kind.fields) > 2:
+                kind.retired.append(name)
+                del kind.fields[name]
+            case 6:
+                each.default = self.value(each)
+            case 7:
+                kind.fields = dict(self.random.sample([*kind.fields.items()], len(kind.fields)))
+            case 8 if stored != "M":
+                kind.style = self.random.choice(STYLES)
+            case 9 if each.default is not None and None not in self.values_of(stored, name, each.default):
+                each.is_optional = False
+            case _:
+                each.is_optional = True
+
+    def slip(self, release: Release) -> str:
+        """Adds a mistake to a release. Returns a pattern for its refusal."""
+        while True:
+            stored, kind = self.random.choice([*release.classes.items()])
+            name, each = self.random.choice([*kind.fields.items()])
+            if name not in self.release.classes[stored].fields:
+                continue
+            values = self.values_of(stored, name, ...)
+            match self.random.randrange(8):
+                case 0:
+                    del kind.fields[name]
+                    return f'retired\\("{name}"\\)'
+                case 1:
+                    each.name = next(self.names)
+                    release.undeclared.add(name)
+                    return f'stored_as\\(\\w+="{name}"\\).*retired'
+                case 2:
+                    each.type = self.random.choice([other for other in VALUES if other != each.type])
+                    each.default = self.value(each)
+                    return f"{each.name} is stored as .* and cannot become"
+                case 3:
+                    kind.fields["late"] = Field("late", "int")
+                    return "__init__ runs only" if stored == "M" else r"4 of 4 rows .*\[0\].*late is missing"
+                case 4 if None in values:
+                    each.is_optional, each.default = False, VALUES[each.type][0]
+                    count = "" if stored == "M" else rf"{values.count(None)} of 4 rows .*\[{values.index(None)}\].*"
+                    return f"{count}{each.name} is None"
+                case 5 if stored != "M":
+                    kind.name = next(self.names).upper()
+                    release.undeclared.add(stored)
+                    return f'^If you have renamed .*stored_as\\("{stored}"\\)'
+                case 6 if each.type == "Color" and values[0]:
+                    release.members[values[0]] = next(self.names).upper()
+                    release.undeclared.add(values[0])
+                    return f'needs Color.{values[0]}.*stored_as\\(\\w+="{values[0]}"\\)'
+                case 7 if self.release.classes[stored].retired:
+                    return f'retired\\("{kind.retired.pop(0)}"\\) again'
+
+    def switch(self, release: Release, code: dict[str, Any], move: Any) -> None:
+        before = [*pinned(serving(self.root)).tables["rows"].encoded()]
+        move(self.root, code["M"])
+        assert [*pinned(serving(self.root)).tables["rows"].encoded()] == before
+        self.release, self.code = release, code
+        for stored, kind in release.classes.items():
+            for values in self.model[stored].values():
+                values.update({name: each.default for name, each in kind.fields.items() if name not in values})
+        self.check()
+
+    def step(self, has_slip: bool) -> str:
+        release, earlier = copy.deepcopy(self.release), (self.release, self.code)
+        for _ in range(self.random.randint(1, 3)):
+            self.edit(release)
+        if has_slip:
+            pattern = self.slip(release)
+            with pytest.raises(TypeError, match=pattern):
+                upgraded(self.root, module(release.text())["M"])
+            self.check()
+            return "refused"
+        self.switch(release, module(release.text()), upgraded)
+        self.write(self.random.randrange(4))
+        self.check()
+        if self.random.random() < 0.3 and self.fits(earlier[0]):
+            later = self.release, self.code
+            self.switch(*earlier, moved)
+            self.write(self.random.randrange(4))
+            if self.fits(release):
+                self.switch(*later, moved)
+        return "passed"
+
+    def fits(self, release: Release) -> bool:
+        fields = [(stored, *each) for stored, kind in release.classes.items() for each in kind.fields.items()]
+        return all(each.is_optional or None not in self.values_of(stored, name, ...) for stored, name, each in fields)
 
 
-@pytest.mark.parametrize(
-    "seeds",
-    [
-        pytest.param(range(16), id="few"),
-        pytest.param(range(16, 200), id="many", marks=pytest.mark.proof),
-        *(
-            pytest.param(range(first, first + 490), id=str(first), marks=[pytest.mark.proof, pytest.mark.nightly])
-            for first in range(200, 10_000, 490)
-        ),
-    ],
-)
-def test_a_sound_release_passes_and_a_slip_changes_nothing(seeds: range) -> None:
+def run(seeds: range) -> None:
+    outcomes = Counter[str]()
     for seed in seeds:
-        text = (release := Release(seed)).text()
-        try:
-            judge(release, text)
-        except BaseException as error:
-            error.add_note(f"seed {seed}, {release.slip}:{text}")
-            raise
+        print("seed", seed)
+        story = Story(seed)
+        outcomes.update(story.step(has_slip=bool(number % 2)) for number in range(RELEASES_PER_SEED))
+    assert outcomes["passed"] == outcomes["refused"] == len(seeds) * RELEASES_PER_SEED // 2
+
+
+def test_sound_releases_pass_and_slips_are_refused() -> None:
+    run(range(12))
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("first", range(0, 1000, 250))
+def test_ten_thousand_releases(first: int) -> None:
+    run(range(first, first + 250))

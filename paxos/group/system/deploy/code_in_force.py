@@ -30,8 +30,7 @@ from paxos.group.system.deploy.schemas import (
 from paxos.group.system.deploy.version_table import VersionTable
 from paxos.group.system.records import GroupSchema
 from paxos.group.tasks.garbage import unfreeze
-from paxos.machine.deploy.schema import Schema, schema_of
-from paxos.machine.replicated import prepare_state, reads_rows, serve_new, serve_with, serving, state_in
+from paxos.machine.replicated import prepare_state, reads_rows, serve_new, serve_with, serving
 from paxos.machine.statemachine import StateMachine
 from paxos.native.engine._running import SWITCH, RunningCall
 from paxos.native.protocol._codec import checksum
@@ -78,7 +77,7 @@ class CodeInForce:
         self.machines = {id_: machines[id_] for id_ in code.schema}
         self._code = code
         self.running = RunningCall()
-        self._layouts: dict[int, Schema] = {}  # the schemas of the current states; empty before the first version
+        self._has_state = False  # until the first version
         self.taking = Taking(1, {id_: type(machine) for id_, machine in self.machines.items()})
         #: The state machines whose code this node lacks.
         self.lacking: frozenset[int] = frozenset()
@@ -196,7 +195,7 @@ class CodeInForce:
         stored = self.schemas().schema(self.kind, version)
         if version and not stored:
             raise self.missing(version, "the checkpoint needs")
-        self._layouts = dict(stored)
+        self._has_state = bool(stored)
         self.has_missed = False
         choices = self._choose_all(version, instance)
         for id_, (found, stands_in) in choices.items():
@@ -206,7 +205,7 @@ class CodeInForce:
     def after_restore(self) -> None:
         """Hands the restored state to any stand-in code. A group that has no version yet ignores its checkpoint."""
         self.restoring = False
-        if not self._layouts:
+        if not self._has_state:
             for machine in self.machines.values():
                 serve_new(machine)
         elif self.stands_in:
@@ -246,18 +245,18 @@ class CodeInForce:
 
     def _prepare(self, classes: Mapping[int, type]) -> dict[int, Callable[[], None]]:
         """Returns a function for each state machine that gives it its class. Changes nothing. Raises TypeError."""
-        if not self._layouts:
+        if not self._has_state:
             return {id_: partial(serve_with, self.machines[id_], kind, new=True) for id_, kind in classes.items()}
         changed = self._changed(classes)
-        return {id_: prepare_state(self.machines[id_], kind, self._layouts[id_]) for id_, kind in changed.items()}
+        return {id_: prepare_state(self.machines[id_], kind) for id_, kind in changed.items()}
 
     def _changed(self, classes: Mapping[int, type]) -> dict[int, type]:
         return {id_: kind for id_, kind in classes.items() if type(serving(self.machines[id_])) is not kind}
 
     def _hand_over(self, switches: Mapping[int, Callable[[], None]]) -> None:
-        for id_, switch in switches.items():
+        for switch in switches.values():
             switch()
-            self._layouts[id_] = schema_of(state_in(serving(self.machines[id_])))
+            self._has_state = True
         if switches and self.begun:
             unfreeze()
 
@@ -278,8 +277,8 @@ class CodeInForce:
 
     def scans_for(self, goal: GroupSchema) -> bool:
         """Whether a switch to the code with this schema would read rows, and so may block writes for a long time."""
-        changed = self._changed(self._code.classes_for(goal, self.machines)) if self._layouts else {}
-        return any(reads_rows(self.machines[id_], kind, self._layouts[id_]) for id_, kind in changed.items())
+        changed = self._changed(self._code.classes_for(goal, self.machines)) if self._has_state else {}
+        return any(reads_rows(self.machines[id_], kind) for id_, kind in changed.items())
 
     def try_switch(self, goal: GroupSchema) -> None:
         """Raises TypeError if the stored data do not fit the code with this schema. Changes nothing."""

@@ -20,8 +20,7 @@ from paxos.group.system.records import GroupSchema
 from paxos.logger import logger
 from paxos.machine.deploy.frozen import copies_of
 from paxos.machine.deploy.imported import file_of, is_standard
-from paxos.machine.deploy.schema import CODE, Schema, differences, identity, schema_of
-from paxos.machine.deploy.schema_changes import check_release
+from paxos.machine.deploy.schema import CODE, Schema, check_release, differences, identity, schema_of
 from paxos.machine.replicated import new_object, state_in
 from paxos.machine.state import StateSpec
 from paxos.machine.statemachine import StateMachine

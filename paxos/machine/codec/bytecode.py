@@ -11,19 +11,9 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from paxos.machine.codec.caching import cached
-from paxos.machine.codec.classes import is_foreign, is_immutable, own_classes, written_defaults
-from paxos.machine.methods import Declaration
+from paxos.machine.codec.classes import is_foreign, own_classes, written_defaults
 
 _CONSTRUCTORS: Final = ("__init__", "__post_init__", "__attrs_post_init__", "model_post_init")
-#: The classes of these modules make equal objects on all nodes.
-_DETERMINISTIC: Final = (
-    "builtins",
-    "collections",
-    "decimal",
-    "fractions",
-    "functools",
-    "paxos.machine.codec.ordered_set",
-)
 
 
 def _codes(code: types.CodeType) -> Iterator[types.CodeType]:
@@ -53,7 +43,7 @@ def _assigned_by(method: Any) -> Iterator[str]:
 
 def assigned_by_methods(kind: type) -> list[str]:
     """Returns the attributes of ``self`` that the methods in the body of a class assign."""
-    members = [each for each in vars(kind).values() if inspect.isfunction(each) or isinstance(each, Declaration)]
+    members = [each for each in vars(kind).values() if inspect.isfunction(each) or hasattr(each, "is_query")]
     methods = filter(inspect.isfunction, map(inspect.unwrap, members))  # type: ignore[arg-type]
     return [name for each in methods for name in _assigned_by(each)]
 
@@ -107,19 +97,3 @@ def named_by(value: object, owner: type = object) -> list[Any]:
         seen.update(new)
         found += new.values()
     return found
-
-
-def is_deterministic(factory: object) -> bool:
-    """Whether a default factory surely returns the same value on all nodes: it uses only constants and classes for data."""
-
-    def is_harmless(each: Any) -> bool:
-        if isinstance(each, type):
-            return not is_foreign(each) or each.__module__ in _DETERMINISTIC or each.__name__ == "timedelta"
-        if inspect.isfunction(each):
-            steps = {step.opname for step in dis.get_instructions(each)}
-            return _is_own_function(each) and not steps & {"IMPORT_NAME", "STORE_GLOBAL", "STORE_DEREF"}
-        if inspect.ismodule(each):
-            return each.__name__ in (*_DETERMINISTIC, "paxos")
-        return isinstance(each, functools.partial) or is_immutable(each)
-
-    return all(map(is_harmless, named_by(factory)))

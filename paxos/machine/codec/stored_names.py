@@ -1,0 +1,122 @@
+"""The names under which classes, fields and members are stored, and the names that a class has retired (rule 38)."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Collection, Mapping
+from typing import Final, TypeVar
+
+from typing_extensions import is_typeddict
+
+from paxos.machine.codec.classes import STORED_FIELDS, STORED_NAME, type_name
+
+C = TypeVar("C", bound=type)
+
+_RETIRED: Final = "__paxos_retired__"
+
+
+def stored_as(name: str | None = None, /, **fields: str) -> Callable[[C], C]:
+    """A class decorator for a rename: the code uses the new names, and the data keep the first ones.
+
+    >>> from dataclasses import dataclass
+    >>> @stored_as("Purchase", buyer="customer")
+    ... @dataclass
+    ... class Order:
+    ...     buyer: str
+
+    Rows, arguments, results and events have the stored names. So a rename touches no row, and callers of both releases work with
+    nodes of both. Keep the decorator for as long as the names differ. A subclass inherits the names of the fields.
+
+    :param name: the stored name of the class itself, without its module.
+    :param fields: the stored name of each renamed field, enum member, attribute or table, as ``present_name="first_name"``.
+    :raises TypeError: a name is no text, or the class is a ``TypedDict`` or an exception and has ``fields``. The first use of
+        the class raises it if a field does not exist, or if two fields have one stored name.
+    """
+    names = [*fields.values()] if name is None else [name, *fields.values()]
+    _check_texts(names, '@paxos.stored_as("FirstName") or @paxos.stored_as(present_name="first_name")')
+
+    def mark(kind: C) -> C:
+        if fields and (is_typeddict(kind) or issubclass(kind, BaseException)):
+            raise TypeError(
+                f"{kind.__name__}.{min(fields)} cannot have a stored name, because the keys of a TypedDict and the attributes "
+                "of an exception are plain data. Keep the first name, or add the new name beside it"
+            )
+        if name is not None:
+            setattr(kind, STORED_NAME, name)
+            type_name.cache_clear()  # type: ignore[attr-defined]
+        setattr(kind, STORED_FIELDS, vars(kind).get(STORED_FIELDS, {}) | fields)
+        return kind
+
+    return mark
+
+
+def retired(*names: str) -> Callable[[C], C]:
+    """A class decorator for a removal: it names the fields, attributes or tables that the class no longer has.
+
+    >>> from dataclasses import dataclass
+    >>> @retired("note", "price")
+    ... @dataclass
+    ... class Order:
+    ...     cents: int
+
+    The values stay stored, and a rollback finds them again. Keep the decorator in all later releases, so that no new field gets
+    these values by chance. A subclass inherits the names.
+
+    :param names: the stored names. They differ from the last names in the code only after :func:`stored_as`.
+    :raises TypeError: a name is no text. The first use of the class raises it if the class still has one of the names.
+    """
+    _check_texts(names, '@paxos.retired("name", "other_name")')
+
+    def mark(kind: C) -> C:
+        setattr(kind, _RETIRED, (*vars(kind).get(_RETIRED, ()), *names))
+        return kind
+
+    return mark
+
+
+def _check_texts(names: Collection[object], usage: str) -> None:
+    if not names or not all(type(each) is str and each and each.isprintable() for each in names):
+        raise TypeError(f"the decorator takes names as texts, but has got {[*names]!r:.100}. Write {usage}")
+
+
+def renames_of(kind: type) -> Mapping[str, str]:
+    """Returns the stored name of each field or member that has another name in the code."""
+    return {name: stored for base in kind.__mro__[::-1] for name, stored in vars(base).get(STORED_FIELDS, {}).items()}
+
+
+def stored_name(kind: type, name: str) -> str:
+    """Returns the stored name of a field, a member, an attribute or a table."""
+    return renames_of(kind).get(name, name)
+
+
+def retired_of(kind: type) -> frozenset[str]:
+    """Returns the stored names that a class and its bases have retired."""
+    return frozenset(name for base in kind.__mro__ for name in vars(base).get(_RETIRED, ()))
+
+
+def members_of(kind: type[enum.Enum]) -> list[str]:
+    """Returns the names of the members of an enum in the code, without aliases."""
+    return [name for name, each in kind.__members__.items() if each._name_ == name]
+
+
+def check_stored_names(kind: type, names: Collection[str]) -> None:
+    """Raises TypeError if the decorators of a class do not fit the ``names`` of its fields or members."""
+    title, taken = kind.__name__, dict[str, str]()
+    for name, stored in renames_of(kind).items():
+        if name not in names:
+            raise TypeError(
+                f'{title} has @paxos.stored_as({name}="{stored}"), but no {name}. The name in the code stands on the left. If '
+                f'you have removed it, write @paxos.retired("{stored}") instead'
+            )
+    for name in names:
+        stored = stored_name(kind, name)
+        if (other := taken.setdefault(stored, name)) != name:
+            raise TypeError(
+                f'{title}.{other} and {title}.{name} are both stored as "{stored}". Give the newer one another stored name '
+                "with @paxos.stored_as"
+            )
+        if stored in retired_of(kind):
+            raise TypeError(
+                f'{title}.{name} is stored as "{stored}", which the class has retired. To get the old values back, remove '
+                f'that name from @paxos.retired. To begin without them, write @paxos.stored_as({name}="{stored}_2")'
+            )

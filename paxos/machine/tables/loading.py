@@ -1,0 +1,178 @@
+"""Gives a stored state to an object: after a checkpoint, or when another release takes over (rule 38).
+
+No stored value changes. Rows are read only if the new class allows less than the old one, or has a new index.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from paxos.errors import DuplicateKey
+from paxos.machine.codec._shapes import ABSENT, row_misfit
+from paxos.machine.codec.class_codec import stands_for
+from paxos.machine.codec.classes import describe, type_name
+from paxos.machine.codec.errors import Malformed, Unstorable
+from paxos.machine.codec.row_codec import class_id
+from paxos.machine.codec.stored_names import stored_name
+from paxos.machine.codec.texts import path_text, path_to, with_class
+from paxos.machine.declarations import rules_of
+from paxos.machine.tables._keys import decode_key
+from paxos.machine.tables._rows import Rows
+from paxos.machine.tables._transaction import TRANSACTIONS, RowStore
+from paxos.machine.tables.binding import row_shapes
+from paxos.machine.tables.enum_keys import keeps_keys, with_enums
+from paxos.machine.tables.names import shapes_of
+from paxos.machine.tables.stored import Stored, StoredState, stores_in
+from paxos.machine.tables.view import View, view_of
+
+_SCALARS: Final = type(None), bool, int, float, str, bytes
+_WAY_OUT: Final = "Correct or delete the data with a command first, or let the class allow them"
+
+
+def load(machine: object, state: StoredState) -> None:
+    """Replaces the state of an object. Raises TypeError if the stored data do not fit its class. The object is then unusable."""
+    owner: type = type(machine)
+    view, transaction = view_of(owner, state.recorded), TRANSACTIONS[id(machine)]
+    check, tables = _Check(owner, view), dict(state.tables)
+    transaction.use(view.codec, view.has_changed)
+    for name, store in stores_in(machine).items():
+        stored = tables.pop(stored_name(owner, name), None) or Stored(store.key_type, Rows())
+        was_read = check.table(name, store, stored)
+        # The entry of an unchanged row may differ now, for example by the new value of an IntEnum.
+        store.load(stored.rows.copy(), () if was_read else stored.indexes_for(store))
+        _build_indexes(store)
+    names = {stored_name(owner, name): name for name in rules_of(owner).hints if name not in transaction.tables}
+    _load_attributes(machine, names, state, check)
+    transaction.hidden = StoredState(
+        view.recorded,
+        {name: data for name, data in state.assigned.items() if name not in names},
+        {name: data for name, data in state.defaults.items() if name not in names},
+        {name: each._replace(indexes=()) for name, each in tables.items()},
+    )
+
+
+def _load_attributes(machine: object, names: dict[str, str], state: StoredState, check: _Check) -> None:
+    """``names`` has the name in the code for each stored name."""
+    owner: type = type(machine)
+    transaction, own = TRANSACTIONS[id(machine)], vars(machine)
+    values, codec, kept = state.assigned | state.defaults, transaction.codec, {}
+    for name in names.values():
+        own.pop(name, None)
+    for stored in [each for each in values if each in names]:
+        check.attribute(name := names[stored], data := values[stored])
+        if stored in state.assigned or not hasattr(owner, name) or codec.encode_row(getattr(owner, name)) != data:
+            own[name] = codec.decode_row(data)
+        if type(own.get(name)) not in _SCALARS and any(mark in data for mark in codec.hiding):
+            kept[name] = data
+    for stored, name in names.items():
+        if stored not in values and not hasattr(owner, name) and name in describe(owner).defaults:
+            own[name] = describe(owner).defaults[name]()  # of a factory, as in a dataclass
+    transaction.kept = {}
+    transaction.accept_attributes(machine)
+    transaction.kept = kept
+
+
+def scans_rows(machine: object, state: StoredState) -> bool:
+    """Whether :func:`load` may read many rows. Raises TypeError."""
+    view = view_of(type(machine), state.recorded)
+    for name, store in stores_in(machine).items():
+        stored = state.tables.get(name := stored_name(type(machine), name))
+        if stored is not None and stored.rows.count:
+            lacks_index = len(stored.indexes_for(store)) < len(store.specs)
+            if lacks_index or view.narrowed_classes or name in view.narrowed_parts:
+                return True
+    return False
+
+
+def _build_indexes(store: RowStore) -> None:
+    try:
+        store.build_indexes()
+    except DuplicateKey as error:
+        index = next(each for each in store.indexes if each.spec.name == error.index)
+        values = (decode_key(index.spec.key_type, entry) for entry, _ in Stored(None, index.rows).encoded())
+        counts = (sum(1 for _ in equal) for _, equal in itertools.groupby(values))
+        count = sum(each for each in counts if each > 1)
+        raise TypeError(f"{count:,} of {store.rows.count:,} rows of {store.name} have a duplicate. {error}") from None
+    except ValueError as error:  # such as NaN
+        raise TypeError(f"{error}. {_WAY_OUT}") from None
+
+
+class _Check:
+    """Finds the stored values that do not fit the class ``owner``. The methods raise TypeError."""
+
+    def __init__(self, owner: type, view: View) -> None:
+        self._owner, self._view, self._shapes = owner, view, shapes_of(owner)
+        self._marks = view.codec.with_defaults(map(class_id, sorted(view.narrowed_classes)))
+
+    def _may_misfit(self, name: str) -> Callable[[bytes], bool] | None:
+        if stored_name(self._owner, name) in self._view.narrowed_parts:
+            return bool
+        return (lambda data: any(map(data.__contains__, self._marks))) if self._marks else None
+
+    def attribute(self, name: str, data: bytes) -> None:
+        if (may_misfit := self._may_misfit(name)) and may_misfit(data):
+            is_default = getattr(self._owner, name, ABSENT) is None and data == self._view.codec.encode_row(None)
+            if not is_default and (why := self._misfit(self._shapes.shape(rules_of(self._owner).hints[name]), data)):
+                raise self._refusal(f"{self._owner.__name__}.{name}{why}")
+
+    def table(self, name: str, store: RowStore, stored: Stored) -> bool:
+        """Returns whether it has read any row."""
+        if stored.key_type != store.key_type:
+            raise TypeError(f"{store.name} is stored with another type of keys")
+        if not keeps_keys(stored.key_type, store.key_type):
+            self._refuse_rows(store, stored, _unknown_keys(store, stored))
+        may_misfit, shape = self._may_misfit(name), row_shapes(self._owner)[name]
+        if may_misfit is None or not any(map(may_misfit, itertools.chain.from_iterable(stored.rows.shares()))):
+            return False
+        found = ((key, self._misfit(shape, data)) for key, data in stored.encoded() if may_misfit(data))
+        self._refuse_rows(store, stored, ((decode_key(store.key_type, key), why) for key, why in found if why))
+        return True
+
+    def _refuse_rows(self, store: RowStore, stored: Stored, misfits: Iterator[tuple[object, str]]) -> None:
+        for key, why in misfits:
+            count = 1 + sum(1 for _ in misfits)
+            raise self._refusal(
+                f"{count:,} of {stored.rows.count:,} rows of {store.name} would not fit. "
+                f"For example, {store.name}[{key!r:.500}]{why}"
+            )
+
+    def _refusal(self, why: str) -> TypeError:
+        return TypeError(". ".join([why, *self._view.advice, _WAY_OUT]))
+
+    def _misfit(self, shape: Any, data: bytes) -> str:
+        """Returns the path to a part that does not fit, and the reason. Returns an empty text if the value fits."""
+        codec, objects = self._view.codec, list[object]()
+        try:
+            row = codec.decode_row(data, objects)
+            codec.encode_row(row)  # finds the stand-ins
+        except Malformed as error:
+            return f" cannot be read: {error}"
+        except Unstorable as error:
+            name = stands_for(error.value)
+            return path_to(error.value, row) + (f" needs {name}, which this code lacks" if name else f" {error}")
+        if (found := row_misfit(shape, row)) is not None:
+            return _reason(found)
+        for each in objects:  # the shape does not look into Any
+            if type_name(type(each)) in self._view.narrowed_classes and (found := self._shapes.object_misfit(each)):
+                return path_to(each, row) + _reason(found)
+        return ""
+
+
+def _reason(found: Any) -> str:
+    if found.expected is None:
+        return f"{path_text(found.path)} is not a field of {type(found.value).__name__}"
+    if found.value is ABSENT:
+        return f"{path_text(found.path)} is missing, and the field has no constant default"
+    return f"{path_text(found.path)} is {with_class(found.value)}, but must be {found.expected}"
+
+
+def _unknown_keys(store: RowStore, stored: Stored) -> Iterator[tuple[object, str]]:
+    """Yields each key with a member that its enum no longer has. The key has texts in the place of members."""
+    as_texts = with_enums(stored.key_type, lambda each: each.with_texts())
+    for key, _ in stored.encoded():
+        try:
+            decode_key(store.key_type, key)
+        except ValueError:
+            yield decode_key(as_texts, key), " has a key with a member that this code lacks"
