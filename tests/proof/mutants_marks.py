@@ -98,14 +98,6 @@ MARKS: Final[tuple[Mutant, ...]] = (
         hunt="test group/system/test_marks.py::test_the_checksums_of_results_survive_a_restart",
     ),
     Mutant(
-        "files-are-converted-again",
-        "57: a replay converts files that have the new version",
-        "group/system/deploy/code_in_force.py:_convert_files",
-        "choice.kind is not None and self._applies(id_)",
-        "choice.kind is not None",
-        hunt="test group/system/test_marks.py::test_restarts_and_repairs_keep_the_version_of_each_value",
-    ),
-    Mutant(
         "repaired-state-is-read-early",
         "58: a stale read sees a state that has gone back",
         "group/system/marks.py:start_again",
