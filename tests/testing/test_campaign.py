@@ -356,7 +356,7 @@ def test_a_spare_segment_whose_sync_failed_is_not_used() -> None:
 def test_the_judges_of_state_machines_and_leaders_object(make_registers) -> None:  # type: ignore[no-untyped-def]
     cluster = make_registers(1, own={3: {"priority": 0}})
     write(leader := leader_of(cluster), b"set:k:v:", 10)
-    machine = leader.group.applier.machines.by_id[0]
+    machine = leader.group.checkpoints._state.by_id[0]
     last, version = machine.applied, leader.leaders[0].version
     machine.restored(last - 1)
     machine._pinned(print)
