@@ -10,11 +10,13 @@ import math
 import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from campaign.ledgers import Entry, Release
+from campaign.misfits import Misfits, is_misfit, late_rows
 from paxos.errors import NotAvailable, OutcomeUnknown, Refused, UnknownVersion, VersionRefused
 from paxos.testing.cluster import SimReplica, Violation
 
@@ -73,10 +75,12 @@ class Deployments:
         #: next group would put the deployed code in force, and end the way back.
         self.varied = dice.random() < (0.8 if sim.tables else 0.5)
         self._plan = dice.choice([[2], [3], [2, 3], [3, 2], [2, 3, 2]]) if self.varied else [2]
-        if sim.tables:  # only a rollback may give up the field that release 3 adds
+        if sim.tables:  # release 2 does not retire what release 3 adds
             self._plan = sorted({*self._plan})
         if sim.on_disk:  # the versions of a state machine of bytes only rise
             self._plan = [*range(2, max(self._plan) + 1)]
+        self._failures = random.Random(f"misfits {sim.seed}")
+        self._misfits = Misfits(sim, self._failures)
         self._seen = {1}  # the releases that any node has had
         self.versions = [Version(1)]
         self.done = False
@@ -95,28 +99,65 @@ class Deployments:
             is_free = self.varied and not self._sim.on_disk
             stops = is_free and self._dice.random() < 0.3
             await (self._stop_and_start(release) if stops else self._roll_out(release))
-            await self._put_in_force(release)
-            if is_free and not stops and self._dice.random() < 0.5:
-                await self._roll_back(self.versions[-2].release)
-                await self._roll_out(release)
+            goes_back = is_free and not stops and self._dice.random() < 0.5
+            await self._put_in_force(release, may_fail=not stops, may_give_up=goes_back)
+            if goes_back:
+                if await self._roll_back(self.versions[-2].release):
+                    await self._roll_out(release)
+                else:
+                    self.versions.append(Version(release, self._now()))
                 await self._put_in_force(release)
         self.done = True
 
-    async def _put_in_force(self, release: int) -> None:
-        version = await self.upgrade()
+    async def _switch(self, what: str, attempt: Callable[[], Awaitable[Any]], may_fail: bool, may_give_up: bool) -> Any:
+        """Repeats an upgrade or a rollback, which may meet rows that do not fit. Returns None if the operator gives it up."""
+
+        async def once() -> Any:
+            try:
+                return await attempt()
+            except VersionRefused as error:
+                if not is_misfit(error):
+                    raise
+                return None
+
+        async def correcting() -> Any:
+            if (result := await once()) is None:  # a backup may bring bad rows back
+                await self._misfits.correct()
+                raise NotAvailable("the rows of a group do not fit")
+            return result
+
+        if may_fail and self._sim.tables and self._failures.random() < 0.6:
+            await self._repeat("a bad row", partial(self._misfits.spoil, f"spoil {len(self.versions)}"))
+            is_late = self._failures.random() < 0.7
+            with late_rows() if is_late else nullcontext():
+                is_refused = await self._repeat(f"{what}()", once) is None
+            self._hits[f"{what}s refused by {'a group' if is_late else 'a trial'}"] += is_refused
+            await self._pause()  # the clients go on with the code that has stayed
+            await self._repeat("the correction of the rows", self._misfits.correct)
+            if is_refused and is_late and may_give_up and self._failures.random() < 0.5:
+                self._hits[f"{what}s given up"] += 1
+                return None
+        return await self._repeat(f"{what}()", correcting)
+
+    async def _put_in_force(self, release: int, *, may_fail: bool = True, may_give_up: bool = False) -> None:
+        version = await self._switch("upgrade", partial(self._try_upgrade, 2), may_fail, may_give_up)
         self._hits["upgrades" if len(self.versions) == 2 else "further upgrades"] += 1
+        if version is None:
+            return
         if version != len(self.versions):
             raise Violation(f"upgrade() has returned version {version}, but the versions are {self.versions}")
         self.versions[-1].latest = self._now()
         self._hits["upgrades to earlier code"] += release in [each.release for each in self.versions[:-1]]
 
-    async def _roll_back(self, previous: int) -> None:
-        """Takes the last release back, and starts the previous build, which has no copy of it."""
+    async def _roll_back(self, previous: int) -> bool:
+        """Takes the last release back, and starts the previous build, which has no copy of it. False: a group has refused."""
         await self._pause()
         self.versions.append(Version(previous, self._now()))
-        versions = await self._repeat(
-            "rollback()", lambda: self._sim.node(self._shuffled()[0].id).admin.rollback(timeout=3)
+        versions = await self._switch(
+            "rollback", lambda: self._sim.node(self._shuffled()[0].id).admin.rollback(timeout=3), True, True
         )
+        if versions is None:
+            return False
         if versions[""] != len(self.versions):
             raise Violation(f"rollback() has returned {versions}, but the versions are {self.versions}")
         self.versions[-1].latest = self._now()
@@ -128,10 +169,11 @@ class Deployments:
         for replica in () if may_miss else self._shuffled():
             await self._pause()
             self._restart(replica, Release(previous, copies=previous == 1))
+        return True
 
     async def upgrade(self) -> int:
         """Upgrades the cluster, and returns the version."""
-        version: int = await self._repeat("upgrade()", partial(self._try_upgrade, 2))
+        version: int = await self._switch("upgrade", partial(self._try_upgrade, 2), False, False)
         return version
 
     async def _try_upgrade(self, timeout: float) -> int:

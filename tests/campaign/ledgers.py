@@ -7,6 +7,7 @@ from zlib import crc32
 
 from campaign.poisoned_values import Poisoned
 from campaign.stumbling_calls import Stumble
+from paxos import stored_as
 from paxos.machine.commands import command, query
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.machine.replicated import Replicated
@@ -16,7 +17,9 @@ from paxos.testing.cluster import Violation
 __all__ = [
     "EMITS",
     "IN_ATTRIBUTES",
+    "KIND",
     "POISON",
+    "THREAD_KIND",
     "TOPIC",
     "AnyLedger",
     "AnyNewLedger",
@@ -27,6 +30,8 @@ __all__ = [
     "releases",
 ]
 
+KIND: Final = "ledger"
+THREAD_KIND: Final = "ledger with own_thread"
 #: A ledger emits the entries of the requests whose names begin so.
 EMITS: Final = "e"
 TOPIC: Final = "entries"
@@ -177,9 +182,11 @@ class Code(NamedTuple):
 def _release(ledger: Any, *copies: Code) -> Code:
     """Returns new classes with these frozen copies. For a cluster, all classes from the same ``ledger`` are the same code."""
 
+    @stored_as("Ledger")
     class Plain(ledger):  # type: ignore[misc]
         pass
 
+    @stored_as("Ledger")
     class WithThread(Plain):
         own_thread = True
 

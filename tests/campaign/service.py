@@ -29,7 +29,7 @@ from campaign.brought_back import bring_back
 from campaign.deployments import Deployments, judge_releases
 from campaign.disk_ledgers import ON_DISK, damage_ledger, with_companion
 from campaign.ledger_readers import LedgerReader
-from campaign.ledgers import EMITS, IN_ATTRIBUTES, POISON, AnyLedger, AnyNewLedger, Entry, Release
+from campaign.ledgers import EMITS, IN_ATTRIBUTES, KIND, POISON, THREAD_KIND, AnyLedger, AnyNewLedger, Entry, Release
 from campaign.long_logs import TALLY, THREAD_TALLY, Tally, ThreadTally, TroubledTenant, Troubles, judge_logs
 from campaign.many_groups import Majorities
 from campaign.member_changes import REQUEST_SECONDS
@@ -39,7 +39,7 @@ from campaign.reused_names import WITNESS, ReusedNames, Witness
 from campaign.settings import TILL, TenantWithSettings, till_of
 from campaign.state_faults import StateFaults
 from campaign.stumbling_calls import DIARY, Stumble, StumblingTenant, diary_of
-from campaign.table_ledgers import WITH_TABLES, AnyNewTableLedger
+from campaign.table_ledgers import WITH_TABLES, AnyNewTableLedger, account_of
 from campaign.undone_calls import STRAINS, HostError, Strain
 from paxos import Tuning
 from paxos.alarm import Alarm
@@ -49,6 +49,7 @@ from paxos.api.node import Node
 from paxos.config import NodeOptions
 from paxos.errors import (
     CommandFailed,
+    InvalidValue,
     KeyReused,
     NotAvailable,
     OutcomeUnknown,
@@ -72,8 +73,6 @@ __all__ = ["FIRST", "Answers", "Service", "ServiceCluster", "judge"]
 
 T = TypeVar("T")
 
-KIND: Final = "ledger"
-THREAD_KIND: Final = "ledger with own_thread"
 #: The name by which this workload knows the first group.
 FIRST: Final = ""
 #: Each call must succeed within this many simulated seconds after the last fault.
@@ -325,6 +324,7 @@ class Service:
             self._move_tenants(), self._set_one_clock(), self._close_a_node(), *([troubled.run()] if self._tenants else []),
             *(self._client(clients / self._rate) for _ in range(clients)),
             *([self._strain_hosts()] if self._sim.strained else []),
+            *([self._call_across_releases()] if self._sim.tables else []),
             *([self._bring_back()] if self._tenants else []),
             *([self.state_faults.run()] if self._sim.on_disk else [self._stumble()]),
             *([stumbling.run(self._changing)] if self._tenants and not self._sim.on_disk else []),
@@ -587,6 +587,26 @@ class Service:
         else:
             self._note(group, request, payload, entry)
             self.hits["undone calls answered"] += 1
+
+    async def _call_across_releases(self) -> None:
+        """Sends an object of any release to the code in force. Its names and defaults must survive both ways."""
+        sim, dice = self._sim, random.Random(f"other releases {self._sim.seed}")
+        while sim.now < sim.seconds or not self.deployments.done:
+            await asyncio.sleep(dice.expovariate(20 / sim.seconds))
+            own = dice.choice([1, 2, 3])
+            code: Any = sim.releases[Release(own, copies=False)].plain
+            try:
+                handle, _ = await self._caller(self._any_node(), dice.choice(self.groups))
+                signed = await handle.execute(code.sign(account_of(own, [0])), timeout=1)
+            except (Refused, OutcomeUnknown) as error:
+                if isinstance(error, VersionRefused | InvalidValue):
+                    raise Violation(f"a caller of release {own} was refused: {error}") from error
+                continue
+            other = next((each for each in (1, 2, 3) if signed == account_of(own, [0, each])), None)
+            if other is None:
+                raise Violation(f"a caller of release {own} has sent {account_of(own, [0])}, and got {signed}")
+            self.hits["calls of an older release"] += own < other
+            self.hits["calls of a newer release"] += own > other
 
     async def _new_command(self, group: str) -> None:
         """Calls the command of release 2. Before the upgrade, the command must be refused and have no effect."""

@@ -1,66 +1,165 @@
-"""A part of the workload ``service``: in some runs the ledgers have tables and an outbox (rules 77 and 79).
+"""A part of the workload ``service``: in some runs the ledgers have tables, and their schema changes (rules 38, 77 and 79).
 
-Release 2 adds the outbox, and release 3 adds a field and an index. The judge of the service
-compares the entries with the answers. All other rows, the attributes and the effects follow from these entries, and each read
-checks that. So any trace of a command that was undone ends the run.
+The judge of the service compares the entries with the answers. All other rows, the attributes and the effects follow from these
+entries, and each read checks that. So any trace of a command that was undone ends the run. So does a value that an upgrade or a
+rollback has changed or lost: each release checks all that it has ever written.
 """
 
 from __future__ import annotations
 
+import enum
 from dataclasses import dataclass
 from typing import Any, Final
 from zlib import crc32
 
 from campaign.ledgers import AnyLedger, AnyNewLedger, Entry, expect, releases
 from campaign.undone_calls import meet_host
-from paxos import Index, Table, command
+from paxos import Index, Table, command, retired, stored_as
 from paxos.recipes import Outbox
 
-__all__ = ["WITH_TABLES", "AnyNewTableLedger"]
+__all__ = ["WITH_TABLES", "AnyNewTableLedger", "AnyTableLedger", "account_of"]
 
+#: The entries go to so many accounts in turn. After ``ERA_ENTRIES``, a new account replaces one of them.
 ACCOUNTS: Final = 5
+ERA_ENTRIES: Final = 10
 #: So many entries are in the index. Each further one deletes a row.
 RECENT_ENTRIES: Final = 3
+
+
+def _number_of(entry: Entry) -> int:
+    """Returns the account of an entry. So each release opens accounts, and changes those of the other releases."""
+    return entry.place % ACCOUNTS or ACCOUNTS + entry.place // ERA_ENTRIES
+
+
+def _by_account(entries: list[Entry]) -> dict[int, list[Entry]]:
+    found: dict[int, list[Entry]] = {}
+    for entry in entries:
+        found.setdefault(_number_of(entry), []).append(entry)
+    return found
+
+
+def _places(entries: list[Entry], release: int | None = None) -> list[int]:
+    return [entry.place for entry in entries if release in (None, entry.release)]
+
+
+@dataclass
+class Label:
+    code: int
+
+
+class AnyTableLedger(AnyLedger):
+    """The parts that no release changes."""
+
+    RELEASE = 0
+    first_release: int
+    listed: Table[int, Entry]
+    recent: Table[tuple[str, int], None]
+    labels: Table[int, Label]
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.first_release = self.RELEASE
+
+    def note(self, request: str, payload: bytes) -> Entry:
+        entry = Entry(len(self.listed), request, crc32(payload), self.RELEASE, self.paxos.now, self.paxos.steady)
+        self.listed[entry.place] = entry
+        self.recent[request, entry.place] = None
+        if old := self.listed.get(entry.place - RECENT_ENTRIES):
+            del self.recent[old.request, old.place]
+        return entry
+
+    def entries(self) -> list[Entry]:
+        entries = list(self.listed.values())
+        expect("entries", _places(entries), list(range(len(entries))))
+        expect("index", sorted(self.recent), sorted((each.request, each.place) for each in entries[-RECENT_ENTRIES:]))
+        return entries
+
+    @command
+    def spoil(self, spoiled: bool) -> None:
+        """Stores rows that do not fit other releases, or corrects them."""
+        raise NotImplementedError
+
+
+# -- release 1
+
+
+class Side(enum.Enum):
+    LEFT = 0
+    RIGHT = 1
 
 
 @dataclass
 class Account:
     places: list[int]
+    side: Side
+    opened_by: int = 1
+    early: tuple[int, ...] = ()
 
 
-class AnyTableLedger(AnyLedger):
-    """Release 1."""
+class FirstLedger(AnyTableLedger):
+    """Notes its own entries in a field, a table and an attribute that later releases retire."""
 
     RELEASE = 1
+    begun_by: int = 1
     count: int = 0
-    listed: Table[int, Entry]
     accounts: Table[int, Account]
-    recent: Table[tuple[str, int], None]
-
-    def account(self, number: int) -> Any:
-        return self.accounts.setdefault(number, Account([]))
+    early_count: int = 0
+    early_places: Table[int, None]
+    narrowed: Table[int, int | None]
+    widened: Table[int, int]
 
     def note(self, request: str, payload: bytes) -> Entry:
-        entry = Entry(self.count, request, crc32(payload), self.RELEASE, self.paxos.now, self.paxos.steady)
-        self.listed[entry.place] = entry
-        self.account(entry.place % ACCOUNTS).places.append(entry.place)
-        self.recent[request, entry.place] = None
-        if old := self.listed.get(entry.place - RECENT_ENTRIES):
-            del self.recent[old.request, old.place]
+        number = _number_of(entry := super().note(request, payload))
+        account = self.accounts.setdefault(number, Account([], Side(number % 2)))
+        account.places.append(entry.place)
+        account.early += (entry.place,)
+        self.early_places[entry.place] = None
+        self.early_count += 1
         self.count += 1
         return entry
 
     def entries(self) -> list[Entry]:
-        entries, places = list(self.listed.values()), list(range(self.count))
-        expect("entries", [each.place for each in entries], places)
-        accounts = {number: each.places for number, each in self.accounts.items()}
-        expect("accounts", accounts, {number: places[number::ACCOUNTS] for number in places[:ACCOUNTS]})
-        expect("index", sorted(self.recent), sorted((each.request, each.place) for each in entries[-RECENT_ENTRIES:]))
+        early = _places(entries := super().entries(), 1)
+        model = {
+            number: Account(_places(own), Side(number % 2), own[0].release, tuple(_places(own, 1)))
+            for number, own in _by_account(entries).items()
+        }
+        expect("accounts", dict(self.accounts), model)
+        expect("attributes", (self.count, self.begun_by), (len(entries), self.first_release))
+        expect("retired values", ([*self.early_places], self.early_count), (early, len(early)))
+        expect("row of a wider type", self.widened.get(0, 0), 0)
         return entries
+
+    @command
+    def spoil(self, spoiled: bool) -> None:
+        self.narrowed[0] = None if spoiled else 0
+
+    @command
+    def sign(self, account: Account) -> Account:
+        account.places.append(self.RELEASE)
+        return account
+
+
+# -- release 2
+
+
+@stored_as("Side", DEBIT="LEFT")
+class Column(enum.Enum):
+    DEBIT = 0
+    RIGHT = 1
+
+
+@stored_as("Account", lines="places")
+@retired("early")
+@dataclass
+class Book:
+    side: Column
+    lines: list[int]
+    opened_by: int = 2
 
 
 class AnyNewTableLedger(AnyTableLedger, AnyNewLedger):
-    """The commands that need transactions. An operator tells them apart by their names in an alarm."""
+    """The commands that meet their host. An operator tells them apart by their names in an alarm."""
 
     @command
     def strain(self, request: str, payload: bytes) -> Entry:
@@ -75,50 +174,96 @@ class AnyNewTableLedger(AnyTableLedger, AnyNewLedger):
         return entry
 
 
-class TableLedger(AnyNewTableLedger, Outbox[Entry]):
-    """Release 2."""
+@stored_as(total="count", books="accounts")
+@retired("early_count", "early_places")
+class RenamedLedger(AnyNewTableLedger, Outbox[Entry]):
+    """Renames and retires names, changes defaults and types, and adds an index and the outbox."""
 
     RELEASE = 2
+    begun_by: int = 2
+    total: int = 0
+    books: Table[int, Book]
+    narrowed: Table[int, int]
+    widened: Table[int, int | None]
     by_request = Index[Entry]("listed", "request", "place", unique=True)
 
-    def entries(self) -> list[Entry]:
-        entries = super().entries()
-        expect("effects", [*self._job_items.values()], [each for each in entries if each.release > 1])
-        expect("declared index", [*self.by_request], sorted((each.request, each.place) for each in entries))
-        return entries
+    def book(self, number: int) -> Any:
+        return self.books.setdefault(number, Book(Column(number % 2), []))
 
     def note(self, request: str, payload: bytes) -> Entry:
         self.add_effect(entry := super().note(request, payload))
+        self.book(_number_of(entry)).lines.append(entry.place)
+        self.total += 1
         return entry
 
+    def entries(self) -> list[Entry]:
+        accounts = _by_account(entries := super().entries())
+        model = {number: (_places(own), Column(number % 2), own[0].release) for number, own in accounts.items()}
+        expect("books", {number: (each.lines, each.side, each.opened_by) for number, each in self.books.items()}, model)
+        expect("attributes", (self.total, self.begun_by), (len(entries), self.first_release))
+        expect("effects", [*self._job_items.values()], [each for each in entries if each.release > 1])
+        expect("declared index", [*self.by_request], sorted((each.request, each.place) for each in entries))
+        expect("row of a wider type", self.narrowed.get(0, 0), 0)
+        return entries
 
-@dataclass
-class WiderAccount:
-    places: list[int]
-    points: int = 0
+    @command
+    def spoil(self, spoiled: bool) -> None:
+        self.widened[0] = None if spoiled else 0
+        self.labels.update({0: Label(0), 1: Label(0 if spoiled and self.RELEASE == 2 else 1)})
 
-
-WiderAccount.__name__ = WiderAccount.__qualname__ = "Account"  # it stands for the edited class
-
-
-class WiderLedger(TableLedger):
-    """Release 3 gives points to some accounts. The others go on with the default."""
-
-    RELEASE = 3
-    accounts: Table[int, WiderAccount]  # type: ignore[assignment]
-    by_points = Index[WiderAccount]("accounts", "points")
-    points: int = 0
-
-    def account(self, number: int) -> Any:
-        account = self.accounts.setdefault(number, WiderAccount([]))
-        account.points += number % 2
-        self.points += number % 2
+    @command
+    def sign(self, account: Book) -> Book:
+        account.lines.append(self.RELEASE)
         return account
 
+
+# -- release 3
+
+
+@stored_as("Account", lines="places")
+@retired("early")
+@dataclass
+class WiderBook:
+    side: Column
+    lines: list[int]
+    opened_by: int = 3
+    points: int = 0
+
+
+class WiderLedger(RenamedLedger):
+    """Gives points to some accounts, and makes the labels unique. The other accounts go on with the default."""
+
+    RELEASE = 3
+    begun_by: int = 3
+    points: int = 0
+    books: Table[int, WiderBook]  # type: ignore[assignment]
+    by_points = Index[WiderBook]("books", "points")
+    by_code = Index[Label]("labels", "code", unique=True)
+
+    def book(self, number: int) -> Any:
+        book = self.books.setdefault(number, WiderBook(Column(number % 2), []))
+        book.points += number % 2
+        self.points += number % 2
+        return book
+
     def entries(self) -> list[Entry]:
-        expect("points", sum(each.points for each in self.accounts.values()), self.points)
-        expect("ranking", [*self.by_points], sorted((each.points, number) for number, each in self.accounts.items()))
-        return super().entries()
+        accounts = _by_account(entries := super().entries())
+        model = {number: number % 2 * len(_places(own, 3)) for number, own in accounts.items()}
+        expect("points", {number: each.points for number, each in self.books.items()}, model)
+        expect("sum of the points", self.points, sum(model.values()))
+        expect("ranking", [*self.by_points], sorted((points, number) for number, points in model.items()))
+        expect("codes", [*self.by_code], [*self.labels])
+        return entries
+
+    @command
+    def sign(self, account: WiderBook) -> WiderBook:
+        account.lines.append(self.RELEASE)
+        return account
 
 
-WITH_TABLES: Final = releases(AnyTableLedger, TableLedger, WiderLedger)
+def account_of(release: int, places: list[int]) -> object:
+    """Returns an account as a caller of this release makes it."""
+    return (Account(places, Side.LEFT), Book(Column.DEBIT, places), WiderBook(Column.DEBIT, places))[release - 1]
+
+
+WITH_TABLES: Final = releases(FirstLedger, RenamedLedger, WiderLedger)

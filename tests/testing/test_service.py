@@ -30,6 +30,8 @@ RARE_FEATURES = (
     "late additions after a restore", "late replacements after a restore", "calls through a client", "connections broken",
     "ways back", "deployments replaced", "further upgrades", "upgrades to earlier code", "upgrades without copies",
     "copies added", "rollbacks", "rollbacks to release 1", "declined calls undone", "failed calls undone",
+    "upgrades refused by a trial", "upgrades refused by a group", "rollbacks refused by a group", "upgrades given up",
+    "rollbacks given up", "calls of an older release", "calls of a newer release",
 )  # fmt: skip
 
 
