@@ -152,7 +152,7 @@ def test_right_code_passes_and_the_state_is_taken_over(rehearse: Rehearse) -> No
 @pytest.mark.parametrize(
     ("app", "problem"),
     [
-        ("DropsTheTotal", "cannot follow version 1"), ("FailsOnRealState", "cannot take over the state of version 1"),
+        ("DropsTheTotal", "cannot follow version 1"), ("FailsOnRealState", "does not fit the stored data"),
         ("ReadsTheClock", "time.time"), ("Bank state", "the contents of the state"), ("Bank exits", "SystemExit(0)"),
     ],
 )  # fmt: skip

@@ -317,7 +317,7 @@ class Agreed:
         self.refused = 0
         self._put_in_force()
         if self.typed.misfit is not None:
-            raise self.typed.misfit
+            raise SchemaDiffers(f"the code does not fit the stored data: {self.typed.misfit}")
         self.end()
 
     def move(self, instance: int, kind: str, schemas: Schemas, version: int, newest: int) -> None:

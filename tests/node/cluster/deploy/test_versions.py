@@ -265,7 +265,7 @@ def test_the_format_rises_only_when_all_members_know_it(monkeypatch: pytest.Monk
 
 
 def _reads_the_context(self: Any) -> None:
-    self.context = operator.attrgetter("paxos")(self)
+    operator.attrgetter("paxos")(self)
 
 
 @pytest.mark.parametrize(
