@@ -10,6 +10,7 @@ import types
 from typing import Any
 
 from paxos.machine.replicated import prepare_state, serve_with, serving
+from paxos.machine.tables._transaction import TRANSACTIONS
 from paxos.machine.tables.changes import Changes
 from paxos.machine.tables.names import names_of
 
@@ -20,6 +21,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import *
+from typing_extensions import TypeAliasType
 from paxos.recipes import Dict, Queue
 """
 MUTABLE = [
@@ -37,6 +39,18 @@ FROZEN = [
     "class Order(NamedTuple):",
 ]
 _NUMBERS = itertools.count()
+
+
+def machine_text(classes: str, body: str) -> str:
+    """Returns a release whose class has the method :func:`run`."""
+    rest = "    from tests.support.two_releases import run\n    @paxos.command\n    def nothing(self) -> None: ...\n"
+    return f"{classes}\nclass M(paxos.Replicated):\n    {body}\n{rest}"
+
+
+def run(machine: Any, code: str) -> None:
+    """Executes statements as a command. They see ``self``, and the classes of its release."""
+    names = vars(sys.modules[type(machine).__module__]) | {"self": machine}
+    TRANSACTIONS[id(machine)].run(machine, lambda: exec(code, names))
 
 
 def module(text: str) -> dict[str, Any]:

@@ -1,7 +1,7 @@
 """The codec for rows and attributes. Their bytes follow the *forms* that a state has recorded, and not the present classes.
 
 An object names its class by a checksum, and stores no field names. A field at its recorded default is left out. A form only
-grows, so no release changes the meaning of a row. A class is a view of its form: the fields that it lacks are *hidden* (rule 77).
+grows, so no release changes the meaning of a row. A class is a view of its form: the fields that it lacks are *hidden* (rule 85).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The names under which classes, fields and members are stored, and the names that a class has retired (rule 38)."""
+"""The names under which classes, fields and members are stored, and the names that a class has retired (rule 85)."""
 
 from __future__ import annotations
 

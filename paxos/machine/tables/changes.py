@@ -1,4 +1,4 @@
-"""Compares the stored names of two releases: which changes are refused, and which depend on the rows (rule 38)."""
+"""Compares the stored names of two releases: which changes are refused, and which depend on the rows (rule 85)."""
 
 from __future__ import annotations
 

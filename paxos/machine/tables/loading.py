@@ -1,4 +1,4 @@
-"""Gives a stored state to an object: after a checkpoint, or when another release takes over (rule 38).
+"""Gives a stored state to an object: after a checkpoint, or when another release takes over (rule 85).
 
 No stored value changes. Rows are read only if the new class allows less than the old one, or has a new index.
 """

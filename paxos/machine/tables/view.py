@@ -1,4 +1,4 @@
-"""The schema that a state has recorded, and the view that one class has of it (rule 38).
+"""The schema that a state has recorded, and the view that one class has of it (rule 85).
 
 A state records the union of all classes that have held it. So the record depends only on the versions that its group has had.
 """

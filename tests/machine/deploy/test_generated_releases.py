@@ -1,4 +1,4 @@
-"""Chains of generated releases: a sound one passes, one with a slip is refused, and no stored value changes (rule 38).
+"""Chains of generated releases: a sound one passes, one with a slip is refused, and no stored value changes (rule 85).
 
 A model keeps each value by its stored name. Commands change rows between the releases, and some releases are taken back.
 """
@@ -286,6 +286,8 @@ def test_sound_releases_pass_and_slips_are_refused() -> None:
 
 
 @pytest.mark.proof
-@pytest.mark.parametrize("first", range(0, 1000, 250))
+@pytest.mark.parametrize(
+    "first", [0, *(pytest.param(each, marks=pytest.mark.nightly) for each in range(100, 1000, 100))]
+)
 def test_ten_thousand_releases(first: int) -> None:
-    run(range(first, first + 250))
+    run(range(first, first + 100))
