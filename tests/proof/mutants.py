@@ -31,6 +31,7 @@ from proof.mutants_pages import PAGES
 from proof.mutants_queue import QUEUE
 from proof.mutants_reads import READING
 from proof.mutants_running import RUNNING
+from proof.mutants_schema import SCHEMA
 from proof.mutants_seeds import SEEDS
 from proof.mutants_segments import SEGMENTS
 from proof.mutants_skips import SKIPS
@@ -720,6 +721,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *CLIENTS,
     *DEPLOYMENTS,
     *TABLES,
+    *SCHEMA,
     *DICT,
     *QUEUE,
     *EVENTS,

@@ -377,6 +377,7 @@ def describe(kind: type) -> Description:
     if not kind.__dictoffset__ and container is None and not issubclass(kind, msgspec.Struct):
         style += " with slots"
     validates = _is_model(kind) or hasattr(kind, "__pydantic_validator__")
+    slots = {name: slots[name] for name in (*fields, *slots) if name in slots}  # so a rename keeps their order
     defaults = _defaults(kind, dict.fromkeys(tuple_fields(kind)) | fields)
     tables = frozenset(name for name, hint in fields.items() if is_table(hint))
     return Description(

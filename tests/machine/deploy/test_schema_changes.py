@@ -26,7 +26,8 @@ PLACES = {
     "row": ("", "t: paxos.Table[int, {hint}]", "self.t[7] = {value}"),
     "field": ("@dataclass\nclass Order:\n    x: {hint}", "t: paxos.Table[int, Order]", "self.t[7] = Order({value})"),
     "below Any": (
-        "@dataclass\nclass Order:\n    x: {hint}", "t: paxos.Table[int, Any]; u: paxos.Table[int, Order]", "self.t[7] = [Order({value})]",
+        "@dataclass\nclass Order:\n    x: {hint}", "t: paxos.Table[int, Any]; u: paxos.Table[int, Order]",
+        "self.t[7] = [Order({value})]",
     ),
     "alias": ("Row = TypeAliasType('Row', {hint})", "t: paxos.Table[int, Row]", "self.t[7] = {value}"),
     "key of a dict": ("class Row(TypedDict):\n    x: {hint}", "t: paxos.Table[int, Row]", "self.t[7] = dict(x={value})"),

@@ -101,7 +101,7 @@ def test_a_retired_field_of_a_caller_is_ignored_unless_it_lacks_a_newer_one(adde
     old, new = modules(machine_text(classes, "@paxos.command\n    def put(self, order: Order) -> None: ..."))
     data = old["M"].put(old["Order"](1, 5)).data
     if is_served:
-        assert paxos.Command.decode(new["M"], data) == new["M"].put(new["Order"](1))
+        assert repr(paxos.Command.decode(new["M"], data)) == "M.put(order=Order(n=1))"
     else:
         with pytest.raises(paxos.InvalidValue, match=r"Order\.price"):
             paxos.Command.decode(new["M"], data)

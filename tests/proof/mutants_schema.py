@@ -1,0 +1,83 @@
+"""Bugs by which a release changes the meaning of a stored value, or loses it."""
+
+from __future__ import annotations
+
+from proof.mutant import Mutant
+
+_CHANGES = "test machine/deploy/test_schema_changes.py::test_"
+_HIDDEN = "test machine/deploy/test_hidden_values.py::test_"
+
+SCHEMA = (
+    Mutant(
+        "new-default-changes-rows",
+        "85: a row that omits a field gets the default of the new class",
+        "machine/codec/row_codec.py:_record",
+        "fields.setdefault(field, defaults.get(field, None if old is None else NO_VALUE))",
+        "fields[field] = defaults.get(field)",
+        hunt=_CHANGES + "a_new_default_affects_only_new_objects",
+    ),
+    Mutant(
+        "new-default-changes-attribute",
+        "85: an attribute that no command has assigned follows its default",
+        "machine/tables/loading.py:_load_attributes",
+        " or codec.encode_row(getattr(owner, name)) != data",
+        "",
+        hunt=_CHANGES + "a_new_default_affects_only_new_objects",
+    ),
+    Mutant(
+        "missing-name-accepted",
+        "85: a rename without its decorator hides the values",
+        "machine/tables/changes.py:_missing",
+        "gone := _gone(old, new)",
+        "gone := []",
+        hunt=_CHANGES + "the_classes_alone_refuse_a_release",
+    ),
+    Mutant(
+        "hidden-name-gets-another-type",
+        "85: only the names of the class in force keep their types",
+        "machine/tables/view.py:__init__",
+        "Changes(old.all_names(), owner)",
+        "Changes(old.names, owner)",
+        hunt=_CHANGES + "a_name_keeps_its_type_while_it_is_hidden",
+    ),
+    Mutant(
+        "narrower-rows-not-checked",
+        "85: a narrower field is accepted without a look at the rows",
+        "machine/tables/changes.py:_is_narrowed",
+        "not self._types.widens(was.allows, now.allows)",
+        "False",
+        hunt=_CHANGES + "a_wider_type_is_free_and_a_narrower_one_needs_fitting_rows",
+    ),
+    Mutant(
+        "write-erases-hidden-fields",
+        "85: a command erases the fields that its class lacks",
+        "machine/codec/row_codec.py:keep_hidden",
+        "return bare.encode_row(result)",
+        "return row",
+        hunt=_HIDDEN + "a_row_keeps_its_hidden_values",
+    ),
+    Mutant(
+        "withdrawn-value-lost",
+        "85: a changed object loses a value that its class has not retired",
+        "machine/codec/row_codec.py:keep_hidden",
+        "retired_of(self.classes.by_name[name])",
+        "values.keys()",
+        hunt=_HIDDEN + "a_row_keeps_its_hidden_values",
+    ),
+    Mutant(
+        "hidden-values-show-the-releases",
+        "85: the hidden values of a row depend on when a node has released it",
+        "machine/tables/_transaction.pyx:with_hidden",
+        "self.before if store.original is None else store.original.get(self.key)",
+        "self.before",
+        hunt=_HIDDEN + "a_row_keeps_its_hidden_values",
+    ),
+    Mutant(
+        "checkpoint-lacks-hidden-tables",
+        "85: a checkpoint has only the tables of the class in force",
+        "machine/tables/stored.py:pinned",
+        "tables | hidden.tables",
+        "tables",
+        hunt=_HIDDEN + "tables_and_attributes_stay_without_their_classes",
+    ),
+)
