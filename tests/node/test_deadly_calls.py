@@ -119,10 +119,11 @@ asyncio.run(main(*sys.argv[1:]))
 
 @pytest.mark.nightly
 @pytest.mark.parametrize(("phase", "seconds"), [("SWITCH", "1"), ("TIMER", "0")])
-def test_a_conversion_or_a_call_in_an_embedded_node_is_only_named(tmp_path: Path, phase: str, seconds: str) -> None:
+def test_a_switch_or_a_call_in_an_embedded_node_is_only_named(tmp_path: Path, phase: str, seconds: str) -> None:
     words = sys.executable, "-c", BLOCKS, tmp_path, book(1)[1], phase, seconds
     said = subprocess.run(words, check=True, capture_output=True, text=True).stderr
-    assert said.count(f"a {phase.lower()} in the main state machine at instance 9 has not returned") == 1
+    what = "a timer" if phase == "TIMER" else "a switch to other code"
+    assert said.count(f"{what} in the main state machine at instance 9 has not returned") == 1
 
 
 def test_a_query_that_blocks_ends_the_process_and_stops_no_group(make_cluster: MakeCluster) -> None:

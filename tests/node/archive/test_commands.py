@@ -56,7 +56,7 @@ class Tool:
         return self.err
 
     def items(self, options: str) -> list[int]:
-        return json.loads(self(f"inspect state items {options}"))
+        return list(json.loads(self(f"inspect state items {options}")).values())
 
 
 @pytest.fixture(scope="module")
