@@ -17,11 +17,9 @@ from paxos.logger import replay_filter
 from paxos.machine import outcomes
 from paxos.machine._call_limit import CallClock
 from paxos.machine._calls import ANSWERING, Answerer, Emitting
-from paxos.machine.codec._checksum import whole_checksum
-from paxos.machine.codec._objects import attributes
+from paxos.machine._checksums import checksum_of
 from paxos.machine.codec.errors import Malformed, MissingResource, NotInForce, Unknown
 from paxos.machine.codec.hints import annotated_names, signature_of
-from paxos.machine.codec.stored_names import stored_name
 from paxos.machine.codec.texts import brief
 from paxos.machine.commands import Command, Query, takes_calls_of
 from paxos.machine.context import attach
@@ -44,7 +42,7 @@ from paxos.machine.tables._transaction import TRANSACTIONS, TableTransaction
 from paxos.machine.tables.binding import bind
 from paxos.machine.tables.declared import check_state
 from paxos.machine.tables.loading import load, scans_rows
-from paxos.machine.tables.stored import StoredState, pinned, read_state, stores_in, tables_in, write_state
+from paxos.machine.tables.stored import StoredState, checksums_in, pinned, read_state, stores_in, tables_in, write_state
 from paxos.machine.topics import Unfit
 
 M = TypeVar("M", bound=StateMachine)
@@ -219,8 +217,7 @@ class Replicated(StateMachine):
     def digest(self) -> str:
         """Returns a checksum of the attributes and the tables. It reads no row. The nodes compare it every few seconds."""
         machine = serving(self)
-        values = sorted((stored_name(type(machine), name), value) for name, value in attributes(machine).items())
-        return f"{whole_checksum(values) ^ checksum_of_tables(machine):016x}"
+        return f"{checksum_of(checksums_in(machine)) ^ checksum_of_tables(machine):016x}"
 
 
 def checksum_of_tables(machine: StateMachine) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 import io
 import uuid
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
 from fractions import Fraction
@@ -34,6 +34,7 @@ class Color(enum.Enum):
 class Link:
     number: int
     rest: Link | None = None
+    unset: int = field(default=0, init=False)  # only a restored object has it in its __dict__
 
     @cached_property
     def double(self) -> int:
@@ -98,7 +99,7 @@ def different() -> list[Holder]:
     for n in 1, 2:
         items += [Fraction(1, n), date(2000, 1, n), uuid.UUID(int=n), Name(str(n)), Model(number=n), chain(n)]
         items += [(*range(100_000), n), bytes(10**7) + bytes([n]), n << 100_000, paxos.FrozenOrderedSet([n, 3 - n])]
-    return [*map(holding, items)]
+    return [Holder(), *map(holding, items)]
 
 
 def test_each_difference_counts_at_any_size_and_depth() -> None:

@@ -107,7 +107,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "digest-lacks-attributes",
         "19: an attribute that differs goes unnoticed",
         "machine/replicated.py:digest",
-        "whole_checksum(values)",
+        "checksum_of(checksums_in(machine))",
         "0",
         hunt="test group/checks/test_checks.py::test_one_different_attribute_stops_its_node",
     ),

@@ -153,6 +153,7 @@ TABLES = (
         "machine/replicated.py:checksum_of_tables",
         "TRANSACTIONS[id(machine)].checksum()",
         "0",
+        more=(("machine/tables/stored.py:checksums_in", "table.rows.checksum", "0"),),
         hunt=_CHECK,
     ),
     Mutant(

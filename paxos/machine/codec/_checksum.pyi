@@ -20,9 +20,3 @@ class Checksum:
     @property
     def left(self) -> int:
         """The steps that are left. If it is above 0, the checksum covers all values, down to 128 levels."""
-
-def whole_checksum(value: object) -> int:
-    """Returns a :class:`Checksum` without a limit of steps or depth. It ignores the order of attributes, as a schema does.
-
-    The value must have no cycle. Each commit checks this for the attributes of a state machine.
-    """

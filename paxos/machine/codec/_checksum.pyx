@@ -1,7 +1,7 @@
 # cython: language_level=3
 """A checksum of a value that all correct nodes agree on. See the stub _checksum.pyi."""
 cimport cython
-from cpython.dict cimport PyDict_Next, PyDict_Size
+from cpython.dict cimport PyDict_Next
 from cpython.long cimport PyLong_AsLongLongAndOverflow
 from cpython.object cimport PyObject
 from cpython.unicode cimport PyUnicode_DATA, PyUnicode_KIND
@@ -9,8 +9,6 @@ from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memcpy
 from paxos.machine.codec._leaves cimport encode_leaf
 from paxos.machine.codec._objects cimport ContentAccess, access_of, int_bytes
-
-import sys
 
 from paxos.machine.codec import classes
 from paxos.machine.codec.classes import OLD_MEMBER_NAMES, name_of_member, type_name
@@ -29,7 +27,6 @@ cdef class Checksum:
 
     cdef readonly uint64_t value
     cdef readonly Py_ssize_t left
-    cdef list waiting                   # only for `whole_checksum`: the values that lay too deep for the stack
     cdef PyObject *path[MOST_LEVELS]    # the containers and objects that lead to the present value
 
     def __init__(self, Py_ssize_t steps):
@@ -93,8 +90,6 @@ cdef class Checksum:
             self.mix(6 if value is None else 7 if value else 8)
         elif not self.enters(value, depth):
             self.mix(9)
-            if depth >= MOST_LEVELS and self.waiting is not None:
-                self.waiting.append(value)
         elif kind is list or kind is tuple:
             self.mix(10 if kind is list else 11)
             self.mix(<uint64_t>len(value))
@@ -156,8 +151,7 @@ cdef class Checksum:
                 self.visit_set(value, access, depth)
             else:
                 self.visit_all(access.container.items(value), depth)
-        pairs = zip(access.gather(value, values), values)
-        if access.renames:
+        for name, each in zip(access.gather(value, values), values):
             pairs = [_as_stored(access.renames, name, each) for name, each in pairs]
         for name, each in pairs if self.waiting is None else sorted(pairs):
             self.visit(name, depth + 1)
@@ -186,11 +180,3 @@ cdef tuple _as_stored(dict renames, name, value):
     if name == classes.FIELDS_SET and type(value) is set:
         value = {renames.get(each, each) for each in value}
     return renames.get(name, name), value
-
-
-def whole_checksum(value):
-    cdef Checksum checksum = Checksum(sys.maxsize)
-    checksum.waiting = [value]
-    while checksum.waiting:
-        checksum.visit(checksum.waiting.pop(), 0)
-    return checksum.value

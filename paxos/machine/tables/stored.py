@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from paxos.machine._checksums import checksum_of
 from paxos.machine.codec.classes import describe
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.stored_names import stored_name
@@ -102,8 +103,16 @@ def copy_for(table: Table[Any, Any], item: object) -> Any:
 
 
 def checksums_in(machine: object) -> dict[str, int]:
-    """Returns the checksum of each non-empty table, without reading its rows."""
-    return {name: table.rows.checksum for name, table in stores_in(machine).items() if table.rows.count}
+    """Returns the checksum of each attribute and each table, by stored names. It reads no row.
+
+    An attribute counts by its bytes, because a restore keeps only these, and no other detail of its objects.
+    """
+    owner: type = type(machine)
+    found = {name: table.rows.checksum for name, table in stores_in(machine).items()}
+    for name in rules_of(owner).hints:
+        if name not in found and hasattr(machine, name):
+            found[name] = checksum_of(TRANSACTIONS[id(machine)].codec.encode_row(getattr(machine, name)))
+    return {stored_name(owner, name): each for name, each in found.items()}
 
 
 def pinned(machine: object) -> StoredState:
