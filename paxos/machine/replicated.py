@@ -129,8 +129,7 @@ class Replicated(StateMachine):
             )
 
     def emit(self, topic: str, event: object) -> None:
-        """Tells the subscribers of a topic about a change; see :meth:`Group.events`. Call it in a command, in ``wake``, or in
-        a conversion.
+        """Tells the subscribers of a topic about a change; see :meth:`Group.events`. Call it in a command, or in ``wake``.
 
         The subscribers get a copy of ``event``, after the instance has been applied. Without a node, the event goes to
         ``self.paxos.emitted``. A command that raises emits nothing.
@@ -385,8 +384,7 @@ def _not_in_command(machine: Replicated, event: object) -> TypeError:
     query = ANSWERING.get(id(machine))
     who = f"code outside the commands of {type(machine).__name__}" if query is None else f"the query {query.what}"
     return TypeError(
-        f"{who} emits {brief(event)}. All nodes must have the same events, so only a command or wake() "
-        "or a conversion may call emit()"
+        f"{who} emits {brief(event)}. All nodes must have the same events, so only a command or wake() may call emit()"
     )
 
 

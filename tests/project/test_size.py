@@ -15,7 +15,7 @@ COUNTS = {
     "options": 30,
     "options for tuning": 12,
     "public errors": 28,
-    "public names": 70,
+    "public names": 71,
     "methods of StateMachine": 17,
     "top-level commands": 15,
 }

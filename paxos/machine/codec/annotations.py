@@ -319,6 +319,6 @@ def _check_class(description: Description, site: AnnotationSite) -> None:
         )
     if site.in_state and not description.frozen and description.cached:
         raise TypeError(
-            f"{name}.{min(description.cached)} is a cached_property, which would be out of date on some nodes. Use a property, or make "
-            f"{name} frozen"
+            f"{name}.{min(description.cached)} is a cached_property, which would be out of date on some nodes. Use a "
+            f"property, or make {name} frozen"
         )
