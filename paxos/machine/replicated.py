@@ -481,7 +481,7 @@ def reads_rows(root: StateMachine, kind: type) -> bool:
         return False  # the class is refused by its types alone
 
 
-def _empty_object(kind: type) -> object:
+def _empty_object(kind: type[object]) -> object:
     bind(machine := object.__new__(kind))
     return machine
 

@@ -44,7 +44,7 @@ def _assigned_by(method: Any) -> Iterator[str]:
 def assigned_by_methods(kind: type) -> list[str]:
     """Returns the attributes of ``self`` that the methods in the body of a class assign."""
     members = [each for each in vars(kind).values() if inspect.isfunction(each) or hasattr(each, "is_query")]
-    methods = filter(inspect.isfunction, map(inspect.unwrap, members))  # type: ignore[arg-type]
+    methods = filter(inspect.isfunction, map(inspect.unwrap, members))
     return [name for each in methods for name in _assigned_by(each)]
 
 

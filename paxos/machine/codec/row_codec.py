@@ -309,7 +309,9 @@ def _outermost(row: Any) -> Any:
 
 
 @functools.lru_cache(maxsize=4096)
-def _stand_in_member(name: str, member: bytes) -> Any:
-    kind: Any = enum.Enum("StandInMember", {"MEMBER": member})  # type: ignore[misc]
-    kind.__stands_for__ = f"{name}.{member.decode()}"
-    return kind.MEMBER
+def _stand_in_member(name: str, member: bytes) -> enum.Enum:
+    class StandIn(enum.Enum):
+        __stands_for__ = f"{name}.{member.decode()}"
+        MEMBER = member
+
+    return StandIn.MEMBER

@@ -28,7 +28,7 @@ class Rows:
     def copy(self) -> Rows:
         """Returns a copy in constant time. Both objects share each block until one of them changes it."""
 
-    def shares(self) -> Iterator[object]:
+    def shares(self) -> Iterator[list[bytes]]:
         """Yields objects that each keep a small part of the memory alive."""
 
     def pieces(self) -> Iterator[bytes]:

@@ -38,5 +38,5 @@ def with_enums(key_type: Any, change: Callable[[KeyEnum], object]) -> Any:
 def keeps_keys(old: Any, new: Any) -> bool:
     """Whether each key of one key type has the same bytes in another. A member may have gone, or have become an alias."""
     if old == new and isinstance(old, KeyEnum):
-        return old.by_name.keys() <= new.by_name.keys()
+        return all(name in new.by_name for name in old.by_name)
     return old == new and (isinstance(old, int) or all(map(keeps_keys, old, new)))

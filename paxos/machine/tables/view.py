@@ -6,6 +6,7 @@ A state records the union of all classes that have held it. So the record depend
 from __future__ import annotations
 
 import functools
+from collections.abc import Callable
 
 import msgspec
 from msgspec.structs import replace
@@ -69,7 +70,7 @@ class View:
 
 
 #: All groups with the same history share a view.
-view_of = functools.lru_cache(maxsize=256)(View)
+view_of: Callable[[type, bytes], View] = functools.lru_cache(maxsize=256)(View)
 
 
 def _without(names: Names, present: Names) -> Names:
