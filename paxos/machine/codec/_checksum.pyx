@@ -152,8 +152,8 @@ cdef class Checksum:
             else:
                 self.visit_all(access.container.items(value), depth)
         for name, each in zip(access.gather(value, values), values):
-            pairs = [_as_stored(access.renames, name, each) for name, each in pairs]
-        for name, each in pairs if self.waiting is None else sorted(pairs):
+            if access.renames:
+                name, each = _as_stored(access.renames, name, each)
             self.visit(name, depth + 1)
             self.visit(each, depth + 1)
         self.mix(17)                                    # marks the end of the attributes
