@@ -321,7 +321,7 @@ class TolerantCodec(ClassCodec):
 def stand_in(text: str, base: str = "") -> type:
     """Returns a class in the place of one that the reader lacks. ``base`` names its built-in container."""
     bases = tuple(each for each in CONTAINERS if each.__name__ == base)
-    return type("StandIn", bases, {"__stands_for__": text, "__hash__": object.__hash__})
+    return type("StandIn", bases, {"__stands_for__": text, "__hash__": object.__hash__, "__eq__": object.__eq__})
 
 
 def stands_for(value: object) -> str:

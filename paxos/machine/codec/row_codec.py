@@ -236,37 +236,50 @@ class RowCodec(Codec):
         The outermost object keeps them, as after an UPDATE in SQL. An object further down has no identity. So it keeps them
         only if it is unchanged. Otherwise its retired values go with it.
         """
-        bare, old, new = self._bare, list[Any](), list[Any]()
-        old_top = _outermost(bare.decode_row(before, old))
-        taken = [(each, self._take_hidden(each)) for each in old if stands_for(each) in self._hidden]
-        if not any(values for _, values in taken):
+        old: list[Any] = []
+        new: list[Any] = []
+        old_top = _outermost(self._bare.decode_row(before, old))
+        taken = {each: self._take_hidden(each) for each in old if type(each) in self._hidden_of_bare}
+        if not any(taken.values()):
             return row
-        new_top = _outermost(result := bare.decode_row(row, new))
-        if type(old_top) is not type(new_top):
-            old_top = new_top = None
-        equal = defaultdict[bytes, tuple[list[Any], list[Any]]](
-            lambda: ([], [])
-        )  # hidden values, and their new objects
-        for each, values in taken:
-            equal[b"" if each is old_top else bare.encode_row(each)][0].append((stands_for(each), values))
-        new = [each for each in new if stands_for(each) in self._hidden]
-        for each in new:
-            equal[b"" if each is new_top else bare.encode_row(each)][1].append(each)
-        for sources, targets in equal.values():
-            for at, (name, values) in enumerate(sources):
-                if len(sources) == len(targets):
-                    vars(targets[at]).update(values)
-                elif lost := values.keys() - retired_of(self.classes.by_name[name]):
-                    raise Unstorable(
-                        None,
-                        f"would lose a value of {name}.{min(lost)}, which only another release knows. Deploy a release that "
-                        f'has this field, or one with @paxos.retired("{min(lost)}") above that class',
-                    )
-        return bare.encode_row(result)
+        new_top = _outermost(result := self._bare.decode_row(row, new))
+        if type(old_top) is type(new_top) and type(old_top) in self._hidden_of_bare:
+            pairs = [(new_top, taken.pop(old_top))]
+        else:
+            new_top, pairs = None, []
+        if taken:
+            pairs += self._unchanged(taken, [each for each in new if each is not new_top])
+        for each, values in pairs:
+            vars(each).update(values)
+        return self._bare.encode_row(result)
 
     def _take_hidden(self, part: Any) -> dict[str, object]:
-        own, hidden = vars(part), self._hidden[stands_for(part)]
+        own, hidden = vars(part), self._hidden_of_bare[type(part)]
         return {name: own.pop(name) for name in [*own] if name in hidden}
+
+    def _unchanged(
+        self, taken: dict[Any, dict[str, object]], new: list[Any]
+    ) -> Iterator[tuple[Any, dict[str, object]]]:
+        """Yields each new object that equals an old one, with its hidden values. Equal objects are paired in their order."""
+        sources, targets = defaultdict(list), defaultdict(list)
+        for each in taken:
+            sources[self._bare.encode_row(each)].append(each)
+        for each in [each for each in new if type(each) in self._hidden_of_bare]:
+            targets[self._bare.encode_row(each)].append(each)
+        for data, equal in sources.items():
+            name, values = stands_for(equal[0]), [taken[each] for each in equal]
+            if len(equal) == len(targets[data]):
+                yield from zip(targets[data], values, strict=True)
+            elif lost := {field for each in values for field in each} - retired_of(self.classes.by_name[name]):
+                raise Unstorable(
+                    None,
+                    f"would lose a value of {name}.{min(lost)}, which only another release knows. Deploy a release that has "
+                    f'this field, or one with @paxos.retired("{min(lost)}") above that class',
+                )
+
+    @functools.cached_property
+    def _hidden_of_bare(self) -> dict[type, frozenset[str]]:
+        return {self._bare.class_named(class_id(name)): hidden for name, hidden in self._hidden.items()}
 
     @functools.cached_property
     def _bare(self) -> BareCodec:
