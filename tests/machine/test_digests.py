@@ -140,6 +140,16 @@ def test_the_state_machine_may_be_renamed() -> None:
     assert compared(holding(1, kind=Renamed)) == compared(holding(1))
 
 
+def test_a_table_or_an_attribute_counts_only_once_it_is_used() -> None:
+    """A release of the library may add them to a recipe, while other nodes run the release before."""
+
+    class Grown(Holder):
+        more_rows: paxos.Table[int, int]
+        limit: int = 5
+
+    assert compared(holding(1, kind=Grown)) == compared(holding(1))
+
+
 def test_the_digest_follows_the_class_in_force() -> None:
     old, new = holding(1), Renamed()
     old.rows[1] = 2

@@ -125,8 +125,8 @@ class FailedCalls:
         return self.open[instance]
 
     def _note_initial(self, machines: Mapping[int, StateMachine], schemas: GroupSchema) -> None:
-        for id_ in schemas:
-            if found := tuple(initial_checksums(id_, unwrapped(machines[id_]))):
+        for id_, schema in schemas.items():
+            if found := tuple(initial_checksums(id_, unwrapped(machines[id_]), schema)):
                 before = self._begin_doubt(self._agreed.context.instance)
                 self.open[before.instance] = before._replace(initial=before.initial + found)
 

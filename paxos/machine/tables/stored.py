@@ -103,15 +103,17 @@ def copy_for(table: Table[Any, Any], item: object) -> Any:
 
 
 def checksums_in(machine: object) -> dict[str, int]:
-    """Returns the checksum of each attribute and each table, by stored names. It reads no row.
+    """Returns the checksums of the attributes and the tables, by stored names. It reads no row.
 
-    An attribute counts by its bytes, because a restore keeps only these, and no other detail of its objects.
+    An attribute counts by its bytes, because a restore keeps only these. Empty tables and unassigned attributes are left out,
+    because a release of the library may add them to a recipe (rule 84).
     """
     owner: type = type(machine)
-    found = {name: table.rows.checksum for name, table in stores_in(machine).items()}
-    for name in rules_of(owner).hints:
-        if name not in found and hasattr(machine, name):
-            found[name] = checksum_of(TRANSACTIONS[id(machine)].codec.encode_row(getattr(machine, name)))
+    transaction = TRANSACTIONS[id(machine)]
+    found = {name: table.rows.checksum for name, table in stores_in(machine).items() if table.rows.count}
+    for name, value in vars(machine).items():
+        if name in rules_of(owner).hints and name not in transaction.tables:
+            found[name] = checksum_of(transaction.codec.encode_row(value))
     return {stored_name(owner, name): each for name, each in found.items()}
 
 

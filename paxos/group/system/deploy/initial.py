@@ -12,6 +12,7 @@ from paxos.errors import listed
 from paxos.group.system.records import Initial
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.hints import signature_of
+from paxos.machine.deploy.schema import Schema
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables.stored import checksums_in
@@ -22,12 +23,15 @@ def _takes_arguments(kind: type[object]) -> bool:
     return kind.__init__ is not object.__init__ and len(signature_of(kind.__init__).parameters) > 1
 
 
-def initial_checksums(id_: int, root: StateMachine) -> Iterator[tuple[str, int]]:
+def initial_checksums(id_: int, root: StateMachine, schema: Schema) -> Iterator[tuple[str, int]]:
     """Yields (name, checksum) for each attribute of a new group."""
+    keys = [key.partition(" ") for key in schema]
+    names = sorted(name for noun, _, name in keys if noun == "attribute")
     # Check the signature, not the actual arguments: another node may pass an argument that this node leaves at its default.
-    if _takes_arguments(type(machine := serving(root))):
-        for name, total in sorted(checksums_in(machine).items()):
-            yield f"self.{name}" + (f" of state machine {id_}" if id_ else ""), total & 0xFFFF_FFFF
+    if names and _takes_arguments(type(machine := serving(root))):
+        found = checksums_in(machine)
+        for name in names:
+            yield f"self.{name}" + (f" of state machine {id_}" if id_ else ""), found.get(name, 0) & 0xFFFF_FFFF
 
 
 def other_initial(ours: Initial, theirs: Initial) -> str:
