@@ -1,4 +1,4 @@
-"""The mutants of the verdicts on failed calls and on conversions (rules 64 and 38)."""
+"""The mutants of the verdicts on failed calls and on initial states (rules 64 and 38)."""
 
 from __future__ import annotations
 

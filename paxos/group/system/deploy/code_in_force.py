@@ -77,7 +77,6 @@ class CodeInForce:
         self.machines = {id_: machines[id_] for id_ in code.schema}
         self._code = code
         self.running = RunningCall()
-        self._has_state = False  # until the first version
         self.taking = Taking(1, {id_: type(machine) for id_, machine in self.machines.items()})
         #: The state machines whose code this node lacks.
         self.lacking: frozenset[int] = frozenset()
@@ -192,10 +191,8 @@ class CodeInForce:
         """Prepares the state machines to restore a checkpoint of ``version``. ``instance`` is the checkpoint's last instance."""
         version, self.restoring = version if self.begun else 0, True
         self.misfit = None
-        stored = self.schemas().schema(self.kind, version)
-        if version and not stored:
+        if version and not self.schemas().schema(self.kind, version):
             raise self.missing(version, "the checkpoint needs")
-        self._has_state = bool(stored)
         self.has_missed = False
         choices = self._choose_all(version, instance)
         for id_, (found, stands_in) in choices.items():
@@ -205,7 +202,7 @@ class CodeInForce:
     def after_restore(self) -> None:
         """Hands the restored state to any stand-in code. A group that has no version yet ignores its checkpoint."""
         self.restoring = False
-        if not self._has_state:
+        if not self.begun:
             for machine in self.machines.values():
                 serve_new(machine)
         elif self.stands_in:
@@ -243,20 +240,18 @@ class CodeInForce:
         self.running.end()
         return self.misfit is None
 
-    def _prepare(self, classes: Mapping[int, type]) -> dict[int, Callable[[], None]]:
+    def _prepare(self, classes: Mapping[int, type]) -> list[Callable[[], None]]:
         """Returns a function for each state machine that gives it its class. Changes nothing. Raises TypeError."""
-        if not self._has_state:
-            return {id_: partial(serve_with, self.machines[id_], kind, new=True) for id_, kind in classes.items()}
-        changed = self._changed(classes)
-        return {id_: prepare_state(self.machines[id_], kind) for id_, kind in changed.items()}
+        if not self.begun:
+            return [partial(serve_with, self.machines[id_], kind, new=True) for id_, kind in classes.items()]
+        return [prepare_state(self.machines[id_], kind) for id_, kind in self._changed(classes).items()]
 
     def _changed(self, classes: Mapping[int, type]) -> dict[int, type]:
         return {id_: kind for id_, kind in classes.items() if type(serving(self.machines[id_])) is not kind}
 
-    def _hand_over(self, switches: Mapping[int, Callable[[], None]]) -> None:
-        for switch in switches.values():
+    def _hand_over(self, switches: list[Callable[[], None]]) -> None:
+        for switch in switches:
             switch()
-            self._has_state = True
         if switches and self.begun:
             unfreeze()
 
@@ -277,7 +272,7 @@ class CodeInForce:
 
     def scans_for(self, goal: GroupSchema) -> bool:
         """Whether a switch to the code with this schema would read rows, and so may block writes for a long time."""
-        changed = self._changed(self._code.classes_for(goal, self.machines)) if self._has_state else {}
+        changed = self._changed(self._code.classes_for(goal, self.machines))
         return any(reads_rows(self.machines[id_], kind) for id_, kind in changed.items())
 
     def try_switch(self, goal: GroupSchema) -> None:
