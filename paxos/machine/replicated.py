@@ -210,7 +210,7 @@ class Replicated(StateMachine):
         _free_rows(self)  # first, so that the old and the new rows need no memory at the same time
         try:
             load(self, _read_snapshot(reader, type(self)))
-        except TypeError as error:
+        except (TypeError, Malformed, OverflowError, RecursionError) as error:  # all but the first need forged bytes
             raise ValueError(f"the state in the checkpoint does not fit {type(self).__name__}: {error}") from None
 
     def digest(self) -> str:

@@ -34,6 +34,7 @@ class Packed(msgspec.Struct, frozen=True):
     inner: Any = None
 
 
+@paxos.stored_as(inner="first")
 class Model(pydantic.BaseModel, extra="allow"):
     inner: Any = "model"
 
@@ -42,6 +43,7 @@ class Text(str):
     pass
 
 
+@paxos.retired("gone")
 @dataclass(frozen=True, slots=True)
 class Key:
     inner: Any = "key"
@@ -65,7 +67,6 @@ class Holder(paxos.Replicated):
     """Its snapshot has only attributes."""
 
     value: Any = None
-    declared: Color | Rights | Pair | Packed | Key | None = None
 
     @paxos.command
     def put(self, value: Declared) -> None:
@@ -95,6 +96,7 @@ class Box(paxos.Replicated):
 
 
 class Shop(paxos.Replicated):
+    last: Key = Key(1)
     orders: paxos.Table[int, Declared]
     keys: paxos.Table[
         tuple[str, bytes, float, date, datetime, time, UUID, tuple[int, ...], bool, Decimal, Color | None], int

@@ -23,7 +23,7 @@ from msgspec import inspect
 
 import frames as f
 import paxos
-from drawn_values import LEAVES, snapshot_of
+from drawn_values import LEAVES
 from fuzz import seeds
 from fuzz.app import CUT, Box, Color, Holder, Key, Model, Order, Packed, Pair, Rights, Shop, Text
 from fuzz.backups import FILE, GROUP, KINDS, sealed
@@ -32,8 +32,10 @@ from paxos.group.backups.backup_format import BackupHead, GroupHead
 from paxos.group.tasks import messages
 from paxos.kv.command_table import RIGHTS
 from paxos.kv.values import encode_append
+from paxos.machine.codec.row_codec import BareCodec
 from paxos.machine.declarations import rules_of
-from paxos.machine.tables.stored import _written, pinned
+from paxos.machine.tables.stored import Stored, _written, pinned
+from paxos.machine.tables.view import Recorded, view_of
 from paxos.offline.backups.backup_reader import groups_in_backup
 from paxos.remote.metrics.page import PATHS
 from paxos.remote.rpc.events import Added, Request
@@ -95,41 +97,55 @@ def _unknown_fields() -> bytes:
     return b"\x8b\0" + layout + b"\x91\1\0" * len(names)
 
 
-def _states(values: list[Any]) -> list[bytes]:
-    made, box = [], Holder()
-    for box.value in values:
-        made.append(snapshot_of(box)[8:-4])
-    return made
+def _rows(values: list[Any]) -> list[bytes]:
+    return [*map(view_of(Holder, b"").codec.encode_row, values)]
 
 
 def values() -> list[bytes]:
     results = [rules_of(Box).results.encode_result(each, True) for each in [*_values(), {1, frozenset({(2,)})}]]
     results += [b"\xc1\0\0\0\0%c\x89\1\x8f\x88\2\1\x90\0" % letter for letter in b"ikwpmd"]  # views
-    return [*results, *Box().apply_batch(0, [Box.put("fail").data, b"lacking()"]), *_states(_values())]
+    return [*results, *Box().apply_batch(0, [Box.put("fail").data, b"lacking()"]), *_rows(_values())]
 
 
 def large_values() -> list[bytes]:
-    return [*_states(_large_values()), _unknown_fields()]
+    return [*_rows(_large_values()), _unknown_fields()]
 
 
-def _tables(rows: list[Any], **defaults: bytes) -> bytes:
-    """Other ``defaults`` for the class Order make a restore decode the rows."""
+def _tables(rows: list[Any], hidden: str = "", **defaults: bytes) -> bytes:
+    """Other ``defaults`` for the class Order make a restore decode the rows. Each object gets a value in the ``hidden`` field."""
     shop = Shop()
     shop.orders.update(enumerate(rows))
     if not rows:
         first = "a\0", b"b", 1.5, date.min, datetime(2026, 1, 1, tzinfo=UTC), time(1), UUID(int=1), (-1, 1 << 70)
         shop.keys[*first, True, Decimal("-1.5"), Color.RED] = shop.keys[*first, False, Decimal(100), None] = 1
-    stored = pinned(shop)
+    state = pinned(shop)
+    recorded, orders = Recorded.decode(state.recorded), state.tables["orders"]
     if defaults:
-        forms = stored["orders"].forms
-        forms["Order"] = msgspec.structs.replace(forms["Order"], fields=forms["Order"].fields | defaults)
-    head = msgspec.msgpack.encode({name: (_written(each.key_type), each.forms, 0) for name, each in stored.items()})
-    return CUT.join([head, *(b"".join(each.rows.pieces()) for each in stored.values())])
+        recorded.forms["Order"].fields.update(defaults)
+        parts = recorded.names["Order"].parts
+        parts["notes"] = msgspec.structs.replace(parts["notes"], allows="list[int | str] | Literal['a', 1]")
+    if hidden:
+        _hide(hidden, recorded, orders)
+    heads = {name: (_written(each.key_type), 0, []) for name, each in state.tables.items()}
+    first = map(msgspec.msgpack.encode, (recorded, ({"old": b"\1"}, state.defaults, heads)))
+    return CUT.join([*first, *(b"".join(each.rows.pieces()) for each in state.tables.values())])
+
+
+def _hide(field: str, recorded: Recorded, table: Stored) -> None:
+    for name in "Order", "Key", "Pair", "Packed", "Model", "Text":
+        recorded.forms[name].fields[field] = b"\0"
+    codec = BareCodec(recorded.forms)
+    for key, data in [*table.encoded()]:
+        row = codec.decode_row(data, objects := [])
+        for each in objects:
+            setattr(each, field, (1, "a"))
+        table.rows.swap(key, codec.encode_row(row))
 
 
 def tables() -> list[bytes]:
     order = b"\x8b\4" + struct.pack("<I", zlib.crc32(b"Order")) + b"\x93"
     made = [_tables([]), _tables(DECLARED), _tables([Text("x" * 700)] * 4), _tables([Order()], inner=order)]
+    made += [_tables([Order(), Order(1, Key(3)), *DECLARED], hidden) for hidden in ("gone", "withdrawn")]
     return made + [_tables([Order(each), Order()], inner=b"\x86\5other") for each in _values()[-24:]]
 
 

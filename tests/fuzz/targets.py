@@ -31,6 +31,7 @@ CODEC = ("native/protocol/_codec", "native/protocol/_membership")
 CORE = ("native/protocol/*", "_core")
 VALUES = tuple(f"machine/codec/{each}" for each in ("_values", "_leaves", "class_codec", "leaves", "containers"))
 ROWS = ("machine/tables/_rows", "machine/tables/_keys", "machine/tables/stored", "machine/codec/row_codec")
+SCHEMA = ("machine/tables/view", "machine/tables/changes", "machine/tables/loading", "machine/codec/type_texts")
 CALLS = ("machine/_calls", "machine/codec/call_codec", "machine/codec/_shapes", "machine/codec/_checksum")
 SYSTEM = ("group/system/_callers", "group/system/_keystore")
 PORT = ("remote/server/_resp_parser", "remote/server/port")
@@ -97,7 +98,7 @@ TARGETS = {
         ("machine/codec/_values.pyx:tagged", "self.need(8)", "pass"), large=app_seeds.large_values,
     ),
     "tables": Target(
-        "typed", (*VALUES, *ROWS), app_seeds.tables, 4096,
+        "typed", (*VALUES, *ROWS, *SCHEMA), app_seeds.tables, 8192,
         ("machine/tables/_rows.pyx:_parse", "key_size + row_size > end - at", "key_size > end - at"),
         large=app_seeds.large_tables,
     ),

@@ -8,8 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from fuzz import backups, connections, costs
+from fuzz import backups, connections, costs, typed
 from fuzz.targets import TARGETS
+from paxos.machine.codec.row_codec import RowCodec
 from paxos.remote.server.server import _Connection
 from proof.mutating import PACKAGE, extent, without_comments
 
@@ -38,6 +39,16 @@ def test_the_seeds_of_a_port_get_past_its_door(name: str, reply: bytes) -> None:
 def test_the_seeds_of_backups_are_valid() -> None:
     for data in TARGETS["backups"].seeds():
         backups.load(backups.sealed(data) if backups.GROUP in data else data)
+
+
+@pytest.mark.proof
+def test_the_seeds_of_typed_classes_reach_hidden_values(monkeypatch: pytest.MonkeyPatch) -> None:
+    kept, keep = [], RowCodec.keep_hidden
+    monkeypatch.setattr(RowCodec, "keep_hidden", lambda *given: kept.append(keep(*given)) or kept[-1])
+    for name, target in typed.TARGETS.items():
+        for data in TARGETS[name].seeds():
+            target(data)
+    assert kept
 
 
 @pytest.mark.parametrize(("seconds", "growth", "text"), [(9, 0, "took 9.0 s"), (0, 40 << 20, "took 40 MiB")])

@@ -11,20 +11,26 @@ from typing import Any
 import msgspec
 
 import paxos
-from fuzz.app import CUT, Box, Holder, Refusal, Shop
+from fuzz.app import CUT, Box, Holder, Key, Order, Refusal, Shop
 from paxos.machine.codec.errors import MissingResource
 from paxos.machine.state import next_piece, write_pieces
 from paxos.machine.tables._rows import Rows
-from paxos.machine.tables.stored import read_tables, restore_tables, stores_in
+from paxos.machine.tables.stored import pinned, read_state, stores_in
 
 PUT = Box.put(None).method
 Box().snapshot(_empty := io.BytesIO())
 FORMAT = _empty.getvalue()[:4]
+HOLDER = pinned(Holder()).recorded
 
 
 def _has_known_cost(data: bytes) -> bool:
     """Whether a stored value may have a long chain of deques; see "Limits" in value-format.md."""
     return len(data) > 1 << 16 and any(word in data for word in (b"deque", b"defaultdict"))
+
+
+def _may_multiply(data: bytes) -> bool:
+    """Whether a row may have a chain of shared frozen objects; see "Limits" in value-format.md."""
+    return data.count(b"\x8f\x8b") > 2
 
 
 def _stream(head: bytes, *streams: bytes) -> io.BytesIO:
@@ -50,38 +56,46 @@ def arguments(data: bytes) -> None:
 
 
 def values(data: bytes) -> None:
-    """The input is read as a result, and as a state."""
+    """The input is read as a result, and as an attribute in a snapshot."""
     if _has_known_cost(data):
         return
     with suppress(paxos.PaxosError, Refusal, ExceptionGroup):
         PUT.result(data)
-    with suppress(ValueError, MissingResource):
-        Holder().restore(_stream(FORMAT, data))
+    if not _may_multiply(data):
+        with suppress(ValueError, MissingResource):
+            Holder().restore(_stream(FORMAT, msgspec.msgpack.encode((HOLDER, {"value": data}, {}, {}))))
 
 
 def tables(data: bytes) -> None:
-    """The input has the heads of the tables, and the rows of each. A checksum of 0 is repaired."""
-    if _has_known_cost(data):
+    """The input has the schema, the rest of the first stream, and the rows of each table. A checksum of 0 is repaired."""
+    if _has_known_cost(data) or _may_multiply(data):
         return
-    head, *pages = data.split(CUT, 2)
+    recorded, _, rest = data.partition(CUT)
+    head, *pages = rest.split(CUT, 2)
     with suppress(ValueError, TypeError, LookupError, AttributeError, RecursionError):
-        heads = msgspec.msgpack.decode(head)
+        *attributes, heads = msgspec.msgpack.decode(head)
         for each, page in zip(heads.values(), pages, strict=False):
-            each[2] = each[2] or Rows([page]).checksum
-        head = msgspec.msgpack.encode(heads)
+            each[1] = each[1] or Rows([page]).checksum
+        head = msgspec.msgpack.encode([recorded, *attributes, heads])
     try:
-        stored = read_tables(partial(next_piece, _stream(b"", head, *pages), "Shop"))
+        stored = read_state(partial(next_piece, _stream(b"", head, *pages), "Shop"))
     except ValueError:
         return
     shop = Shop()
-    for each in stored.values():
+    for each in stored.tables.values():
         found = list(each.encoded())
         assert len(found) == each.rows.count, "a loop finds each row once"
         assert all(each.rows.get(key) == row for key, row in found[:100]), "each row is found by its key"
-    with suppress(ValueError, MissingResource):
-        restore_tables(shop, stored)
+    try:
+        shop.restore(_stream(FORMAT, head, *pages))
+    except (ValueError, MissingResource):
+        return
+    shop.snapshot(io.BytesIO())
     _use(shop.orders)
     _use(shop.keys)
+    for number in range(3):  # the new row gets the hidden values of the old one
+        with suppress(TypeError, ValueError, MissingResource):
+            shop.place(number, Order(2, Key(3)))
     for store in stores_in(shop).values():
         while last := store.rows.before(None):
             assert store.rows.swap(last[0], None) == last[1], "each row can be deleted"

@@ -8,10 +8,8 @@ from itertools import product
 import pytest
 
 import paxos
-from paxos.machine.deploy.schema import schema_of
-from paxos.machine.deploy.steps import Steps
 from paxos.machine.events import event_value
-from paxos.machine.replicated import convert_state, emit_into, serve_with, serving, state_in, wake
+from paxos.machine.replicated import emit_into, prepare_state, serve_with, serving, wake
 
 
 class OldTrail(paxos.Replicated):
@@ -76,12 +74,7 @@ class Replica:
     def upgrade(self) -> None:
         if self.version < 2:
             self.version += 1
-            convert_state(
-                self.machine,
-                RELEASES[self.version],
-                schema_of(state_in(serving(self.machine))),
-                Steps(),
-            )
+            prepare_state(self.machine, RELEASES[self.version])()
 
     def checkpoint(self) -> None:
         serving(self.machine).snapshot(written := io.BytesIO())

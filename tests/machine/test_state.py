@@ -387,12 +387,12 @@ def test_a_command_or_a_checkpoint_fails_with_the_path_to_the_value_and_the_advi
     assert_survives(load, case.corrected())
 
 
-def test_a_checkpoint_of_other_fields_is_not_restored(load: Load) -> None:
+def test_a_checkpoint_of_other_types_is_not_restored(load: Load) -> None:
     """The cluster refuses such code earlier, by its schema. This is the second guard."""
     source, file = row("Order", "Order()", INNER, before=ORDER), io.BytesIO()
     make_machines(load(source))[0].snapshot(file)
-    other = make_machines(load(source.replace("n: int", "count: int")))[0]
-    with pytest.raises(ValueError, match=r"the field Order\.n was added, removed or changed"):
+    other = make_machines(load(source.replace("n: int", "n: str")))[0]
+    with pytest.raises(ValueError, match=r"Order\.n is stored as `int`, and cannot become `str`"):
         other.restore(io.BytesIO(file.getvalue()))
 
 

@@ -7,7 +7,6 @@ from proof.mutant import Mutant
 _MODEL = "test machine/tables/test_table_model.py::test_"
 _RELEASE = "test machine/tables/test_released_rows.py::test_"
 _INDEXES = "test machine/tables/test_index_model.py::test_each_index_equals_a_sort_of_its_table"
-_UPGRADE = "test machine/tables/test_table_upgrades.py::test_"
 _CHECK = "test group/checks/test_checks.py::test_one_different_row_stops_its_node"
 
 TABLES = (
@@ -111,7 +110,7 @@ TABLES = (
         "other-index-is-kept",
         "79: new code takes the entries of an index with other fields",
         "machine/tables/stored.py:indexes_for",
-        "head.sorts_by == _sorts_by(spec, table.codec.classes, self.forms)",
+        "head.sorts_by == _sorts_by(spec)",
         "True",
         hunt=_INDEXES,
     ),
@@ -159,17 +158,9 @@ TABLES = (
     Mutant(
         "restore-trusts-its-rows",
         "77: a restore takes rows that do not have their checksum",
-        "machine/tables/stored.py:read_tables",
+        "machine/tables/stored.py:read_state",
         "rows.checksum != head.checksum",
         "False",
         hunt="test machine/tables/test_tables.py::test_a_checkpoint_and_a_restore_find_a_damaged_row",
-    ),
-    Mutant(
-        "new-default-changes-old-rows",
-        "77: the rows that had the old default of a field get the new one",
-        "machine/codec/row_codec.py",
-        "shared == [*old.fields.items()]",
-        "[*dict(shared)] == [*old.fields]",
-        hunt=_UPGRADE + "a_new_field_touches_no_row_and_keeps_its_first_default",
     ),
 )

@@ -26,6 +26,9 @@ import pytest
 
 import paxos
 from marks import nightly
+from paxos.machine.replicated import _FORMAT, _HEAD
+from paxos.machine.state import write_pieces
+from paxos.machine.tables.stored import StoredState, write_state
 
 PARIS = ZoneInfo("Europe/Paris")
 #: No two of them are the same, but many are equal.
@@ -71,12 +74,15 @@ def change(target, value):
 """
 _MACHINE = """
 class Box(paxos.Replicated):
-    {slots}
-    declared: typing.Union[None, pydantic.SecretStr, {names}]
-    items: list[Any]
+    declared: paxos.Table[int, typing.Union[pydantic.SecretStr, {names}]]
+    rows: paxos.Table[int, Any]
 
     def __init__(self):
-        self.items, self.declared, self.loose = [[]], None, 0
+        self.rows[0] = [[]]
+
+    @property
+    def items(self):
+        return self.rows[0]
 
     def part(self, index):
         found = [each for each in reachable(self.items) if type(each) in (list, dict) or not isinstance(each, tuple | set)]
@@ -84,21 +90,20 @@ class Box(paxos.Replicated):
 
     @paxos.command
     def put(self, value: Any, type: typing.Union[None, {names}] = None) -> Any:
-        self.items += [value, type]
+        self.items.extend([value, type])
         return value, type
 
-    @paxos.command
+    @paxos.command(raises=TypeError)  # a frozen object must not contain itself
     def link(self, target: int, source: int) -> None:
-        self.loose = self.part(source)
-        change(self.part(target), self.loose)
+        change(self.part(target), self.part(source))
 
-    @paxos.command
+    @paxos.command(raises=TypeError)
     def take(self, index: int) -> Any:
         return self.items.pop(index % len(self.items)) if len(self.items) > 1 else None
 
     @paxos.command
     def look(self, one: int, other: int) -> Any:
-        return self.part(one), self.part(other), self.part(one) is self.loose
+        return self.part(one), self.part(other)
 """
 _HINTS = ("Any", "float", "list[Any]", "dict[str, Any]", "int | str | None", "Literal['x', 1]", "tuple[Any, ...]")
 _BASES = ("list", "dict", "tuple", "str", "int", "float", "bytes", "bytearray", "collections.deque", "paxos.OrderedSet",
@@ -127,6 +132,13 @@ def module_of(source: str) -> Any:
 
 def snapshot_of(machine: Any) -> bytes:
     machine.snapshot(written := io.BytesIO())
+    return written.getvalue()
+
+
+def snapshot_with(state: StoredState) -> bytes:
+    """Returns the snapshot of a forged state, with right checksums."""
+    (written := io.BytesIO()).write(_HEAD.pack(_FORMAT))
+    write_state(state, partial(write_pieces, written))
     return written.getvalue()
 
 
@@ -208,8 +220,7 @@ class Drawn:
             name = f"C{len(self.classes)}"
             self.source += _class_source(dice, name, style, fields)
             self.classes[name] = style, fields
-        slots = dice.choice(["", "__slots__ = ('items',)"])
-        self.source += _MACHINE.format(names=", ".join(self.classes), slots=slots)
+        self.source += _MACHINE.format(names=", ".join(self.classes))
         self.module = module_of(self.source)
 
 

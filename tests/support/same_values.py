@@ -81,8 +81,16 @@ def reachable(root: object) -> Iterator[Any]:
             waiting += [part for _, part in parts(value)]
 
 
-def difference(one: object, other: object, *, orders_sets: bool = False) -> str | None:
-    """Returns the first difference, or None. ``orders_sets``: a built-in set in ``one`` is an ordered set in ``other``."""
+def _is_frozen(value: object) -> bool:
+    """A built-in set counts too. In a row, it is the set of fields of a model, which is repeated with a frozen one."""
+    return type(value) is set or type(value).__hash__ not in (None, object.__hash__)
+
+
+def difference(one: object, other: object, *, orders_sets: bool = False, as_row: bool = False) -> str | None:
+    """Returns the first difference, or None.
+
+    ``orders_sets``: a built-in set in ``one`` is an ordered set in ``other``. ``as_row``: a frozen object has no identity.
+    """
     twins: dict[int, object] = {}
     backwards: dict[int, object] = {}
     tuples = set()
@@ -98,7 +106,7 @@ def difference(one: object, other: object, *, orders_sets: bool = False) -> str 
             return f"{path}: {_own(left)!r:.100} became {_own(right)!r:.100}"
         if is_leaf(left):
             continue
-        if isinstance(left, tuple | frozenset):
+        if isinstance(left, tuple | frozenset) or (as_row and _is_frozen(left)):
             if (id(left), id(right)) in tuples:
                 continue
             tuples.add((id(left), id(right)))

@@ -564,6 +564,8 @@ cdef class Writer:
         self.put_byte(OBJECT)
         self.put_layout(layout)
         if layout.container is None:        # in a row, the items of a named tuple are fields
+            if count != layout.tuple_size:
+                raise Unstorable(value, "is a named tuple with more or fewer items than fields. Make it with its constructor")
             container, count = None, 0
         if layout.positions is not None:
             parts.extend(layout.fillers)
@@ -939,7 +941,10 @@ cdef class Reader:
         if self.shared is None:
             self.shared = []
         self.shared.append(UNREAD)
-        return self.tagged(self.byte(), len(self.shared) - 1, depth)
+        tag = self.byte()
+        if self.mode == ROW and tag not in (LIST, DICT, OBJECT):     # a writer would repeat it, perhaps without an end
+            raise Malformed("a row shares an immutable value")
+        return self.tagged(tag, len(self.shared) - 1, depth)
 
     cdef object again(self):
         cdef uint64_t number = self.number()
@@ -1193,10 +1198,12 @@ cdef class Reader:
         for index in range(len(layout.names)):
             if type(layout.setters[index]) is str:
                 self.skip_default(layout.setters[index])
-            elif layout.setters[index] is False:
-                self.attribute(layout, index, depth, guide)
-            else:
+            elif layout.setters[index] is not False:
                 values[layout.names[index]] = self.attribute(layout, index, depth, guide)
+            elif self.at < self.end and self.at[0] == DEFAULT:      # its enum may have gone with the field
+                self.skip_default(None)
+            else:
+                self.attribute(layout, index, depth, guide)
         layout.adapt(target, values)
         return 0
 
@@ -1290,7 +1297,6 @@ cdef class Reader:
             reader.complete()
         self.inner = reader.inner
         return value
-
 
 
 cdef Reader new_reader(Codec codec, Mode mode, bytes data, Py_ssize_t start):

@@ -165,6 +165,8 @@ class RowCodec(Codec):
             raise Unstorable(value, "is a part of a default of its own class")
         stored = [*(stored_name(kind, each) for each in tuple_fields(kind)), *self.classes.stored_names(value, names)]
         index = {each: at for at, each in enumerate(stored)}  # an object may have very many attributes
+        if len(index) != len(stored):
+            raise Unstorable(value, "has an attribute with the name of one of its items. Remove it")
         if name in self.classes.by_name and (hidden := self._hidden_in(name, kind).intersection(index)):
             raise Unstorable(
                 value, f"has the attribute {min(hidden)}, but only another release has that field. Remove it"

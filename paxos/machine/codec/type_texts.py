@@ -34,9 +34,10 @@ def _masked(text: str) -> str:
 
 def _split(text: str, separator: str) -> list[str]:
     """Splits a text, but not within brackets or quotes."""
-    masked, parts, start = _masked(text), [], 0
-    for cut in re.finditer(re.escape(separator), masked):
-        if masked.count("[", 0, cut.start()) == masked.count("]", 0, cut.start()):
+    parts, start, depth = [], 0, 0
+    for cut in re.finditer(rf"[][]|{re.escape(separator)}", _masked(text)):
+        depth += (cut[0] == "[") - (cut[0] == "]")
+        if cut[0] == separator and not depth:
             parts.append(text[start : cut.start()])
             start = cut.end()
     return [*parts, text[start:]]
@@ -76,7 +77,7 @@ def _class_of(choice: _Choice) -> _Choice:
         return arguments[0][1:].partition(" ")[0], []
     try:
         return type(ast.literal_eval(parsed(arguments[0], mode="eval"))).__name__, []
-    except (SyntaxError, ValueError):
+    except (SyntaxError, ValueError, MemoryError):  # the parser raises the last one for a deep, forged text
         return arguments[0].rpartition(".")[0], []  # a member of an enum
 
 
@@ -88,12 +89,13 @@ class TypeOrder:
 
     def widens(self, old: str, new: str) -> bool:
         """Whether each value of the old type surely has the new type."""
-        return all(any(self._is_within(each, other) for other in _choices(new)) for each in _choices(old))
+        now = [*_choices(new)]
+        return all(each in now or any(self._is_within(each, other) for other in now) for each in _choices(old))
 
     def overlaps(self, old: str, new: str) -> bool:
         """Whether both types have values in common. None and empty containers do not count, since they say nothing."""
         was, now = [*map(_class_of, _choices(old))], [*map(_class_of, _choices(new))]
-        pairs = [(each, other) for each in was for other in now if each[0] != "None" or "None" in (old, new)]
+        pairs = ((each, other) for each in was for other in now if each[0] != "None" or "None" in (old, new))
         return any(self._meets(each, other) or self._meets(other, each) for each, other in pairs)
 
     def _is_within(self, old: _Choice, new: _Choice) -> bool:

@@ -12,6 +12,7 @@ import itertools
 import logging
 import random
 import re
+import struct
 import typing
 from collections.abc import Collection, Iterator, Mapping
 from typing import Annotated, Any, Final, Literal, get_args, get_origin
@@ -69,7 +70,7 @@ def _bare(hint: Any) -> Any:
 def text_of(hint: Any) -> str:
     """Returns an annotation as its author might write it."""
     text = hint.__name__ if isinstance(hint, type) else str(hint)
-    return re.sub(r"[\w<>]+\.(?=[\w<])", "", text).replace("NoneType", "None")
+    return re.sub(r"[\w<>]+\.(?=[\w<])|~", "", text).replace("NoneType", "None")
 
 
 def key_hint(table: Any) -> Any:
@@ -232,6 +233,8 @@ def _instead(owner: type, name: str, hint: Any) -> str:
 
     if kind is random.Random:
         return "Remove it, and use self.paxos.random"
+    if kind in (re.Pattern, struct.Struct):
+        return "Make it a constant of the module or of the class"
     if kind is bytearray:
         return f"Write `{name}: bytes = b''` in the class body"
     if _is_open_value(kind):
@@ -259,7 +262,7 @@ def why_refused(owner: type, name: str, value: object) -> str:
             hint = resolved(dict(dropped_annotations(base))[name], base.__module__, {}, where)
     if (
         inspect.isroutine(value)
-        or isinstance(value, logging.Logger)
+        or isinstance(value, logging.Logger | re.Pattern | struct.Struct)
         or not is_immutable(value)
         or _is_mutable(hint, [])
     ):

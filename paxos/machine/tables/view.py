@@ -31,7 +31,10 @@ class Recorded(msgspec.Struct, frozen=True, array_like=True):
     @staticmethod
     def decode(data: bytes) -> Recorded:
         """Raises ValueError."""
-        recorded = msgspec.msgpack.decode(data, type=Recorded)
+        try:
+            recorded = msgspec.msgpack.decode(data, type=Recorded)
+        except msgspec.DecodeError as error:
+            raise ValueError(f"the schema in the checkpoint is not valid: {error}") from None
         if ROOT not in recorded.names or any(b"" in each.fields.values() for each in recorded.forms.values()):
             raise ValueError("the schema in the checkpoint is not complete")
         return recorded

@@ -13,7 +13,7 @@ import pytest
 import paxos
 from nodes import DEADLINE, Cluster, flip, run, until
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.machine.tables.stored import read_tables
+from paxos.machine.tables.stored import read_state
 from paxos.testing import SimCluster
 
 
@@ -36,12 +36,12 @@ class Gate:
     def __init__(self) -> None:
         self.reached, self.open, self.on_loop = threading.Event(), threading.Event(), 0
 
-    def read_tables(self, more: Any) -> Any:
+    def read_state(self, more: Any) -> Any:
         self.on_loop += threading.current_thread() is threading.main_thread()
         if threading.current_thread().name == "paxos-state-machine":
             self.reached.set()
             assert self.open.wait(DEADLINE)
-        return read_tables(more)
+        return read_state(more)
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ def gate(monkeypatch: pytest.MonkeyPatch) -> Iterator[Gate]:
     made, real = Gate(), CheckpointStore.verify_data
     monkeypatch.setattr("paxos.group.applying.own_thread.SMALL_TABLES_BYTES", 0)
     monkeypatch.setattr("paxos.group.checkpoints.retention.READ_AT_ONCE_BYTES", 0)
-    monkeypatch.setattr("paxos.machine.replicated.read_tables", made.read_tables)
+    monkeypatch.setattr("paxos.machine.replicated.read_state", made.read_state)
     monkeypatch.setattr(CheckpointStore, "verify_data", verify)
     yield made
     made.open.set()

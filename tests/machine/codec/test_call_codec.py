@@ -88,12 +88,12 @@ class Blob(bytes): ...
 
 
 class Box(paxos.Replicated):
-    value: Any = None
-    named: Key | Model | Bits | Text | Whole | Real | Blob | None = None
+    rows: paxos.Table[int, Any]
+    named: paxos.Table[int, Key | Model | Bits | Text | Whole | Real | Blob]
 
     @paxos.command
     def put(self, value: Any) -> None:
-        self.value = value
+        self.rows[0] = value
 
     @paxos.command
     def typed(
@@ -104,7 +104,7 @@ class Box(paxos.Replicated):
 
     @paxos.query
     def has(self, value: Any) -> bool:
-        return bool(self.value == value)
+        return bool(self.rows.get(0) == value)
 
 
 class Validating(Box):
@@ -209,7 +209,7 @@ def test_callers_and_nodes_have_the_same_limits_but_the_log_has_none(name: str) 
     assert box.apply_batch(0, [data]) == [b"\x80"]
     box.snapshot(stored := io.BytesIO())
     box.restore(io.BytesIO(stored.getvalue()))
-    assert unchecked(box.value) == unchecked(command_in(Box, data, logged=True).arguments["value"]) == unchecked(bad)
+    assert unchecked(box.rows[0]) == unchecked(command_in(Box, data, logged=True).arguments["value"]) == unchecked(bad)
 
 
 def test_ordinary_keys_do_not_count_as_colliding() -> None:
@@ -229,7 +229,8 @@ def test_a_repeated_part_is_copied_but_the_log_may_have_references() -> None:
     part, box = [Key()], Box()
     assert Box.put([part, part]).data == Box.put([[Key()], [Key()]]).data
     box.apply_batch(0, [b"put(value)\x89\2\x8f\x89\0\x90\0"])
-    assert box.value[0] is box.value[1]
+    first, second = box.rows[0]
+    assert first is second
 
 
 FORGED = {
@@ -394,7 +395,7 @@ def receive(box: Box, data: bytes) -> None:
         box._paxos_refuse(data)
         box.apply_batch(0, [data])
         box.snapshot(io.BytesIO())
-        box.value = None
+        box.rows.clear()
 
 
 def seconds_for(box: Box, data: bytes) -> float:

@@ -1,4 +1,4 @@
-"""States, arguments and results come back exactly, for drawn classes and values. ``same_values`` is the judge."""
+"""Rows, arguments and results come back exactly, for drawn classes and values. ``same_values`` is the judge."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any
 
+import pydantic
 import pytest
 from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
@@ -18,6 +19,10 @@ from drawn_values import LEAVES, STYLES, Arguments, Drawn, Values, restored, rou
 from other_pythons import OTHERS, output_of
 from paxos.machine import outcomes
 from paxos.machine.codec._checksum import Checksum
+from paxos.machine.codec.class_codec import ClassCodec
+from paxos.machine.codec.row_codec import RowCodec
+from paxos.machine.declarations import rules_of
+from paxos.machine.tables._transaction import store_of
 from same_values import difference
 
 #: Hypothesis shrinks the classes and the leaves. A seed decides the rest, which needs thousands of choices.
@@ -47,8 +52,32 @@ def expect_none(found: str | None) -> None:
     assert found is None
 
 
-def state(box: Any) -> list[object]:
-    return [box.items, vars(box)]
+def as_result(kind: Any, value: object) -> Any:
+    return kind.put(None).method.result(rules_of(kind).results.encode_result(value, True))
+
+
+def without_nan(leaves: list[object]) -> list[object]:
+    """A row gives each NaN the bits of the one in LEAVES."""
+    return [each for each in leaves if each == each]
+
+
+def store_tangled(box: Any, values: Values) -> list[Any]:
+    while True:
+        try:
+            box.rows[0] = row = [[], *values.tangled()]
+        except TypeError as error:
+            if "is frozen and contains itself" not in str(error):
+                raise
+        else:
+            return row
+
+
+def expect_stable_bytes(box: Any) -> None:
+    """Reading a row and writing it back changes no byte, with its classes and without them."""
+    store = store_of(box.rows)
+    data = store.rows.get(store.encoded(0))
+    for codec in store.codec, store.codec._bare:
+        assert codec.encode_row(codec.decode_row(data)) == data
 
 
 @pytest.mark.proof
@@ -61,21 +90,20 @@ def test_a_restored_copy_and_a_live_one_take_the_same_commands(examples: int) ->
         kind, ran = drawn.module.Box, drawn.module.RAN
         live = kind()
         live._paxos_check()
-        live.items += Values(drawn, dice, leaves).tangled()
+        row = store_tangled(live, Values(drawn, dice, without_nan(leaves)))
+        expect_none(difference(row, live.items, as_row=True))
         for _ in range(2):
             calls = [kind.put(Arguments(drawn, dice, leaves).value()), kind.take(dice.randrange(9))]
             calls += [each(dice.randrange(999), dice.randrange(999)) for each in (kind.link, kind.link, kind.look)]
             dice.shuffle(calls)
             ran.clear()
             copy = restored(kind, snapshot_of(live))
-            expect_none(difference(state(live), state(copy)))
-            sums = checksum(state(live)), checksum(state(copy))
-            assert sums[0] == sums[1]
+            expect_none(difference(live.items, copy.items))
+            expect_stable_bytes(copy)
+            assert live.digest() == copy.digest()
             for call in calls:
-                (ours,), (theirs,) = (each.apply_batch(0, [call.data]) for each in (live, copy))
-                assert outcomes.compared(ours) == outcomes.compared(theirs)
-                expect_none(difference(call.method.result(ours), call.method.result(theirs)))
-            expect_none(difference(state(live), state(copy)))
+                assert live.apply_batch(0, [call.data]) == copy.apply_batch(0, [call.data])
+            expect_none(difference(live.items, copy.items))
             assert not ran, "code of the classes has run"
 
     holds()
@@ -99,13 +127,13 @@ def test_arguments_and_results_arrive_exactly(examples: int) -> None:
             call = kind.put(sent[0], type=sent[1])
             box._paxos_refuse(call.data)
             (outcome,) = box.apply_batch(0, [call.data])
-            expect_none(difference(sent, box.items[-2:], orders_sets=True))
-            expect_none(difference(tuple(box.items[-2:]), call.method.result(outcome)))
+            expect_none(difference(tuple(sent), call.method.result(outcome), orders_sets=True))
+            if without_nan(leaves) == leaves:
+                expect_none(difference(sent, box.items[-2:], orders_sets=True))
             assert not ran, "code of the classes has run"
-        box.items[:] = [[], result := Values(drawn, dice, leaves, sets=True).tangled()]
+        result = Values(drawn, dice, leaves, sets=True).tangled()
         ran.clear()
-        call = kind.take(1)
-        expect_none(difference(result, call.method.result(box.apply_batch(0, [call.data])[0])))
+        expect_none(difference(result, as_result(kind, result)))
         assert not ran, "code of the classes has run"
 
     holds()
@@ -117,16 +145,17 @@ class Key:
 
 
 class Holder(paxos.Replicated):
-    value: Key | Any = None
+    rows: paxos.Table[int, Key | Any]
+    value: Any = None
 
     @paxos.command
-    def put(self, value: Any) -> Any:
-        self.value = value
-        return value
+    def put(self, value: Any) -> None:
+        self.rows[0] = value
 
-    @paxos.query
-    def get(self) -> Any:
-        return self.value
+
+def as_row(value: object) -> Any:
+    (holder := Holder()).put(value)
+    return restored(Holder, snapshot_of(holder)).rows[0]
 
 
 def nested(levels: int, inner: object, wrap: Any = lambda each: [each]) -> Any:
@@ -138,22 +167,21 @@ def nested(levels: int, inner: object, wrap: Any = lambda each: [each]) -> Any:
 def test_a_repeated_tuple_repeats_its_mutable_items() -> None:
     holder, pair = Holder(), ([],)
     holder.apply_batch(0, [Holder.put([pair, pair]).data])
-    assert holder.value[0][0] is not holder.value[1][0]
-    holder.value = [pair, pair]
-    first, second = holder.read(Holder.get())
-    assert first[0] is second[0]
+    first, second = holder.rows[0]
+    assert first[0] is not second[0]
+    for first, second in as_result(Holder, [pair, pair]), as_row([pair, pair]):
+        assert first[0] is second[0]
     pair[0].append(pair)
-    holder.value = pair
-    expect_none(difference(pair, holder.read(Holder.get())))
+    expect_none(difference(pair, as_result(Holder, pair)))
+    expect_none(difference(pair, as_row(pair)))
     with pytest.raises(paxos.InvalidValue, match="contains itself"):
         Holder.put(pair)
 
 
 @pytest.mark.parametrize("levels", range(96, 102))
 def test_a_frozenset_in_a_result_may_be_on_any_level(levels: int) -> None:
-    holder = Holder()
-    holder.value = nested(levels, frozenset([(1, (2,)), Key(3)]))
-    expect_none(difference(holder.value, holder.read(Holder.get())))
+    value = nested(levels, frozenset([(1, (2,)), Key(3)]))
+    expect_none(difference(value, as_result(Holder, value)))
 
 
 @pytest.mark.parametrize("shared", [False, True])
@@ -161,32 +189,35 @@ def test_callers_and_nodes_agree_on_the_deepest_argument(shared: bool) -> None:
     part = nested(60, 1)
     holder, value = Holder(), [part if shared else None, nested(39, part)]
     holder.apply_batch(0, [Holder.put(value).data])
-    assert value == holder.value
+    assert value == holder.rows[0]
     with pytest.raises(paxos.InvalidValue, match="100 levels"):
         Holder.put([value])
 
 
 @pytest.mark.parametrize(("wrap", "most"), [(lambda each: (each,), 1000), (Key, 200)], ids=["tuple", "object"])
 @pytest.mark.parametrize("kind", [dict, OrderedDict, Counter])
-def test_a_key_that_no_restore_would_take_fails_the_checkpoint(kind: Any, wrap: Any, most: int) -> None:
-    holder = Holder()
-    holder.value = kind({nested(most, 1, wrap): 1})
-    expect_none(difference(holder.value, restored(Holder, snapshot_of(holder)).value))
-    holder.value = kind({0: 0, nested(most + 1, 1, wrap): 1})
-    with pytest.raises(TypeError, match=r"Holder\.value has a key that is nested too deeply"):
-        snapshot_of(holder)
+def test_a_key_that_no_reader_would_take_fails_the_command(kind: Any, wrap: Any, most: int) -> None:
+    value = kind({nested(most, 1, wrap): 1})
+    expect_none(difference(value, as_row(value)))
+    with pytest.raises(TypeError, match=r"Holder\.rows\[0\] has a key that is nested too deeply"):
+        Holder().put(kind({0: 0, nested(most + 1, 1, wrap): 1}))
 
 
 def test_a_state_of_many_pieces_comes_back() -> None:
     holder, shared = Holder(), [1]
-    holder.value = [
-        shared,
-        bytearray(range(256)) * 12_000,
-        "\u0101" * 800_000,
-        [[each] for each in range(9000)],
-        shared,
-    ]
-    expect_none(difference(holder.value, restored(Holder, snapshot_of(holder)).value))
+    row = [shared, bytearray(range(256)) * 36_000, [[each] for each in range(9000)], shared]
+    holder.rows[0], holder.value = row, "\u0101" * 4_500_000
+    copy = restored(Holder, snapshot_of(holder))
+    expect_none(difference([row, holder.value], [copy.rows[0], copy.value]))
+
+
+def test_an_extra_does_not_replace_a_field_with_an_alias() -> None:
+    class Login(pydantic.BaseModel, extra="allow"):
+        level: int = pydantic.Field(alias="Level")
+
+    codec = RowCodec(ClassCodec([Login], {}))
+    login = Login.model_validate({"Level": 1, "level": "unchecked"})
+    expect_none(difference(login, codec.decode_row(codec.encode_row(login))))
 
 
 # -- the judge, and checksums

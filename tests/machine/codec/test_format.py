@@ -30,6 +30,8 @@ from paxos.machine.codec._checksum import Checksum
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.classes import type_name
 from paxos.machine.codec.texts import exact
+from paxos.machine.tables._rows import Rows
+from paxos.machine.tables.stored import pinned
 from same_values import difference
 
 
@@ -53,7 +55,9 @@ class Empty(Exception):
 
 
 class Shop(paxos.Replicated):
-    value: Order | Color | Rights | None = None
+    rows: paxos.Table[int, Order | Color | Rights]
+    value: Any = None
+    limit: int = 9
 
     @paxos.command(raises=Empty)
     def put(self, value: Any, times: int = 1) -> Any:
@@ -158,18 +162,37 @@ def test_the_checksum_of_a_result() -> None:
     assert outcome(b"put(value)" + data)[:6] == bytes.fromhex("c1dad2380276")
 
 
+def stream(data: bytes) -> bytes:
+    return len(data).to_bytes(4, "little") + data + bytes(4)
+
+
 def test_a_snapshot_with_deep_content() -> None:
-    deep: object = [7]
-    for _ in range(98):
-        deep = [deep]
+    deep: object = (7,)
+    for _ in range(99):
+        deep = (deep,)
     shop = Shop()
-    shop.value = [deep, 8]
-    del deep
-    root = b"\x8f\x8b\x00" + layout("", {"value": b"Color | Order | Rights | None"})
-    body = root + b"\x89\x02" + b"\x89\x01" * 99 + b"\x08" + b"\x07"
-    snapshot = b"\x03\0\0\0" + len(body).to_bytes(4, "little") + body + bytes(4)
+    shop.value, shop.rows[1] = (deep, 8), Order(5)
+    value = b"\x88\x02" + b"\x88\x01" * 100 + b"\x08" + b"\x07"
+    entry = b"\x02\x08\x81\x01\x8b\x04" + zlib.crc32(b"Order").to_bytes(4, "little") + b"\x05\x93"
+    first = [pinned(shop).recorded, {"value": value}, {"limit": b"\x09"}, {"rows": [2, Rows([entry]).checksum, []]}]
+    snapshot = b"\x04\0\0\0" + stream(msgspec.msgpack.encode(first)) + stream(entry)
     assert snapshot_of(shop) == snapshot
     assert restored(Shop, snapshot).value == shop.value
+
+
+def test_the_recorded_schema() -> None:
+    forms, names, earlier, has_changed = msgspec.msgpack.decode(pinned(Shop()).recorded)
+    assert (forms["Order"], forms["collections.Counter"]) == (["", {"count": None, "note": b"\x86\0"}], ["dict", {}])
+    assert ([*names], earlier, has_changed) == (["", "Color", "Order", "Rights"], {}, False)
+    fields = {
+        "count": ["count", "a field", "int", "int", "", True],
+        "note": ["note", "a field", "str", "str", "''", True],
+    }
+    assert names["Order"] == ["a class", fields, [], True, False, []]
+    # A release compares these texts with its own, so other words would refuse each checkpoint.
+    assert {each[0] for each in names.values()} == {"", "a class", "an enum", "an enum of flags"}
+    sorts = {part[1] for each in names.values() for part in each[1].values()}
+    assert sorts == {"an attribute", "a table with the keys `int`", "a field", "a member", "the flag 2", "the flag 8"}
 
 
 @pytest.mark.parametrize(

@@ -4,24 +4,26 @@ from __future__ import annotations
 
 import contextlib
 import gc
-import io
-import struct
 import sys
 import tracemalloc
-from collections import OrderedDict
+from collections import OrderedDict, namedtuple
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Any
 
 import msgspec
+import pydantic
 import pytest
 
 import paxos
-from drawn_values import STYLES, Arguments, Drawn, restored, rounds, snapshot_of
-from paxos.machine.codec.errors import MissingResource
+from drawn_values import STYLES, Arguments, Drawn, restored, rounds, snapshot_with
+from paxos.machine.codec.errors import Malformed, MissingResource
+from paxos.machine.codec.row_codec import class_id
 from paxos.machine.declarations import rules_of
 from paxos.machine.outcomes import refused
+from paxos.machine.tables._transaction import store_of
+from paxos.machine.tables.stored import pinned
 
 INT, STR, BYTES, TUPLE, LIST, DICT, OBJECT, LEAF, CLASS, SHARED, AGAIN = (
     bytes([tag]) for tag in (0x83, 0x86, 0x87, 0x88, 0x89, 0x8A, 0x8B, 0x8C, 0x8E, 0x8F, 0x90)
@@ -48,11 +50,12 @@ class Bag(list[int]):
         return iter(self.more)
 
 
-class Indexed:
-    index: paxos.Transient[int]
+class Model(pydantic.BaseModel, extra="allow"):
+    inner: Any = None
 
-    def after_restore(self) -> None:
-        self.index = 1
+
+class Span(namedtuple("Span", "start")):
+    """Its objects also take attributes."""
 
 
 class Secret:
@@ -70,7 +73,8 @@ class Refusal(Exception):
 
 
 class Target(paxos.Replicated):
-    value: Key | Packed | Text | Bag | Indexed | None = None
+    rows: paxos.Table[int, Key | Packed | Text | Bag | Model | Span]
+    value: Any = None
 
     @paxos.command(raises=(Refusal, OSError, ExceptionGroup))
     def put(self, value: Any) -> Any:
@@ -92,14 +96,40 @@ def sized(data: bytes) -> bytes:
 
 def layout(index: int, name: str, *names: str) -> bytes:
     """Returns the beginning of an object with a new layout. Its fields have the right types."""
-    types = rules_of(Target).results._types(globals().get(name))
+    types = rules_of(Target).results._types(globals().get(name, object))
     return OBJECT + number(index) + sized(msgspec.msgpack.encode((name, types, names)))
 
 
+class InCall:
+    """Writes the objects of an argument or a result."""
+
+    end = b""
+    begin = staticmethod(layout)
+
+    @staticmethod
+    def again(name: str) -> bytes:
+        """Begins a further object with the first layout."""
+        return OBJECT + b"\0"
+
+
+class InRow:
+    """Writes the objects of a row."""
+
+    end = b"\x93"
+
+    @staticmethod
+    def begin(index: int, name: str, *names: str) -> bytes:
+        further = [each for each in names if each != "inner"]
+        return OBJECT + sized(class_id(name) + (msgspec.msgpack.encode(further) if further else b""))
+
+    @staticmethod
+    def again(name: str) -> bytes:
+        return InRow.begin(0, name)
+
+
 def as_state(value: bytes) -> bytes:
-    """Returns the snapshot of a Target. Its layout and its number are 0."""
-    body = SHARED + OBJECT + b"\0" + sized(msgspec.msgpack.encode(("", {}, ["value"]))) + value
-    return struct.pack("<II", 3, len(body)) + body + bytes(4)
+    """Returns the snapshot of a Target whose attribute has these bytes."""
+    return snapshot_with(pinned(Target())._replace(assigned={"value": value}, defaults={}))
 
 
 def call(machine: Any, data: bytes) -> bytes:
@@ -113,59 +143,54 @@ def bomb(first: int) -> bytes:
     return layout(first, "functools.partial") + b"\3" + CLASS + sized(b"bytes") + arguments + DICT + b"\0"
 
 
-def doubling(first: int) -> bytes:
+def doubling(way: Any) -> bytes:
     """Returns a list of buffers. Each has the content of the one before it twice."""
-    buffers = [SHARED + OBJECT + number(first) + b"\2" + (AGAIN + number(first + at)) * 2 for at in range(26)]
-    return LIST + number(27) + SHARED + layout(first, "bytearray") + b"\1" + BYTES + sized(b"ab") + b"".join(buffers)
+    buffers = [way.begin(0, "bytearray") + b"\1" + BYTES + sized(b"ab")]
+    buffers += [way.again("bytearray") + b"\2" + (AGAIN + number(at)) * 2 for at in range(26)]
+    return LIST + number(27) + b"".join(SHARED + each + way.end for each in buffers)
 
 
-def repeating(start: bytes, first: int, tag: bytes, times: int, count: bytes) -> bytes:
+def repeating(way: Any, name: str, tag: bytes) -> bytes:
+    starts = [way.begin(0, name), *[way.again(name)] * 1000]
     long = SHARED + tag + sized(b"x" * 50_000)
-    return (
-        LIST
-        + number(times + 2)
-        + long
-        + (start + b"\1" + AGAIN + number(first))
-        + (count + AGAIN + number(first)) * times
-    )
+    return LIST + number(1002) + long + b"".join(each + b"\1" + FIRST + way.end for each in starts)
 
 
-#: Each function gets the first free number of a layout, which is also the first free number of a shared value.
-ATTACKS: dict[str, Callable[[int], bytes]] = {
+FIRST = AGAIN + b"\0"
+#: Each function gets InCall or InRow.
+ATTACKS: dict[str, Callable[[Any], bytes]] = {
     "a long list": lambda _: LIST + number(1 << 62),
     "a long text": lambda _: STR + number((1 << 64) - 1),
     "lists that claim the same bytes": lambda _: (LIST + number(60_000)) * 90 + bytes(60_000),
     "levels without an end": lambda _: (TUPLE + b"\1") * 20_000,
-    "a reference to nothing": lambda first: AGAIN + number(first),
-    "a reference to itself": lambda first: SHARED + AGAIN + number(first),
-    "an undeclared class": lambda first: layout(first, "Secret"),
+    "a reference to nothing": lambda _: FIRST,
+    "a reference to itself": lambda _: SHARED + FIRST,
+    "no value outside of a field": lambda _: TUPLE + b"\1\x94",
+    "a named tuple without its item": lambda way: way.begin(0, "Span") + b"\x94" + way.end,
+    "an undeclared class": lambda way: way.begin(0, "Secret") + way.end,
     "an undeclared class as a value": lambda _: CLASS + sized(b"Secret"),
     "a function": lambda _: CLASS + sized(b"os.system"),
-    "a built-in class with a layout": lambda first: layout(first, "tuple") + b"\0",
-    "a key that contains itself": lambda first: DICT + b"\1" + SHARED + TUPLE + b"\1" + AGAIN + number(first) + b"\0",
-    "a key with such a field": lambda first: (
-        DICT + b"\1" + layout(first, "Key", "inner") + SHARED + TUPLE + b"\1" + AGAIN + number(first) + b"\0"
+    "a built-in class with a layout": lambda way: way.begin(0, "tuple") + b"\0" + way.end,
+    "a key that contains itself": lambda _: DICT + b"\1" + SHARED + TUPLE + b"\1" + FIRST + b"\0",
+    "a key with such a field": lambda way: (
+        DICT + b"\1" + way.begin(0, "Key", "inner") + SHARED + TUPLE + b"\1" + FIRST + way.end + b"\0"
     ),
-    "a struct that is its own field": lambda first: (
-        DICT + b"\1" + SHARED + layout(first, "Packed", "inner") + AGAIN + number(first) + b"\0"
+    "a struct that is its own field": lambda way: (
+        DICT + b"\1" + SHARED + way.begin(0, "Packed", "inner") + FIRST + way.end + b"\0"
     ),
-    "a key that is its own field": lambda first: (
-        DICT + b"\1" + SHARED + layout(first, "Key", "inner") + AGAIN + number(first) + b"\0"
-    ),
-    "a frozenset as the fields of a model": lambda first: (
-        layout(first, "types.SimpleNamespace", "__pydantic_fields_set__") + b"\0" + layout(first + 1, "frozenset") + b"\1"
-        + SHARED + layout(first + 2, "Key", "inner") + AGAIN + number(first)
+    "a key that is its own field": lambda way: DICT + b"\1" + SHARED + way.begin(0, "Key", "inner") + FIRST + way.end + b"\0",
+    "a frozenset as the fields of a model": lambda way: (
+        way.begin(0, "types.SimpleNamespace", "__pydantic_fields_set__") + b"\0" + way.begin(1, "frozenset") + b"\1"
+        + SHARED + way.begin(2, "Key", "inner") + FIRST + way.end * 3
     ),
     "equal keys": lambda _: DICT + b"\2" + (TUPLE + b"\1\1\0") * 2,
     "buffers that double": doubling,
-    "buffers that repeat bytes": lambda first: repeating(
-        layout(first, "bytearray"), first, BYTES, 1000, OBJECT + number(first) + b"\1"
-    ),
-    "texts that repeat a text": lambda first: repeating(layout(first, "Text"), first, STR, 1000, OBJECT + number(first) + b"\1"),
-    "an ordered set without items": lambda first: layout(first, "paxos.OrderedSet"),
-    "an ordered set with a list": lambda first: layout(first, "paxos.OrderedSet", "_items") + LIST + b"\0",
-    "a partial of itself": lambda first: (
-        SHARED + layout(first, "functools.partial") + b"\3" + AGAIN + number(first) + TUPLE + b"\0" + DICT + b"\0"
+    "buffers that repeat bytes": lambda way: repeating(way, "bytearray", BYTES),
+    "texts that repeat a text": lambda way: repeating(way, "Text", STR),
+    "an ordered set without items": lambda way: way.begin(0, "paxos.OrderedSet") + way.end,
+    "an ordered set with a list": lambda way: way.begin(0, "paxos.OrderedSet", "_items") + LIST + b"\0" + way.end,
+    "a partial of itself": lambda way: (
+        SHARED + way.begin(0, "functools.partial") + b"\3" + FIRST + TUPLE + b"\0" + DICT + b"\0" + way.end
     ),
     "a zone with many folders": lambda _: LEAF + b"\7" + sized(b"a/" * 1500 + b"b"),
 }  # fmt: skip
@@ -183,7 +208,7 @@ def peak_of(work: Callable[[], object]) -> int:
 @pytest.mark.parametrize("place", ["argument", "result", "state"])
 @pytest.mark.parametrize("name", ATTACKS)
 def test_an_attack_is_refused(name: str, place: str) -> None:
-    method, data = Target.put(None).method, ATTACKS[name](int(place == "state"))
+    method, data = Target.put(None).method, ATTACKS[name](InRow if place == "state" else InCall)
 
     def refuses() -> None:
         if place == "argument":
@@ -195,6 +220,8 @@ def test_an_attack_is_refused(name: str, place: str) -> None:
             with pytest.raises(paxos.Applied, match="cannot read its result"):
                 method.result(data)
         else:
+            with pytest.raises(Malformed):
+                store_of(Target().rows).codec.decode_row(data)
             with pytest.raises(ValueError, match="does not fit Target"):
                 restored(Target, as_state(data))
 
@@ -204,8 +231,8 @@ def test_an_attack_is_refused(name: str, place: str) -> None:
 def test_forged_extra_fields_of_a_model_are_not_iterated() -> None:
     """The reader adapts an object with an unknown field. It has put a range of any length into a set for that."""
     names = "__pydantic_fields_set__", "__pydantic_extra__"
-    data = b"put(value)" + OBJECT + b"\0" + sized(msgspec.msgpack.encode(("types.SimpleNamespace", {"new": 0}, names)))
-    data += b"\0" + layout(1, "set") + b"\0" + LEAF + b"\x0a" + sized(b"0 fffff 1")
+    data = b"put(value)" + OBJECT + b"\0" + sized(msgspec.msgpack.encode(("Model", {"new": 0}, names)))
+    data += layout(1, "set") + b"\0" + LEAF + b"\x0a" + sized(b"0 fffff 1")
     with pytest.raises(paxos.InvalidValue, match="extra fields"):
         Target()._paxos_refuse(data)
 
@@ -223,19 +250,42 @@ def test_a_forged_view_is_refused(view: bytes) -> None:
 
 
 def test_the_bytes_of_these_tests_are_valid_without_an_attack() -> None:
-    def harmless(first: int) -> bytes:
-        return DICT + b"\1" + SHARED + layout(first, "Key", "inner") + b"\5" + AGAIN + number(first)
+    def harmless(way: Any) -> bytes:
+        return TUPLE + b"\2" + SHARED + way.begin(0, "Key", "inner") + b"\5" + way.end + FIRST
 
-    assert restored(Target, as_state(harmless(1))).value == {Key(5): Key(5)}
-    assert Target.put(None).method.result(harmless(0)) == {Key(5): Key(5)}
-    assert call(Target(), b"put(value)" + harmless(0)) == b"\x80"
+    assert restored(Target, as_state(harmless(InRow))).value == (Key(5), Key(5))
+    assert Target.put(None).method.result(harmless(InCall)) == (Key(5), Key(5))
+    assert call(Target(), b"put(value)" + harmless(InCall)) == b"\x80"
+
+
+@pytest.mark.parametrize(
+    ("data", "why"),
+    [
+        (CYCLE, "shares an immutable value"),
+        (SHARED + InRow.again("Key") + FIRST + InRow.end, "contains itself"),
+        (LIST + b"\0", "can change in place"),
+        (b"", "end early"),
+        (InRow.again("Model") + b"\x92\x74\x2c" + BYTES + sized(b"[" * 10**6) + InRow.end, "does not fit"),
+    ],
+    ids=range(5),
+)
+def test_a_forged_attribute_is_refused(data: bytes, why: str) -> None:
+    """A restore writes each attribute again, to find mutable parts."""
+    with pytest.raises(ValueError, match=why):
+        restored(Target, as_state(data))
+
+
+def test_an_attribute_does_not_replace_an_item_of_a_named_tuple() -> None:
+    vars(span := Span(1))["start"] = "unchecked"
+    with pytest.raises(TypeError, match="the name of one of its items"):
+        Target().rows[0] = span
 
 
 def test_an_attribute_does_not_replace_a_method_that_the_library_calls() -> None:
-    rebuilt = layout(0, "Indexed", "after_restore") + bomb(1)
+    extra = layout(1, "collections.OrderedDict", "pop") + b"\2" + STR + sized(b"inner") + b"\5" + bomb(2)
+    assert Target.put(None).method.result(layout(0, "Model", "__pydantic_extra__") + extra).inner == 5
     checked = layout(0, "collections.OrderedDict", "items") + b"\0" + bomb(1)
-    for data in (b"put(value)" + rebuilt, b"typed(value)" + checked):
-        assert peak_of(lambda data=data: call(Target(), data)) < MOST
+    assert peak_of(lambda: call(Target(), b"typed(value)" + checked)) < MOST
     mapping: Any = OrderedDict(a=1)
     mapping.items = 5
     assert call(Target(), Target.typed(mapping).data) == b"\x80"
@@ -270,12 +320,12 @@ def mutated(dice: Random, samples: Sequence[bytes], start: int) -> bytes:
     """Changes one of the samples after its first ``start`` bytes."""
     data = bytearray(dice.choice(samples))
     for _ in range(dice.choice([1, 1, 1, 2, 5])):
-        tags = [at for at in range(start, len(data)) if 0x80 <= data[at] <= 0x91] if len(data) < 2000 else []
+        tags = [at for at in range(start, len(data)) if 0x80 <= data[at] <= 0x94] if len(data) < 2000 else []
         at = dice.choice(tags) + dice.randrange(2) if tags and dice.randrange(3) else dice.randint(start, len(data))
         at, other = min(at, len(data)), dice.choice(samples)
         begin = dice.randrange(len(other))
         new = [
-            b"", dice.randbytes(1), dice.randbytes(dice.randrange(30)), bytes([dice.randrange(0x80, 0x93)]), SHARED,
+            b"", dice.randbytes(1), dice.randbytes(dice.randrange(30)), bytes([dice.randrange(0x80, 0x96)]), SHARED,
             bytes([dice.randrange(4)]), AGAIN + number(dice.randrange(5)), number(1 << dice.randrange(70)),
             other[begin : begin + dice.randrange(60)],
         ]  # fmt: skip
@@ -287,20 +337,21 @@ def attack(seed: int, inputs: int) -> None:
     dice = Random(seed)
     drawn = Drawn(dice, dice.sample(STYLES, len(STYLES)))
     kind = drawn.module.Box
-    box, calls, results, states = kind(), [], [], []
+    box, calls, results, rows = kind(), [], [], []
+    codec = store_of(box.rows).codec
     for _ in range(20):
         values = Arguments(drawn, dice)
         values.leaves = [each for each in values.leaves if type(each) is not int or each.bit_length() < 99]
         calls.append(kind.put(values.value(), values.object(dice.choice(list(drawn.classes)), values.value)).data)
-        box.items[:] = []
+        box.rows[0] = []
         results.append(call(box, calls[-1]))
-        box.items.append(box.items)
-        states.append(snapshot_of(box)[8:-4])
+        (row := box.items).append(row)
+        rows.append(codec.encode_row(row))
     method, failing = kind.put(None).method, Target.put("fail")
     raised = [call(Target(), failing.data)]
 
-    def restore(body: bytes) -> None:
-        box.restore(io.BytesIO(struct.pack("<II", 3, len(body)) + body + bytes(4)))
+    def restore(recorded: bytes) -> None:
+        restored(kind, snapshot_with(pinned(box)._replace(recorded=recorded))).rows.get(0)
 
     def propose(data: bytes) -> None:
         fresh = kind()
@@ -318,7 +369,9 @@ def attack(seed: int, inputs: int) -> None:
             (propose, mutated(dice, calls, dice.choice([0, 15, 15, 15])), ()),
             (method.result, mutated(dice, results, 0), outcomes[:2]),
             (failing.method.result, mutated(dice, raised, 6), outcomes),
-            (restore, mutated(dice, states, 0), (ValueError, MissingResource)),
+            (codec.decode_row, mutated(dice, rows, 0), (Malformed, MissingResource)),
+            (codec._bare.decode_row, mutated(dice, rows, 0), (Malformed, MissingResource)),
+            (restore, mutated(dice, [pinned(box).recorded], 0), (ValueError, MissingResource)),
         ):
             try:
                 use(data)

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import decimal
 import enum
-import io
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
-from functools import partial
 from random import Random
 from typing import Any
 from uuid import UUID, SafeUUID
@@ -105,16 +103,16 @@ class Mixed(Slotted):
     pass
 
 
-@pytest.mark.parametrize("piece", [1, 2, 3, 7, 100, 10_000])
-def test_members_may_have_long_names_and_arrive_in_pieces(piece: int) -> None:
+def test_members_may_have_long_names() -> None:
     make: Any = enum.Enum
     kind = make("Kind", ["A", "AB", "B", "C" * 127, "C" * 128, "C" * 129])
-    codec, state, written = ClassCodec([kind], {}, Mixed), Mixed("a", "b"), io.BytesIO()
-    vars(state)["members"] = [*kind]
-    codec.write_state(state, written.write)
-    for size in piece, 10_000, piece:  # the cache is empty at first, and full at last
-        codec.read_state(copy := Mixed("", ""), partial(io.BytesIO(written.getvalue()).read, size))
-        assert vars(copy) == vars(state)
+    codec = RowCodec(ClassCodec([kind], {}))
+    data = codec.encode_row([*kind])
+    for _ in range(2):  # the cache is empty at first
+        for end in range(len(data)):
+            with pytest.raises(Malformed):
+                codec.decode_row(data[:end])
+        assert codec.decode_row(data) == [*kind]
 
 
 def test_the_attributes_of_one_row_do_not_affect_the_next() -> None:

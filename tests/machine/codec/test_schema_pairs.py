@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import enum
 import io
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from random import Random
 from typing import Any
@@ -16,10 +17,8 @@ from hypothesis import strategies as st
 import paxos
 from drawn_values import module_of, rounds, snapshot_of
 from paxos.machine import outcomes
-from paxos.machine.deploy.route import check_conversion
-from paxos.machine.deploy.schema import differences, schema_of
-from paxos.machine.deploy.steps import Steps, methods_of
-from paxos.machine.replicated import convert_state, serve_with, serving, state_in
+from paxos.machine.deploy.schema import check_release, differences, schema_of
+from paxos.machine.replicated import prepare_state, serve_with, serving, state_in
 from paxos.testing import SimCluster
 
 #: The values of each plain type. The first two may be defaults.
@@ -48,17 +47,25 @@ class Plan:
     members: dict[str, int]
     commands: dict[str, dict[str, Entry]]
     extra: str = ""
+    retired: dict[str, list[str]] = field(default_factory=dict)
 
-    def source(self, body: str = "") -> str:
+    def source(self) -> str:
+        def retiring(part: str) -> list[str]:
+            return [f"@paxos.retired({name!r})" for name in self.retired.get(part, ())]
+
         def typed(name: str, entry: Entry) -> str:
             return f"{name}: {entry[0]}" + ("" if entry[1] is None else f" = {VALUES[entry[0]][entry[1]]!r}")
 
         lines = ["class Color(enum.Enum):", *[f"    {name} = {value}" for name, value in self.members.items()]]
-        lines += [STYLES[self.style], *[f"    {typed(*each)}" for each in self.fields.items()]]
-        lines += ["class Shop(paxos.Replicated):", body, self.extra, "    log: list[Any]"]
-        lines += ["    orders: list[Order]", "    color: Color | None = None"]
+        lines += [*retiring("fields"), STYLES[self.style], *[f"    {typed(*each)}" for each in self.fields.items()]]
+        lines += [
+            *retiring("attributes"),
+            "class Shop(paxos.Replicated):",
+            self.extra,
+            "    log: paxos.Table[int, Any]",
+        ]
+        lines += ["    orders: paxos.Table[int, Order]", "    color: Color | None = None"]
         lines += [f"    {typed(*each)}" for each in self.attributes.items()]
-        lines += ["    def __init__(self):", "        self.log, self.orders = [], []"]
         made = ", ".join(
             f"{name}={repr(VALUES[hint][2]) if hint in VALUES else f'Color.{min(self.members)}'}"
             for name, (hint, _) in self.fields.items()
@@ -66,14 +73,16 @@ class Plan:
         for command, parameters in self.commands.items():
             written = ", ".join(typed(*each) for each in parameters.items())
             lines += ["    @paxos.command", f"    def {command}(self, *, {written}) -> Order:"]
-            lines += [f"        self.log.append({{{', '.join(f'{name!r}: {name}' for name in sorted(parameters))}}})"]
+            lines += [
+                f"        self.log[len(self.log)] = {{{', '.join(f'{name!r}: {name}' for name in sorted(parameters))}}}"
+            ]
             for name, (hint, _) in sorted(parameters.items()):
                 lines += [
                     f"        self.{each} = {name}"
                     for each in sorted(self.attributes)
                     if self.attributes[each][0] == hint
                 ]
-            lines += [f"        self.orders.append(Order({made}))", "        return self.orders[-1]"]
+            lines += [f"        self.orders[len(self.orders)] = made = Order({made})", "        return made"]
         return "\n".join(lines) + "\n"
 
 
@@ -136,8 +145,8 @@ def plain(value: Any) -> Any:
     """Returns a value without the classes of its module. Scalars keep their types."""
     if isinstance(value, enum.Enum):
         return "member", value.name
-    if isinstance(value, list):
-        return [*map(plain, value)]
+    if isinstance(value, paxos.Table):
+        return [*map(plain, value.values())]
     if isinstance(value, dict):
         return {name: plain(each) for name, each in value.items()}
     if type(value).__name__.startswith(("Order", "Shop")):
@@ -179,29 +188,23 @@ def one_version(plan: Plan) -> Code:
     return Code(plan, module_of(source))
 
 
-def with_hook(old: Plan, new: Plan) -> Code:
-    """The hook converts the orders, and keeps the rest of the state as text."""
-    kept = [name for name, (hint, _) in new.fields.items() if hint in VALUES and old.fields.get(name, [0])[0] == hint]
-    fields = {
-        name: repr(VALUES[hint][0]) if hint in VALUES else f"Color.{min(new.members)}"
-        for name, (hint, _) in new.fields.items()
-    }
-    made = ", ".join(f"{name}={f'each.{name}' if name in kept else value}" for name, value in fields.items())
-    changes = [f"Order.{name}" for name in old.fields if name not in kept]
-    hook = f"""
-    @paxos.conversion(changes={changes}, drops={["log", "orders", "color", *old.attributes]})
-    def upgrade_from_1(self, old) -> None:
-        self.log = [len(old.log), old.color, {", ".join(f"old.{name}" for name in old.attributes)}]
-        self.orders, self.color = [Order({made}) for each in old.orders], None
-        {"; ".join(f"self.{name} = {VALUES[hint][0]!r}" for name, (hint, _) in new.attributes.items())}
-"""
-    note(source := TOP + new.source(hook))
-    return Code(new, module_of(source))
+def by_the_rules(old: Plan, new: Plan) -> Code:
+    """Keeps each member, gives another type another name and each new name a default, and retires what is gone."""
+    new = copy.deepcopy(new)
+    new.members |= {name: 20 + value for name, value in old.members.items() if name not in new.members}
+    for part in "attributes", "fields":
+        was, now = getattr(old, part), getattr(new, part)
+        for name, (hint, _) in [*now.items()]:
+            if name not in was or was[name][0] != hint:
+                del now[name]
+                now[f"{name}_2"] = hint if hint in VALUES else "int", 0
+        new.retired[part] = [name for name in was if name not in now]
+    return one_version(new)
 
 
 def refusal(old: Code, new: Code) -> str:
     try:
-        check_conversion(old.schema, state_in(new.shop()), Steps())
+        check_release(old.schema, state_in(new.shop()))
     except TypeError as error:
         return str(error)
     return ""
@@ -218,6 +221,13 @@ def assert_arrived(given: dict[str, Any], logged: dict[str, Any], entries: dict[
             assert_arrived(value, logged[name], plan.fields, plan)
         else:
             assert logged[name] == value
+
+
+def without(names: Collection[str], value: Any) -> Any:
+    """Removes some names from a result of :func:`plain`, on each level."""
+    if isinstance(value, dict):
+        return {name: without(names, each) for name, each in value.items() if name not in names}
+    return [without(names, each) for each in value] if isinstance(value, list) else value
 
 
 class Nodes:
@@ -237,13 +247,12 @@ class Nodes:
         serving(machine).restore(io.BytesIO(snapshot))
         for in_force, data, outcome in self.log[start:]:
             if in_force > version:
-                self.convert(machine)
+                self.switch(machine)
                 version = in_force
             assert outcomes.compared(machine.apply_batch(0, [data])[0]) == outcome
 
-    def convert(self, machine: Any) -> None:
-        old, new = self.codes
-        convert_state(machine, new.shop, old.schema, Steps((*methods_of(new.shop),)))
+    def switch(self, machine: Any) -> None:
+        prepare_state(machine, self.codes[-1].shop)()
 
     def upgrade(self, code: Code) -> None:
         """The first node has only the bytes of a checkpoint."""
@@ -252,7 +261,7 @@ class Nodes:
         serve_with(self.machines[0], None)
         serving(self.machines[0]).restore(io.BytesIO(self.snapshots[-1][2]))
         for machine in self.machines:
-            self.convert(machine)
+            self.switch(machine)
 
     def work(self, *callers: Code) -> None:
         for code in callers * 3:
@@ -268,7 +277,8 @@ class Nodes:
                 assert code.plan is not self.in_force
                 assert state == before
             else:
-                assert_arrived(plain(given), state["log"][-1], entries, code.plan)
+                retired = self.in_force.retired.get("fields", ())
+                assert_arrived(without(retired, plain(given)), state["log"][-1], entries, code.plan)
                 if code.plan is self.in_force:
                     assert plain(call.method.result(results[0])) == state["orders"][-1]
         self.snapshots.append(
@@ -318,14 +328,21 @@ def test_with_a_new_version_all_nodes_stay_equal(examples: int) -> None:
         old, new = one_version(old_plan), one_version(new_plan)
         if why := refusal(old, new):
             assert name in why
-            new = with_hook(old_plan, new_plan)
+            new = by_the_rules(old_plan, new_plan)
         nodes = Nodes(old, dice)
         for index, code in ((0, new), (0, old), (1, new), (2, new), (0, new)):
             nodes.work(old, new)
             nodes.restart(index, code)
-        orders = len(serving(nodes.machines[0]).orders)
+        before = plain(serving(nodes.machines[0]))
+        try:
+            prepare_state(nodes.machines[0], new.shop)
+        except TypeError as error:  # some stored values do not fit
+            if name not in str(error):
+                raise
+            new = by_the_rules(old_plan, new_plan)
         nodes.upgrade(new)
-        assert len(serving(nodes.machines[0]).orders) == orders
+        others = {*old.plan.fields, *old.plan.attributes} ^ {*new.plan.fields, *new.plan.attributes}
+        assert without(others, plain(serving(nodes.machines[0]))) == without(others, before)
         for index in range(2):
             nodes.work(old, new)
             nodes.restart(index, new)
@@ -337,7 +354,7 @@ def test_with_a_new_version_all_nodes_stay_equal(examples: int) -> None:
 @rounds(2, 30)
 def test_in_a_simulated_cluster(examples: int) -> None:
     def test(old_plan: Plan, new_plan: Plan, name: str, dice: Random) -> None:
-        old, careless, new = one_version(old_plan), one_version(new_plan), with_hook(old_plan, new_plan)
+        old, careless, new = one_version(old_plan), one_version(new_plan), by_the_rules(old_plan, new_plan)
 
         async def work(*callers: Code, surely: Code) -> None:
             for code in callers * 2:

@@ -116,6 +116,11 @@ def test_only_an_ignored_field_may_have_new_classes(value: str) -> None:
         answer(new, old.Shop.find())
 
 
+def test_a_node_skips_a_retired_default_whose_enum_is_gone() -> None:
+    old, new = code(field="color: Color = Color.RED"), code(style=f"@paxos.retired('color')\n{DATACLASS}")
+    assert answer(new, old.Shop.find(old.ORDER)) == old.ORDER
+
+
 @pytest.mark.parametrize("default", ["()", "(1, ())"])
 def test_an_old_node_accepts_a_new_tuple_that_has_its_default(default: str) -> None:
     new = code(field=f"tags: tuple = {default}")

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from paxos.machine.statemachine import make_machines
@@ -22,7 +21,7 @@ _, *_PARTS = re.split(r"^#### (\w+)\n", Path(__file__).with_name("thirty.txt").r
 SOURCES = dict(zip(_PARTS[::2], _PARTS[1::2], strict=True))
 MONEY = SOURCES.pop("money")  # a module that a program imports
 
-LIBRARY = {name: getattr(paxos, name) for name in ("Replicated", "command", "query", "Transient", "OrderedSet")}
+LIBRARY = {name: getattr(paxos, name) for name in ("Replicated", "command", "query", "Table", "OrderedSet")}
 PLAIN = {
     "Replicated": type("Plain", (), {}),
     "command": lambda function=None, raises=(): function or (lambda function: function),
@@ -42,7 +41,7 @@ def load(source: str, names: dict[str, Any]) -> Any:
     """Runs a program. Each call stands for another process: it shares no class with the last."""
     for name, text in (("money", MONEY), ("program", source)):
         module = sys.modules[name] = types.ModuleType(name)
-        vars(module).update(names, partial=functools.partial, override=override)
+        vars(module).update(names, partial=functools.partial)
         linecache.cache[f"{name}.py"] = (len(text), None, text.splitlines(keepends=True), f"{name}.py")
         exec(compile(text, f"{name}.py", "exec", dont_inherit=True), vars(module))
     return module
@@ -53,6 +52,8 @@ def answers(program: Any, steps: list[str], call: Callable[..., object]) -> Iter
         name, _, rest = step.partition("(")
         try:
             result = eval(f"call({rest}", {**vars(program), "call": functools.partial(call, name)})
+        except TypeError:
+            raise  # only the library raises it
         except Exception as error:
             yield f"{step} raises {error!r}: {error}, {vars(error)}"
         else:
@@ -89,16 +90,22 @@ def replicated_answers(source: str) -> list[str]:
     return found
 
 
+def changed(source: str, line: str) -> str:
+    text = line[3:].replace("\\n", "\n")
+    if line[1] == "+":
+        return re.sub(r"class \w+\(Replicated.*\n", lambda head: f"{head[0]}    {text}\n", source)
+    old, new = (text, "pass") if line[1] == "-" else text.split(" => ")
+    assert old in source
+    return source.replace(old, new)
+
+
 @pytest.mark.parametrize("name", SOURCES)
 def test_a_class_works_or_is_refused_with_advice_that_works(name: str) -> None:
     source, *refusals = re.split(r"^#(?=[?!])", SOURCES[name], flags=re.MULTILINE)
     expected = plain_answers(source)
     for refusal in refusals:
         first, *changes = refusal.strip().splitlines()
-        with pytest.raises(paxos.ConfigError if first[0] == "?" else TypeError, match=first[2:]):
-            replicated_answers(source)
-        for change in changes:
-            old, new = change.removeprefix("#: ").replace("\\n", "\n").split(" => ")
-            assert old in source
-            source = source.replace(old, new)
+        with pytest.raises((paxos.ConfigError, TypeError), match=first[2:]):
+            make_machines(load(source, LIBRARY).M) if first[0] == "?" else replicated_answers(source)
+        source = functools.reduce(changed, changes, source)
     assert replicated_answers(source) == expected

@@ -1,4 +1,4 @@
-"""A forged table in a snapshot has right checksums. It must raise ValueError, and neither end nor hang the process."""
+"""A forged table or schema in a snapshot has right checksums. It must raise ValueError, and neither end nor hang the process."""
 
 from __future__ import annotations
 
@@ -10,12 +10,15 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 import paxos
-from drawn_values import restored, snapshot_of
+from drawn_values import restored, snapshot_of, snapshot_with
+from paxos.machine.codec.row_codec import Form
 from paxos.machine.state import next_piece, write_pieces
 from paxos.machine.tables._rows import Rows
-from paxos.machine.tables.stored import pinned, read_tables, restore_tables
+from paxos.machine.tables.stored import pinned, read_state
+from paxos.machine.tables.view import Recorded
 
 
 @dataclass(frozen=True)
@@ -58,22 +61,68 @@ DEFAULTS = {
 }
 
 
-@pytest.mark.parametrize("name", DEFAULTS)
-def test_forged_defaults_are_refused(name: str) -> None:
+def schema() -> Recorded:
+    return Recorded.decode(pinned(Shop()).recorded)
+
+
+def restore_with(recorded: object) -> Any:
     shop = Shop()
     shop.rows.update({1: Order(), 2: Cell(), 3: Board()})
-    forms = (stored := pinned(shop))["rows"].forms
+    return restored(Shop, snapshot_with(pinned(shop)._replace(recorded=msgspec.msgpack.encode(recorded))))
+
+
+@pytest.mark.parametrize("name", DEFAULTS)
+def test_forged_defaults_are_refused(name: str) -> None:
+    forms, why = (recorded := schema()).forms, "default of a field contains itself, or too many"
     for kind, default in DEFAULTS[name].items():
-        forms[kind] = msgspec.structs.replace(forms[kind], fields=dict.fromkeys(forms[kind].fields, default))
-    with pytest.raises(ValueError, match="default of a field contains itself, or too many"):
-        restore_tables(Shop(), stored)
+        forms[kind] = Form("", dict.fromkeys(forms[kind].fields, default))
+    with pytest.raises(ValueError, match=why):
+        restore_with(recorded).rows[1]
+    del recorded.names["Order"]  # now the restore reads the rows itself
+    with pytest.raises(ValueError, match=why):
+        restore_with(recorded)
+
+
+@pytest.mark.parametrize(
+    ("form", "why"),
+    [
+        (Form("", {"note": b""}), "not complete"),
+        (Form("tuple", {"note": None}), "another built-in base"),
+        (Form("", dict.fromkeys(map(str, range(70_000)), b"\0")), "too many fields"),
+        (Form("", {"hidden": None}), "cannot be read"),
+        (7, "not valid"),
+    ],
+)
+def test_a_forged_form_is_refused(form: Any, why: str) -> None:
+    (recorded := schema()).forms["Order"] = form
+    del recorded.names["Order"]
+    with pytest.raises(ValueError, match=why):
+        restore_with(recorded)
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["", "[", "Literal[]", "list[" * 10**4, "a | " * 10**5, f"Literal[{'-' * 10**5}1]", f"Literal[{'1+' * 10**5}1]"],
+    ids=range(7),
+)
+def test_a_forged_type_is_refused(text: str) -> None:
+    parts = (recorded := schema()).names["Board"].parts
+    parts["small"] = replace(parts["small"], type=text)
+    with pytest.raises(ValueError, match="does not fit Shop"):
+        restore_with(recorded)
+
+
+def test_a_schema_needs_the_state_machine() -> None:
+    assert len(restore_with(schema()).rows) == 3
+    with pytest.raises(ValueError, match="not complete"):
+        restore_with(replace(schema(), names={}))
 
 
 def test_a_row_leaves_out_only_the_defaults_that_a_reader_accepts() -> None:
     shop, rows = Shop(), {1: Order([Board(), Board()]), 2: Keyed()}
     shop.rows.update(rows)
     assert dict(restored(Shop, snapshot_of(shop)).rows) == rows
-    assert [name for name, default in pinned(shop)["rows"].forms["Board"].fields.items() if default] == ["small"]
+    assert [name for name, default in schema().forms["Board"].fields.items() if default] == ["small"]
 
 
 @pytest.mark.parametrize("second", [b"\1\1a\0", b"\1\1b\0", b"\0\1\0", b"\1\0c"])
@@ -108,7 +157,7 @@ def test_rows_are_in_order_and_not_empty(second: bytes) -> None:
     ],
 )
 def test_a_forged_type_of_keys_is_refused(key_type: Any) -> None:
-    """A conversion has used such a number as an index without a check."""
-    write_pieces(file := io.BytesIO(), [msgspec.msgpack.encode({"rows": (key_type, {}, 0)})])
-    with pytest.raises(ValueError, match=r"unknown type of keys|list of the tables"):
-        read_tables(partial(next_piece, io.BytesIO(file.getvalue() + bytes(4)), "Shop"))
+    """Compiled code uses such a number as an index without a check."""
+    write_pieces(file := io.BytesIO(), [msgspec.msgpack.encode((b"", {}, {}, {"rows": (key_type, 0, [])}))])
+    with pytest.raises(ValueError, match=r"unknown type of keys|list of the tables.*(recursion|overflow)"):
+        read_state(partial(next_piece, io.BytesIO(file.getvalue() + bytes(4)), "Shop"))

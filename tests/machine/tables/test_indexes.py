@@ -18,7 +18,8 @@ from paxos.machine.deploy.schema import differences, schema_of
 from paxos.machine.deploy.source import source_of
 from paxos.machine.replicated import state_in
 from paxos.machine.tables._transaction import TRANSACTIONS, store_of
-from paxos.machine.tables.stored import pinned, read_tables, write_tables
+from paxos.machine.tables.stored import pinned, read_state, write_state
+from paxos.machine.tables.view import view_of
 from paxos.testing import SimCluster
 from two_releases import FROZEN, MUTABLE, modules, moved, releases, tried
 
@@ -95,18 +96,19 @@ def test_the_keys_of_an_index(shop: Shop) -> None:
     ],
 )
 def test_a_mistake_changes_nothing(shop: Shop, code: str, error: str) -> None:
-    before = shop.digest(), [head for head, _ in pinned(shop)["orders"].indexes]
+    before = shop.digest(), [head for head, _ in pinned(shop).tables["orders"].indexes]
     for call in (lambda shop, code: code(), run):
         with pytest.raises((TypeError, ValueError, paxos.DuplicateKey), match=error):
             call(shop, lambda: exec(code, globals(), {"shop": shop}))
-        assert (shop.digest(), [head for head, _ in pinned(shop)["orders"].indexes]) == before
+        assert (shop.digest(), [head for head, _ in pinned(shop).tables["orders"].indexes]) == before
 
 
 def test_a_checkpoint_remembers_the_zones_and_builds_no_index(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     shop.snapshot(stream := io.BytesIO())
     other = Shop()
     with monkeypatch.context() as patch:
-        patch.setattr(store_of(other.orders).codec, "layout_to_read", None)
+        view_of.cache_clear()  # a known codec has the layouts in its cache
+        patch.setattr(view_of(Shop, pinned(shop).recorded).codec, "layout_to_read", None)
         other.restore(io.BytesIO(stream.getvalue()))
     with pytest.raises(TypeError, match="time zone"):
         other.place(4, Order("cy", placed=datetime(2030, 1, 1)))
@@ -115,10 +117,10 @@ def test_a_checkpoint_remembers_the_zones_and_builds_no_index(shop: Shop, monkey
 
 def test_a_damaged_index_is_noticed(shop: Shop) -> None:
     pieces: list[bytes] = []
-    write_tables(pinned(shop), lambda stream: pieces.extend([b"".join(stream), b""]))
+    write_state(pinned(shop), lambda stream: pieces.extend([b"".join(stream), b""]))
     pieces[-2] = pieces[-2].replace(b"B-2", b"B-3")
     with pytest.raises(ValueError, match="checksum"):
-        read_tables(iter(pieces).__next__)
+        read_state(iter(pieces).__next__)
     before, entries = shop.digest(), store_of(shop.orders).indexes[-1].rows
     entries.swap(entries.before(None)[0], None)
     assert shop.digest() != before

@@ -123,10 +123,7 @@ def test_a_new_or_reordered_member_touches_no_key(members: str, monkeypatch: pyt
     ("members", "hint", "keys"),
     [
         ("A = 1«; B = 2→»", "Size", "Size.A"),
-        ("«A = 1; Z = 1→Z = 1; A = 1»; B = 2", "tuple[Size, int]", "(Size.A, 1), (Size.B, 1)"),
-        ("A = 1", "Size«→ | None»", "Size.A"),
-        ("A = 1", "int«→ | None»", "0, 1"),
-        ("A = 1", "tuple[int, «int→...»]", "(1, 2)"),
+        ("A = 1«→; Z = 1»; B = 2", "tuple[Size, int]", "(Size.A, 1), (Size.B, 1)"),
     ],
 )
 def test_keys_that_fit_go_forward_and_back(members: str, hint: str, keys: str) -> None:
@@ -137,12 +134,15 @@ def test_keys_that_fit_go_forward_and_back(members: str, hint: str, keys: str) -
 @pytest.mark.parametrize(
     ("members", "hint", "keys", "why"),
     [
-        ("«A→B» = 1", "tuple[Size | None, int]", "«(Size.A, 1)→»", "Size.A is not a member of Size"),
-        ("A = 1; B = «2→1»", "Size", "Size.A, Size.B", "one row would be lost"),
-        ("A = 1", "int« | None→»", "«None→»", "None does not fit"),
-        ("A = 1", "«str→Size»", "«'A'→»", "'A' does not fit"),
-        ("A = 1", "«int→bool»", "«2→»", "2 does not fit"),
-        ("A = 1", "tuple[int, int«→, bool»]", "«(1, 2)→»", "has the length 2"),
+        ("«A→B» = 1", "tuple[Size | None, int]", "«(Size.A, 1)→»", r"\('Size.A', 1\)\] has a key with a member"),
+        ("A = 1; B = «2→1»", "Size", "Size.A, Size.B", "1 of 2 rows .*'Size.B'"),
+        ("«→Z = 1; »A = 1; B = 2", "Size", "Size.A, Size.B", r'1 of 2 rows .*stored_as\(Z="A"\)'),
+        ("A = 1", "Size«→ | None»", "Size.A", "the keys `Size`, and cannot become"),
+        ("A = 1", "tuple[int, «int→...»]", "(1, 2)", "add another name"),
+        ("A = 1", "int« | None→»", "«None→»", "add another name"),
+        ("A = 1", "«str→Size»", "«'A'→»", "add another name"),
+        ("A = 1", "«int→bool»", "«2→»", "add another name"),
+        ("A = 1", "tuple[int, int«→, bool»]", "«(1, 2)→»", "add another name"),
     ],
 )
 def test_a_key_that_does_not_fit_refuses_the_release(members: str, hint: str, keys: str, why: str) -> None:
@@ -153,7 +153,15 @@ def test_a_key_that_does_not_fit_refuses_the_release(members: str, hint: str, ke
 
 
 def test_a_table_finds_a_member_that_has_become_an_alias() -> None:
-    check_move(*prepared("«→Z = 1; »A = 1; B = 2", "Size", "Size.A, Size.B"))
+    old, new = modules("""
+«→@paxos.stored_as(Z="A")»
+class Size(enum.Enum): «→Z = 1; »A = 1; B = 2
+class M(paxos.Replicated):
+ rows: paxos.Table[Size, Size]
+ @paxos.command
+ def fill(self) -> None: self.rows.update(zip(Size, Size))""")
+    (machine := old["M"]()).fill()
+    assert moved(machine, new["M"]).rows == {each: each for each in new["Size"]}
 
 
 @pytest.mark.proof

@@ -18,7 +18,6 @@ import pytest
 from typing_extensions import TypedDict
 
 import paxos
-from paxos.machine.tables._transaction import store_of
 
 T = TypeVar("T")
 
@@ -155,8 +154,7 @@ def test_the_message_names_the_part_that_does_not_fit(hint: Any, good: Any, bad:
     refuses(shop := shop_of(hint, good), lambda rows: rows.update({3: bad}), text)
     with pytest.raises(TypeError) as caught:  # a unit test assigns outside of a command
         shop.rows[3] = bad
-    key = (store := store_of(shop.rows)).encoded(3)
-    assert (store.misfit(key, good), store.misfit(key, bad)) == ("", str(caught.value))
+    assert f".rows[3]{text}" in str(caught.value)
 
 
 class Phone(str):

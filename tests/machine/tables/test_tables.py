@@ -12,6 +12,7 @@ import io
 import itertools
 import math
 import struct
+import sys
 import threading
 import types
 import uuid
@@ -252,7 +253,6 @@ def irregular() -> Item:
         Item(),
         Item(False, [Item(0.0)], Money()),
         irregular(),
-        Refund(),
         Person(name="a"),
         Person(name="a", age=0, more=1),
         Person.model_construct(set(), age=2),
@@ -271,6 +271,11 @@ def test_a_row_comes_back_exactly_and_reading_it_is_no_write(row: Any) -> None:
     report_writes_to(shop, lambda *report: reports.append(report))
     applied(shop)
     assert not reports
+
+
+def test_a_row_stores_a_value_that_only_its_class_has() -> None:
+    """A later release may give the class another value."""
+    assert (vars(Refund()), vars(shop_with(a=Refund()).rows["a"])) == ({}, {"kind": "refund"})
 
 
 def test_objects_of_one_class_may_have_different_attributes() -> None:
@@ -303,7 +308,7 @@ def test_the_bytes_and_the_checksums_of_rows_stay() -> None:
     shop = shop_with(a=Item(tags=[Color.RED]), b=Person(name="x", age=0))
     assert (b"".join(store_of(shop.rows).rows.pieces()).hex(), shop.digest()) == (
         "0116618b04208a29bf92269489018d04ed6797a70352454493"
-        "0129628b0440d4703386017892fb768a009291488a0186055f6e6f746586046e6f6e65075b22616765225d93",
+        "012d628b0440d4703386017892fb768a009291488a0186055f6e6f746586046e6f6e6592742c87075b22616765225d93",
         "0fe1374cbaed48fc",
     )
     table = keyed(tuple[str, int, int, float, date, time, datetime, tuple[bytes, ...]])().rows
@@ -327,11 +332,12 @@ def test_a_checkpoint_and_a_restore_find_a_damaged_row() -> None:
 def test_a_dropped_state_needs_no_garbage_collector() -> None:
     shop = shop_with(lambda self: self.rows["a"], a=Item())
     applied(shop)
-    codec = weakref.ref(store_of(shop.rows).codec)
+    rows = store_of(shop.rows).rows
     gc.disable()
     try:
+        before = sys.getrefcount(rows)
         del shop
-        assert codec() is None
+        assert sys.getrefcount(rows) == before - 1
     finally:
         gc.enable()
 
@@ -359,7 +365,8 @@ MISTAKES = {
     "division by zero": lambda self: 1 / 0,
     r"Shop.rows\['z'\].tags\[0\] is a built-in set": lambda self: self.rows.update(z=Item(tags=[{1}])),
     "has a table, which can only be an attribute": lambda self: self.rows.update(z=self.rows),
-    "is the state machine itself": lambda self: self.rows.update(z=[self]),
+    "more or fewer items than fields": lambda self: self.rows.update(z=tuple.__new__(Point, ())),
+    "needs the class Shop": lambda self: self.rows.update(z=[self]),
     r"rows\['a'\] and Shop.rows\['z'\] are one Item": lambda self: self.rows.update(z=self.rows["a"]),
     "are one list object": lambda self: self.rows.update(dict.fromkeys("yz", Money([]))),
     r"Shop.sold\[0\] is a list. It can change": lambda self: setattr(self, "sold", ([],)),
