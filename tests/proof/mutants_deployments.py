@@ -183,7 +183,7 @@ DEPLOYMENTS = (
         "refused-switch-not-reported",
         "38: an upgrade succeeds although a group has kept its code",
         "node/cluster/deploy/trials.py:_has_switched",
-        "group.agreed.typed.taking.version",
+        "min(group.agreed.typed.taking.version, group.agreed.in_force)",
         "group.agreed.goal",
         hunt=_SERVES,
     ),

@@ -281,14 +281,16 @@ class Agreed:
 
     def _switch(self) -> None:
         """Goes straight to ``goal``. No version changes a stored value, so a group that lags needs none in between."""
-        old, self.refused = self.in_force, 0
-        self._set_version(self.goal)  # first: after an exception, this is the version that has stopped the group
-        self._check_rules()
-        if self.typed.switch_to(self.goal, self._instance):
-            self._timers.pauses.clear()  # retry paused timers: the new code may have fixed them
-        else:
-            self._set_version(old)
-            self.refused = self.goal
+        self.refused = 0
+        self._context.version = (self.typed.bound(self.goal) or Version("")).number
+        try:
+            self._check_rules()
+            if self.typed.switch_to(self.goal, self._instance):
+                self._timers.pauses.clear()  # retry paused timers: the new code may have fixed them
+            else:
+                self.refused = self.goal
+        finally:  # after an exception, `goal` is the version that has stopped the group
+            self._set_version(self.in_force if self.refused else self.goal)
 
     def switch_again(self) -> None:
         """Repeats a refused switch at the end of this instance."""

@@ -133,7 +133,7 @@ VERBS: Final[dict[str, Verb]] = {
     "SETREPLICAS": Verb("set_replicas", b"PAXOS.MEMBER", _NODE, VerbEffect.CLUSTER, {"replicas": int}),
     "PLANMOVES": Verb("plan_moves", b"PAXOS.MEMBER", _NODE, VerbEffect.NONE, _PLAN, RebalancePlan, math.inf),
     "MOVEGROUPS": Verb("move_groups", b"PAXOS.MEMBER", _NODE, VerbEffect.CLUSTER, _MOVES, list[int]),
-    "UPGRADE": Verb("upgrade", b"PAXOS.UPGRADE", _NODE, VerbEffect.CLUSTER, {"kind": str | None}, int),
+    "UPGRADE": Verb("upgrade", b"PAXOS.UPGRADE", _NODE, VerbEffect.CLUSTER, {"kind": str | None}, int, math.inf),
     "ROLLBACK": Verb("rollback", b"PAXOS.UPGRADE", _NODE, VerbEffect.CLUSTER, {}, dict[str, int], math.inf),
     "SETEVENTLIMIT": Verb("set_event_limit", b"PAXOS.EVENTLIMIT", _GROUP, VerbEffect.CLUSTER, {"size": int}),
     "SETQUOTA": Verb("set_quota", b"PAXOS.QUOTA", _GROUP, VerbEffect.CLUSTER, {"size": int}),

@@ -287,7 +287,8 @@ def _chosen(group: GroupRuntime) -> int:
 
 def _has_switched(group: GroupRuntime, question: AskTrial) -> bool:
     """Whether a group runs the code that a question names, in its version or a later one."""
-    version = group.agreed.typed.taking.version
+    # `in_force` rises last, but also if the switch has stopped the group.
+    version = min(group.agreed.typed.taking.version, group.agreed.in_force)
     bound = group.agreed.typed.bound(version)
     return version >= question.version and bound is not None and bound.code == question.code
 

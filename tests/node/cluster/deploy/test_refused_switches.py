@@ -289,6 +289,20 @@ def test_a_release_without_copies_takes_over_a_group_that_lags() -> None:
     Shops().play(story)
 
 
+def test_no_thread_sees_a_version_that_the_group_then_refuses() -> None:
+    async def story(sim: Shops) -> None:
+        def switch_to(typed: CodeInForce, *arguments: int, real: Any = CodeInForce.switch_to) -> Any:
+            seen.add(agreed.in_force)
+            return real(typed, *arguments)
+
+        seen, agreed = set[int](), sim.cluster.replicas[1].runtime.groups.get("far").agreed
+        with mock.patch.object(CodeInForce, "switch_to", switch_to):
+            await sim.fail_in("far")
+        assert seen == {1}
+
+    Shops().play(story)
+
+
 def test_a_corrected_group_does_not_wait_for_another_one() -> None:
     async def story(sim: Shops) -> None:
         await sim.put("near", "a")
