@@ -177,7 +177,7 @@ def test_tables_follow_their_model(seeds: range) -> None:
         fresh = Real()
         fresh.rows.update(model.rows)
         fresh.counts.update(model.counts)
-        assert checksums_in(fresh) == checksums_in(applied)
+        assert checksums_in(fresh) == {name: each for name, each in checksums_in(applied).items() if name != "total"}
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -12,6 +12,7 @@ from paxos.errors import listed
 from paxos.group.system.records import Initial
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.hints import signature_of
+from paxos.machine.codec.stored_names import stored_name
 from paxos.machine.deploy.schema import Schema
 from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine
@@ -31,7 +32,8 @@ def initial_checksums(id_: int, root: StateMachine, schema: Schema) -> Iterator[
     if names and _takes_arguments(type(machine := serving(root))):
         found = checksums_in(machine)
         for name in names:
-            yield f"self.{name}" + (f" of state machine {id_}" if id_ else ""), found.get(name, 0) & 0xFFFF_FFFF
+            total = found.get(stored_name(type(machine), name), 0)
+            yield f"self.{name}" + (f" of state machine {id_}" if id_ else ""), total & 0xFFFF_FFFF
 
 
 def other_initial(ours: Initial, theirs: Initial) -> str:

@@ -16,6 +16,9 @@ import pytest
 import paxos
 from nodes import DEADLINE, book
 from paxos.group.checkpoints import maker
+from paxos.group.system.deploy.initial import initial_checksums, other_initial
+from paxos.machine.deploy.schema import schema_of
+from paxos.machine.replicated import state_in
 from paxos.node.cluster.deploy import deployment
 from paxos.offline.deploy.accept_code import accept_code
 from paxos.offline.rehearsal import rehearse
@@ -238,3 +241,12 @@ def test_a_mirror_refuses_other_arguments(tmp_path: Path, monkeypatch: pytest.Mo
         store.execute(Orders.order(100), timeout=DEADLINE)
         store.admin.checkpoint()
         assert "self.fee" in alarms.get(timeout=DEADLINE).text
+
+
+def test_a_renamed_attribute_is_compared() -> None:
+    @paxos.stored_as(fee="charge")
+    class Renamed(Store):
+        fee: int = 0
+
+    one, other = (tuple(initial_checksums(0, each, schema_of(state_in(each)))) for each in (Renamed(1), Renamed(2)))
+    assert "values of self.fee from" in other_initial(one, other)
