@@ -51,7 +51,7 @@ SCHEMA = (
     Mutant(
         "write-erases-hidden-fields",
         "85: a command erases the fields that its class lacks",
-        "machine/codec/row_codec.py:keep_hidden",
+        "machine/codec/hidden_values.py:merged",
         "return self._bare.encode_row(result)",
         "return row",
         hunt=_HIDDEN + "a_row_keeps_its_hidden_values",
@@ -59,9 +59,9 @@ SCHEMA = (
     Mutant(
         "withdrawn-value-lost",
         "85: a changed object loses a value that its class has not retired",
-        "machine/codec/row_codec.py:_unchanged",
-        "retired_of(self.classes.by_name[name])",
-        "self._hidden[name]",
+        "machine/codec/hidden_values.py:_of_unchanged",
+        "self._retired[name]",
+        "self._hidden[type(equal[0])]",
         hunt=_HIDDEN + "a_row_keeps_its_hidden_values",
     ),
     Mutant(

@@ -1253,7 +1253,7 @@ cdef class Reader:
         return True
 
     cdef inline object field(self, Layout layout, Py_ssize_t index, int depth, set written):
-        """Returns the value of a field. If the writer's class lacked it, returns the present default, or ABSENT."""
+        """Returns the value of a field. If the writer's class lacked it, returns its filler, or ABSENT."""
         if index == layout.fields_set:
             return self.fields_set(layout, index, written)
         if self.is_omitted(layout, index):

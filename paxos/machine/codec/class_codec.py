@@ -353,11 +353,6 @@ def _complete_model(allows_extras: bool, defaults: Mapping[str, Callable[[], obj
     for name, make in defaults.items():
         if name not in dict.keys(private := getattr(model, PRIVATE)):
             private[name] = make()
-    for name, field in type(model).model_fields.items() if allows_extras else ():
-        # Beside a field with an alias, pydantic keeps an unchecked extra of the same name.
-        is_extra = name in dict.keys(extra := getattr(model, EXTRA))
-        if is_extra and field.validation_alias in (None, name) and name not in renames_of(type(model)):
-            vars(model)[name] = type(extra).pop(extra, name)  # the extra has become a field
 
 
 def resets_of(description: Description) -> tuple[str, ...]:

@@ -11,7 +11,6 @@ import enum
 import functools
 import inspect
 import zlib
-from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
@@ -23,6 +22,7 @@ from paxos.machine.codec.bytecode import set_by_constructor
 from paxos.machine.codec.class_codec import ClassCodec, completion_of, resets_of, setter_of, stand_in, stands_for
 from paxos.machine.codec.classes import FIELDS_SET, describe, model_slots, tuple_fields
 from paxos.machine.codec.errors import Malformed, Unknown, Unstorable
+from paxos.machine.codec.hidden_values import HiddenValues
 from paxos.machine.codec.stored_names import renames_of, retired_of, stored_name
 
 _ID_BYTES, _TAG_BYTES = 4, 2
@@ -37,6 +37,8 @@ class Form(msgspec.Struct, frozen=True, array_like=True):
     """The name of the built-in container that the class is derived from."""
     fields: dict[str, bytes | None] = {}
     """The stored names in the order of their first appearance, each with its first default. None: each object has the field."""
+    fillers: dict[str, bytes] = {}
+    """The first default of each field that got one only later. It stands in where the writer's class has lacked the field."""
 
 
 def base_of(kind: type) -> str:
@@ -125,7 +127,8 @@ class RowCodec(Codec):
             fields.setdefault(field, defaults.get(field, None if old is None else NO_VALUE))
         if len(fields) > _MOST_FIELDS or (old is not None and old.base != base_of(kind)):
             raise TypeError(f"{name} has too many fields, or is stored with another built-in base. Use another class")
-        self.forms[name] = Form(base_of(kind), fields)
+        fillers = {field: data for field, data in defaults.items() if fields.get(field) in (None, NO_VALUE)}
+        self.forms[name] = Form(base_of(kind), fields, dict(sorted((fillers | (old.fillers if old else {})).items())))
 
     def _hidden_in(self, name: str, kind: type) -> frozenset[str]:
         own = {stored_name(kind, each) for each in attributes_of(kind)}
@@ -227,72 +230,26 @@ class RowCodec(Codec):
         defaults = (*map(form.fields.get, fields), *[None] * len(further))
         container, resets = description.container if form.base else None, resets_of(description)
         layout = Layout(kind, container, text, in_code, (*setters,), defaults, resets, completion_of(kind), positions)
-        fillers = tuple(map(self._defaults.get(kind, {}).get, order))
+        fillers = tuple(map(form.fillers.get, order))
         return layout.renaming(dict.fromkeys(hidden) | own).for_row(tuple(map(_tags(form).get, order)), fillers)
 
     # -- hidden values
 
     def keep_hidden(self, before: bytes, row: bytes) -> bytes:
-        """Returns a row with the hidden values of the row that it replaces. Raises Unstorable if such a value would be lost.
-
-        The outermost object keeps them, as after an UPDATE in SQL. An object further down has no identity. So it keeps them
-        only if it is unchanged. Otherwise its retired values go with it.
-        """
-        old: list[Any] = []
-        new: list[Any] = []
-        old_top = _outermost(self._bare.decode_row(before, old))
-        taken = {each: self._take_hidden(each) for each in old if type(each) in self._hidden_of_bare}
-        if not any(taken.values()):
-            return row
-        new_top = _outermost(result := self._bare.decode_row(row, new))
-        if type(old_top) is type(new_top) and type(old_top) in self._hidden_of_bare:
-            pairs = [(new_top, taken.pop(old_top))]
-        else:
-            new_top, pairs = None, []
-        if taken:
-            pairs += self._unchanged(taken, [each for each in new if each is not new_top])
-        for each, values in pairs:
-            vars(each).update(values)
-        return self._bare.encode_row(result)
-
-    def _take_hidden(self, part: Any) -> dict[str, object]:
-        own, hidden = vars(part), self._hidden_of_bare[type(part)]
-        return {name: own.pop(name) for name in [*own] if name in hidden}
-
-    def _unchanged(
-        self, taken: dict[Any, dict[str, object]], new: list[Any]
-    ) -> Iterator[tuple[Any, dict[str, object]]]:
-        """Yields each new object that equals an old one, with its hidden values. Equal objects are paired in their order."""
-        sources, targets = defaultdict(list), defaultdict(list)
-        for each in taken:
-            sources[self._bare.encode_row(each)].append(each)
-        for each in [each for each in new if type(each) in self._hidden_of_bare]:
-            targets[self._bare.encode_row(each)].append(each)
-        for data, equal in sources.items():
-            name, values = stands_for(equal[0]), [taken[each] for each in equal]
-            if len(equal) == len(targets[data]):
-                yield from zip(targets[data], values, strict=True)
-            elif lost := {field for each in values for field in each} - retired_of(self.classes.by_name[name]):
-                raise Unstorable(
-                    None,
-                    f"would lose a value of {name}.{min(lost)}, which only another release knows. Deploy a release that has "
-                    f'this field, or one with @paxos.retired("{min(lost)}") above that class',
-                )
+        """Returns a row with the hidden values of the row that it replaces. Raises Unstorable if such a value would be lost."""
+        return self._keeper.merged(before, row)
 
     @functools.cached_property
-    def _hidden_of_bare(self) -> dict[type, frozenset[str]]:
-        return {self._bare.class_named(class_id(name)): hidden for name, hidden in self._hidden.items()}
-
-    @functools.cached_property
-    def _bare(self) -> BareCodec:
-        """Its objects lack each hidden field that is at its default, so that only real values count."""
-        forms = dict(self.forms)
-        for name, hidden in self._hidden.items():
-            optional = [each for each in hidden if forms[name].fields.get(each)]
-            forms[name] = Form(forms[name].base, forms[name].fields | dict.fromkeys(optional, NO_VALUE))
+    def _keeper(self) -> HiddenValues:
+        # The stand-ins lack each hidden field that is at its default, and get no filler. So only real values count.
+        forms = {}
+        for name, form in self.forms.items():
+            optional = [each for each in self._hidden.get(name, ()) if form.fields.get(each)]
+            forms[name] = Form(form.base, form.fields | dict.fromkeys(optional, NO_VALUE))
         bare = BareCodec(forms)
         bare.url_prefix = self.url_prefix
-        return bare
+        hidden = {bare.class_named(class_id(name)): fields for name, fields in self._hidden.items()}
+        return HiddenValues(self, bare, hidden, {name: retired_of(self.classes.by_name[name]) for name in self._hidden})
 
 
 class BareCodec(RowCodec):
@@ -313,14 +270,6 @@ class BareCodec(RowCodec):
 def _in_order(form: Form) -> list[str]:
     """Returns the fields as a row has them. Pydantic's set of fields comes last, because it refers to the others."""
     return sorted(form.fields, key=FIELDS_SET.__eq__)
-
-
-def _outermost(row: Any) -> Any:
-    """Returns the object that a row is about. That may be the only object in a tuple, as in the rows of the recipe Dict."""
-    if type(row) is not tuple or len(row) < 2:
-        return row
-    objects = [each for each in row if stands_for(each) and not isinstance(each, enum.Enum)]
-    return objects[0] if len(objects) == 1 else row
 
 
 @functools.lru_cache(maxsize=4096)

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from paxos.errors import listed
-from paxos.machine.codec._values import NO_VALUE
 from paxos.machine.codec.classes import type_name
 from paxos.machine.codec.row_codec import Form
-from paxos.machine.codec.type_texts import TypeOrder
+from paxos.machine.codec.type_texts import ANY, TypeOrder
 from paxos.machine.declarations import rules_of
 from paxos.machine.tables.names import (
     ATTRIBUTE,
     ENUM,
     FLAGS,
+    HASHED,
     ITEMS,
     ROOT,
     TYPED_DICT,
@@ -21,6 +21,7 @@ from paxos.machine.tables.names import (
     Part,
     StoredClass,
     names_of,
+    stored_by_value,
 )
 
 
@@ -64,7 +65,19 @@ class Changes:
             if old.sort == new.sort and old.sort in (ENUM, FLAGS) and (rename := _rename(old, new)):
                 yield f"If you have renamed a member, write {rename} above {title}"
 
+    def _other_values(self) -> Iterator[str]:
+        traits = {trait for each in self._old.values() if each.in_state for trait in each.traits}
+        for kind in sorted(self._old.keys() & self._new.keys()):
+            owners = {each.default: name for name, each in self._old[kind].parts.items()}
+            for name, now in self._new[kind].parts.items():
+                if stored_by_value(kind, now.default) in traits and owners.get(now.default, name) != name:
+                    yield (
+                        f"{self._titles[kind]}.{now.name} has the value {now.default}, which a model with use_enum_values "
+                        f"stores for {owners[now.default]}. Give it an unused value"
+                    )
+
     def _other_types(self) -> Iterator[str]:
+        yield from self._other_values()
         for title, old, new in self._pairs():
             if old.sort != new.sort:
                 yield f"{title} is stored as {old.sort}, and cannot become {new.sort}. Give the new class another name"
@@ -86,26 +99,35 @@ class Changes:
 
     def narrowed_classes(self, forms: Mapping[str, Form]) -> set[str]:
         """Returns the classes whose stored objects may not fit. ``forms`` are the recorded ones, without the new fields."""
-        found = set()
+        found = {*self.validated_fields()}
         for name in self._old.keys() - {ROOT}:
             old, new = self._old[name], self._new.get(name)
             if new is None or self._is_narrowed(old, new, forms.get(name, Form())):
                 found.add(name)
         return found | (forms.keys() & self._new.keys() - self._old.keys())  # these return from an earlier release
 
+    def validated_fields(self) -> dict[str, list[str]]:
+        """Returns the fields whose annotation is narrower, although their validator lets a command store any type."""
+        found: dict[str, list[str]] = {}
+        for kind in self._old.keys() & self._new.keys() - {ROOT}:
+            for name, now in self._new[kind].parts.items():
+                if now.allows == ANY and not self._types.widens(self._old[kind].parts.get(name, now).type, now.type):
+                    found.setdefault(kind, []).append(now.name)
+        return found
+
     def _is_narrowed(self, old: StoredClass, new: StoredClass, form: Form) -> bool:
         if not {*old.traits} <= {*new.traits} or (old.is_open and not new.is_open):
             return True
-        if old.sort in (ENUM, FLAGS, TYPED_DICT) and not old.parts.keys() <= new.parts.keys():
+        is_whole = old.sort in (ENUM, FLAGS, TYPED_DICT)
+        # Two keys of a dict may differ only in the field that is gone.
+        if (is_whole or HASHED in new.traits) and not old.parts.keys() <= new.parts.keys():
             return True
         for name, now in new.parts.items():
             if (was := old.parts.get(name)) is None:
                 # Objects may have this name from an earlier release, or as a further attribute.
                 if not now.default or name in form.fields or name in old.retired or old.is_open:
                     return True
-            elif not self._types.widens(was.allows, now.allows) or (
-                was.default not in ("", now.default) and form.fields.get(name) in (None, NO_VALUE)
-            ):
+            elif not self._types.widens(was.allows, now.allows) or (is_whole and was.default not in ("", now.default)):
                 return True
         return False
 

@@ -304,7 +304,9 @@ def indexes_of(owner: type) -> list[IndexSpec]:
 
 def _stored_fields(owner: type, index: IndexSpec) -> tuple[tuple[str, ...], ...]:
     rows = [get_origin(_bare(each)) or _bare(each) for each in _row_choices(owner, index)]
-    return tuple(tuple(sorted({stored_name(kind, name) for kind in rows})) for name in index.fields)
+    return tuple(
+        tuple(sorted(f"{type_name(kind)}.{stored_name(kind, name)}" for kind in rows)) for name in index.fields
+    )
 
 
 def check_indexed_fields(owner: type, stored: Collection[type]) -> None:

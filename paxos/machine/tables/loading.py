@@ -12,7 +12,7 @@ from typing import Any, Final
 from paxos.errors import DuplicateKey
 from paxos.machine.codec._shapes import ABSENT, row_misfit
 from paxos.machine.codec.class_codec import stands_for
-from paxos.machine.codec.classes import describe, type_name
+from paxos.machine.codec.classes import EXTRA, describe, type_name
 from paxos.machine.codec.errors import Malformed, Unstorable
 from paxos.machine.codec.row_codec import class_id
 from paxos.machine.codec.stored_names import stored_name
@@ -44,7 +44,14 @@ def load(machine: object, state: StoredState) -> None:
         store.load(stored.rows.copy(), () if was_read else stored.indexes_for(store))
         _build_indexes(store)
     names = {stored_name(owner, name): name for name in rules_of(owner).hints if name not in transaction.tables}
-    _load_attributes(machine, names, state, check)
+    try:
+        _load_attributes(machine, names, state, check)
+    except Malformed as error:
+        raise TypeError(f"an attribute of {owner.__name__} cannot be read: {error}. {_WAY_OUT}") from None
+    for name in [names[each] for each in names if each in view.added and not hasattr(machine, names[each])]:
+        raise TypeError(
+            f"this group has no value for {owner.__name__}.{name}. Deploy a release that gives it a default"
+        )
     transaction.hidden = StoredState(
         view.recorded,
         {name: data for name, data in state.assigned.items() if name not in names},
@@ -155,8 +162,19 @@ class _Check:
         if (found := row_misfit(shape, row)) is not None:
             return _reason(found)
         for each in objects:  # the shape does not look into Any
-            if type_name(type(each)) in self._view.narrowed_classes and (found := self._shapes.object_misfit(each)):
-                return path_to(each, row) + _reason(found)
+            if type_name(type(each)) in self._view.narrowed_classes and (why := self._object_misfit(each)):
+                return path_to(each, row) + why
+        return ""
+
+    def _object_misfit(self, value: Any) -> str:
+        kind = type(value)
+        if (found := self._shapes.object_misfit(value)) is not None:
+            return _reason(found)
+        for name in self._view.validated_fields.get(type_name(kind), ()):
+            if (found := row_misfit(self._shapes.annotated(kind, name), getattr(value, name, ABSENT))) is not None:
+                return f".{name}{_reason(found)}"
+        if hasattr(kind, EXTRA) and (both := describe(kind).fields.keys() & (getattr(value, EXTRA, None) or ())):
+            return f" has the extra {min(both)}, which a field of that name would hide"
         return ""
 
 

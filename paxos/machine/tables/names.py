@@ -27,6 +27,8 @@ ROOT: Final = ""
 #: Stands for the type arguments of its bases, such as ``Mail`` in ``Queue[Mail]``.
 ITEMS: Final = "[items]"
 ATTRIBUTE, FIELD, TYPED_DICT, ENUM, FLAGS = "an attribute", "a field", "a TypedDict", "an enum", "an enum of flags"
+#: The trait of a class whose objects can be keys by their content.
+HASHED: Final = "hashed"
 _SITE: Final = AnnotationSite("", True)
 
 
@@ -78,6 +80,8 @@ def names_of(owner: type) -> Names:
     for kind in [each for each in rules.known.classes if not is_foreign(each)]:
         check_stored_names(kind, members_of(kind) if issubclass(kind, enum.Enum) else attributes_of(kind))
     in_state = {*rules.stored.in_state, *rules.stored.classes_in(rules.attributes.values())}
+    if any(map(_is_open, in_state)):
+        in_state |= rules.stored.classes.keys()
     names = {ROOT: StoredClass("", _by_stored_name(owner, owner, _attributes(owner)), sorted(retired_of(owner)))}
     for kind in [each for each in {**rules.stored.classes, **rules.stored.fields} if not is_foreign(each)]:
         if issubclass(kind, enum.Enum):
@@ -86,10 +90,9 @@ def names_of(owner: type) -> Names:
             sort, parts = TYPED_DICT, _keys(owner, kind)
         else:
             sort, parts = f"a class derived from {base_of(kind)}" if base_of(kind) else "a class", _fields(owner, kind)
-        is_open = sort.startswith("a class") and (describe(kind).style.startswith("a class") or _allows_extras(kind))
         names[type_name(kind)] = StoredClass(
-            sort, _by_stored_name(owner, kind, parts), sorted(retired_of(kind)), kind in in_state or sort == FLAGS, is_open,
-            sorted(_traits(owner, kind)),
+            sort, _by_stored_name(owner, kind, parts), sorted(retired_of(kind)), kind in in_state or sort == FLAGS,
+            _is_open(kind), sorted(_traits(owner, kind)),
         )  # fmt: skip
     return dict(sorted(names.items()))
 
@@ -175,6 +178,16 @@ def _allows_extras(kind: type) -> bool:
     return _config(kind).get("extra") == "allow"
 
 
+def stored_by_value(enum_name: str, value: str) -> str:
+    """Returns the trait of a model that stores this value in the place of its member."""
+    return f"{enum_name} has {value}"
+
+
+def _is_open(kind: type) -> bool:
+    has_attributes = not (is_foreign(kind) or issubclass(kind, enum.Enum) or is_typeddict(kind))
+    return has_attributes and (describe(kind).style.startswith("a class") or _allows_extras(kind))
+
+
 def _traits(owner: type, kind: type) -> Iterator[str]:
     classes = rules_of(owner).stored.classes
     yield from (type_name(base) for base in kind.__mro__[1:] if base in classes or base in (str, int, tuple))
@@ -182,7 +195,7 @@ def _traits(owner: type, kind: type) -> Iterator[str]:
         if describe(kind).frozen:
             yield "frozen"  # an attribute may hold it
         if kind.__hash__ is not None:
-            yield "hashable"
+            yield "hashed by identity" if kind.__hash__ is object.__hash__ else HASHED
     for each in classes if _config(kind).get("use_enum_values") else ():
         if issubclass(each, enum.Enum):
-            yield from (f"{type_name(each)} has {exact(member._value_)}" for member in each)
+            yield from (stored_by_value(type_name(each), exact(member._value_)) for member in each)

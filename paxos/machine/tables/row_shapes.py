@@ -7,12 +7,13 @@ looks into pydantic models. It runs no validator, so it must allow whatever a va
 from __future__ import annotations
 
 import enum
+import functools
 import inspect
 from typing import Annotated, Any, Final, Literal, get_args, get_origin
 
 from paxos.machine.codec._shapes import Misfit, Shape, row_misfit
 from paxos.machine.codec.annotations import ANY_NAME, Annotations, AnnotationSite
-from paxos.machine.codec.classes import Description, type_name
+from paxos.machine.codec.classes import Description, describe, type_name
 
 _SITE: Final = AnnotationSite("a row", False)
 _ANY: Final = Shape("Any")
@@ -37,6 +38,8 @@ class RowShapes(Annotations):
         self._enums_as_values, allows_extras = settings or (False, False)
         self.further = ANY_NAME if allows_extras else ()
         self._family[settings], self._of_objects = self, dict[type, list[Shape]]()
+        #: ``annotated(kind, name)`` returns the shape of a field, as if it had no validator.
+        self.annotated = functools.cache(self._as_annotated)
         for kind in stored.classes:
             self.declare(kind, _SITE)
 
@@ -73,9 +76,11 @@ class RowShapes(Annotations):
         return super()._typed_dict(kind, site) if (own := self._within(kind)) is self else own.shape(kind, site)
 
     def _field(self, description: Description, name: str, site: AnnotationSite) -> Shape:
-        if _has_validator(description.kind, name):
-            return _ANY
-        shape = self._within(description.kind).shape(description.fields[name], site)
+        return _ANY if _has_validator(description.kind, name) else self._as_annotated(description.kind, name)
+
+    def _as_annotated(self, kind: type, name: str) -> Shape:
+        description = describe(kind)
+        shape = self._within(kind).shape(description.fields[name])
         if name in description.defaults and shape.misfit(default := description.defaults[name]()) is not None:
             return Shape(shape.text).union((shape, Shape("").literal((default,))))  # `price: Decimal = 0`
         return shape

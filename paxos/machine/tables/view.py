@@ -58,12 +58,17 @@ class View:
         old = Recorded.decode(recorded) if recorded else Recorded({}, names, {})
         #: The classes whose stored objects need a check, and the attributes and tables in which each value needs one.
         self.narrowed_classes, self.narrowed_parts = set[str](), set[str]()
+        #: See :meth:`Changes.validated_fields`.
+        self.validated_fields: dict[str, list[str]] = {}
+        #: The attributes and tables that the class before has lacked.
+        self.added = names[ROOT].parts.keys() - old.names[ROOT].parts.keys()
         #: What to do if a class or a member is missing only because of a rename.
         self.advice: list[str] = []
         if old.names != names:
             Changes(old.all_names(), owner).check_types()
             changes = Changes(old.names, owner)
             self.narrowed_classes = changes.narrowed_classes(old.forms)
+            self.validated_fields = changes.validated_fields()
             self.narrowed_parts, self.advice = changes.narrowed_parts(self.narrowed_classes), [*changes.renames()]
         self.codec = RowCodec(rules_of(owner).rows, old.forms)
         self.has_changed = old.has_changed or old.names != names or bool(self.codec.hiding)

@@ -82,9 +82,8 @@ def test_callers_may_come_before_or_after_the_nodes(text: str, callers_first: bo
 def test_a_new_unit_takes_three_releases() -> None:
     fields = '    price: int\n    note: str = ""\n    cents: int | None = None\n'
     old, first = release(FIRST)["Shop"], release(BOTH_UNITS, ("1000", "4"))
-    second = release(
-        BOTH_UNITS, (fields, '    cents: int\n    price: int = 0\n    note: str = ""\n'), (" euros, ", " price=euros, ")
-    )
+    narrower = '    price: int = 0\n    note: str = ""\n    cents: int = field(kw_only=True)\n'
+    second = release(BOTH_UNITS, (fields, narrower))
     third = release(
         BOTH_UNITS, (fields, '    cents: int\n    note: str = ""\n'), (" euros, ", " "),
         ("@dataclass", '@paxos.retired("price")\n@dataclass'),

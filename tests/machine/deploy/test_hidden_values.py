@@ -121,9 +121,10 @@ def test_a_rollback_needs_a_default_for_the_rows_without_the_field(style: str) -
     _, third = releases(machine_text(f"@paxos.retired('b')\n{style}\n    a: int", body))
     (root := first()).run("self.t[0] = Order(a=1, b=2)")
     upgraded(root, third).run("self.t[1] = Order(a=3)")
-    assert [each.b for each in moved(root, second).t.values()] == [2, 9]
     with pytest.raises(TypeError, match=r"1 of 2 rows .*M\.t\[1\].*b is missing"):
         moved(root, first)
+    for kind in second, releases(machine_text(f"{style}\n    a: int; b: int = 19", body))[0]:
+        assert [each.b for each in moved(root, kind).t.values()] == [2, 9]
 
 
 def test_an_attribute_without_an_annotation_can_be_retired() -> None:
@@ -141,3 +142,45 @@ def test_a_retired_key_stays_in_its_dict() -> None:
     classes = "«→@paxos.retired('y')»\nclass A(TypedDict): x: int«; y: int→»"
     machine = there_and_back(classes, "t: paxos.Table[int, A]", "self.t[0] = dict(x=1, y=2)", "self.t[0]['x'] = 3")
     assert machine.t[0] == {"x": 3, "y": 2}
+
+
+MONEY = "«→@paxos.retired('unit')»\n@dataclass\nclass A: n: int«; unit: str = ''→»"
+
+
+@pytest.mark.parametrize(
+    ("code", "units"),
+    [
+        ("row['ada'] = row.pop('ada')", {"ada": "EUR", "bob": "USD"}),
+        ("del row['bob']; row['eve'] = A(0)", {"ada": "EUR", "eve": ""}),
+        ("row['bob'].n = 1", {"ada": "EUR", "bob": ""}),
+    ],
+)
+def test_no_object_gets_the_values_of_an_equal_one(code: str, units: dict[str, str]) -> None:
+    first = "self.t[0] = dict(ada=A(0, 'EUR'), bob=A(0, 'USD'))"
+    machine = there_and_back(MONEY, "t: paxos.Table[int, dict[str, A]]", first, f"row = self.t[0]; {code}")
+    assert {name: each.unit for name, each in machine.t[0].items()} == units
+
+
+def test_values_move_with_the_item_of_a_list() -> None:
+    first = "self.t[0] = [('ada', A(0, 'EUR')), ('bob', A(0, 'USD'))]"
+    machine = there_and_back(MONEY, "t: paxos.Table[int, list[tuple[str, A]]]", first, "self.t[0].reverse()")
+    assert [(name, each.unit) for name, each in machine.t[0]] == [("bob", "USD"), ("ada", "EUR")]
+
+
+def test_a_hidden_value_keeps_its_own_hidden_fields() -> None:
+    classes = f"{MONEY}\n@dataclass\nclass B: n: int; paid: A«; due: A→»"
+    first = "self.t[0] = B(0, A(0, 'EUR'), A(0, 'USD'))"
+    row = there_and_back(classes, "t: paxos.Table[int, B]", first, "self.t[0].n = 1").t[0]
+    assert (row.n, row.paid.unit, row.due.unit) == (1, "EUR", "USD")
+
+
+def test_a_row_that_its_reader_completes_is_not_changed() -> None:
+    classes = "class A(pydantic.BaseModel): «unit: str→_seen: int = 0»"
+    machine = there_and_back(classes, "t: paxos.Table[int, list[A]]", "self.t[0] = [A(unit='EUR')]", "self.t[0]")
+    assert machine.t[0][0].unit == "EUR"
+
+
+def test_a_rollback_needs_a_value_for_each_attribute() -> None:
+    old, new = releases(machine_text("", "«a: int\n    def __init__(self): self.a = 1→»"))
+    with pytest.raises(TypeError, match=r"no value for M\.a"):
+        moved(new(), old)

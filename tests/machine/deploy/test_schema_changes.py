@@ -116,6 +116,11 @@ def test_a_name_never_gets_an_incompatible_type(place: str, old: str, new: str, 
         ("class A:\n def __init__(self): «pass→self.y = 1»", "t: paxos.Table[int, A]", "A.y is new, and no constructor"),
         ("class A(pydantic.BaseModel): «_x: int = 0→...»", "t: paxos.Table[int, A]", "lacks the stored name _x"),
         ("class A(pydantic.BaseModel«, extra='allow'→»): ...", "t: paxos.Table[int, A]", "name __pydantic_extra__"),
+        ("class A: ...\n@dataclass\nclass B: «x→y»: int", "t: paxos.Table[int, A]; emits = B", "B lacks the stored name x"),
+        (
+            "class C(enum.Enum): X = «1→2»; Y = «2→1»\nclass A(pydantic.BaseModel, use_enum_values=True): c: C",
+            "t: paxos.Table[int, A]", "C.X has the value 2, which a model with use_enum_values stores for Y",
+        ),
     ],
 )  # fmt: skip
 def test_the_classes_alone_refuse_a_release(classes: str, body: str, why: str) -> None:
@@ -145,7 +150,15 @@ def test_a_class_that_only_events_have_changes_freely() -> None:
         ("@dataclass\nclass A: «...→x: str = field(default_factory=lambda: 'a')»", "A | None", "None", "A()", ".x is missing"),
         ("@dataclass\nclass A: x: str = «None→''»", "A", "A('a')", "A()", ".x is None"),
         ("class A(TypedDict): x: «NotRequired[int]→int»", "A", "dict(x=1)", "{}", r"\['x'\] is missing"),
-        ("class A(pydantic.BaseModel, extra='allow'): «...→x: int = 0»", "A", "A(x=1)", "A(x='a')", ".x is the str"),
+        ("class A(pydantic.BaseModel, extra='allow'): «...→x: int = 0»", "A", "A(y=1)", "A(x=1)", " has the extra x"),
+        (
+            "class A(pydantic.BaseModel):\n x: int« | None→»\n _same = pydantic.model_validator(mode='after')(lambda self: self)",
+            "A", "A(x=1)", "A(x=None)", ".x is None",
+        ),
+        (
+            "«→@paxos.retired('y')»\n@dataclass(frozen=True)\nclass A: x: int«; y: int→»",
+            "dict[A, int]", "{A(1, 1): 0}", "{A(1, 1): 0, A(1, 2): 0}", " cannot be read: .*two equal keys",
+        ),
         (
             "class C(enum.Enum): X = 1\nclass A(pydantic.BaseModel«, use_enum_values=True→»): x: C | None",
             "A", "A(x=None)", "A(x=C.X)", ".x is the int 1",
@@ -258,3 +271,9 @@ def test_values_that_return_are_checked() -> None:
     moved(machine, release("..."))
     with pytest.raises(TypeError, match=r"M\.t\[0\]\.x is None"):
         upgraded(machine, release("x: int = 0"))
+
+
+def test_an_extra_never_replaces_a_field() -> None:
+    classes = "class A(pydantic.BaseModel, extra='allow'): price: int = pydantic.Field(alias='cost', gt=0)"
+    machine, _ = pair(classes, "t: paxos.Table[int, A]", "self.t[0] = A(cost=5, price=-9)")
+    assert machine.t[0].price == 5
