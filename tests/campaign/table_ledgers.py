@@ -76,7 +76,7 @@ class AnyTableLedger(AnyLedger):
 
     @command
     def spoil(self, spoiled: bool) -> None:
-        """Stores rows that do not fit other releases, or corrects them."""
+        """Stores rows that do not fit other releases, or corrects them. First checks that this release has not taken any."""
         raise NotImplementedError
 
 
@@ -132,6 +132,7 @@ class FirstLedger(AnyTableLedger):
 
     @command
     def spoil(self, spoiled: bool) -> None:
+        self.entries()
         self.narrowed[0] = None if spoiled else 0
 
     @command
@@ -208,6 +209,7 @@ class RenamedLedger(AnyNewTableLedger, Outbox[Entry]):
 
     @command
     def spoil(self, spoiled: bool) -> None:
+        self.entries()
         self.widened[0] = None if spoiled else 0
         self.labels.update({0: Label(0), 1: Label(0 if spoiled and self.RELEASE == 2 else 1)})
 

@@ -72,13 +72,20 @@ def test_the_judge_of_the_logs_finds_a_group_that_holds_them_back(monkeypatch: p
 
 
 @pytest.mark.proof
-def test_the_model_of_the_tables_finds_a_lost_effect(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_model_of_the_tables_finds_lost_and_unfit_values(monkeypatch: pytest.MonkeyPatch) -> None:
     plan, seed = Plan(seconds=1, rate=10, groups=1, workload="service"), 20
     outcome = run(plan, seed, schedule=[])
     assert outcome.violation is None
-    assert all(outcome.operations[name] for name in ("declined calls undone", "failed calls undone", "rollbacks"))
-    monkeypatch.setattr("paxos.recipes.Outbox.add_effect", lambda machine, item: None)
-    assert "a ledger has the effects" in str(run(plan, seed, schedule=[]).violation)
+    needed = "declined calls undone", "failed calls undone", "rollbacks to release 1", "rollbacks refused by a trial"
+    assert [name for name in needed if not outcome.operations[name]] == []
+    for place, bug, finding in [
+        ("paxos.recipes.Outbox.add_effect", lambda machine, item: None, "effects"),
+        ("paxos.machine.codec.row_codec.RowCodec.keep_hidden", lambda codec, before, row: row, "accounts"),
+        ("paxos.machine.tables.loading._Check.table", lambda *arguments: False, "row of a wider type"),
+    ]:
+        with monkeypatch.context() as patch:
+            patch.setattr(place, bug)
+            assert f"a ledger has the {finding}" in str(run(plan, seed, schedule=[]).violation)
 
 
 @pytest.mark.proof
