@@ -81,6 +81,11 @@ def reachable(root: object) -> Iterator[Any]:
             waiting += [part for _, part in parts(value)]
 
 
+def _fields_first(value: object) -> list[tuple[object, Any]]:
+    fields = getattr(type(value), "__annotations__", ())
+    return sorted(parts(value), key=lambda part: part[0] not in fields)
+
+
 def _is_frozen(value: object) -> bool:
     """A built-in set counts too. In a row, it is the set of fields of a model, which is repeated with a frozen one."""
     return type(value) is set or type(value).__hash__ not in (None, object.__hash__)
@@ -89,7 +94,8 @@ def _is_frozen(value: object) -> bool:
 def difference(one: object, other: object, *, orders_sets: bool = False, as_row: bool = False) -> str | None:
     """Returns the first difference, or None.
 
-    ``orders_sets``: a built-in set in ``one`` is an ordered set in ``other``. ``as_row``: a frozen object has no identity.
+    ``orders_sets``: a built-in set in ``one`` is an ordered set in ``other``. ``as_row``: a frozen object has no identity,
+    and the annotated attributes come first.
     """
     twins: dict[int, object] = {}
     backwards: dict[int, object] = {}
@@ -122,7 +128,7 @@ def difference(one: object, other: object, *, orders_sets: bool = False, as_row:
             continue
         if isinstance(right, (dict, *_ORDERED)) and not all(key in right for key in right):
             return f"{path}: a key is not found"
-        ours, theirs = parts(left), parts(right)
+        ours, theirs = map(_fields_first if as_row else parts, (left, right))
         if (labels := [label for label, _ in ours]) != [label for label, _ in theirs]:
             return f"{path}: the parts {labels[:20]} became {[label for label, _ in theirs[:20]]}"
         waiting += [(a, b, f"{path[-200:]}.{label}") for (label, a), (_, b) in zip(ours, theirs, strict=True)]

@@ -129,7 +129,7 @@ def test_arguments_and_results_arrive_exactly(examples: int) -> None:
             (outcome,) = box.apply_batch(0, [call.data])
             expect_none(difference(tuple(sent), call.method.result(outcome), orders_sets=True))
             if without_nan(leaves) == leaves:
-                expect_none(difference(sent, box.items[-2:], orders_sets=True))
+                expect_none(difference(sent, box.items[-2:], orders_sets=True, as_row=True))
             assert not ran, "code of the classes has run"
         result = Values(drawn, dice, leaves, sets=True).tangled()
         ran.clear()

@@ -63,7 +63,11 @@ class Shop(paxos.Replicated):
     def put(self, value: Any, times: int = 1) -> Any:
         if not times:
             raise Empty(7)
-        return value if times > 0 else len
+        return value
+
+    @paxos.query
+    def function(self) -> Any:
+        return len
 
 
 def sized(data: bytes) -> bytes:
@@ -149,7 +153,7 @@ def test_calls_and_outcomes() -> None:
     assert outcome(b"put(value)\x05") == b"\x05"
     assert outcome(b"put(value)\x89\x01\x89\x00") == bytes.fromhex("c1c290da6a76") + b"\x89\x01\x89\x00"
     assert outcome(b"get()").startswith(head(b"r") + b"does not fit the code in force")
-    assert outcome(Shop.put(0, -1).data).startswith(head(b"u") + b"its result is a function")
+    assert Shop().read(Shop.function().data).startswith(head(b"u") + b"its result is a function")
     raised = outcome(Shop.put(0, 0).data)
     classes = [(__name__, "Empty"), ("builtins", "Exception"), ("builtins", "BaseException")]
     assert raised[:6] == head(b"e", b"Empty")

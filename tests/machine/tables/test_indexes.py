@@ -257,16 +257,16 @@ def test_an_upgrade_builds_an_index_and_a_rollback_drops_it(style: str) -> None:
     machine = moved(filled(old, "ba"), new)
     assert ([*machine.by_name], machine.digest()) == (["a", "b"], filled(new, "ba").digest())
     assert moved(machine, old).digest() == filled(old, "ba").digest()
-    with pytest.raises(paxos.DuplicateKey, match=r"M.orders\[0\] and M.orders\[2\]"):
+    with pytest.raises(TypeError, match=r"2 of 3 rows .*M.orders\[0\] and M.orders\[2\]"):
         tried(filled(old, "aba"), new)
 
 
 def test_an_enum_in_an_index_may_get_members_and_names() -> None:
-    for members, names in ("C = 0; B = 1; A = 2", ["A", "B"]), ("C = 1; A = 1; B = 2", ["B", "C"]):
-        style = f"class Name(enum.IntEnum): «A = 1; B = 2→{members}»\n{MUTABLE[0]}"
+    for mark, members, names in ("", "C = 0; B = 1; A = 2", "AB"), ("@paxos.stored_as(C='A')", "C = 1; B = 2", "CB"):
+        style = f"«→{mark}»\nclass Name(enum.IntEnum): «A = 1; B = 2→{members}»\n{MUTABLE[0]}"
         old, new = modules(source(style=style, fields="name: Name"))
         machine = moved(filled(old["M"], old["Name"]), new["M"])
-        assert [machine.by_name[each].name.name for each in machine.by_name] == names
+        assert [machine.by_name[each].name.name for each in machine.by_name] == [*names]
 
 
 def test_an_index_follows_the_values_of_members_in_an_int_field() -> None:
