@@ -437,7 +437,7 @@ def _object_for(root: Replicated, kind: type, *, new: bool) -> Replicated:
     if kind is type(root) and not (new and running.used):
         running.used = True
         return root
-    machine = new_object(root, kind)
+    machine = new_object(root, kind) if new else _empty_object(kind)
     attach(machine, root.paxos)
     _running_of(machine).record = running.record
     TRANSACTIONS[id(machine)].limit = _running_of(machine).limit = running.limit
@@ -481,7 +481,8 @@ def reads_rows(root: StateMachine, kind: type) -> bool:
         return False  # the class is refused by its types alone
 
 
-def _empty_object(kind: type[object]) -> object:
+def _empty_object(kind: type[Replicated]) -> Replicated:
+    """Returns an object for a stored state. Its ``__init__`` does not run."""
     bind(machine := object.__new__(kind))
     return machine
 

@@ -24,7 +24,7 @@ from paxos.machine.state import StateSpec
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables.changes import Changes
 from paxos.machine.tables.declared import indexes_of
-from paxos.machine.tables.names import Names, names_of
+from paxos.machine.tables.names import FIELD, Names, names_of
 
 #: Maps each key to a type, as text. It is the same on every Python. A key is a noun and a name, such as ``class Order``.
 #: A key for a part adds ``_PART`` and the part's name, as in ``class Order/field note``.
@@ -142,7 +142,10 @@ def differences(stored: Schema, own: Schema) -> list[str]:
     if len(old - new) == len(new - old) == 1:  # the same class may have been renamed
         (was,), (now,) = old - new, new - old
         stored = {now + at[len(was) :] if at.partition(".")[0] == was else at: text for at, text in stored.items()}
-    found, code = [], []
+    renames = [*_renames(stored, own)]
+    keys = {was: now for was, now, _ in renames}
+    stored = {keys.get(key, key): text for key, text in stored.items()}
+    found, code = [sentence for _, _, sentence in renames], []
     for key in dict.fromkeys([*stored, *own]):
         whole, _, part = key.partition(_PART)
         noun = whole.partition(" ")[0]
@@ -160,6 +163,19 @@ def differences(stored: Schema, own: Schema) -> list[str]:
         if on_both_sides or not (part or noun == "subclass"):
             found.append(_sentence(whole, part, stored.get(key), own.get(key)))
     return found + code or ["the code has changed"]
+
+
+def _renames(stored: Schema, own: Schema) -> Iterator[tuple[str, str, str]]:
+    """Yields the old key, the new key and a sentence for each stored name that has another name in the code."""
+    old, new = (msgspec.json.decode(each[_NAMES], type=Names) for each in (stored, own))
+    for kind in [each for each in old if each in new]:
+        for name, was in old[kind].parts.items():
+            if was.name != (now := new[kind].parts.get(name, was).name):
+                noun = "field" if was.sort == FIELD else "member"
+                key, title = (
+                    (f"class {kind}{_PART}{noun} ", f"{noun} {kind}.") if kind else ("attribute ", "attribute ")
+                )
+                yield key + was.name, key + now, f"the {title}{was.name} is renamed to {now}"
 
 
 def _sentence(whole: str, part: str, stored: str | None, own: str | None) -> str:

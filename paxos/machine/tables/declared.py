@@ -244,7 +244,7 @@ def _instead(owner: type, name: str, hint: Any) -> str:
     if issubclass(kind, abc.Set):
         return table(parts[0] if parts else "KEY", "None")
     if issubclass(kind, abc.Sequence) and is_foreign(kind):
-        return f"{table('int', parts[0] if parts else 'ROW')}. For a few immutable items, use a tuple"
+        return f"{table('int', parts[0] if parts else 'ROW')}. For a few items, use a tuple of frozen objects or plain values"
     if "__call__" in dir(kind) or kind.__module__ in _OF_THE_PROCESS:
         return "Keep a logger, a lock or a connection in the module. In place of a callback, emit an event"
     return f"Use a frozen class with immutable fields, or store it as a row. {table('str', text_of(hint))}"
@@ -268,7 +268,7 @@ def why_refused(owner: type, name: str, value: object) -> str:
     ):
         advice = _instead(owner, name, hint)
     else:
-        default = f" = {getattr(owner, name)!r:.80}" if name in dir(owner) else ""
+        default = f" = {getattr(owner, name)!r:.80}" if name in dir(owner) else " = None" if value is None else ""
         advice = f"Write `{name}: {'TYPE | None' if hint is type(None) else text_of(hint)}{default}` there"
     return f"{where} has no annotation {IN_THE_BODY}. {advice}"
 

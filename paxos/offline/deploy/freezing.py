@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import ConfigError, DamagedBackup, error_text, listed
-from paxos.machine.codec.classes import own_classes, type_name
+from paxos.machine.codec.classes import describe, own_classes, type_name
 from paxos.machine.codec.hints import annotated_names
+from paxos.machine.codec.stored_names import stored_name
 from paxos.machine.declarations import ClassRules
 from paxos.machine.deploy.frozen import INIT, JOIN, Package, folder_of, packages_in, series_of
 from paxos.machine.deploy.imported import is_installed, is_standard, own_packages
@@ -109,10 +110,21 @@ def _warnings_for_callers(old: ClassRules, new: ClassRules) -> Iterator[str]:
     if gone := sorted(methods.keys() - new.commands.methods.keys() - new.queries.methods.keys()):
         yield f"warning: callers with the old code can no longer call {listed(gone)}. Keep a method until nobody calls it"
     received = old.known.classes_in([*(each.signature.result for each in methods.values()), *old.events.values()])
-    now = {type_name(kind): fields for kind, fields in new.known.fields.items() if kind in new.known.classes}
-    for kind in sorted(received & old.sendable, key=type_name):
-        name = type_name(kind)
-        if fields := [f"{name}.{each}" for each in now.get(name, ()) if each not in old.known.fields[kind]]:
+    classes = {type_name(kind): kind for kind in new.known.fields if kind in new.known.classes}
+    for kind in [
+        each for each in sorted(received & old.known.classes.keys(), key=type_name) if type_name(each) in classes
+    ]:
+        name, later = kind.__name__, classes[type_name(kind)]
+        was = {stored_name(kind, each): each for each in old.known.fields[kind]}
+        now = {stored_name(later, each): each for each in new.known.fields[later]}
+        if gone := [
+            f"{name}.{was[each]}" for each in was if each not in now and was[each] not in describe(kind).defaults
+        ]:
+            yield (
+                f"warning: a caller with the old code cannot read a result or an event without {' or '.join(gone)}. Before "
+                "you remove a field, deploy a release that gives it a default"
+            )
+        if kind in old.sendable and (fields := [f"{name}.{now[each]}" for each in now if each not in was]):
             yield (
                 f"warning: a caller with the old code cannot read a result or an event that sets {' or '.join(fields)}, "
                 f"because it could erase that value by sending the {name} back in a command. Deploy the clients first, "
@@ -258,7 +270,7 @@ class CopySeries:
         except TypeError as error:
             raise ConfigError(
                 f"{self._owner.__name__} cannot follow {_shown(last.folder)}. If the code of that copy was rolled back, or was "
-                f"never in force, delete the copy, and keep it only in your version control. Otherwise {error}"
+                f"never in force, delete the copy, and keep it only in your version control. Otherwise:\n{error}"
             ) from None
         yield f"changes since {last.folder.name}:"
         yield from (f"- {each}" for each in differences(schema_of(old), schema_of(state)))

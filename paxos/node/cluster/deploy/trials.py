@@ -90,7 +90,7 @@ class Trials:
     async def _try_groups(self, question: AskTrial) -> tuple[float, list[str]]:
         self.failed.pop(kind := question.kind, None)
         answers, silent = await self._survey(question, self._first.peers.deadline(SILENT_SECONDS))
-        self._raise_failure(answers, "Nothing was changed. Correct the data, or deploy code that accepts them")
+        self._raise_failure(answers, "Nothing was changed")
         if silent:
             raise VersionRefused(f"no node has tried the code on {silent}, so nothing was changed. {_REPAIR}")
         if (seconds := sum(each.seconds for each in answers)) <= NOTICEABLE_SECONDS:
