@@ -48,10 +48,6 @@ from paxos.node.backups.excerpt import earliest_state
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
 
 
-class OwnStorage(ConfigError):
-    """A state machine stores its state itself, so no tool may make a second object of it."""
-
-
 @contextmanager
 def scratch_files() -> Iterator[Files]:
     """Yields a temporary folder for checkpoints."""
@@ -199,7 +195,7 @@ def machines_of(factory: StateMachineFactory) -> Mapping[int, StateMachine]:
 
 def _refuse_own_storage(kind: object) -> None:
     if isinstance(kind, type) and issubclass(kind, StateMachine) and kind.last_applied is not StateMachine.last_applied:
-        raise OwnStorage(
+        raise ConfigError(
             f"{kind.__name__} has last_applied(), so it stores its state itself, and a second object could overwrite that "
             "state. Use the tools of its own storage"
         )

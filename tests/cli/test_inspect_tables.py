@@ -122,7 +122,7 @@ def test_the_tools_see_the_rows(
             state = json.loads(inspect("state", code, *place, "--rows", 1))
             assert state == {"deliveries": 2, "products": {"hat": {"stock": 2}, "<further rows>": "<1 item>"}}
         assert inspect("state", Shop, *place, "products", "tea", "stock") == "1\n"
-        assert "Product.price" in inspect("rehearse", Priced, *place, status=1)
+        assert "2 of 2 rows of Priced.products would not fit" in inspect("rehearse", Priced, *place, status=1)
 
     async def story() -> None:
         async with cluster(tmp_path, 1, machine=Shop, kinds={"shop": Shop}, serve=at, mirror=False) as nodes:
@@ -140,7 +140,7 @@ def test_the_tools_see_the_rows(
     look("--backup", backup)
     run("backup", "restore", backup, "--copy", "--cluster", f"1={at}", "--to", tmp_path / "new")
     look("--path", tmp_path / "new" / "1")
-    assert "by_stock" in inspect("rehearse", Indexed, "--path", data)
+    assert " to 2 takes " in inspect("rehearse", Indexed, "--path", data)
     run("inspect", "verify", data)
     monkeypatch.setenv("FAULT", "only a row differs")
     assert "differ" in inspect("rehearse", Shop, "--path", data, status=1)

@@ -22,7 +22,7 @@ from paxos.offline.moments import Moment
 from paxos.offline.recovery.new_cluster import Origin, SalvagedGroup
 from paxos.offline.recovery.recoverable_values import beyond_lost_nodes
 from paxos.offline.recovery.survivors import Checkpoint
-from paxos.offline.replay import OwnStorage, cluster_state, machines_of
+from paxos.offline.replay import cluster_state, machines_of
 
 #: Returns the state machines that the new nodes will have for a kind, or None if they are not known.
 CodeOf = Callable[[str], StateMachineFactory | None]
@@ -93,10 +93,7 @@ class ArchivedCluster:
             checksums = needed.setdefault(kind, {})[version] = ", ".join(each[CODE] for each in stored.values())
             if (factory := code_for(kind)) is None:
                 continue
-            try:
-                code = code_of(machines_of(factory))
-            except OwnStorage:  # the new nodes check this code at their start
-                continue
+            code = code_of(machines_of(factory))
             if stored.keys() != code.schema.keys() or code.lacks(stored):
                 raise UnknownVersion(
                     f"this moment needs the code of version {version} of {kind_title(kind)} (checksum {checksums}), but "
