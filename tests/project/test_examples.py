@@ -237,10 +237,11 @@ def state_machines() -> list[Any]:
     for name, code in programs:
         tree = ast.parse(code)
         imports = [each for each in tree.body if _is_definition(each)]
+        constants = [each for each in tree.body if isinstance(each, ast.Assign) and type(each.value) is ast.Constant]
         classes = [each for each in tree.body if isinstance(each, ast.ClassDef)]
         for each in classes:
             if "StateMachine" in "".join(map(ast.unparse, each.bases)):
-                found.append(pytest.param([*imports, each], id=f"{name}:{each.name}"))
+                found.append(pytest.param([*imports, *constants, each], id=f"{name}:{each.name}"))
     return found
 
 
@@ -251,6 +252,7 @@ def test_no_value_makes_the_state_machine_of_an_example_raise(body: list[ast.stm
     kind = names[body[-1].name]  # type: ignore[attr-defined]
     given = {"int": 1, "str": str(tmp_path / "state")}
     machine = kind(*[given[each.annotation] for each in inspect.signature(kind).parameters.values()])
+    (tmp_path / "files").mkdir()  # as a node does
     machine.open_files(tmp_path / "files")
     for instance, value in enumerate(UNEXPECTED):
         machine.apply_batch(instance, [value, value])
