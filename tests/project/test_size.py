@@ -14,9 +14,9 @@ from paxos.cli.app import SUBCOMMANDS
 COUNTS = {
     "options": 30,
     "options for tuning": 12,
-    "public errors": 28,
-    "public names": 71,
-    "methods of StateMachine": 17,
+    "public errors": 27,
+    "public names": 68,
+    "methods of StateMachine": 18,
     "top-level commands": 15,
 }
 

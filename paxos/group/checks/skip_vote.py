@@ -164,7 +164,7 @@ class Skipping:
 
     def await_decisions(self) -> None:
         """Call this at the start. Asks for the decision about each value that an earlier process has agreed to skip."""
-        self._joins = self._applier.machines.typed_in_memory
+        self._joins = self._applier.machines.is_typed
         self._end_replay_at_stop()
         for values in self._skips.instances.values():
             for value in values:
@@ -315,7 +315,7 @@ class Skipping:
 
     def needs_read_index(self) -> bool:
         """Whether this node must still learn which instances were chosen before it opened the group."""
-        return self._fresh_from == math.inf and self._applier.machines.typed_in_memory
+        return self._fresh_from == math.inf and self._applier.machines.is_typed
 
     def note_read_index(self, index: int) -> None:
         self._fresh_from = min(self._fresh_from, index)

@@ -81,8 +81,8 @@ class Machines(Storage):
         #: The id of the state machine, if there is only one.
         self._only = next(iter(machines)) if len(machines) == 1 else None
         self._last = last
-        #: Whether the group has typed commands, and each start builds its whole state from a checkpoint and the log.
-        self.typed_in_memory = any([each.commands_of for each in machines.values()])
+        #: Whether the group has typed classes. Then each start builds its whole state from a checkpoint and the log.
+        self.is_typed = any([each.commands_of for each in machines.values()])
         self.system = SystemMachine(machines, last, table, results)
         #: The checksums of the results and of the state.
         self.results = self.system.results
@@ -293,12 +293,12 @@ class Machines(Storage):
             for value in (*skips.instances.get(instance, ()), *skips.rulings.of(instance))
             if value.index >= first and (at := begun.find(id_, value.index, rest)) is not None
         }
-        omitted = {at for at in ruled if not self.typed_in_memory and skips.is_left_out(ruled[at])}
+        omitted = {at for at in ruled if not self.is_typed and skips.is_left_out(ruled[at])}
         if skips.succeeded(instance):
             self.running.prove(instance + 1)
         if instance == self.running.suspect:
             self.running.inquiry.identify(begun, id_, [at for at in range(len(values)) if at not in omitted])
-        if not self.typed_in_memory:
+        if not self.is_typed:
             return self._apply_without(omitted, id_, instance, values)
         # Each call keeps its index, so a node that has paused in the batch computes the same as a replay.
         calls = [*map(Decided, values, outcomes), *values[len(outcomes) :]]

@@ -26,7 +26,7 @@ from paxos.machine.codec.hidden_values import HiddenValues
 from paxos.machine.codec.stored_names import renames_of, retired_of, stored_name
 
 _ID_BYTES, _TAG_BYTES = 4, 2
-_MOST_FIELDS: Final = 4096  # of a form, so that each one finds a free tag
+_MOST_FIELD_NAMES: Final = 4096  # of a form, so that each one finds a free tag
 _read_further: Final = msgspec.msgpack.Decoder(list[str]).decode
 
 
@@ -125,7 +125,7 @@ class RowCodec(Codec):
         fields = {} if old is None else dict(old.fields)
         for field in [stored_name(kind, each) for each in _fields_of(kind)]:
             fields.setdefault(field, defaults.get(field, None if old is None else NO_VALUE))
-        if len(fields) > _MOST_FIELDS or (old is not None and old.base != base_of(kind)):
+        if len(fields) > _MOST_FIELD_NAMES or (old is not None and old.base != base_of(kind)):
             raise TypeError(f"{name} has too many fields, or is stored with another built-in base. Use another class")
         fillers = {field: data for field, data in defaults.items() if fields.get(field) in (None, NO_VALUE)}
         self.forms[name] = Form(base_of(kind), fields, dict(sorted((fillers | (old.fillers if old else {})).items())))
@@ -212,7 +212,7 @@ class RowCodec(Codec):
 
     def layout_to_read(self, text: bytes) -> Layout:
         form, kind = self.forms[name := self._name(text)], self.class_named(text)
-        if not self.classes.has_layout(kind) or len(form.fields) > _MOST_FIELDS:
+        if not self.classes.has_layout(kind) or len(form.fields) > _MOST_FIELD_NAMES:
             raise Malformed(f"{name} has no fields, or too many")
         further = _read_further(text[_ID_BYTES:]) if text[_ID_BYTES:] else []
         fields, description, items = _in_order(form), describe(kind), tuple_fields(kind)

@@ -18,8 +18,8 @@ from paxos.machine.tables.names import (
     ROOT,
     TYPED_DICT,
     Names,
-    Part,
     StoredClass,
+    StoredPart,
     names_of,
     stored_by_value,
 )
@@ -154,7 +154,7 @@ def _rename(old: StoredClass, new: StoredClass) -> str:
     added = [each for name, each in new.parts.items() if name not in (*old.parts, ITEMS)]
     gone = {name: old.parts[name] for name in _gone(old, new)}
 
-    def alike(one: Part, others: list[Part]) -> list[str]:
+    def alike(one: StoredPart, others: list[StoredPart]) -> list[str]:
         return [each.name for each in others if (each.sort, each.type) == (one.sort, one.type)]
 
     pairs = []

@@ -76,9 +76,9 @@ def _load_attributes(machine: object, names: dict[str, str], state: StoredState,
     for stored, name in names.items():
         if stored not in values and not hasattr(owner, name) and name in describe(owner).defaults:
             own[name] = describe(owner).defaults[name]()  # of a factory, as in a dataclass
-    transaction.kept = {}
+    transaction.kept.clear()
     transaction.accept_attributes(machine)
-    transaction.kept = kept
+    transaction.kept.update(kept)
 
 
 def scans_rows(machine: object, state: StoredState) -> bool:

@@ -32,7 +32,7 @@ HASHED: Final = "hashed"
 _SITE: Final = AnnotationSite("", True)
 
 
-class Part(msgspec.Struct, frozen=True, array_like=True):
+class StoredPart(msgspec.Struct, frozen=True, array_like=True):
     """An attribute, a table, a field or a member."""
 
     name: str
@@ -51,7 +51,7 @@ class StoredClass(msgspec.Struct, frozen=True, array_like=True):
     """A class, or the state machine itself. It has neither the order of the fields nor the style of the class."""
 
     sort: str
-    parts: dict[str, Part]
+    parts: dict[str, StoredPart]
     """By stored name."""
     retired: list[str] = []
     in_state: bool = True
@@ -97,7 +97,7 @@ def names_of(owner: type) -> Names:
     return dict(sorted(names.items()))
 
 
-def _by_stored_name(owner: type, kind: type, parts: Iterator[Part]) -> dict[str, Part]:
+def _by_stored_name(owner: type, kind: type, parts: Iterator[StoredPart]) -> dict[str, StoredPart]:
     declared, allowed = rules_of(owner).stored.aliases, shapes_of(owner).aliases
     return {
         stored_name(kind, each.name): msgspec.structs.replace(
@@ -107,19 +107,19 @@ def _by_stored_name(owner: type, kind: type, parts: Iterator[Part]) -> dict[str,
     }
 
 
-def _attributes(owner: type) -> Iterator[Part]:
+def _attributes(owner: type) -> Iterator[StoredPart]:
     rules, description = rules_of(owner), describe(owner)
     for name, hint in rules.hints.items():
         if name in description.tables:
             sort, row = f"a table with the keys `{_key_text(key_type(key_hint(hint)))}`", row_hint(hint)
-            yield Part(name, sort, rules.stored.shape(row, _SITE).text, shapes_of(owner).shape(row).text)
+            yield StoredPart(name, sort, rules.stored.shape(row, _SITE).text, shapes_of(owner).shape(row).text)
         else:
-            yield Part(
+            yield StoredPart(
                 name, ATTRIBUTE, rules.attributes[name].text, shapes_of(owner).shape(hint).text, _default(owner, name)
             )
     bases = [each for base in owner.__mro__ for each in vars(base).get("__orig_bases__", ())]
     if hints := [hint for base in bases for hint in get_args(base) if not isinstance(hint, TypeVar)]:
-        yield Part(ITEMS, ITEMS, " | ".join(rules.stored.shape(hint, _SITE).text for hint in hints))
+        yield StoredPart(ITEMS, ITEMS, " | ".join(rules.stored.shape(hint, _SITE).text for hint in hints))
 
 
 def _key_text(keys: Any) -> str:
@@ -135,38 +135,38 @@ def _default(kind: type, name: str) -> str:
     return exact(defaults[name]()) if name in defaults else ""
 
 
-def _fields(owner: type, kind: type) -> Iterator[Part]:
+def _fields(owner: type, kind: type) -> Iterator[StoredPart]:
     description, shapes = describe(kind), shapes_of(owner)
     for name in [each for each in attributes_of(kind) if each not in model_slots(kind)]:
         if name not in description.fields:
-            yield Part(name, FIELD, default=_default(kind, name), is_annotated=False)
+            yield StoredPart(name, FIELD, default=_default(kind, name), is_annotated=False)
             continue
         allows, default = shapes.fields[kind][name].text, _default(kind, name)
         if default and shapes.shape(description.fields[name]).misfit(description.defaults[name]()) is not None:
             allows += f" | Literal[{default}]"
-        yield Part(name, FIELD, rules_of(owner).stored.fields[kind][name].text, allows, default)
+        yield StoredPart(name, FIELD, rules_of(owner).stored.fields[kind][name].text, allows, default)
     for name in getattr(kind, "__private_attributes__", ()):
-        yield Part(name, "a private attribute", default=_default(kind, name), is_annotated=False)
+        yield StoredPart(name, "a private attribute", default=_default(kind, name), is_annotated=False)
     if _allows_extras(kind):
-        yield Part(EXTRA, FIELD, default="{}")
+        yield StoredPart(EXTRA, FIELD, default="{}")
 
 
-def _keys(owner: type, kind: type) -> Iterator[Part]:
+def _keys(owner: type, kind: type) -> Iterator[StoredPart]:
     check_stored_names(kind, keys := rules_of(owner).stored.fields[kind])
     for name, shape in keys.items():
         optional = re.fullmatch(r"NotRequired\[(.*)\]", shape.text)
         text = optional[1] if optional else shape.text
-        yield Part(name, FIELD, text, text, "absent" if optional else "")
+        yield StoredPart(name, FIELD, text, text, "absent" if optional else "")
 
 
-def _members(kind: type[enum.Enum]) -> Iterator[Part]:
+def _members(kind: type[enum.Enum]) -> Iterator[StoredPart]:
     for name in members_of(kind):
         value = kind[name]._value_
         # Flags are stored as their bits. A name for several bits, such as ALL, means nothing in a row.
         if not issubclass(kind, enum.Flag):
-            yield Part(name, "a member", default=exact(value))
+            yield StoredPart(name, "a member", default=exact(value))
         elif value.bit_count() == 1:
-            yield Part(name, f"the flag {value}", default=exact(value))
+            yield StoredPart(name, f"the flag {value}", default=exact(value))
 
 
 def _config(kind: type) -> Mapping[str, Any]:

@@ -92,7 +92,7 @@ class Closing:
 
     def _waits(self, group: GroupRuntime) -> bool:
         applier, engine = group.applier, group.engine
-        if not (applier.machines.typed_in_memory or group.agreed.has_timers) or applier.halted or applier.suspended:
+        if not (applier.machines.is_typed or group.agreed.has_timers) or applier.halted or applier.suspended:
             return False
         if (group.proposals.waiting or applier.unproven()) and has_majority(group):
             return True
@@ -174,7 +174,7 @@ def _can_be_rebuilt(group: GroupRuntime) -> bool:
     if group.state.value is not State.FAILED or applier.chain is None or typed.waits:
         return False
     is_next = applier.failures.failed_at == applier.sure == applier.applied + 1
-    return applier.machines.typed_in_memory and is_next and not applier.machines.skips.contains_skipped(applier.sure)
+    return applier.machines.is_typed and is_next and not applier.machines.skips.contains_skipped(applier.sure)
 
 
 def _needs_checkpoint(group: GroupRuntime) -> bool:
@@ -184,7 +184,7 @@ def _needs_checkpoint(group: GroupRuntime) -> bool:
     """
     newest = group.checkpoints.newest
     changed = group.agreed.times.stamped > newest if newest else group.applied >= 0
-    return changed and group.applier.machines.typed_in_memory and not group.state.tombstoned
+    return changed and group.applier.machines.is_typed and not group.state.tombstoned
 
 
 def _obstacle(group: GroupRuntime) -> str | None:

@@ -103,7 +103,7 @@ class ShutdownChecksums:
         machines = group.applier.machines
         if machines.results.revision is not None and not machines.stored():
             group.state.watch(partial(self._follow, group))
-            if machines.typed_in_memory:
+            if machines.is_typed:
                 self.watched[group.id] = -1
 
     def _follow(self, group: GroupRuntime, change: StateChange) -> None:
