@@ -20,7 +20,7 @@ from other_pythons import OTHERS, output_of
 from paxos.machine import outcomes
 from paxos.machine.codec._checksum import Checksum
 from paxos.machine.codec.class_codec import ClassCodec
-from paxos.machine.codec.row_codec import RowCodec
+from paxos.machine.codec.row_codec import BareCodec, RowCodec
 from paxos.machine.declarations import rules_of
 from paxos.machine.tables._transaction import store_of
 from same_values import difference
@@ -76,7 +76,7 @@ def expect_stable_bytes(box: Any) -> None:
     """Reading a row and writing it back changes no byte, with its classes and without them."""
     store = store_of(box.rows)
     data = store.rows.get(store.encoded(0))
-    for codec in store.codec, store.codec._bare:
+    for codec in store.codec, BareCodec(store.codec.forms):
         assert codec.encode_row(codec.decode_row(data)) == data
 
 

@@ -19,7 +19,7 @@ import pytest
 import paxos
 from drawn_values import STYLES, Arguments, Drawn, restored, rounds, snapshot_with
 from paxos.machine.codec.errors import Malformed, MissingResource
-from paxos.machine.codec.row_codec import class_id
+from paxos.machine.codec.row_codec import BareCodec, class_id
 from paxos.machine.declarations import rules_of
 from paxos.machine.outcomes import refused
 from paxos.machine.tables._transaction import store_of
@@ -339,6 +339,7 @@ def attack(seed: int, inputs: int) -> None:
     kind = drawn.module.Box
     box, calls, results, rows = kind(), [], [], []
     codec = store_of(box.rows).codec
+    bare = BareCodec(codec.forms)
     for _ in range(20):
         values = Arguments(drawn, dice)
         values.leaves = [each for each in values.leaves if type(each) is not int or each.bit_length() < 99]
@@ -370,7 +371,7 @@ def attack(seed: int, inputs: int) -> None:
             (method.result, mutated(dice, results, 0), outcomes[:2]),
             (failing.method.result, mutated(dice, raised, 6), outcomes),
             (codec.decode_row, mutated(dice, rows, 0), (Malformed, MissingResource)),
-            (codec._bare.decode_row, mutated(dice, rows, 0), (Malformed, MissingResource)),
+            (bare.decode_row, mutated(dice, rows, 0), (Malformed, MissingResource)),
             (restore, mutated(dice, [pinned(box).recorded], 0), (ValueError, MissingResource)),
         ):
             try:
