@@ -870,7 +870,10 @@ cdef class Reader:
     cdef int finish(self) except -1:
         while self.waiting:
             target, count, layout = self.waiting.popleft()
-            self.content(target, count, layout, 0, None)
+            if count is None:
+                self.adapt(layout, target, 0)
+            else:
+                self.content(target, count, layout, 0, None)
         if self.at != self.end:
             raise Malformed("more bytes follow the value")
         return 0
@@ -1204,7 +1207,14 @@ cdef class Reader:
                 self.skip_default(None)
             else:
                 self.attribute(layout, index, depth, guide)
-        layout.adapt(target, values)
+        return self.adapt(layout, (target, values), depth)
+
+    cdef int adapt(self, Layout layout, tuple arguments, int depth) except -1:
+        """Completes an object. That reads its dicts and sets, so it waits behind them if they are in the queue."""
+        if depth + 1 >= MOST_LEVELS and self.waiting:
+            self.waiting.append((arguments, None, layout))
+        else:
+            layout.adapt(*arguments)
         return 0
 
     # -- rows
@@ -1234,7 +1244,7 @@ cdef class Reader:
         if self.byte() != END:
             raise Malformed("an object has more fields than its class")
         if layout.adapt is not None:
-            layout.adapt(target)
+            self.adapt(layout, (target,), depth)
         return 0
 
     cdef inline bint is_omitted(self, Layout layout, Py_ssize_t index) except -1:

@@ -144,8 +144,14 @@ class Key:
     inner: Any
 
 
+class Model(pydantic.BaseModel):
+    given: int = 0
+    _made: int = pydantic.PrivateAttr(default_factory=int)
+    _constant: int = 1
+
+
 class Holder(paxos.Replicated):
-    rows: paxos.Table[int, Key | Any]
+    rows: paxos.Table[int, Key | Model | Any]
     value: Any = None
 
     @paxos.command
@@ -182,6 +188,13 @@ def test_a_repeated_tuple_repeats_its_mutable_items() -> None:
 def test_a_frozenset_in_a_result_may_be_on_any_level(levels: int) -> None:
     value = nested(levels, frozenset([(1, (2,)), Key(3)]))
     expect_none(difference(value, as_result(Holder, value)))
+
+
+@pytest.mark.parametrize("levels", range(97, 102))
+def test_a_model_may_be_on_any_level(levels: int) -> None:
+    value = nested(levels, Model(given=0))
+    expect_none(difference(value, as_result(Holder, value)))
+    expect_none(difference(value, as_row(value)))
 
 
 @pytest.mark.parametrize("shared", [False, True])
