@@ -133,28 +133,26 @@ class StumblingTenant:
 
     async def _call(self, group: Any) -> None:
         (what,), begun = self._dice.choices(["+", "-", "?", "linearizable", "stale"], [6, 6, 1, 2, 4]), self._now()
-        sign = f"{what}{next(self._numbers)}"
+        sign, known = f"{what}{next(self._numbers)}", 0 if what == "stale" else len(self._seen)
         try:
             if len(what) > 1:
-                known = len(self._seen)
-                self._saw(signs := await group.read(Diary.show(), consistency=what, timeout=1))
-                if what == "linearizable" and len(self._odd) <= 1 and len(signs.split()) < known:
-                    raise Violation(f"a read shows the diary {signs!r}, but an answer has shown {known} entries")
+                self._saw(await group.read(Diary.show(), consistency=what, timeout=1), known)
                 return
             key = self._dice.choice([None, sign])
             self._saw(await group.execute(Diary.write(sign), key=key, timeout=self._dice.choice([0.1, 5])))
             self._acknowledged[sign] = begun
             self._hits["calls that fail on other nodes"] += what == "?" and bool(self._odd)
         except CommandFailed as error:
-            self._saw(str(error.__cause__))
+            self._saw(str(error.__cause__), known)
             self._failed.append(sign)
             self._hits["failed calls"] += 1
         except (Refused, OutcomeUnknown):
             self._hits["unknown"] += 1
 
-    def _saw(self, signs: str) -> None:
-        now = self._now()
-        for place, sign in enumerate(signs.split()):
+    def _saw(self, signs: str, known: int = 0) -> None:
+        """``known``: the number of entries that answers had shown before this call began."""
+        now, shown = self._now(), signs.split()
+        for place, sign in enumerate(shown + ["missing"] * (known - len(shown))):
             self._seen.setdefault(place, {}).setdefault(sign, now)
 
     def _judge(self, minority: bool) -> None:
