@@ -323,7 +323,7 @@ def test_an_attribute_is_refused_early_and_the_advised_line_works(
     ("source", "when", "words"),
     [
         (shop("", "self.n = 0"), "construction", "Write `n: int` there"),
-        (shop("", "self.n = None"), "construction", "Write `n: TYPE | None` there"),
+        (shop("", "self.n = None"), "construction", "Write `n: TYPE | None = None` there"),
         (shop("def rare(self): self.n = 1"), "open", "Shop.n has no annotation"),
         (shop("tell: typing.Callable[[], None] | None = None"), "definition", "emit an event"),
         (shop("", "self.tell = print"), "construction", "emit an event"),

@@ -186,7 +186,10 @@ def test_a_snapshot_with_deep_content() -> None:
 
 def test_the_recorded_schema() -> None:
     forms, names, earlier, has_changed = msgspec.msgpack.decode(pinned(Shop()).recorded)
-    assert (forms["Order"], forms["collections.Counter"]) == (["", {"count": None, "note": b"\x86\0"}], ["dict", {}])
+    assert (forms["Order"], forms["collections.Counter"]) == (
+        ["", {"count": None, "note": b"\x86\0"}, {}],
+        ["dict", {}, {}],
+    )
     assert ([*names], earlier, has_changed) == (["", "Color", "Order", "Rights"], {}, False)
     fields = {
         "count": ["count", "a field", "int", "int", "", True],
