@@ -59,9 +59,9 @@ SCHEMA = (
     Mutant(
         "withdrawn-value-lost",
         "85: a changed object loses a value that its class has not retired",
-        "machine/codec/hidden_values.py:_of_unchanged",
+        "machine/codec/hidden_values.py:_check_loss",
         "self._retired[name]",
-        "self._hidden[type(equal[0])]",
+        "values.keys()",
         hunt=_HIDDEN + "a_row_keeps_its_hidden_values",
     ),
     Mutant(

@@ -325,14 +325,20 @@ class Agreed:
     def move(self, instance: int, kind: str, schemas: Schemas, version: int, newest: int) -> None:
         """Makes this the state of a restored group of ``kind``, and switches it from ``version`` to ``newest``.
 
-        A state that does not fit keeps its code, so that the operator can correct its data.
+        The state passes each release whose code is there, so its new fields get the same first defaults as in the live groups.
+        It stays with the last one that fits, whose commands can fill the new names.
         """
         self.unbound = False
         self.versions.restore({}, {}, NO_SCHEMAS)
         self.typed.renumber(kind, schemas)
         self.begin(instance, [])
-        self.in_force, self.goal, self.refused = version, newest, 0
-        self._put_in_force()
+        self.in_force, self.refused = version, 0
+        known = [each for each in range(version + 1, newest) if schemas.schema(kind, each)]
+        for goal in *[each for each in known if not self.code.lacks(schemas.schema(kind, each))], newest:
+            self.goal = goal
+            if self.in_force != version and self.typed.may_skip_a_fill(version, goal):
+                self.refused = goal
+            self._put_in_force()
         if self.typed.waits:
             raise self.typed.missing(self.in_force, "the new group needs")
 

@@ -6,7 +6,6 @@ unchanged and in its place. Otherwise its retired values go with it, and any oth
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -14,9 +13,6 @@ from paxos.machine.codec._values import Codec
 from paxos.machine.codec.class_codec import stands_for
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.texts import parts_of
-
-#: The hidden values of some stand-ins.
-_Taken = dict[Any, dict[str, object]]
 
 
 class HiddenValues:
@@ -38,10 +34,11 @@ class HiddenValues:
         keeps_top = type(old) is type(new) and type(old) in self._hidden
         kept = {new: self._take(old)} if keeps_top else {}
         if not keeps_top or any(type(each) in self._hidden for each in objects if each is not old):
-            # A reader may complete an object, for example with a filler. That is no change.
-            if self._codec.encode_row(self._codec.decode_row(before)) == row:
+            # The class may write an unchanged object with other bytes, for example with a filler.
+            rewritten = self._codec.encode_row(self._codec.decode_row(before))
+            if rewritten == row:
                 return before
-            kept |= self._of_unchanged(old, new)
+            kept |= self._of_unchanged(old, _outermost(self._bare.decode_row(rewritten)), new)
         for each, values in kept.items():
             vars(each).update(values)
         return self._bare.encode_row(result)
@@ -50,47 +47,50 @@ class HiddenValues:
         own, hidden = vars(part), self._hidden[type(part)]
         return {name: own.pop(name) for name in [*own] if name in hidden}
 
-    def _of_unchanged(self, old: object, new: object) -> _Taken:
-        """Returns the hidden values for the parts of ``new``. Equal items of a list are paired in their order."""
-        # The walk comes to the parts of an object after its values are taken. So it does not enter a hidden value.
-        taken = {each: self._take(each) for _, _, each in _walk(old) if type(each) in self._hidden}
-        numbers: dict[object, int] = {}
-        sources, targets, kept = self._by_place(old, numbers), self._by_place(new, numbers), {}
-        for place, equal in sources.items():
-            name, values = stands_for(equal[0]), [taken[each] for each in equal]
-            if len(equal) == len(targets[place]):
-                kept |= {target: each for target, each in zip(targets[place], values, strict=True) if each}
-            elif lost := {field for each in values for field in each} - self._retired[name]:
-                raise Unstorable(
-                    None,
-                    f"would lose a value of {name}.{min(lost)}, which only another release knows. Deploy a release that has "
-                    f'this field, or one with @paxos.retired("{min(lost)}") above that class',
-                )
+    def _of_unchanged(self, old: object, rewritten: object, new: object) -> dict[Any, dict[str, object]]:
+        """Returns the hidden values for the parts of ``new``. It walks the three forms of the row side by side."""
+        encode, kept, seen = self._bare.encode_row, {}, {id(old)}
+        waiting = [(old, rewritten, new)]
+        for stored, was, now in waiting:  # the list grows
+            if type(stored) in self._hidden and (values := self._take(stored)):
+                if type(now) is type(stored) and encode(was) == encode(now):
+                    kept[now] = values
+                else:
+                    self._check_loss(stands_for(stored), values)
+            later = dict(self._places(now))
+            for part, place, same in self._side_by_side(stored, was):
+                if type(part) not in (str, int, float) and id(part) not in seen:
+                    seen.add(id(part))
+                    # An index says little about an item. If the item differs, then it may be another one.
+                    is_other = type(place) is int and encode(same) != encode(later.get(place))
+                    waiting.append((part, same, None if is_other else later.get(place)))
         return kept
 
-    def _by_place(self, root: object, numbers: dict[object, int]) -> dict[tuple[int, bytes], list[Any]]:
-        """Groups objects by their place and their content. ``numbers`` gives equal places the same number in both rows."""
-        encode, places, found = self._bare.encode_row, {id(root): -1}, defaultdict(list)
-        for holder, step, part in _walk(root):
-            if part is not root:
-                # An item of a list may move, so its content takes the place of its index.
-                name = step if isinstance(step, str) else encode(step[0] if isinstance(holder, dict) else part)
-                places[id(part)] = numbers.setdefault((places[id(holder)], name), len(numbers))
-            if type(part) in self._hidden:
-                found[places[id(part)], encode(part)].append(part)
-        return found
+    def _places(self, value: object) -> Iterator[tuple[object, object]]:
+        """Yields each direct part after its place: the name of a field, an index, or the bytes of a key."""
+        for step, part in parts_of(value):
+            if step == "keys()":
+                yield (self._bare.encode_row(part),), part
+            elif isinstance(step, str):
+                yield step, part
+            else:
+                yield self._bare.encode_row(step[0]) if isinstance(value, dict) else step[0], part
 
+    def _side_by_side(self, stored: object, rewritten: object) -> Iterator[tuple[object, object, object]]:
+        """Yields each part of ``stored``, with its place and its twin in ``rewritten``. Their items have the same order."""
+        twins = dict(self._places(rewritten))
+        items = iter(twins)
+        for place, part in [*self._places(stored)]:
+            own = place if isinstance(place, str) else next(items, None)
+            yield part, own, twins.get(own)
 
-def _walk(root: object) -> Iterator[tuple[object, Any, object]]:
-    """Yields each container and each object in a value once, after its holder and the step from there."""
-    waiting: list[tuple[object, Any, object]] = [(None, None, root)]
-    seen = {id(root)}
-    for holder, step, value in waiting:  # the list grows
-        yield holder, step, value
-        for inner, part in parts_of(value):
-            if type(part) not in (str, int, float) and id(part) not in seen:
-                seen.add(id(part))
-                waiting.append((value, inner, part))
+    def _check_loss(self, name: str, values: Mapping[str, object]) -> None:
+        if lost := values.keys() - self._retired[name]:
+            raise Unstorable(
+                None,
+                f"would lose a value of {name}.{min(lost)}, which only another release knows. Deploy a release that has this "
+                f'field, or one with @paxos.retired("{min(lost)}") above that class',
+            )
 
 
 def _outermost(row: Any) -> Any:

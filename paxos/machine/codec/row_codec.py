@@ -147,7 +147,9 @@ class RowCodec(Codec):
         marks = [*dict.fromkeys(wanted)]
         for mark in marks:  # the list grows
             for name, form in self.forms.items():
-                if class_id(name) not in marks and any(mark in each for each in form.fields.values() if each):
+                if class_id(name) not in marks and any(
+                    mark in each for each in (form.fields | form.fillers).values() if each
+                ):
                     marks.append(class_id(name))
         return tuple(marks)
 

@@ -72,6 +72,12 @@ def check_release(stored: Schema, after: StateSpec) -> None:
     Changes(msgspec.json.decode(stored[_NAMES], type=Names), after.rules.owner).check_release()
 
 
+def stored_names(schema: Schema) -> set[str]:
+    """Returns the attributes, tables and fields of a state, such as ``orders`` and ``Order.price``."""
+    classes = msgspec.json.decode(schema[_NAMES], type=Names).items()
+    return {f"{kind}.{name}".lstrip(".") for kind, each in classes if each.in_state for name in each.parts}
+
+
 def _is_named_base(base: type, owner: type) -> bool:
     """Whether the user's code names this library class directly. Indirect bases may change with a release of the library."""
     return issubclass(base, StateMachine) and (

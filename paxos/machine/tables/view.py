@@ -68,7 +68,7 @@ class View:
             Changes(old.all_names(), owner).check_types()
             changes = Changes(old.names, owner)
             self.narrowed_classes = changes.narrowed_classes(old.forms)
-            self.validated_fields = changes.validated_fields()
+            self.validated_fields = Changes(old.all_names(), owner).validated_fields()
             self.narrowed_parts, self.advice = changes.narrowed_parts(self.narrowed_classes), [*changes.renames()]
         self.codec = RowCodec(rules_of(owner).rows, old.forms)
         self.has_changed = old.has_changed or old.names != names or bool(self.codec.hiding)

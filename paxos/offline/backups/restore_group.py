@@ -125,7 +125,7 @@ class GroupRestore:
             if copy.state.agreed.refused:
                 warnings.append(
                     f"the group runs the earlier version {copy.state.agreed.in_force}, so its nodes need that frozen copy. "
-                    f"Correct its data, and run `paxos admin upgrade`: {copy.state.agreed.typed.misfit}"
+                    f"Fill or correct its data, and run `paxos admin upgrade`: {copy.state.agreed.typed.misfit}"
                 )
             with Writing(store, Cut(start, 0, bytes(16), b"")) as writing:
                 source.progress("writing the checkpoint", 0, 1)

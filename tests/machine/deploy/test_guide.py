@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from functools import partial
 from typing import Any
 
 import pytest
 
 import paxos
+from campaign.brought_back import call, newest_checkpoint
 from fences import parse
 from paxos.machine.replicated import serving
+from paxos.offline.backups.restore_group import GroupRestore
 from paxos.testing import SimCluster
 from sources import TOP
 from tests.support.two_releases import module
@@ -122,4 +125,29 @@ def test_a_new_type_of_key_gets_a_new_table() -> None:
         assert shop.is_filled()
 
     with SimCluster(old) as cluster:
+        cluster.run(story())
+
+
+def test_a_restored_group_stays_with_the_release_that_fills_its_new_table() -> None:
+    old, first = release(FIRST)["Shop"], release(BOTH_UNITS + BOTH_KEYS)
+    last = release(
+        BOTH_UNITS + BOTH_KEYS.replace("class Shop", '@paxos.retired("orders")\nclass Shop'),
+        ("    orders: paxos.Table[int, Order]\n    orders_by", "    orders_by"), ("None = None", "None = 7"),
+    )["Shop"]  # fmt: skip
+
+    async def story() -> None:
+        await cluster.execute(old.place(1, "ada", 5))
+        await cluster.node(1).admin.checkpoint()
+        with newest_checkpoint(cluster, 1, "") as source:
+            for kind in first["Shop"], last:
+                await (await cluster.deploy(1, kind)).admin.upgrade(timeout=60)
+            async with await cluster.connect() as client:
+                made = await GroupRestore(partial(call, client), source, "back").run(last)
+                assert "lacks orders, and no command has filled Order.cents, orders_by_code" in str(made.warning)
+                await first["fill_all"](client.group("back"))
+        await cluster.node(1).admin.upgrade(timeout=60)
+        assert type(shop := serving(cluster.machine(1, group="back"))) is last
+        assert (shop.orders_by_code["A-1"].price, shop.orders_by_code["A-1"].cents) == (5, None)
+
+    with SimCluster(old, nodes=1) as cluster:
         cluster.run(story())

@@ -50,11 +50,12 @@ def there_and_back(classes: str, body: str, first: str, between: str, *, room: i
         ("self.t[0]", True, ["a", "b", None], False),
         ("self.look(); self.t[0].total = 2; self.look()", True, ["a", "b", None], False),
         ("self.t[0] = Order(5, self.t[0].lines)", True, ["a", "b", None], False),
-        ("self.t[0].lines.reverse(); self.t[0].lines.append(Line(4))", True, [None, "b", "a", None], False),
+        ("self.t[0].lines.append(Line(1))", True, ["a", "b", None, None], False),
+        ("for line in self.t[0].lines: line.count += 1", True, [None] * 3, True),
         ("self.t[0].lines.pop()", True, ["a", "b"], False),
         ("self.t[0].lines[0].count = 9; self.t[1] = Order(0, []); self.t[0].lines[0].count = 1", True, ["a", "b", None], False),
         ("self.t[0].lines[0].count = 9", True, [None, "b", None], True),
-        ("self.t[0].lines.insert(0, Line(1))", True, [None, None, "b", None], True),
+        ("self.t[0].lines.reverse()", True, [None, "b", None], True),
         ("del self.t[0]; self.t[1] = Order(0, []); self.t[0] = Order(1, [Line(1)])", False, [None], False),
     ],
 )  # fmt: skip
@@ -161,10 +162,10 @@ def test_no_object_gets_the_values_of_an_equal_one(code: str, units: dict[str, s
     assert {name: each.unit for name, each in machine.t[0].items()} == units
 
 
-def test_values_move_with_the_item_of_a_list() -> None:
+def test_an_item_that_moves_gets_no_values_of_another() -> None:
     first = "self.t[0] = [('ada', A(0, 'EUR')), ('bob', A(0, 'USD'))]"
     machine = there_and_back(MONEY, "t: paxos.Table[int, list[tuple[str, A]]]", first, "self.t[0].reverse()")
-    assert [(name, each.unit) for name, each in machine.t[0]] == [("bob", "USD"), ("ada", "EUR")]
+    assert [(name, each.unit) for name, each in machine.t[0]] == [("bob", ""), ("ada", "")]
 
 
 def test_a_hidden_value_keeps_its_own_hidden_fields() -> None:
@@ -174,9 +175,10 @@ def test_a_hidden_value_keeps_its_own_hidden_fields() -> None:
     assert (row.n, row.paid.unit, row.due.unit) == (1, "EUR", "USD")
 
 
-def test_a_row_that_its_reader_completes_is_not_changed() -> None:
-    classes = "class A(pydantic.BaseModel): «unit: str→_seen: int = 0»"
-    machine = there_and_back(classes, "t: paxos.Table[int, list[A]]", "self.t[0] = [A(unit='EUR')]", "self.t[0]")
+@pytest.mark.parametrize("code", ["self.t[0]", "self.t[0].append(A())"])
+def test_an_object_that_its_reader_completes_is_not_changed(code: str) -> None:
+    classes = "class A(pydantic.BaseModel): «unit: str = ''→_seen: int = 0»"
+    machine = there_and_back(classes, "t: paxos.Table[int, list[A]]", "self.t[0] = [A(unit='EUR')]", code)
     assert machine.t[0][0].unit == "EUR"
 
 
@@ -184,3 +186,11 @@ def test_a_rollback_needs_a_value_for_each_attribute() -> None:
     old, new = releases(machine_text("", "«a: int\n    def __init__(self): self.a = 1→»"))
     with pytest.raises(TypeError, match=r"no value for M\.a"):
         moved(new(), old)
+
+
+def test_keys_keep_their_hidden_values() -> None:
+    classes, first = "class A(NamedTuple): n: int«; unit: str→»", "self.t[0] = {A(0, 'x'): A(0, 'y'), A(1, 'z'): None}"
+    machine = there_and_back(
+        classes, "t: paxos.Table[int, dict[A, A | None]]", first, "self.t[0][A(0)] = self.t[0].pop(A(0))"
+    )
+    assert [*machine.t[0].items()] == [((1, "z"), None), ((0, "x"), (0, "y"))]

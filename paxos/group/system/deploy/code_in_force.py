@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from paxos.errors import UnknownVersion, kind_title
+from paxos.errors import UnknownVersion, kind_title, listed
 from paxos.group.system.deploy.schemas import (
     FIRST,
     GUIDE,
@@ -30,6 +30,7 @@ from paxos.group.system.deploy.schemas import (
 from paxos.group.system.deploy.version_table import VersionTable
 from paxos.group.system.records import GroupSchema
 from paxos.group.tasks.garbage import unfreeze
+from paxos.machine.deploy.schema import stored_names
 from paxos.machine.replicated import prepare_state, reads_rows, serve_new, serve_with, serving
 from paxos.machine.statemachine import StateMachine
 from paxos.native.engine._running import SWITCH, RunningCall
@@ -142,6 +143,18 @@ class CodeInForce:
     def renumber(self, kind: str, schemas: Schemas) -> None:
         """For a restored group: switches to the versions of another kind or cluster."""
         self.kind, self._of_node, self._table = kind, lambda: schemas, None
+
+    def may_skip_a_fill(self, first: int, goal: int) -> bool:
+        """For a restored group: whether ``goal`` retires a name, while names that came after ``first`` are still empty."""
+        stored, now, then = (self.schemas().schema(self.kind, each) for each in (first, self.taking.version, goal))
+        for id_ in stored:
+            before, present, after = (stored_names(each[id_]) for each in (stored, now, then))
+            if (added := (present & after) - before) and (gone := (present & before) - after):
+                self.misfit = TypeError(
+                    f"the code in force lacks {listed(sorted(gone))}, and no command has filled {listed(sorted(added))} here"
+                )
+                return True
+        return False
 
     # -- the classes
 
