@@ -228,7 +228,7 @@ class ServiceCluster(SimCluster):
 
     def _machines_of(self, code: Release) -> list[StateMachineFactory]:
         """Returns the state machines of a release: without their own thread, and with it."""
-        return [with_companion(ledger) if self._companions else ledger for ledger in self.releases[code]]
+        return [with_companion(ledger) if self._companions else ledger for ledger in self.releases[code]]  # type: ignore[arg-type]
 
     def ledger(self, at: Node | Client, group: str) -> Group:
         """Returns a handle of a group that takes the calls of ``AnyLedger``."""

@@ -258,7 +258,7 @@ class WiderLedger(RenamedLedger):
         return entries
 
     @command
-    def sign(self, account: WiderBook) -> WiderBook:
+    def sign(self, account: WiderBook) -> WiderBook:  # type: ignore[override]
         account.lines.append(self.RELEASE)
         return account
 

@@ -167,7 +167,7 @@ class ClassCodec(Codec):
         stored = self.stored_names(value, names)
         base = [description.container.kind.__name__] if description.container and kind not in _ALWAYS else []
         text = msgspec.msgpack.encode((name.decode(), types, None if stored == (*types,) else stored, *base))
-        made = {**description.defaults, EXTRA: lambda: None, PRIVATE: lambda: None}
+        made: dict[str, Callable[[], object]] = {**description.defaults, EXTRA: lambda: None, PRIVATE: lambda: None}
         defaults = tuple(self.encoded_default(made[each]()) if each in made else None for each in names)
         layout = Layout(kind, description.container, text, names, names, defaults if any(defaults) else None, ())
         return layout.renaming(dict(renames_of(kind)))

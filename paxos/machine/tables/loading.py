@@ -167,7 +167,7 @@ class _Check:
         return ""
 
     def _object_misfit(self, value: Any) -> str:
-        kind = type(value)
+        kind: type = type(value)
         if (found := self._shapes.object_misfit(value)) is not None:
             return _reason(found)
         for name in self._view.validated_fields.get(type_name(kind), ()):

@@ -65,10 +65,11 @@ class View:
         #: What to do if a class or a member is missing only because of a rename.
         self.advice: list[str] = []
         if old.names != names:
-            Changes(old.all_names(), owner).check_types()
+            from_any = Changes(old.all_names(), owner)
+            from_any.check_types()
             changes = Changes(old.names, owner)
             self.narrowed_classes = changes.narrowed_classes(old.forms)
-            self.validated_fields = Changes(old.all_names(), owner).validated_fields()
+            self.validated_fields = from_any.validated_fields()
             self.narrowed_parts, self.advice = changes.narrowed_parts(self.narrowed_classes), [*changes.renames()]
         self.codec = RowCodec(rules_of(owner).rows, old.forms)
         self.has_changed = old.has_changed or old.names != names or bool(self.codec.hiding)
