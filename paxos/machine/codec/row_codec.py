@@ -61,6 +61,10 @@ def attributes_of(kind: type) -> list[str]:
     return [*dict.fromkeys([*_fields_of(kind), *others])]
 
 
+def _names_in_code(kind: type) -> dict[str, str]:
+    return {stored_name(kind, each): each for each in attributes_of(kind)}
+
+
 def class_id(name: str) -> bytes:
     """Returns the bytes that stand for the stored name of a class in a row."""
     return zlib.crc32(name.encode()).to_bytes(_ID_BYTES, "little")
@@ -131,8 +135,7 @@ class RowCodec(Codec):
         self.forms[name] = Form(base_of(kind), fields, dict(sorted((fillers | (old.fillers if old else {})).items())))
 
     def _hidden_in(self, name: str, kind: type) -> frozenset[str]:
-        own = {stored_name(kind, each) for each in attributes_of(kind)}
-        return retired_of(kind).union(self.forms[name].fields).difference(own, [FIELDS_SET])
+        return retired_of(kind).union(self.forms[name].fields).difference(_names_in_code(kind), [FIELDS_SET])
 
     def _marks_of_hidden(self) -> Iterator[bytes]:
         for name, hidden in self._hidden.items():
@@ -147,9 +150,8 @@ class RowCodec(Codec):
         marks = [*dict.fromkeys(wanted)]
         for mark in marks:  # the list grows
             for name, form in self.forms.items():
-                if class_id(name) not in marks and any(
-                    mark in each for each in (form.fields | form.fillers).values() if each
-                ):
+                defaults = filter(None, (form.fields | form.fillers).values())
+                if class_id(name) not in marks and any(mark in each for each in defaults):
                     marks.append(class_id(name))
         return tuple(marks)
 
@@ -168,20 +170,13 @@ class RowCodec(Codec):
             self._record(kind)  # the default of another class may need this form first
         if (form := self.forms.get(name)) is None:
             raise Unstorable(value, "is a part of a default of its own class")
-        stored = [*(stored_name(kind, each) for each in tuple_fields(kind)), *self.classes.stored_names(value, names)]
+        stored, own = self._stored_names(value, name, names), _names_in_code(kind)
         index = {each: at for at, each in enumerate(stored)}  # an object may have very many attributes
-        if len(index) != len(stored):
-            raise Unstorable(value, "has an attribute with the name of one of its items. Remove it")
-        if name in self.classes.by_name and (hidden := self._hidden_in(name, kind).intersection(index)):
-            raise Unstorable(
-                value, f"has the attribute {min(hidden)}, but only another release has that field. Remove it"
-            )
-        own, fillers = {stored_name(kind, each): each for each in attributes_of(kind)}, []
-        for field in [each for each in form.fields if each not in index and (each in own or form.fields[each] is None)]:
-            # A value in the class stands in for a missing attribute. The row needs it, because a release may change it.
-            has_default = field in own and field in self._defaults[kind] and own[field] not in describe(kind).slots
-            index[field] = len(index)
-            fillers.append(inspect.getattr_static(kind, own[field], ABSENT) if has_default else ABSENT)
+        fillers = []
+        for field, default in form.fields.items():
+            if field not in index and (field in own or default is None):
+                index[field] = len(index)
+                fillers.append(self._value_in_class(kind, own[field]) if field in own else ABSENT)
         if further := [each for each in stored if each not in form.fields]:
             text += msgspec.msgpack.encode(further)
         order = [each for each in _in_order(form) if each in index] + further
@@ -192,6 +187,24 @@ class RowCodec(Codec):
             kind, container, text, in_code, in_code, tuple(map(form.fields.get, order)), (), None, positions
         )
         return layout.renaming(dict(renames_of(kind))).for_row(tuple(map(tags.get, order)), tuple(fillers))
+
+    def _stored_names(self, value: object, name: str, names: tuple[Any, ...]) -> list[str]:
+        """Returns the stored names of the items and attributes of an object. Raises Unstorable."""
+        kind = type(value)
+        stored = [*(stored_name(kind, each) for each in tuple_fields(kind)), *self.classes.stored_names(value, names)]
+        if len({*stored}) != len(stored):
+            raise Unstorable(value, "has an attribute with the name of one of its items. Remove it")
+        if name in self.classes.by_name and (hidden := self._hidden_in(name, kind).intersection(stored)):
+            raise Unstorable(
+                value, f"has the attribute {min(hidden)}, but only another release has that field. Remove it"
+            )
+        return stored
+
+    def _value_in_class(self, kind: type, field: str) -> object:
+        """Returns what an object without an attribute gets from its class. The row needs it, because a release may change it."""
+        if stored_name(kind, field) not in self._defaults[kind] or field in describe(kind).slots:
+            return ABSENT
+        return inspect.getattr_static(kind, field, ABSENT)
 
     # -- the compiled reader calls these methods
 
@@ -218,8 +231,9 @@ class RowCodec(Codec):
             raise Malformed(f"{name} has no fields, or too many")
         further = _read_further(text[_ID_BYTES:]) if text[_ID_BYTES:] else []
         fields, description, items = _in_order(form), describe(kind), tuple_fields(kind)
-        own = {stored_name(kind, each): each for each in attributes_of(kind)}
-        hidden = self._hidden_in(name, kind) | ({FIELDS_SET} - own.keys()) if kind in self._defaults else frozenset()
+        own, hidden = _names_in_code(kind), frozenset[str]()
+        if not stands_for(kind):
+            hidden = self._hidden_in(name, kind) | ({FIELDS_SET} - own.keys())
         order = [*fields, *further]
         in_code = tuple(own.get(each, each) for each in order)
         # A further attribute may have become a field since. Then the form has the name too, but the row's value comes last.

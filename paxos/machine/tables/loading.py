@@ -48,10 +48,11 @@ def load(machine: object, state: StoredState) -> None:
         _load_attributes(machine, names, state, check)
     except Malformed as error:
         raise TypeError(f"an attribute of {owner.__name__} cannot be read: {error}. {_WAY_OUT}") from None
-    for name in [names[each] for each in names if each in view.added and not hasattr(machine, names[each])]:
-        raise TypeError(
-            f"this group has no value for {owner.__name__}.{name}. Deploy a release that gives it a default"
-        )
+    for each, name in names.items():
+        if each in view.added and not hasattr(machine, name):
+            raise TypeError(
+                f"this group has no value for {owner.__name__}.{name}. Deploy a release that gives it a default"
+            )
     transaction.hidden = StoredState(
         view.recorded,
         {name: data for name, data in state.assigned.items() if name not in names},
@@ -114,8 +115,9 @@ class _Check:
         self._marks = view.codec.with_defaults(map(class_id, sorted(view.narrowed_classes)))
 
     def _may_misfit(self, name: str) -> Callable[[bytes], bool] | None:
+        """Returns a quick test for the bytes that need a check, or None if none do."""
         if stored_name(self._owner, name) in self._view.narrowed_parts:
-            return bool
+            return lambda data: True
         return (lambda data: any(map(data.__contains__, self._marks))) if self._marks else None
 
     def attribute(self, name: str, data: bytes) -> None:
@@ -138,7 +140,8 @@ class _Check:
         return True
 
     def _refuse_rows(self, store: RowStore, stored: Stored, misfits: Iterator[tuple[object, str]]) -> None:
-        for key, why in misfits:
+        if (first := next(misfits, None)) is not None:
+            key, why = first
             count = 1 + sum(1 for _ in misfits)
             raise self._refusal(
                 f"{count:,} of {stored.rows.count:,} rows of {store.name} would not fit. "
