@@ -25,7 +25,7 @@ STYLES = [
     "@dataclass\nclass {}:",
     "@attrs.define\nclass {}:",
     "class {}(msgspec.Struct):",
-    "class {}(pydantic.BaseModel):",
+    "class {}(pydantic.BaseModel, arbitrary_types_allowed=True):",
     "class {}(NamedTuple):",
 ]
 #: The model has the stored name of a member in its place.
@@ -224,7 +224,7 @@ class Story:
                 case 4 if None in values:
                     each.is_optional, each.default = False, VALUES[each.type][0]
                     count = "" if stored == "M" else rf"{values.count(None)} of 4 rows .*\[{values.index(None)}\].*"
-                    return f"{count}{each.name} is None"
+                    return rf"{count}({each.name}|\[\d+\]) is None"  # a named tuple has indexes
                 case 5 if stored != "M":
                     kind.name = next(self.names).upper()
                     release.undeclared.add(stored)
