@@ -90,7 +90,7 @@ from paxos.native.protocol._membership cimport (
 )
 from paxos.native.protocol._proposer cimport (
     proposer_accepted, proposer_deadline, proposer_durable, proposer_elected, proposer_forward_again,
-    proposer_forward_refused, proposer_forwarded, proposer_heartbeat, proposer_pump, proposer_resend,
+    proposer_forward_refused, proposer_forwarded, proposer_heartbeat, proposer_installed, proposer_pump, proposer_resend,
     proposer_settle_old, proposer_step_down, proposer_submit, proposer_tick,
 )
 from paxos.native.protocol._read_index cimport (
@@ -621,6 +621,7 @@ cdef void replica_install(Replica *r, int64_t now, uint64_t instance, uint32_t c
         _step_down(r)               # other nodes have chosen values without this leader
     learner_install(r, instance, chain, members)
     learner_base(r, instance, chain)
+    proposer_installed(r)
     _finish(r)
 
 

@@ -90,6 +90,7 @@ LEFT_OUT: Final[dict[str, str]] = {
     "Membership.present": "membership_derive makes it from the members",
     "Membership.voters": "membership_derive makes it from the members",
     "Pending.chosen": "only the installation of a checkpoint and the memory of `pending` depend on it",
+    "Pending.earliest": "only the installation of a checkpoint depends on it",
     "Prepare.released": "no scope has leases",
     "Prepare.zero": "it is always 0",
 }

@@ -41,7 +41,8 @@ SETTLED: Final[dict[int, tuple[type[PaxosError], str]]] = {
     4: (DiskFull, "the disks of too many nodes are full; the value was not executed"),
     UNKNOWN_CODE: (
         OutcomeUnknown,
-        "the time limit passed or the leader changed during the call; it may have been applied, or may be applied later",
+        "the time limit passed, the leader changed or this node fetched a checkpoint during the call; "
+        "it may have been applied, or may be applied later",
     ),
     SKIPPED_CODE: (
         OutcomeUnknown,

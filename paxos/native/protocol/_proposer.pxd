@@ -27,4 +27,5 @@ cdef void proposer_forward_refused(Replica *r, const Frame *frame) noexcept nogi
 # Forwards again all chunks that were already forwarded to the present leader and have no outcome yet.
 cdef void proposer_forward_again(Replica *r) noexcept nogil
 cdef void proposer_settle_old(Replica *r, bint wait) noexcept nogil
+cdef void proposer_installed(Replica *r) noexcept nogil
 cdef int64_t proposer_deadline(Replica *r) noexcept nogil

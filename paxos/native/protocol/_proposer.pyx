@@ -605,6 +605,8 @@ cdef uint64_t _forward(Replica *r, uint64_t first, uint64_t end, int state, int6
             if p != NULL:
                 memcpy(at, p.bytes.data, p.bytes.size)
                 at += p.bytes.size
+                if state == CHUNK_QUEUED:
+                    p.earliest = r.heard_chosen
                 p.state = CHUNK_FORWARDED
                 p.ballot = r.leader_ballot
         frame_end(r, NULL)
@@ -788,6 +790,20 @@ cdef void proposer_settle_old(Replica *r, bint wait) noexcept nogil:
         if p.state == CHUNK_FORWARDED and old != NO_ROW and not r.down & bit(old) and (wait or _still_forwarding(r, old)):
             r.settle_due = r.now + r.options.election_min + slack_of_voters(r)
         else:
+            _settle(r, p, SETTLE_UNKNOWN)
+
+
+cdef void proposer_installed(Replica *r) noexcept nogil:
+    """Reports an unknown outcome for the forwarded chunks that a newly installed checkpoint may cover.
+
+    This node never sees the instances of the checkpoint, and the leader ignores further copies of a chunk (rule 6). So the
+    callers would wait until their deadlines. Chunks that this node proposed as leader end in proposer_settle_old.
+    """
+    cdef uint64_t i
+    cdef Pending *p
+    for i in range(r.pending_first, r.pending_end):
+        p = pending_at(r, i)
+        if p != NULL and p.state == CHUNK_FORWARDED and p.earliest < r.chosen:
             _settle(r, p, SETTLE_UNKNOWN)
 
 

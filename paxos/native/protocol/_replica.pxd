@@ -64,6 +64,7 @@ cdef struct Pending:                # a chunk of this node; kept until the host 
     int64_t deadline                # time when this node stops waiting for the outcome
     Ballot ballot                   # ballot under which the chunk was last forwarded or proposed
     Value *bytes                    # the ChunkHead and the values
+    uint64_t earliest               # no instance below this one can hold the chunk; valid while it is FORWARDED
     uint64_t chosen                 # instance that holds the chunk, plus 1; 0: the chunk is not known to be chosen
 
 cdef struct Origin:                 # remembers which chunks of one node this leader has received (rule 6)

@@ -538,6 +538,17 @@ def test_a_sent_proposal_is_unknown_at_its_deadline(where: str) -> None:
     assert ("settled", 1, UNKNOWN) in core.tick(T + 20 * MS)
 
 
+def test_a_checkpoint_ends_only_the_proposals_that_it_may_cover() -> None:
+    core = follower()
+    for seq, watermark in (1, 19), (2, 20):
+        core.receive(T, frame(HEARTBEAT, 2, chosen=watermark, ballot=ballot(1, 2)))
+        core.submit(T, seq, [b"forwarded"], T + 9000 * MS)
+        core.pump(T)
+    assert "forward" in kinds(core.peer(T, 1, True))  # the leader may have chosen the first copies
+    core.submit(T, 3, [b"queued"], T + 9000 * MS)
+    assert [e for e in core.install(T, 20, 4711) if e[0] == "settled"] == [("settled", 1, UNKNOWN)]
+
+
 def test_a_proposal_wakes_its_node_only_when_something_is_due() -> None:
     core = follower()
     core.submit(T, 1, [b"a"], T + 2000 * MS)
