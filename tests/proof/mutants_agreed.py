@@ -23,7 +23,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "machine/context.py:share",
         "_View(self, id_) if id_ else self",
         "self",
-        hunt="test machine/test_agreed_random.py::test_ids_are_equal_on_all_nodes_and_never_repeat",
+        hunt="test machine/test_agreed_random.py::test_a_replay_that_skips_a_state_on_disk_shifts_no_numbers",
     ),
     Mutant(
         "random-numbers-not-rewound",

@@ -277,3 +277,29 @@ def test_an_extra_never_replaces_a_field() -> None:
     classes = "class A(pydantic.BaseModel, extra='allow'): price: int = pydantic.Field(alias='cost', gt=0)"
     machine, _ = pair(classes, "t: paxos.Table[int, A]", "self.t[0] = A(cost=5, price=-9)")
     assert machine.t[0].price == 5
+
+
+def test_a_class_keeps_its_types_while_its_table_is_hidden() -> None:
+    machine, new = pair("@dataclass\nclass A: x: «int→str»", "t: paxos.Table[int, A]")
+    moved(machine, module(machine_text("", ""))["M"])
+    with pytest.raises(TypeError, match=r"A\.x is stored as `int`"):
+        upgraded(machine, new)
+
+
+def test_a_name_for_several_flags_may_grow() -> None:
+    classes = "class A(enum.Flag): X = 1; Y = 2; «ALL = 3→Z = 4; ALL = 7»"
+    upgraded(*pair(classes, "t: paxos.Table[int, A]", "self.t[0] = A.ALL")).run("assert self.t[0] == A.X | A.Y")
+
+
+def test_an_attribute_must_fit_its_narrower_type_unless_it_has_its_default() -> None:
+    assert upgraded(*pair("", "a: int« | None→» = None")).a is None
+    with pytest.raises(TypeError, match=r"^M\.a is None, but must be int\. Correct"):
+        upgraded(*pair("class C(enum.Enum): X = 1«→; Y = 2»", "a: int «| None = None→= 0»; c: C = C.X"))
+
+
+def test_a_retired_attribute_that_returns_as_a_field_is_checked() -> None:
+    classes = "«class A:\n def __init__(self): self.x = 'a'→@paxos.retired('x')\n@dataclass\nclass A: ...»"
+    machine, new = pair(classes, "t: paxos.Table[int, A]", "self.t[0] = A()")
+    upgraded(machine, new)
+    with pytest.raises(TypeError, match=r"M\.t\[0\]\.x is the str"):
+        upgraded(machine, module(machine_text("@dataclass\nclass A: x: int = 0", "t: paxos.Table[int, A]"))["M"])
