@@ -25,7 +25,7 @@ WRITES = ("append", "lpop", "rpop", "set", "setnx", "add", "lock")
 HOLD = "hold"
 #: While this one exists, the harness has waited long. A caller that has just written leaves the processors to the others.
 SLOW = "slow"
-#: While this one exists, some calls of the tables take about their time limit.
+#: While this one exists, many calls of the tables take about their time limit.
 LONG_CALLS = "long-calls"
 #: This file lists the parts that each machine must read at the end.
 FINAL = "final"

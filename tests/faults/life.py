@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import json
 import random
-import re
 import signal
 import sqlite3
 import time
@@ -16,7 +15,7 @@ from typing import Any
 import paxos.sql
 from faults import judge, sql_callers
 from faults.history import ACKNOWLEDGED, FINAL, HOLD, SLOW, History, present_part
-from faults.machines import CALLERS, DEADLINE, GROUPS, PLACED, ROLES, ZONES, Machine, Machines, group_of, kill
+from faults.machines import CALLERS, DEADLINE, GROUPS, PLACED, ROLES, TYPED, ZONES, Machine, Machines, group_of, kill
 from paxos.group.system.marks import MOST_REPAIRS
 from paxos.sql import session
 
@@ -80,7 +79,7 @@ class Life:
     def without_vote(self) -> list[str]:
         """Also restarts a node as its operator must: if its database was damaged again and again."""
         self.restart_damaged(found := {machine: machine.statuses() for machine in self.machines})
-        self.retry_long_calls(found)
+        self.check_typed_groups(found)
         missing = [f"node {machine.id}" for machine, statuses in found.items() if not statuses]
         for machine, statuses in found.items():
             for name, one in statuses.items():
@@ -100,17 +99,14 @@ class Life:
                 kill([machine])
                 machine.start()
 
-    def retry_long_calls(self, found: Mapping[Machine, dict[str, paxos.NodeStatus]]) -> None:
-        """Follows the last alarm of a node that has stopped at a call. A skip could overrule an acknowledgement (rule 33)."""
+    def check_typed_groups(self, found: Mapping[Machine, dict[str, paxos.NodeStatus]]) -> None:
+        """No call and no fault may stop a typed group at a node, or make its rows differ (rule 89)."""
         for machine, statuses in found.items():
-            if "tables" in statuses and statuses["tables"].state_machine_error:
-                for instance, index, checksum in re.findall(
-                    r"admin skip (\d+) (\d+) (\w+)", machine.output.read_text()
-                )[-1:]:
-                    value = int(instance), int(index), checksum
-                    self.counts["long calls"]["retries of the operator"] += machine.ask(
-                        lambda client, value=value: client.group("tables").admin.skip(*value, retry=True, timeout=3)
-                    )
+            for name in statuses.keys() & TYPED:
+                status = statuses[name]
+                assert not status.state_machine_error and "diverged" not in status.alarms, (
+                    f"node {machine.id} has stopped in the group {name!r}: {status.alarms}, {status.state_machine_error}"
+                )
 
     def without_write(self, machines: Collection[Machine], only: Iterable[str] = ()) -> set[tuple[str, str]]:
         wanted = {
@@ -182,6 +178,8 @@ class Life:
         for call in calls:
             if call.steps and call.kind != "final" and not call.token.endswith("-end"):
                 self.counts[f"calls {call.outcome}"][call.caller] += 1
+            if call.note.startswith("CommandFailed"):
+                self.counts["failed commands"][call.note.partition(" has raised ")[2].partition(":")[0]] += 1
             if call.kind == "long":
                 self.counts["long calls"]["failed" if call.note.startswith("CommandFailed") else call.outcome] += 1
         judge.judge(self.cluster.base.parent / "porcupine", calls, self.cluster.base, self.counts)
@@ -202,7 +200,7 @@ class Life:
                 )
             if time.monotonic() > looked + 10:  # a node may find the damage of an earlier round at any time
                 self.restart_damaged(found := {machine: machine.statuses() for machine in self.cluster.running()})
-                self.retry_long_calls(found)
+                self.check_typed_groups(found)
                 looked = time.monotonic()
             if time.monotonic() > began + 3:
                 (self.cluster.base / SLOW).touch()

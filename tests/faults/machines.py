@@ -27,7 +27,8 @@ from process_cluster import TOP, Cluster, Node, wait_until
 
 #: Seconds for each wait. Only a cluster that is stuck needs them, also on a busy machine.
 DEADLINE = 300.0
-GROUPS = ("", "tables", "lock", "sql", "redis")
+TYPED = ("", "tables", "lock")
+GROUPS = (*TYPED, "sql", "redis")
 #: With zones, these groups have one voter in each zone. The others are on all nodes.
 PLACED = ("tables", "lock")
 ZONES = "aabbcc"

@@ -43,10 +43,8 @@ class Typed(Caller):
         return InThread(group) if isinstance(self.target, paxos.SyncClient) else group
 
     def outcome_of(self, error: Exception, call: Call) -> str:
-        if self.model == "tables" and isinstance(error, paxos.StateMachineFailed) and "has stopped at" in str(error):
-            return REFUSED if call.kind == "undo" else UNKNOWN  # a long call waits for the operator
-        if isinstance(error, paxos.CommandFailed) and isinstance(error.__cause__, TimeoutError):
-            return REFUSED
+        if isinstance(error, paxos.CommandFailed):
+            return REFUSED if isinstance(error.__cause__, TimeoutError) or "bad luck" in str(error) else BROKEN
         if isinstance(error, paxos.InvalidValue | paxos.KeyReused | paxos.VersionRefused | paxos.StateMachineFailed):
             return BROKEN
         if isinstance(error, paxos.Refused | app.Undone | LockBusy | LockLost):
@@ -59,8 +57,10 @@ class Typed(Caller):
         while True:
             if self.may_call():
                 kind = self.choose.choice(next(self.kinds))
-                # After a kill, each waiting long call may need the operator. So only one caller of a machine makes them.
-                if self.name == "tables by a client" and os.path.exists(f"{self.place.folder}/{LONG_CALLS}"):
+                # A long call delays all groups of its leader. So only one caller of a machine makes them.
+                if self.name == "tables by a client" and (
+                    self.choose.random() < 0.02 or os.path.exists(f"{self.place.folder}/{LONG_CALLS}")
+                ):
                     kind = "long"
                 await (self.lock() if self.model == "lock" else self.read(kind) if kind in READS else self.write(kind))
             await asyncio.sleep(self.pause())
@@ -87,19 +87,25 @@ class Typed(Caller):
             for key in keys:
                 call.step("append", key, call.item)
             self.record(call)
-            command = self.machine.append(call.part, keys, call.item, kind == "undo")
-            if kind == "long":  # the interruption comes up to 0.7 s after the limit
-                command = app.Tables.append_slowly(call.part, keys, call.item, self.choose.uniform(0.5, 1.1))
-                texts = await self.group.execute(command, key=self.choose.choice([None, call.token]), timeout=30)
+            command = self.machine.append(call.part, keys, call.item, kind)
+            if kind == "long":
+                texts, ticket = await self.group.execute(
+                    command, key=self.choose.choice([None, call.token]), timeout=30
+                )
             elif kind in ("keyed", "abandon"):
-                texts = await self.settle(call, command)
+                texts, ticket = await self.settle(call, command)
             else:
                 send = self.group.propose if kind == "propose" else self.group.execute
-                texts = await send(command, timeout=self.choose.choice([0.3, 3]))
+                texts, ticket = await send(command, timeout=self.choose.choice([0.3, 3]))
             for key, text in enumerate(texts):
                 call.step("read", key, text)
+        if call.outcome == ACKNOWLEDGED and self.choose.random() < 0.5:
+            with self.attempt("ticket"):
+                stored = await self.group.read(self.machine.ticket(call.item), timeout=3)
+                # Porcupine judges lost writes.
+                assert stored in (ticket, None), f"the call {call.token} has returned {ticket}, but stored {stored}"
 
-    async def settle(self, call: Call, command: Any) -> list[str]:
+    async def settle(self, call: Call, command: Any) -> tuple[list[str], app.Ticket]:
         """Gives up early, and then finds out the outcome by the key."""
         try:
             return await self.group.execute(command, key=call.token, timeout=self.choose.choice([0.003, 0.3]))
@@ -110,6 +116,8 @@ class Typed(Caller):
                 if call.kind == "abandon" and not (await self.group.abandon(call.token, timeout=1)).applied:
                     raise app.Undone
                 return await self.group.execute(command, key=call.token, timeout=1)
+            except paxos.CommandFailed:
+                raise  # this is the outcome of the key
             except paxos.PaxosError as error:  # a refusal says nothing of the earlier attempts
                 if self.outcome_of(error, call) == BROKEN:
                     raise
