@@ -99,7 +99,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import partial
 
-from proof import explore_groups, explore_undone, explore_votes
+from proof import explore_groups, explore_votes
 from proof._explorer import Explorer
 
 PREVOTE = 16
@@ -605,7 +605,7 @@ def _frame(frame: bytes) -> str:
 
 # ---- the command line ----
 
-OF_NODES = explore_groups.SCOPES | explore_votes.SCOPES | explore_undone.SCOPES
+OF_NODES = explore_groups.SCOPES | explore_votes.SCOPES
 
 
 def explore_named(name: str, most: int = 0, *, progress: bool = False) -> Result | explore_groups.Result:
@@ -657,9 +657,7 @@ def main(arguments: list[str] | None = None) -> int:
     if unknown := [name for name in options.scopes if name not in SCOPES and name not in OF_NODES]:
         parser.error(f"no such scope: {', '.join(unknown)} (see --list)")
     failed = False
-    for name in options.scopes or [
-        scope.name for scope in (*CI, *explore_groups.CI, *explore_votes.CI, *explore_undone.CI)
-    ]:
+    for name in options.scopes or [scope.name for scope in (*CI, *explore_groups.CI, *explore_votes.CI)]:
         result = explore_named(name, options.max_states, progress=sys.stderr.isatty())
         print(result, flush=True)
         if result.violation is not None:

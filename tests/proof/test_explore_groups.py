@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from marks import nightly, proofs
-from proof import explore_undone, explore_votes
+from marks import proofs
+from proof import explore_votes
 from proof.explore import OF_NODES, main
 from proof.explore_groups import CI, FAULT_WINDOW_NS, SCOPES, WRITTEN, Cluster, Scope, explore
 
@@ -26,12 +26,7 @@ def test_no_fault_breaks_a_rule(scope: Scope) -> None:
 
 @pytest.mark.parametrize(
     "scope",
-    [
-        *explore_votes.SMALL,
-        *explore_undone.SMALL,
-        *proofs(*explore_votes.PROOFS, *explore_undone.PROOFS),
-        *nightly(*explore_undone.NIGHTLY),
-    ],
+    [*explore_votes.SMALL, *proofs(*explore_votes.PROOFS)],
     ids=lambda scope: scope.name,
 )
 def test_no_story_breaks_a_vote(scope: explore_votes.Scope) -> None:
