@@ -301,5 +301,4 @@ def make_engines(tmp_path: Path) -> Iterator[MakeEngines]:
 @pytest.fixture
 def replay_after_close(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lets each state count as large. So the nodes of this process make no checkpoint at their close, and replay their logs."""
-    monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints.SMALL_STATE_BYTES", 0)
-    monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints._has_tables", lambda group: False)
+    monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints._needs_checkpoint", lambda group: False)

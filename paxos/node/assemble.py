@@ -149,7 +149,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         log_budget,
         hangs,
         shutdown_checksums,
-        Closing(platform, kinds),
+        Closing(platform),
         archiver := None if backlog is None else _archiver(platform, groups, tasks, backlog, survey),
     )
 

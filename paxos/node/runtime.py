@@ -188,10 +188,6 @@ class NodeRuntime:
             finally:
                 self._written |= applied
                 poked = (events or engine.poked or self.cluster.versions.starting) and self._queue(events)
-            if applied and (watched := self._shutdown_checksums.watched):
-                for id_ in applied:
-                    if id_ in watched:
-                        self._shutdown_checksums.notice(self.groups.running[id_])
             if with_timers := self.cluster.versions.timestamps.with_timers:
                 for id_ in applied:  # the fast path brings no event, but it may have set a timer
                     if (timed := with_timers.get(id_)) is not None:
@@ -268,9 +264,6 @@ class NodeRuntime:
                 if group.handle(() if events is None else events, notice, until):
                     # New events stay with the engine, which limits their memory.
                     self._unhandled.appendleft((id_, REST))
-                noted = self._shutdown_checksums.watched.get(id_)
-                if noted is not None and (noted != group.applier.applied or group.applier.applying):
-                    self._shutdown_checksums.notice(group)
                 if events is None and group.checkpoints.under_way:
                     group.guard(group.checkpoints.start_if_due)
             if self._unhandled:

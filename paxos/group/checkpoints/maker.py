@@ -21,15 +21,13 @@ from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.mirror import Mirror, MirrorDiffers, MirrorJob, OtherCode, obstacle
 from paxos.group.checkpoints.progress import CopyMonitor
 from paxos.group.checkpoints.same_code import CodeFiles
-from paxos.group.checkpoints.snapshot import Cut, HeldSnapshots, TooLong, Writing, can_be_held
+from paxos.group.checkpoints.snapshot import Cut, HeldSnapshot, Writing, hold
 from paxos.group.checkpoints.unapplied import reach, unapplied_in
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import SYSTEM_ID, Check, GroupSchema
+from paxos.group.system.records import Check
 from paxos.group.tasks.background import Background, Workers
 from paxos.logger import logger
-from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, stores_state
-from paxos.machine.tables.stored import tables_in
 from paxos.native.engine._node_engine import GroupEngine
 
 #: Function that the maker calls at the end. After success, the function gets the manifest and None, and the checkpoint
@@ -41,12 +39,6 @@ Made = Callable[[Manifest | None, BaseException | None], object]
 SMALL_STATE_BYTES: Final = 1 << 20
 #: The memory limit of a small state, in bytes. It is checked separately, because a single value can make a state large.
 SMALL_IN_MEMORY_BYTES = 2 << 20
-#: A mirror replays the whole log. If the log has at least this many bytes, the replay slows down a busy node for seconds.
-#: So the node first tries to take the snapshot into memory.
-LONG_LOG_BYTES = 32 << 20
-#: The node abandons an in-memory snapshot after this many seconds of processor time, or this many bytes.
-LONGEST_SNAPSHOT_SECONDS = 0.05
-MOST_HELD_BYTES = 32 << 20
 #: Objects of these types are not part of the state. Following their references would reach the whole program.
 _NO_STATE: Final = (type, ModuleType, FunctionType, BuiltinFunctionType, MethodType, logging.Logger)
 CLOSED: Final = "the node was closed"
@@ -105,9 +97,9 @@ class Maker:
 
     The mirror reads the values from the log, so the node continues to apply values. Without a mirror, the state
     machines write their state on the thread that applies values. The checkpoint is then completed and verified in the
-    background. If the log is long, and the snapshot takes only a moment, a copy in memory takes the place of the mirror.
-    The copy in memory also works for tables of any size, because their rows are only pinned.
+    background.
     A state machine may also only pin its state, and return a function that writes it. That function runs on ``workers``.
+    A typed group never needs a mirror. Its rows are pinned, and all files are written in the background.
 
     ``factory`` creates the state machines of the mirror. None: no mirror. A mirror is also impossible if the state
     machines keep their state in files, or if another process cannot create them. ``rate`` limits the bytes per second
@@ -138,13 +130,12 @@ class Maker:
         self._rate = rate
         self._code = code
         self._large = False  # whether the state was found to be large since the last checkpoint began
-        self._holdable = MOST_HELD_BYTES  # an in-memory snapshot is tried only for states up to this many bytes
         self._mirror: Mirror | None = None
         self._copy = CopyMonitor()  # tracks the work that this process does on the newest checkpoint
         self._writing: Writing | None = None  # the checkpoint that is being made without a mirror
         self._released: list[Callable[[], object]] = []  # the callbacks registered with `when_released`
         self._closing = threading.Lock()  # ensures that no work is submitted to the workers after `close`
-        if any(stores_state(machine) for machine in applied.by_id.values()):
+        if applied.machines.is_typed or any(stores_state(machine) for machine in applied.by_id.values()):
             factory = None
         elif factory is not None and (why := obstacle(factory)) is not None:
             factory = None
@@ -169,7 +160,7 @@ class Maker:
                 return False
         if newest is not None and newest.raw_size > SMALL_STATE_BYTES:
             return True
-        self._large = self._large or _exceeds(map(serving, self._applied.by_id.values()), SMALL_IN_MEMORY_BYTES)
+        self._large = self._large or _exceeds(self._applied.by_id.values(), SMALL_IN_MEMORY_BYTES)
         return self._large
 
     def make(self, cut: Cut, done: Made, newest: Manifest | None, *, here: bool) -> None:
@@ -178,6 +169,9 @@ class Maker:
         ``newest`` is the newest checkpoint of this node. If ``here`` is True, no mirror is used.
         """
         self._large, self._copy, self._mirror = False, CopyMonitor(), None
+        if self._applied.machines.is_typed:
+            self._background.run(partial(self._write_held, cut, hold(self._applied.by_id)), done)
+            return
         if here or self._factory is None:
             self._make_here(cut, done)
             return
@@ -189,45 +183,10 @@ class Maker:
             else:
                 done(None, error)
 
-        def taken(held: HeldSnapshots | None, error: BaseException | None) -> None:
-            if error is not None:
-                done(None, error)
-                if ends_process(error):
-                    raise error
-            elif held is not None:
-                self._background.run(partial(self._write_held, cut, held), done)
-            else:
-                self._applied.run(self._applied.own_check, checked)
+        self._applied.run(self._applied.own_check, checked)
 
-        if self._tries_memory(newest):
-            self._applied.run(self._hold, taken)
-        else:
-            taken(None, None)
-
-    def only_pins(self) -> bool:
-        """Returns whether every user state machine has tables. Their checkpoints are cheap, because rows are only pinned."""
-        return all([tables_in(serving(each)) for id_, each in self._applied.by_id.items() if id_ != SYSTEM_ID])
-
-    def _tries_memory(self, newest: Manifest | None) -> bool:
-        may_fit = newest is None or newest.raw_size <= self._holdable
-        return (
-            self._rate is None  # a rate limit would keep the copy in memory for a long time
-            and not self._engine.alone  # a lone node needs the mirror to cross-check its results and its state
-            and (self.only_pins() or (may_fit and self._engine.node.log_used() >= LONG_LOG_BYTES))
-            and can_be_held(self._applied.by_id)
-        )
-
-    def _hold(self) -> HeldSnapshots | None:
-        """Takes the snapshots into memory. Returns None if that takes too long."""
-        held = HeldSnapshots(MOST_HELD_BYTES, LONGEST_SNAPSHOT_SECONDS)
-        try:
-            held.take(self._applied.by_id)
-        except TooLong:
-            self._holdable = min(2 * held.size, MOST_HELD_BYTES)  # the next attempt may be faster than this one
-            return None
-        return held
-
-    def _write_held(self, cut: Cut, held: HeldSnapshots) -> Manifest:
+    def _write_held(self, cut: Cut, held: dict[int, HeldSnapshot]) -> Manifest:
+        self._copy.limit(self._rate)
         with Writing(self._store, cut, self._copy) as writing:
             writing.put(held)
             manifest = writing.commit()
@@ -238,22 +197,8 @@ class Maker:
         return MirrorJob(
             str(self._directory.parent if self._engine.id else self._directory), status.node_id,
             status.incarnation, cut, factory, self._rate, self._engine.id, self._code,
-            self._applied.machines.first_epoch, check, self._applied.machines.agreed.typed.for_mirror(),
-            list(self._applied.machines.system.failed_calls.open.values()),
+            self._applied.machines.first_epoch, check,
         )  # fmt: skip
-
-    def mirror_for(self, trial: GroupSchema, newest: Manifest | None) -> Mirror | None:
-        """Returns a mirror that tries an upgrade on the current state, or None if this process should run the trial."""
-        applied, chain = self._applied, self._applied.chain
-        if (
-            self._factory is None
-            or chain is None
-            or applied.machines.agreed.typed.waits
-            or not self.needs_mirror(newest)
-        ):
-            return None
-        cut = Cut(applied.applied + 1, chain, bytes.fromhex(self._engine.node.signature()), self._engine.membership())
-        return Mirror(msgspec.structs.replace(self._mirror_job(cut, self._factory, None), trial=trial))
 
     def _make_in_mirror(self, cut: Cut, done: Made, factory: StateMachineFactory, check: Check | None) -> None:
         mirror = self._mirror = Mirror(self._mirror_job(cut, factory, check))

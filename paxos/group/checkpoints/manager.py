@@ -13,14 +13,14 @@ import os
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Final, cast
+from typing import Final
 
 from paxos.alarm import Alarms, ends_process
 from paxos.errors import CheckpointFailed, DamagedState, NodeClosed, StorageError, error_repr, error_text
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.checkpoints.maker import CLOSED, AppliedState, Made, Maker
 from paxos.group.checkpoints.manifest import Manifest
-from paxos.group.checkpoints.mirror import MirrorDiffers, OtherCode, Tried, tried
+from paxos.group.checkpoints.mirror import MirrorDiffers, OtherCode
 from paxos.group.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
 from paxos.group.checkpoints.progress import HANG_SECONDS, STALL_SECONDS, FailureAlarms, Progress
 from paxos.group.checkpoints.retention import Retention, is_oversized
@@ -29,7 +29,6 @@ from paxos.group.checkpoints.transfer import CheckpointSender
 from paxos.group.checkpoints.unapplied import Unapplied
 from paxos.group.members.member_table import MembershipTable, true_from
 from paxos.group.system.folders import is_full_disk
-from paxos.group.system.records import GroupSchema
 from paxos.group.tasks.garbage import unfreeze
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Tasks
@@ -201,8 +200,6 @@ class CheckpointManager:
         failure = None if retry and self.may_make() else self.failures.last
         if (why := self.refusal() or failure or (None if self.able else UNABLE)) is not None:
             return why
-        if self._state.machines.agreed.typed.waits:  # this wait never ends if the group moved away before an upgrade
-            return "it waits for the code of this node to come into force"
         if self.stalls:
             return "its checkpoint makes no progress"
         if self._postponed is not None and true_from(self._engine.membership()) > self._state.applied + 1:
@@ -282,7 +279,7 @@ class CheckpointManager:
         state, newest = self._state, self.retention.newest
         saving = state.busy - self._saved - FIXED_COST_NS
         if saving > 0 and newest is not None:
-            saving -= newest.raw_size * (TABLE_BYTE_NS if self._maker.only_pins() else OBJECT_BYTE_NS)
+            saving -= newest.raw_size * (TABLE_BYTE_NS if state.machines.is_typed else OBJECT_BYTE_NS)
         if saving <= 0 or not self.able or state.applied < self.newest:
             return 0
         on_disk = all([stores_state(each) for id_, each in state.by_id.items() if id_ < FIRST_RESERVED_ID])
@@ -319,8 +316,7 @@ class CheckpointManager:
             and self.retention.proven
             and not self._fetching
             and not self._state.suspended
-            # While calls keep failing, a verdict is nearly always pending. A postponed checkpoint can start in a short gap.
-            and (not self._state.unproven() or self._state.machines.system.failed_calls.doubt is not None)
+            and not self._state.unproven()
             and self.refusal() is None
         )
 
@@ -407,8 +403,6 @@ class CheckpointManager:
 
     def refusal(self) -> str | None:
         """Returns the reason why no checkpoint is possible now, or None if a checkpoint is possible."""
-        if self._state.stopped and self._state.machines.agreed.typed.has_missed:
-            return "this node lacks the code in force"
         if self._state.stopped:
             return "the state machine of this node has failed, perhaps in the middle of an instance"
         applied, chain = self._state.applied, self._state.chain
@@ -536,21 +530,6 @@ class CheckpointManager:
         self.unapplied.covered(manifest.instance)
         self._state.machines.covered(manifest.instance)
         self.retention.add(manifest)
-
-    async def run_trial(self, trial: GroupSchema) -> Tried:
-        """Runs the trial of an upgrade, in a mirror if possible. Await it in a task of the group."""
-        while self.running and self._maker.in_child and not self.stalls:  # one mirror at a time: each copies the state
-            await self._tasks.sleep(CHECK_EVERY_SECONDS)
-        if (mirror := self._maker.mirror_for(trial, self.retention.newest)) is not None:
-            try:
-                return cast("Tried", await self._tasks.run(mirror.answer))
-            except (CheckpointFailed, OSError) as error:
-                self._alarms.log(
-                    logging.WARNING, "no mirror could try the upgrade, so writes wait while this node does: %r", error
-                )
-            finally:
-                mirror.cancel()  # the group may have been closed
-        return tried(self._state.machines.agreed.typed, trial, self._engine.now)
 
     # -- damage
 

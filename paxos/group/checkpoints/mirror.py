@@ -8,7 +8,7 @@ The child has its own GIL and can use another core, so it does not delay the nod
 4. proves that it runs the code of the node,
 5. writes its state as a checkpoint, and ends.
 
-For the trial of an upgrade, the child checks its state against the new code after step 2, and writes nothing.
+Only state machines of bytes have a mirror.
 
 The child takes no lock and opens no socket. If the node ends, the child ends, too.
 
@@ -27,9 +27,8 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from multiprocessing.connection import Connection, Pipe
@@ -47,18 +46,15 @@ from paxos.group.checkpoints.files import MANIFEST, file_name
 from paxos.group.checkpoints.progress import CopyMonitor
 from paxos.group.checkpoints.same_code import CodeFiles
 from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines
-from paxos.group.system.deploy import schemas
-from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.group.system.group_table import GroupTable, files_of_group
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import Check, Failure, GroupSchema, Verdict
+from paxos.group.system.records import Check
 from paxos.group.system.results import OtherResults, Results
 from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.children import search_path
 from paxos.group.tasks.garbage import freeze_if_slow
 from paxos.kernel import offer_to_oom_killer, process_work
 from paxos.logger import logger
-from paxos.machine.replicated import expect_replay
 from paxos.machine.statemachine import StateMachineFactory, make_machines
 from paxos.native._kernel import end_with_parent
 from paxos.native.log._data_dir import DataDir
@@ -84,28 +80,11 @@ _child = False  # True in a mirror process
 
 
 class OtherCode(CheckpointFailed):
-    """The child would not run the code of the node. The argument is a file or a schema that has changed."""
+    """The child would not run the code of the node. The argument is a file that has changed."""
 
 
 class MirrorDiffers(CheckpointFailed):
     """The child has computed checksums that differ from the node's. The argument says which ones."""
-
-
-class Tried(Struct, frozen=True):
-    """The outcome of the trial of an upgrade: its duration, or the text of its error."""
-
-    seconds: float = 0.0
-    error: str = ""
-
-
-def tried(typed: CodeInForce, goal: GroupSchema, clock: Callable[[], int]) -> Tried:
-    """Tries the switch to the code with the schema ``goal``. ``clock`` returns the time in ns."""
-    begun = clock()
-    try:
-        typed.try_switch(goal)
-    except Exception as error:
-        return Tried(error=error_text(error) if type(error) is TypeError else _error_text(error))
-    return Tried((clock() - begun) / 1e9)
 
 
 class MirrorJob(Struct, frozen=True):
@@ -129,12 +108,6 @@ class MirrorJob(Struct, frozen=True):
     """The epoch of the group at instance 0."""
     check: Check | None = None
     """The checksums of the node at the instance of the checkpoint. None: no results are compared."""
-    node_code: schemas.NodeCode | None = None
-    """The code of the node's state machines. None: it is not checked."""
-    failures: list[Failure] | None = None
-    """The failed calls of the node whose verdict comes after the checkpoint. None: they are not checked."""
-    trial: GroupSchema | None = None
-    """The child tries the code with this schema, in place of making the checkpoint."""
 
     def files(self, folder: DataDir) -> Files:
         """Returns the checkpoint files of the group."""
@@ -213,12 +186,12 @@ class Mirror:
             removed.
         """
         try:
-            return Manifest.decode(self.answer())
+            return Manifest.decode(self._answer())
         finally:
             with_reserve(self._remove_leftovers)
 
-    def answer(self) -> Any:
-        """Runs the child. Returns its encoded manifest, or the :class:`Tried` of a trial. Raises CheckpointFailed."""
+    def _answer(self) -> Any:
+        """Runs the child. Returns its encoded manifest. Raises CheckpointFailed."""
         ours, theirs = with_reserve(Pipe)
         try:
             with theirs:
@@ -300,8 +273,6 @@ class Mirror:
         return f"the child process ended with status {code} too early; see its output. {GUARD[0].upper()}{GUARD[1:]}"
 
     def _failure(self, why: str) -> CheckpointFailed:
-        if self._job.trial is not None:
-            return CheckpointFailed(why)
         return CheckpointFailed(f"the checkpoint at instance {self._job.cut.instance} was not made: {why}")
 
     def _remove_leftovers(self) -> None:
@@ -330,14 +301,14 @@ def _serve(connection: Connection) -> None:
     os.nice(nice)
     _raise_oom_score()
     status = 0
-    answer: tuple[str, bytes | str | Tried, str]
+    answer: tuple[str, bytes | str, str]
     try:
         if main is not None:
             _import_main(*main)
         job = connection.recv()
         _check_code(job.code)
         connection.send(("begun", "", ""))
-        answer = ("made", _make_checkpoint(job).encode() if job.trial is None else _try(job, job.trial), "")
+        answer = ("made", _make_checkpoint(job).encode(), "")
     except OtherCode as error:
         status = 1
         answer = ("other code", str(error), "")
@@ -391,18 +362,10 @@ def _make_checkpoint(job: MirrorJob) -> Manifest:
     files = job.files(folder)
     store = CheckpointStore(files)
     with Writing(store, job.cut, CopyMonitor(job.rate)) as writing:
-        writing.take(replayed(job, files).machines)
+        writing.take(_replayed(job, files).machines)
         writing.fill()
         _check_code(job.code)  # again, because methods may import further modules
         return writing.commit()
-
-
-def _try(job: MirrorJob, trial: GroupSchema) -> Tried:
-    folder = DataDir(job.directory)
-    state = replayed(job, job.files(folder))
-    outcome = tried(state.agreed.typed, trial, time.process_time_ns)  # CPU time omits waits for a core
-    _check_code(job.code)
-    return outcome
 
 
 def _restore_newest(job: MirrorJob, store: CheckpointStore, skips: SkipList) -> tuple[Machines, int, int]:
@@ -426,7 +389,6 @@ def _restore_newest(job: MirrorJob, store: CheckpointStore, skips: SkipList) -> 
 def _new_machines(job: MirrorJob, skips: SkipList) -> Machines:
     machines = make_machines(job.factory)
     for machine in machines.values():
-        expect_replay(machine, job.cut.instance)
         if (last := machine.last_applied()) != -1:
             raise ConfigError(
                 f"a new {type(machine).__name__} has already applied the instances up to {last}, so it keeps its state "
@@ -434,23 +396,15 @@ def _new_machines(job: MirrorJob, skips: SkipList) -> Machines:
                 "process"
             )
     results = Results(machines, None if job.check is None else job.check.revision)
-    state = Machines(machines, {}, skips, results, None if job.group else GroupTable(), job.first_epoch)
-    if (node := job.node_code) is not None:
-        if state.agreed.code.name != node.name:  # the program's `main()` may have chosen a different class
-            raise OtherCode(f"the schema of {' and '.join(type(machine).__name__ for machine in machines.values())}")
-        state.agreed.follow(node.kind, lambda: node.schemas, job.group)
-    return state
+    return Machines(machines, {}, skips, results, None if job.group else GroupTable(), job.first_epoch)
 
 
-def replayed(job: MirrorJob, files: Files, step: Callable[[], object] = int) -> Machines:
-    """Builds the state of a job from a checkpoint and the log, and checks it against the node. ``step`` may raise to abort."""
+def _replayed(job: MirrorJob, files: Files) -> Machines:
+    """Builds the state of a job from a checkpoint and the log, and checks it against the node."""
     state, first, chain = _restore_newest(job, CheckpointStore(files), SkipList(files))
     log = ChosenLog(job.directory, job.node_id, job.incarnation, job.group, files, job.cut.instance, job.cut.chain)
     for instance, runs in log.instances(first, chain):
-        step()
         state.apply(instance, runs)
-    if job.failures is not None:
-        state.system.failed_calls.compare(Verdict(first, job.cut.instance, job.failures), job.cut.instance)
     if job.check is not None:
         state.compare(job.cut.instance, job.check)
     return state

@@ -4,9 +4,7 @@ module."""
 from __future__ import annotations
 
 import io
-import mmap
 import os
-import time
 from collections import deque
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
@@ -23,7 +21,6 @@ from paxos.group.system.group_table import GroupTable
 from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.system_machine import SystemMachine, position_in
 from paxos.logger import logger
-from paxos.machine.replicated import Replicated, begin_snapshot, serving
 from paxos.machine.statemachine import StateMachine, has_snapshot, restore_whole
 
 #: The name of the system state machine's file with the table of groups. ``recover`` and ``restore`` read and replace only this
@@ -60,53 +57,32 @@ def _table_of(machine: StateMachine) -> bytes | None:
     return table.getvalue()
 
 
-def can_be_held(machines: Mapping[int, StateMachine]) -> bool:
-    """Returns whether all state machines use a built-in ``snapshot``, which writes small pieces and can stop after any piece."""
-    own = Replicated.snapshot, SystemMachine.snapshot
-    return all([type(serving(machine)).snapshot in own for machine in machines.values()])
+class HeldSnapshot:
+    """The snapshot of one state machine, in memory. Taking it never waits for the disk. Rows are only pinned."""
 
-
-class TooLong(Exception):
-    """The snapshots do not fit into the limits of a :class:`HeldSnapshots`."""
-
-
-class HeldSnapshots:
-    """Snapshots in memory. They are limited to ``room`` bytes, and to ``seconds`` of CPU time on the current thread.
-
-    The rows of a :class:`paxos.Table` are only pinned, so they do not count toward these limits.
-    """
-
-    def __init__(self, room: int, seconds: float) -> None:
-        # Use mmap, so that freed memory returns to the operating system at once. The allocator would retain some of it.
-        self._memory = mmap.mmap(-1, room, flags=mmap.MAP_PRIVATE)
-        self._until = time.thread_time() + seconds
-        #: For each id of a state machine: its stream, and its table of groups or None.
-        self.parts: dict[int, tuple[memoryview, bytes | None]] = {}
-        self._pinned: dict[int, Callable[[], object] | None] = {}
-        self._stream: StreamWriter | None = None
-        #: The bytes that the snapshots have written, or tried to write.
-        self.size = 0
-
-    def take(self, machines: Mapping[int, StateMachine]) -> None:
-        """Calls ``snapshot()`` of every state machine. Raises TooLong. :func:`can_be_held` must be true."""
-        for id_, machine in machines.items():
-            start = self.size
-            self._pinned[id_] = begin_snapshot(machine, self)
-            self.parts[id_] = memoryview(self._memory)[start : self.size], _table_of(machine)
-
-    def write_pinned(self, id_: int, stream: StreamWriter) -> None:
-        """Writes the pinned data of a state machine. In the stream, this data comes after the bytes in ``parts``."""
-        self._stream = stream
-        if (write := self._pinned.pop(id_)) is not None:
-            write()
+    def __init__(self, machine: StateMachine) -> None:
+        self._beginning = io.BytesIO()
+        self._target: io.BytesIO | StreamWriter = self._beginning
+        self._write_pinned = machine.snapshot(self)
+        #: The table of groups, or None.
+        self.table = _table_of(machine)
 
     def write(self, data: Buffer, /) -> int:
-        if self._stream is not None:
-            return self._stream.write(data)
-        self.size += memoryview(data).nbytes
-        if self.size > len(self._memory) or time.thread_time() > self._until:
-            raise TooLong
-        return self._memory.write(data)
+        return self._target.write(data)
+
+    def move_to(self, stream: StreamWriter) -> None:
+        """Writes the whole snapshot, and lets go of it. Any thread may call this, once."""
+        self._target = stream
+        write_pinned, self._write_pinned = self._write_pinned, None
+        with self._beginning:
+            stream.write(self._beginning.getvalue())
+        if write_pinned is not None:
+            write_pinned()
+
+
+def hold(machines: Mapping[int, StateMachine]) -> dict[int, HeldSnapshot]:
+    """Takes the snapshots of a typed group, for :meth:`Writing.put`."""
+    return {id_: HeldSnapshot(machine) for id_, machine in machines.items()}
 
 
 class Writing:
@@ -134,7 +110,7 @@ class Writing:
             if not has_snapshot(machine):
                 raise ConfigError(f"{type(machine).__name__} cannot be put into a checkpoint: it has no snapshot()")
             stream = self._writer.stream(id_)
-            if callable(function := begin_snapshot(machine, stream)):
+            if callable(function := machine.snapshot(stream)):
                 self._functions.append((function, stream))
             else:
                 stream.close()
@@ -151,13 +127,12 @@ class Writing:
             self._copy.step()  # raises again after an abort, in case the function swallowed the error
             stream.close()
 
-    def put(self, held: HeldSnapshots) -> None:
+    def put(self, held: Mapping[int, HeldSnapshot]) -> None:
         """Writes snapshots that are held in memory. Call this instead of ``take``, on any thread."""
-        for id_, (data, table) in held.parts.items():
+        for id_, snapshot in held.items():
             with self._writer.stream(id_) as stream:
-                stream.write(data)
-                held.write_pinned(id_, stream)
-            self._add_table(table)
+                snapshot.move_to(stream)
+            self._add_table(snapshot.table)
 
     def _add_table(self, table: bytes | None) -> None:
         if table is not None:
@@ -221,7 +196,7 @@ def restore_machines(
         if not has_snapshot(machine):
             raise ConfigError(f"{name} has no restore(), but checkpoint {manifest.instance} has its state")
         with store.open_stream(manifest, id_) as stream:
-            restore_whole(serving(machine), stream)
+            restore_whole(machine, stream)
         if isinstance(machine, SystemMachine):
             machine.agreed.check_restored(wanted)
             if machine.table is not None:

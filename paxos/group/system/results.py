@@ -1,7 +1,8 @@
 """Checks each repeated execution of the log against the checksums that the log records (rule 19).
 
 The chain checksum finds values that differ. This check finds equal values whose effects differ. The cause is a state machine that
-is not deterministic, changed code, or another setting of the process.
+is not deterministic, changed code, or another setting of the process. A typed group applies its commits without the
+user's code. There the cause is damaged memory, or a fault of this library.
 
 :class:`paxos.group.system.records.Check` records divide the log into ranges. Each range has two checksums: one of all its
 results, and one of the digests of the state at its end. A record carries the checksums on which a majority of the voters has
@@ -22,7 +23,6 @@ from paxos.errors import DamagedState, Diverged
 from paxos.group.system.records import NO_STATE, Check, Checksums, Scope, sized, take_sized
 from paxos.logger import logger
 from paxos.machine._checksums import Tally, checksum_of
-from paxos.machine.replicated import checksum_of_tables, serving
 from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
 
 _LONGEST_JSON_BYTES: Final = 1024  # bytes of the JSON text in a snapshot
@@ -188,7 +188,7 @@ class Results:
     # -- digests
 
     def _with_digests(self) -> dict[int, Any]:
-        machines = {id_: serving(unwrapped(self._machines[id_])) for id_ in sorted(self._machines)}
+        machines = {id_: unwrapped(self._machines[id_]) for id_ in sorted(self._machines)}
         return {id_: each for id_, each in machines.items() if callable(getattr(each, "digest", None))}
 
     def scope(self) -> Scope:
@@ -202,8 +202,7 @@ class Results:
         begun, taken = self._now(), []
         for id_, machine in self._with_digests().items():
             try:
-                # The tables count even if a typed class overrides digest().
-                taken += [checksum_of(machine.digest()), checksum_of_tables(machine)]
+                taken.append(checksum_of(machine.digest()))
             except Exception as error:  # a check must not stop a node whose state may be right
                 self._warn(id_, error)
                 return None
@@ -249,9 +248,8 @@ class Results:
 
     def note_failure(self, instance: int, total: int) -> None:
         """Call this if an instance has failed. ``total`` is ``tally.total`` without the results of this instance."""
-        self.tally.total, present = total, self.tally.total
+        self.tally.total = total
         check = self.so_far(instance)
-        self.tally.total = present  # the instance may go on (rule 78)
         self.before_failure = check if check is not None and check.checksums else None
 
     def computed(self) -> list[Checksums]:

@@ -1,37 +1,26 @@
-"""Gives each small typed state a checkpoint when its node closes. The next start then replays no value, and may use new code.
+"""Gives each typed state a checkpoint when its node closes. The next start then replays no commit.
 
 First the node stops proposing, and applies the values in flight. So each value is in the checkpoint of the node that has
 proposed it. The checkpoints are written after the last instance. They replace neither the log nor a regular checkpoint.
 Like any checkpoint, they store the checksums that are not in the log yet. So the comparison resumes after a restart (rule 19).
-
-If a failure in user code has stopped a group, its objects may reflect a half-applied instance. So the node rebuilds the state
-before that instance, while it still has this code. Corrected code can begin there; see ``paxos admin accept-code`` (rule 38).
 """
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Collection
 from functools import partial
 from typing import Final
 
 from paxos.errors import CheckpointFailed, error_repr, group_title
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.checkpoints.mirror import MirrorJob, replayed
 from paxos.group.checkpoints.progress import CopyMonitor
 from paxos.group.checkpoints.snapshot import Cut, Writing
 from paxos.group.group import GroupRuntime
 from paxos.group.leader_calls import has_majority
-from paxos.group.life_cycle.state import State
 from paxos.group.members.member_table import true_from
-from paxos.group.system.machines import Machines
-from paxos.group.system.records import NO_STATE, Check
 from paxos.group.tasks.messages import Closes
 from paxos.logger import logger
-from paxos.machine.replicated import serving
-from paxos.machine.statemachine import make_machines, stop_hook
-from paxos.machine.tables.stored import tables_in
-from paxos.node.cluster.kinds import Kinds
+from paxos.machine.statemachine import stop_hook
 from paxos.node.cluster.timestamps import Timestamps
 from paxos.node.platform import Platform
 
@@ -44,26 +33,14 @@ FINISH_SECONDS = 0.25
 LINGER_SECONDS: Final = 0.02
 #: The time limit for the checkpoints of all groups, in seconds.
 WRITE_SECONDS = 5.0
-#: A small state has at most this many bytes in a checkpoint, before the compression. Only the time limits a state with tables.
-SMALL_STATE_BYTES = 16 << 20
 
-_LARGE: Final = f"the state has more than {SMALL_STATE_BYTES >> 20} MiB"
 _LATE: Final = "the time for the checkpoints has ended"
-
-
-class _SmallCopy(CopyMonitor):
-    def took(self, size: int) -> None:
-        if self.taken + size > SMALL_STATE_BYTES:
-            self.break_off(_LARGE)
-        super().took(size)
 
 
 class Closing:
     """The shutdown steps of one node."""
 
-    def __init__(self, platform: Platform, kinds: Kinds) -> None:
-        self._kinds = kinds
-        self._directory = None if platform.simulated else platform.directory  # a replay reads the files of the log
+    def __init__(self, platform: Platform) -> None:
         self._now = platform.engine.now
         self._workers = platform.workers
         self._kept = platform.policy.kept
@@ -103,11 +80,7 @@ class Closing:
         """Call this on any thread, after all other work of the groups has ended. Takes at most ``seconds``."""
         due = sorted(filter(_needs_checkpoint, groups), key=lambda group: (group.id > 0, group.checkpoints.size))
         left_out = {group: _obstacle(group) or _LATE for group in due}
-        copies = {
-            group: CopyMonitor() if _has_tables(group) else _SmallCopy() for group in due if left_out[group] == _LATE
-        }
-        stopped = {group: CopyMonitor() for group in groups if self._directory and _can_be_rebuilt(group)}
-        left_out |= dict.fromkeys(stopped, _LATE)
+        copies = {group: CopyMonitor() for group in due if left_out[group] == _LATE}
 
         def make(group: GroupRuntime, copy: CopyMonitor) -> None:
             try:
@@ -116,10 +89,9 @@ class Closing:
             except Exception as error:  # the log still has all values
                 left_out[group] = str(error) if isinstance(error, CheckpointFailed) else error_repr(error)
 
-        for some, limit in (copies, min(seconds, WRITE_SECONDS)), (stopped, max(seconds - WRITE_SECONDS, 0)):
-            self._workers.run_all([partial(make, *each) for each in some.items()], limit)
-            for copy in some.values():
-                copy.break_off(_LATE)
+        self._workers.run_all([partial(make, *each) for each in copies.items()], min(seconds, WRITE_SECONDS))
+        for copy in copies.values():
+            copy.break_off(_LATE)
         _report(left_out)
 
     def _write(self, group: GroupRuntime, copy: CopyMonitor) -> None:
@@ -128,16 +100,13 @@ class Closing:
         end, members, older = applier.applied + 1, engine.membership(), store.list()
         if older and older[0].instance >= end:
             return  # a regular checkpoint has just been completed
-        if older and older[0].raw_size > SMALL_STATE_BYTES and isinstance(copy, _SmallCopy):
-            raise CheckpointFailed(_LARGE)
         if true_from(members) > end:
             raise CheckpointFailed("a change of the members is under way")
         assert applier.chain is not None
         cut = Cut(end, applier.chain, bytes.fromhex(engine.node.signature()), members)
-        machines = self._rebuilt(group, cut, copy) if applier.stopped else applier.machines
         applier.machines.skips.store()
         with Writing(store, cut, copy) as writing:
-            writing.take(machines.machines)
+            writing.take(applier.by_id)
             manifest = writing.commit(at_close=True)
         store.prove(manifest, copy.step)
         # The log may begin at the checkpoint of an earlier close. Keep that checkpoint, or no replay could use the log.
@@ -146,35 +115,6 @@ class Closing:
         regular = [each.instance for each in older if not each.at_close]
         for instance in store.surplus(self._kept, (), base + regular):
             store.remove(instance)
-
-    def _rebuilt(self, group: GroupRuntime, cut: Cut, copy: CopyMonitor) -> Machines:
-        """Does the work of a mirror in this process, because a child might load corrected code from the source files."""
-        failed, typed, node = group.applier.machines, group.agreed.typed, group.engine.node
-        made = make_machines(self._kinds.factory(group.kind))
-        if any(made[id_] is each for id_, each in typed.machines.items()):
-            raise CheckpointFailed("the factory has returned the failed object, and no new one")
-        factory = {id_: partial(made.pop, id_) for id_ in made}  # a retry must not reuse an object
-        revision = failed.results.revision
-        job = MirrorJob(
-            str(self._directory), node.node_id, node.incarnation, cut, factory, group=group.id,
-            first_epoch=failed.first_epoch, node_code=typed.for_mirror(), failures=[*failed.system.failed_calls.open.values()],
-            check=None if revision is None else failed.results.before_failure or Check(0, revision, NO_STATE, []),
-        )  # fmt: skip
-        return replayed(job, group.engine.files(), copy.step)
-
-
-def _has_tables(group: GroupRuntime) -> bool:
-    """Rows are encoded already, so they are written much faster than objects."""
-    return any(tables_in(serving(each)) for each in group.agreed.typed.machines.values())
-
-
-def _can_be_rebuilt(group: GroupRuntime) -> bool:
-    """Whether typed code has stopped a group at its next instance, and all earlier outcomes are certain."""
-    applier, typed = group.applier, group.agreed.typed
-    if group.state.value is not State.FAILED or applier.chain is None or typed.waits:
-        return False
-    is_next = applier.failures.failed_at == applier.sure == applier.applied + 1
-    return applier.machines.is_typed and is_next and not applier.machines.skips.contains_skipped(applier.sure)
 
 
 def _needs_checkpoint(group: GroupRuntime) -> bool:
@@ -191,11 +131,10 @@ def _obstacle(group: GroupRuntime) -> str | None:
     applier = group.applier
     if (why := group.checkpoints.refusal()) is not None:
         return why
-    # A method on its own thread may have applied an instance after the group was closed, which `applied` does not count.
-    if applier.applying or group.checkpoints.pinned or group.agreed.times.stamped > applier.applied + 1:
-        return "a method of the state machine was still running"
+    if applier.applying or group.agreed.times.stamped > applier.applied + 1:
+        return "it was still applying an instance"
     if applier.suspended or applier.unproven():
-        return "its last results are not checked yet, or its code is not in force"
+        return "its last results are not checked yet"
     return None
 
 
@@ -206,8 +145,7 @@ def _report(left_out: dict[GroupRuntime, str]) -> None:
         if why:
             names.setdefault(why, []).append(group.name)
     for why, (name, *more) in list(names.items())[:10]:
-        logger.log(
-            logging.INFO if why == _LARGE else logging.WARNING,
-            "the node closes without a new checkpoint of %s%s: %s. The next start replays the last values, and needs their code",
+        logger.warning(
+            "the node closes without a new checkpoint of %s%s: %s. The next start replays the last commits",
             group_title(name), f" and of {len(more)} more groups" if more else "", why,
         )  # fmt: skip

@@ -5,7 +5,7 @@ with different code, they may all agree on changed results. So each node stores 
 them.
 
 - A closing node writes them durably, with a digest of each state.
-- A running node writes the checksums of its failed groups, and of its typed states in memory, to a second file. It does so in the
+- A running node writes the checksums of its failed groups to a second file. It does so in the
   background, and without a sync. This file outlasts ``kill -9``. A loss of power may damage it, but not the first file.
 """
 
@@ -32,9 +32,6 @@ FILE: Final = "shutdown_checksums"
 RECENT: Final = "shutdown_checksums.recent"
 #: After this many ns, a closing node takes no more digests of states. The results of all groups are still covered.
 DIGESTS_NS: Final = 250_000_000
-#: Seconds between two writes of a running node: a fixed part, and a part for each group in the file.
-PAUSE_SECONDS: Final = 0.1
-SECONDS_PER_GROUP: Final = 0.001
 
 #: The incarnation of the node, and the checksums by group. Another incarnation may have had different values.
 _Content = tuple[str, dict[int, Check]]
@@ -63,23 +60,15 @@ def _end(tail: Check | None) -> int:
     return 0 if tail is None else tail.checksums[-1].end
 
 
-def _unsure(group: GroupRuntime) -> bool:
-    """Whether a verdict is pending. Checksums stored without the verdict would record a failed call as successful."""
-    return group.applier.unproven() or bool(group.applier.failed_calls.open)
-
-
 class ShutdownChecksums:
     """The two files of a node, in ``files``. Use it on the applying thread only, except where a method says otherwise."""
 
     def __init__(self, files: Files, incarnation: str, background: Background) -> None:
         self._files = files
         self._incarnation = incarnation
-        self._background, self._writes = background, Serial(background)
+        self._writes = Serial(background)
         self._stored = stored_checksums(files, incarnation)  # the checksums from earlier processes
         self._next = dict(self._stored)
-        #: By group id: an instance. Call ``notice`` once the group has applied a later instance.
-        self.watched: dict[int, int] = {}
-        self._waiting: list[GroupRuntime] | None = None  # the groups that wait for the end of the pause; None: no pause
         self._unwritten = self._written = self._warned = False
 
     def of(self, group: int) -> Check | None:
@@ -103,13 +92,11 @@ class ShutdownChecksums:
         machines = group.applier.machines
         if machines.results.revision is not None and not machines.stored():
             group.state.watch(partial(self._follow, group))
-            if machines.is_typed:
-                self.watched[group.id] = -1
 
     def _follow(self, group: GroupRuntime, change: StateChange) -> None:
         if change is StateChange.DIVERGE or isinstance(group.state.error, Diverged):
             tail = self.of(group.id)  # discard this run's checksums: they would keep the correct code from starting
-        elif change is StateChange.FAIL and not (group.state.differs or _unsure(group)):
+        elif change is StateChange.FAIL and not (group.state.differs or group.applier.unproven()):
             tail = max(self._next.get(group.id), group.applier.machines.results.before_failure, key=_end)
         else:
             return
@@ -118,38 +105,7 @@ class ShutdownChecksums:
             self._unwritten = True
             self._write_recent()
 
-    def notice(self, group: GroupRuntime) -> None:
-        """Stores the checksums of a ``watched`` group: at once, or at the end of the pause after the last write."""
-        del self.watched[group.id]
-        if self._waiting is None:
-            group.applier.when_idle(partial(self._note_recent, group))
-        else:
-            self._waiting.append(group)
-
-    def _note_recent(self, group: GroupRuntime) -> None:
-        if group.closed:
-            return
-        applier = group.applier
-        self.watched[group.id] = applier.applied
-        if not (applier.stopped or _unsure(group)) and applier.applied >= _end(self._next.get(group.id)):
-            self._set(group.id, tail := applier.machines.results.so_far(applier.applied + 1))
-            self._unwritten |= tail is not None
-            self._write_unless_paused()
-
-    def _write_unless_paused(self) -> None:
-        if self._unwritten and self._waiting is None:
-            self._waiting = []
-            self._write_recent(
-                partial(self._background.later, PAUSE_SECONDS + SECONDS_PER_GROUP * len(self._next), self._resume)
-            )
-
-    def _resume(self) -> None:
-        for group in self._waiting or ():
-            group.applier.when_idle(partial(self._note_recent, group))
-        self._waiting = None
-        self._write_unless_paused()
-
-    def _write_recent(self, then: Callable[[], object] = int) -> None:
+    def _write_recent(self) -> None:
         def work() -> None:
             if self._unwritten:  # many groups may fail at once
                 self._unwritten, self._written = False, True
@@ -165,7 +121,6 @@ class ShutdownChecksums:
                     "after a crash, the last results are not checked, because they cannot be stored: %s", error
                 )
             self._warned = error is not None
-            then()
 
         with suppress(RuntimeError):  # no work can start at interpreter exit; closing still stores the checksums
             self._writes.run(work, done)
@@ -179,7 +134,7 @@ class ShutdownChecksums:
         for id_, group in running.items():
             applier, end = group.applier, group.applied + 1
             results = applier.machines.results
-            if applier.applying or applier.stopped or _unsure(group) or _end(self._next.get(id_)) > end:
+            if applier.applying or applier.stopped or group.applier.unproven() or _end(self._next.get(id_)) > end:
                 continue  # the next replay is checked against the old checksums
             self._next.pop(id_, None)
             if results.unrecorded and results.revision is not None:

@@ -22,7 +22,6 @@ from paxos.group.system.deploy.schemas import (
     NO_SCHEMAS,
     ROLL_BACK,
     LiveCode,
-    NodeCode,
     Schemas,
     StoppedVersion,
     Version,
@@ -125,10 +124,6 @@ class CodeInForce:
     def bound(self, version: int) -> Version | None:
         """Returns a version of this kind, if it is known."""
         return self.schemas().bound.get(self.kind, {}).get(version)
-
-    def for_mirror(self) -> NodeCode:
-        """Returns what a mirror needs to choose the same code."""
-        return NodeCode(self._code.name, self.kind, self._of_node())
 
     def add_live_version(self, number: int) -> int:
         """For a rehearsal: makes the live code the newest version, and returns this version."""

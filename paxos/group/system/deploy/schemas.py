@@ -10,7 +10,7 @@ import hashlib
 import struct
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -320,14 +320,6 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 NO_SCHEMAS: Final = Schemas()
-
-
-class NodeCode(NamedTuple):
-    """Tells a mirror the name of the live code of its node, the kind of its group, and the versions."""
-
-    name: str
-    kind: str
-    schemas: Schemas
 
 
 def with_accepted_code(schemas: Schemas, files: Files, signature: str) -> Schemas:

@@ -9,17 +9,26 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
-from typing import Final
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from paxos.alarm import text_of_peer
-from paxos.errors import PaxosError, SchemaDiffers, VersionRefused, error_repr, group_title, kind_title, listed
-from paxos.group.checkpoints.mirror import Tried, tried
+from paxos.errors import (
+    PaxosError,
+    SchemaDiffers,
+    VersionRefused,
+    error_repr,
+    error_text,
+    group_title,
+    kind_title,
+    listed,
+)
 from paxos.group.group import GroupRuntime
+from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.group.system.deploy.schemas import FIRST, Schemas
-from paxos.group.system.records import SwitchAgain
+from paxos.group.system.records import GroupSchema, SwitchAgain
 from paxos.group.tasks.messages import AskTrial, TrialReply
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.logger import logger
@@ -41,6 +50,24 @@ CATCH_UP_SECONDS, COMMIT_SECONDS = 0.05, 1.0
 #: An answer has at most this many bytes of an error.
 LONGEST_ERROR_BYTES: Final = 1 << 16
 _REPAIR: Final = "`paxos status` says what is wrong there. Mend that, or drop the group. Then repeat the command"
+
+
+class Tried(NamedTuple):
+    """The outcome of the trial of an upgrade: its duration, or the text of its error."""
+
+    seconds: float = 0.0
+    error: str = ""
+
+
+def tried(typed: CodeInForce, goal: GroupSchema, clock: Callable[[], int]) -> Tried:
+    """Tries the switch to the code with the schema ``goal``. ``clock`` returns the time in ns."""
+    begun = clock()
+    try:
+        typed.try_switch(goal)
+    except Exception as error:
+        name = "" if type(error) is TypeError else f"{type(error).__name__}: "
+        return Tried(error=name + error_text(error))
+    return Tried((clock() - begun) / 1e9)
 
 
 class Trials:
@@ -269,7 +296,7 @@ class OwnTrials:
         if not agreed.typed.scans_for(schema):
             outcome = Tried(error=tried(agreed.typed, schema, self._tasks.now).error)
         elif is_current:
-            outcome = await group.checkpoints.run_trial(schema)
+            outcome = tried(agreed.typed, schema, self._tasks.now)
         else:
             return None
         if outcome.error:
