@@ -90,9 +90,7 @@ class Admin(_Admin):
         instances: int = await done
         return instances
 
-    async def skip(
-        self, instance: int, index: int, checksum: str, *, retry: bool = False, timeout: float = 30.0
-    ) -> None:
+    async def skip(self, instance: int, index: int, checksum: str, *, timeout: float = 30.0) -> None:
         """Makes all nodes skip a value that none of them can apply. Call it at a node that has failed to apply the value.
 
         Take the arguments from the alarm ``apply-failed``. Afterwards, restart the nodes that raise the alarm
@@ -102,15 +100,13 @@ class Admin(_Admin):
         A majority of the voters must have failed to apply the value. Voters that have agreed to skip the value never apply it,
         even if this method then fails. So after a failure, retry the call.
 
-        :param retry: lets the nodes run the value again instead, without a time limit.
         :raises ConfigError: this node has not failed to apply this value.
-        :raises Refused: a member or a checksum shows that the value was applied. With ``retry``: the value is left out, or
-            this node has agreed to skip it.
+        :raises Refused: a member or a checksum shows that the value was applied.
         :raises NotAvailable: no majority of voters reported within ``timeout`` that they had failed to apply the value.
         :raises OutcomeUnknown: the value may be skipped later. Call this method again.
         :raises NodeClosed: the node was closed.
         """
-        await self._ask(self._group.verbs.skip, timeout, instance=instance, index=index, checksum=checksum, retry=retry)
+        await self._ask(self._group.verbs.skip, timeout, instance=instance, index=index, checksum=checksum)
 
     async def transfer(self, node_id: int, timeout: float = 5.0) -> Leader:
         """Hands the leadership over to another node, and returns the new leader after it has taken over.

@@ -288,7 +288,7 @@ def accept(directory: Path | None) -> None:
     """
     from paxos.offline.deploy.accept_code import accept_code  # lazy: the other commands do not need the log modules
 
-    for kind, accepted in (kinds := accept_code(data_directory(directory))).items():
+    for kind, accepted in accept_code(data_directory(directory)).items():
         checked = "nothing checks this" if accepted.alone else "the node stops if a checksum shows this"
         effect = "It begins at the instance that has failed, so acknowledged writes stay"
         if not accepted.stops or not all(stop.instance for stop in accepted.stops.values()):
@@ -299,7 +299,7 @@ def accept(directory: Path | None) -> None:
         click.echo(
             f"{kind_title(kind)}: at the next start, new code may take the place of version {accepted.version}. {effect}"
         )
-    click.echo("To take this back, start the node with the old code" if kinds else "The next start tries again")
+    click.echo("To take this back, start the node with the old code")
 
 
 @command.command(
@@ -307,7 +307,6 @@ def accept(directory: Path | None) -> None:
     epilog="""\b
 Examples:
   paxos admin skip 1003 5 1a2b3c4d -c node.toml
-  paxos admin skip 1003 5 1a2b3c4d --retry
   paxos admin skip 17 0 9f8e7d6c --group shop --at unix:/run/app/paxos.sock
 """,
 )
@@ -316,12 +315,9 @@ Examples:
 @click.argument("checksum", metavar="CHECKSUM")
 @click.option("--group", metavar="NAME", help="The group of the value. '' is the main state machine.  [default: the main "
               "state machine if the value is there, otherwise the only group that has failed]")  # fmt: skip
-@click.option(
-    "--retry", is_flag=True, help="Do not skip the value, but let the nodes run it again, without a time limit."
-)
 @click.option("--yes", is_flag=True, help="Skip the following failures even if a member is silent or has restarted.")
 @at_option
-def skip(instance: int, index: int, checksum: str, group: str | None, retry: bool, yes: bool, at: Target) -> None:
+def skip(instance: int, index: int, checksum: str, group: str | None, yes: bool, at: Target) -> None:
     """Skip a value that no node can apply.
 
     The alarm apply-failed names INSTANCE, INDEX, CHECKSUM and the group. Ask a node that has raised this alarm. The command
@@ -332,7 +328,7 @@ def skip(instance: int, index: int, checksum: str, group: str | None, retry: boo
     async def skip_in(client: Operator, name: str) -> tuple[str, FailedValue | None]:
         status = await _group(client, name).status()
         failure = None if status.hangs else await client.ask("NEXTFAILURE", TIMEOUT_SECONDS, name=name, before=0)
-        await _group(client, name).admin.skip(instance, index, checksum, retry=retry, timeout=TIMEOUT_SECONDS)
+        await _group(client, name).admin.skip(instance, index, checksum, timeout=TIMEOUT_SECONDS)
         return name, failure
 
     async def work(client: Operator) -> tuple[str, FailedValue | None]:
@@ -343,12 +339,11 @@ def skip(instance: int, index: int, checksum: str, group: str | None, retry: boo
                 raise
             return await skip_in(client, name)
 
-    name, first = at.run(work, late=f". The value may still be {'retried' if retry else 'skipped'}: repeat the command")
-    effect = "runs again; `paxos status` shows whether it succeeds" if retry else "is skipped"
-    click.echo(f"{_value_title(name, (instance, index, checksum))} {effect}")
-    if first is not None and not retry and first.value[:2] == (instance, index):
+    name, first = at.run(work, late=". The value may still be skipped: repeat the command")
+    click.echo(f"{_value_title(name, (instance, index, checksum))} is skipped")
+    if first is not None and first.value[:2] == (instance, index):
         _skip_following(at, name, first, yes)
-    elif first is not None and not (retry or first.skipped):
+    elif first is not None and not first.skipped:
         raise RequestFailed(
             f"{group_title(name)} is stopped at another value ({first.what}). {_how_to_skip(name, first)}"
         )

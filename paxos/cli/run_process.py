@@ -119,7 +119,7 @@ async def opened(
             end()
         elif alarm.kind == "restart-needed" and (alarm.cause != "old-copy" or options.get("self_repair", True)):
             # Restart only once for each problem. Otherwise two processes with one id could keep replacing each other.
-            decision = alarm.text if alarm.cause == "value-skipped" else ""  # a skip may follow a retry
+            decision = alarm.text if alarm.cause == "value-skipped" else ""  # one skip may follow another
             if (problem := (alarm.cause, alarm.group, alarm.instance, alarm.index, decision)) in tried:
                 logger.error(
                     "this problem has returned after an automatic restart: find its cause, and restart the node"

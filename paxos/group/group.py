@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from paxos.alarm import Alarms
-from paxos.errors import Diverged, OutcomeUnknown, PaxosError
+from paxos.errors import OutcomeUnknown, PaxosError
 from paxos.group.applying.applier import TURN_NS, Applier
 from paxos.group.applying.fetcher import Fetcher
 from paxos.group.applying.recovery import GroupRecovery
@@ -23,7 +23,6 @@ from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checks.checksum_vote import Checks
 from paxos.group.checks.divergence import Divergence
-from paxos.group.checks.failed_call_vote import Verdicts
 from paxos.group.checks.skip_vote import Skipping
 from paxos.group.events.publisher import Publisher
 from paxos.group.life_cycle.last_resort import LastResort
@@ -99,7 +98,6 @@ class GroupRuntime:
     fetcher: Fetcher
     recovery: GroupRecovery
     publisher: Publisher
-    verdicts: Verdicts
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[EngineEvent] = field(default_factory=deque, init=False)
     #: Notified when a leader has taken over, or the group has failed.
@@ -240,8 +238,7 @@ class GroupRuntime:
             only_values = only_values and queued and not applier.suspended
             if applier.suspended and not applier.applying:
                 self.recovery.advance(self._read_records, until)
-                if not (applier.suspended or applier.applying):  # the next instance may pause the group again
-                    self.guard(self.publisher.go_on)
+                if not (applier.suspended or applier.applying):
                     self.guard(self.checkpoints.start_postponed)
             if applier.applying:  # on another thread
                 self._await_method(notify)
@@ -273,7 +270,6 @@ class GroupRuntime:
             if type(event) is Chosen:
                 if self.id and self._find_tombstone(event.runs):
                     self.state.note_tombstone(event.instance, event.chain)
-                self.applier.withheld.note_takers(event.instance, event.takers)
                 self.checkpoints.unapplied.take(event.instance, event.chain, event.runs)
                 if self.applier.suspended:
                     self.applier.pass_over(event.instance, event.settled)
@@ -328,7 +324,7 @@ class GroupRuntime:
             self._do_due_work()
         self.guard(notify, self)
         # A pending change of the members takes effect at a certain instance, which `_do_due_work` must see.
-        if not (self._events or self.verdicts.busy or self.reads.ready() or self.members.now.pending):
+        if not (self._events or self.reads.ready() or self.members.now.pending):
             self.applier.open_fast_path()
 
     def _await_method(self, notify: Notify) -> None:
@@ -350,18 +346,17 @@ class GroupRuntime:
 
     def _handle_events(self, until: int) -> tuple[bool, bool]:
         """Handles the queued events. Returns whether all were chosen values or failed chunks, and whether time ran out."""
-        events, applier, verdicts, only_values = self._events, self.applier, self.verdicts, True
+        events, applier, only_values = self._events, self.applier, True
         # Take one event at a time. If an exception such as Ctrl-C ends this method, later events must not be lost.
         # `apply` may still run on its own thread.
-        while (events or verdicts.busy) and not applier.applying:
-            if (event := verdicts.next_event(events) if verdicts.busy else events.popleft()) is None:
-                break
+        while events and not applier.applying:
+            event = events.popleft()
             if type(event) is Chosen:
                 if applier.suspended or self.recovery.awaits_schema(event.runs):
                     applier.pass_over(event.instance, event.settled)
                 elif not self.state.stopped:
                     applier.apply(event.instance, event.chain, event.runs, event.settled)
-                    goes_on = (events or verdicts.busy) and not (applier.applying or applier.suspended)
+                    goes_on = events and not (applier.applying or applier.suspended)
                     if goes_on and self.engine.now() >= until:
                         self.engine.poke()
                         return only_values, True
@@ -389,7 +384,6 @@ class GroupRuntime:
                 self.applier.marked.share_lease()
         elif type(event) is MembershipChanged:
             self.members.mark_changed()
-            self.skip_vote.follow_members()
         elif type(event) is LogMessage:
             if event.alarm is None:
                 self.alarms.log(event.level, "%s", event.text)
@@ -431,8 +425,6 @@ class GroupRuntime:
         if not settled:
             return
         self.applier.leader_found()
-        if self.skip_vote.needs_read_index():
-            self.reads.prompt()
         self.checks.send_objection()
         # A node that has taken over as leader knows all instances that were chosen before it took over. So if this node
         # is the leader, its watermark can disprove a state machine's last applied instance. Another leader's watermark
@@ -475,9 +467,6 @@ class GroupRuntime:
         if failed or change in (StateChange.LEAVE, StateChange.DROP):
             self.reads.end()
             self.publisher.end()
-        if change is StateChange.FAIL and isinstance(self.error, Diverged) and self.checkpoints.running:
-            # The unfinished checkpoint may have the outcome that a verdict has overruled (rule 64).
-            self.state.fail(self.error, self.state.cause.text, differs=True)
 
     def _follow_failure(self) -> None:
         """Notifies the components that handle a failure. Runs deferred: the group may fail on the thread that opens the node."""

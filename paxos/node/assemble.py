@@ -24,7 +24,6 @@ from paxos.group.checkpoints.policy import StoredSizes
 from paxos.group.checkpoints.scrub import Scrub
 from paxos.group.checks.checksum_vote import Checks
 from paxos.group.checks.divergence import Divergence
-from paxos.group.checks.failed_call_vote import Verdicts
 from paxos.group.checks.skip_vote import Skipping
 from paxos.group.events.publisher import Publisher
 from paxos.group.group import GroupRuntime
@@ -281,11 +280,10 @@ class _GroupBuilder:
         leadership = Leadership(alarms)
         last_resort = LastResort(engine, peers, state, leadership, upkeep, options.election_timeout)
         publisher = Publisher(engine, applier, reads, leadership, proposals.choice, tasks.background)
-        released = partial(guard, publisher.go_on), partial(guard, checkpoints.start_postponed)
         group = GroupRuntime(
             id_, kind, engine, state, alarms, guard, tasks, upkeep, peers, proposals, applier, reads, leadership, members,
             checkpoints, divergence, Checks(engine, peers, applier, proposals), skip_vote, last_resort, fetcher, recovery,
-            publisher, Verdicts(engine, peers, tasks.background, alarms, applier, proposals, reads, leadership, released),
+            publisher,
         )  # fmt: skip
         self._shutdown_checksums.watch(group)
         if self._backlog is not None:

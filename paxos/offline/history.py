@@ -96,8 +96,6 @@ def history(
             id_ = ValueId(instance, index, value_checksum(logged))
             if source.skips.decided(id_) is not None:
                 notes.append("skipped" if source.skips.undecided(instance) != id_ else "to be skipped")
-            elif source.skips.is_left_out(id_):
-                notes.append("failed")
             yield HistoryEntry(*id_, time, machine, *decoder.decode(machine, value, notes), value, notes)
     if first < min(end, source.end):
         gap(first, min(end, source.end) - 1, 0)

@@ -19,7 +19,7 @@ from paxos.group.system.records import BATCHES, CALLS_ID, SYSTEM_ID, Check, Join
 from paxos.group.system.results import OtherResults
 from paxos.machine.deploy.nondeterminism import refusal_of
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachineFactory
-from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, raised_at, replica, scratch_files
+from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, replica, scratch_files
 
 __all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "rehearse", "replayed"]
 
@@ -166,9 +166,6 @@ def _replay(
                 f"the node has deleted instance {copy.next} from its log meanwhile. Try again, or read a backup"
             )
         copy.state.agreed.check_values(())  # a differing schema would otherwise raise its error only at the next value
-        if (failed := copy.state.system.failed_calls.first_error()) is not None:
-            instance, what, error = failed
-            report.problem = f"{what} at instance {instance}, perhaps only in this process: {raised_at(error)}"
         yield copy
 
 

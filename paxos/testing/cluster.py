@@ -33,7 +33,6 @@ from paxos.group.system.group_table import GroupRow
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import Completion
 from paxos.machine._call_limit import CallClock
-from paxos.machine.failed_calls import CallUndone
 from paxos.machine.outcomes import compared
 from paxos.machine.replicated import begin_snapshot, serving
 from paxos.machine.statemachine import (
@@ -120,11 +119,7 @@ class Watched(StateMachine):
         if instance != self.applied + 1:
             raise Violation(f"node {self.node} applied instance {instance} after instance {self.applied}")
         self.applied = instance
-        try:
-            results = self.inner.apply_batch(instance, values)
-        except CallUndone:
-            self.applied -= 1  # the group gives the instance again
-            raise
+        results = self.inner.apply_batch(instance, values)
         self._changed()
         if not self.replica.copy:
             self.replica.cluster.compare(self, instance, values, results)

@@ -433,14 +433,10 @@ class SimCluster:
 
     def _note_failure(self, replicas: Sequence[SimReplica]) -> None:
         """Records the first error of a state machine. Avoids function calls, because it runs twice per event loop iteration."""
-        listens = self.cluster.on_alarm is not None
         for replica in replicas:
             for group in replica.runtime.groups.running.values() if replica.group is not None else ():
                 if (error := group.state.cause.error) is not None and not isinstance(error, self.cluster.may_raise):
                     self._fail(replica, error)
-                # The group survives a failed call and only raises an alarm. Fail here, or a test without on_alarm misses the bug.
-                elif not listens and (calls := group.applier.failed_calls).raised and (failed := calls.first_error()):
-                    self._fail(replica, failed[2])
 
     def _fail(self, replica: SimReplica, error: BaseException) -> None:
         if self._failure is not None:

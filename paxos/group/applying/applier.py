@@ -14,16 +14,13 @@ from paxos.alarm import Alarms
 from paxos.errors import DamagedState
 from paxos.group.calls.proposals import SKIPPED_CODE, Proposals
 from paxos.group.calls.reads import LEADER_WAIT_SECONDS
-from paxos.group.calls.withheld import ANY_NODE_ID, Withheld
 from paxos.group.checkpoints.manifest import Manifest
-from paxos.group.life_cycle.failures import FailureHandler, Pause
+from paxos.group.life_cycle.failures import FailureHandler
 from paxos.group.life_cycle.state import GroupState, StateChange
-from paxos.group.system.answers import AnswerCode, FastStep, Runs
-from paxos.group.system.failed_calls import OtherOutcome
-from paxos.group.system.machines import Begun, Machines, ValueHeld
+from paxos.group.system.answers import AnswerCode, Runs
+from paxos.group.system.machines import Machines
 from paxos.group.system.marks import MarkedMachines, apply_watched, watched
 from paxos.group.system.records import NO_STATE, Check
-from paxos.machine.failed_calls import CallUndone
 from paxos.machine.replicated import expect_replay
 from paxos.machine.statemachine import StateMachine, unwrapped
 from paxos.native.engine._node_engine import GroupEngine
@@ -58,7 +55,7 @@ class Applier(Receiver):
     # A node may have thousands of groups. Slots pack the attributes into few cache lines.
     __slots__ = (
         "_alarms", "_claimed", "_engine", "_proof", "_proposals", "_rewinding", "_unanswered",
-        "failed_calls", "failures", "machines", "marked", "restores", "state", "suspended", "thread", "withheld",
+        "failures", "machines", "marked", "restores", "state", "suspended", "thread",
     )  # fmt: skip
 
     def __init__(
@@ -81,8 +78,6 @@ class Applier(Receiver):
         self._proposals = proposals
         self._alarms = alarms
         self.failures = FailureHandler(engine, state, machines, alarms)
-        self.failed_calls = machines.system.failed_calls
-        self.withheld = Withheld(proposals)
         # The highest instance that a state machine claims to have applied before this process started.
         self._claimed = max(last.values())
         self.applied = min(last.values())
@@ -176,7 +171,7 @@ class Applier(Receiver):
 
     def readable(self) -> int:
         """Returns the number of instances that are visible to a read. -1: the read must wait."""
-        waits = self.failures.paused or self.failed_calls.doubt is not None or self.machines.agreed.typed.waits
+        waits = self.machines.agreed.typed.waits
         return -1 if waits or (self.marked is not None and self._lacks_goal()) else self.applied + 1
 
     def _lacks_goal(self) -> bool:
@@ -218,8 +213,7 @@ class Applier(Receiver):
                 self.after_stamp = pass_time if self.marked is None else partial(watched, pass_time)
             else:
                 self.after_stamp = agreed.keys.forget if agreed.keys else None  # only the general path adds keys
-            skips = self.machines.skips
-            self.fast_path = skips.last <= self.applied >= skips.rulings.last and not self.failures.paused
+            self.fast_path = self.machines.skips.last <= self.applied
 
     def close_fast_path(self) -> None:
         """Makes the next instances arrive as events."""
@@ -243,18 +237,6 @@ class Applier(Receiver):
         self._engine.poke()  # wake the group to handle the failure, because the fast path produces no event
         self._not_applied(instance, error, settled)
 
-    def undone(
-        self, instance: int, chain: int, entries: list[bytes], values: list[bytes], index_of: Callable[[int], int], total: int,
-        error: CallUndone, takers: Sequence[int], settled: Settled,
-    ) -> None:  # fmt: skip
-        """Takes over an instance in which the fast path has undone a call. ``entries`` are the ``values`` with their records."""
-        runs, index = [(self.machine, entries)], index_of(len(error.outcomes))
-        step = FastStep(self.machine, values, index_of, self.machines.system.callers.leave)
-        self.machines.blame(instance, index, entries[index])
-        self.machines.keep_begun(Begun(runs, step, total, {}, error.outcomes))
-        self.withheld.note_takers(instance, takers)
-        self._not_applied(instance, error, settled, chain, runs)
-
     # -- the general path
 
     def apply(self, instance: int, chain: int, runs: Runs, settled: Settled) -> None:
@@ -262,7 +244,7 @@ class Applier(Receiver):
         if instance <= self.applied:
             self._end_without_results(settled)
             return
-        if self.failures.paused or (self._rewinding and instance > self.applied + 1):
+        if self._rewinding and instance > self.applied + 1:
             self.pass_over(instance, settled)  # the engine delivers this instance again
             return
         self.applying = True
@@ -272,7 +254,7 @@ class Applier(Receiver):
             apply = self.machines.apply if self.marked is None else partial(self.marked.apply_marked, chain)
             results = self.timed(apply, instance, runs)
         except BaseException as error:
-            self._not_applied(instance, error, settled, chain, runs)
+            self._not_applied(instance, error, settled)
             return
         finally:
             self.applying = False
@@ -286,8 +268,6 @@ class Applier(Receiver):
     def _applied(self, instance: int, chain: int, results: Sequence[Sequence[object]], settled: Settled) -> None:
         self.applied = instance
         self._rewinding = False
-        if instance == self.failures.resumed_at:
-            self.suspend()  # the recovery brings back the instances that the pause has dropped
         self.checksum, self.chained = chain, True
         if self.marked is not None:
             self._note_progress()
@@ -302,52 +282,7 @@ class Applier(Receiver):
             for seq, run, start, count in settled:
                 if any(each is AnswerCode.FENCED for each in results[run][start : start + count]):
                     self._proposals.settle(seq, SKIPPED_CODE)  # a plain proposal has no answer that could say so
-        if self.failed_calls.doubt is not None and self._has_calls(instance):
-            self.withheld.add(instance, results, settled)
-        else:
-            self._proposals.answer_all(results, settled, self)
-
-    # -- calls that wait for a verdict (rule 64); see :mod:`paxos.group.checks.failed_call_vote`
-
-    @property
-    def sure(self) -> int:
-        """The number of instances whose outcomes this node may reveal."""
-        return self.failed_calls.sure(self.applied + 1)
-
-    def _has_calls(self, instance: int) -> bool:
-        """Returns whether user calls await answers. Library records alone are not withheld, because a repair may need them."""
-        return bool(self.withheld.takers_since(instance) & {ANY_NODE_ID, self.state.node_id})
-
-    def withhold(
-        self, instance: int, takers: Sequence[int], results: Sequence[Sequence[object]], settled: Settled
-    ) -> None:
-        """Withholds the results of a fast-path instance in which a call has failed."""
-        self.withheld.note_takers(instance, takers)
-        self.withheld.add(instance, results, settled)
-        self._engine.poke()
-
-    # -- a pause (rule 78); see :mod:`paxos.group.checks.skip_vote`
-
-    @property
-    def pause(self) -> Pause | None:
-        return self.failures.pause
-
-    @property
-    def paused(self) -> bool:
-        return self.failures.paused
-
-    def read_ahead(self, reads: bool) -> None:
-        """Begins or ends a pause between two instances."""
-        if self.pause is None and reads != self.paused:
-            self.failures.set_paused(reads)
-            if not reads:
-                self.suspend()
-
-    def go_on(self, pause: Pause) -> None:
-        """Ends a pause, and applies the rest of its instance."""
-        self.failures.resume(pause)
-        self.apply(pause.value.instance, pause.chain, pause.runs, ())
-        self._engine.poke()
+        self._proposals.answer_all(results, settled, self)
 
     # -- failures
 
@@ -369,23 +304,11 @@ class Applier(Receiver):
         """The last instance whose records were applied to the table of groups."""
         return self.applied if self.state.table_at is None else self.state.table_at
 
-    def _not_applied(
-        self, instance: int, error: BaseException, settled: Settled, chain: int = 0, runs: Runs = ()
-    ) -> None:
-        if isinstance(error, CallUndone | ValueHeld) and (value := self.machines.failed) is not None:
-            self.fast_path = False
+    def _not_applied(self, instance: int, error: BaseException, settled: Settled) -> None:
+        if self.damaged(error):
             self.pass_over(instance, settled)
-            self.failures.begin_pause(
-                Pause(value, error, chain, runs, self.machines.agreed.times.save(), self.state.cause)
-            )
-        elif self.damaged(error):
-            self.pass_over(instance, settled)
-        elif isinstance(error, OtherOutcome):
-            self.failures.overruled(self.applied, error)
         else:
             self.failures.apply_failed(instance, error)
-        if instance == self.failures.resumed_at and self.stopped and self.state.table_at is not None:
-            self.suspend()  # the table of groups needs the instances that the pause has dropped
 
     def check_claim(self, instance: int) -> None:
         """Stops applying if a state machine claims to have applied ``instance``, which was not yet chosen at startup."""
@@ -423,16 +346,12 @@ class Applier(Receiver):
         return self.checksum if self.chained else None
 
     def unproven(self) -> bool:
-        """Returns whether checksums or a verdict may still prove the state wrong (rules 19, 64). Any thread may call it.
+        """Returns whether checksums may still prove the state wrong (rule 19). Any thread may call it.
 
         After a crash, the log may not say that its last record was chosen. A leader can confirm that. But stale reads and
         checkpoints must work without other nodes, so they wait at most ``LEADER_WAIT_SECONDS`` for a leader.
         """
-        if (
-            self.failures.paused
-            or self.failed_calls.doubt is not None
-            or (self.marked is not None and self._lacks_goal())
-        ):
+        if self.marked is not None and self._lacks_goal():
             return True
         if self.machines.agreed.typed.waits:  # the group waits for its code to come into force
             return True
@@ -455,11 +374,6 @@ class Applier(Receiver):
     def stopped(self) -> bool:
         """Whether the group applies no more values."""
         return self.state.stopped
-
-    @property
-    def halted(self) -> bool:
-        """Whether the group is stopped or paused. Its state may then contain a part of an instance."""
-        return self.state.stopped or self.paused
 
     @property
     def hangs(self) -> bool:
@@ -503,12 +417,6 @@ class Applier(Receiver):
             self.applied, self.checksum, self.chained = last, manifest.chain, True
         for instance in [instance for instance in self._unanswered if instance <= self.applied]:
             self._end_without_results(self._unanswered.pop(instance))
-        self.withheld.discard()
-        self.machines.keep_begun(None)
-        if self.pause is not None:
-            self.failures.set_paused(False)
-            self.machines.forget_failure()
-            self.suspend()
         self.machines.results.jump_to(self.applied + 1)
         self.restores += 1
         self.state.change(StateChange.RECOVER)

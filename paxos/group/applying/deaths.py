@@ -1,5 +1,6 @@
 """Counts how often the process has died in a call, and keeps the node from running this call a third time (rule 17).
 
+A restart by the operator allows one more attempt.
 The counts are only hints. Their loss costs more attempts, and they never count as a vote.
 """
 
@@ -15,14 +16,11 @@ from typing import Final
 import msgspec
 
 from paxos.errors import group_title
-from paxos.group.life_cycle.failures import DiedTwice
-from paxos.group.system.machines import Begun, Machines
-from paxos.group.system.skip_list import ValueId
+from paxos.group.system.machines import Machines, ValueHeld
 from paxos.logger import logger
 from paxos.native.engine._running import SIZE, SWITCH, VALUE, CallSlots
 from paxos.native.log import quarantine_mark
 from paxos.native.log._python_files import Files
-from paxos.native.protocol._codec import checksum
 
 FILE: Final = "deaths"
 _LOST: Final = "this node may not remember in which call it has died: %s"
@@ -34,7 +32,8 @@ class _Suspect(msgspec.Struct):
 
     call: tuple[int, int, int, int]
     twice: bool = False
-    value: ValueId | None = None
+    position: int | None = None
+    """The index of the value if the skipped values count, too."""
 
 
 def mapped_slots(directory: Path) -> mmap.mmap | bytearray:
@@ -84,34 +83,23 @@ class Deaths:
                 self.suspects[group] = _Suspect(call)
         if newest is not None:
             newest.twice = True
+        if not calls:  # the last process has not died, so somebody has restarted it
+            for suspect in self.suspects.values():
+                suspect.twice = False
         memory[:] = bytes(SIZE)
-        if calls:
+        if self.suspects:
             if isinstance(memory, mmap.mmap):
                 memory.flush()  # or a loss of power could make this death count again
             self.save()
 
     def watch(self, group: int, name: str, machines: Machines) -> None:
-        """Call this for each new group. Holds the value in which the process has died twice."""
+        """Call this for each new group."""
         running, typed = machines.running, machines.agreed.typed.machines.values()
         limit = max([getattr(each, "time_limit", None) or math.inf for each in typed], default=0)
         running.attach(self.slots, group, group_title(name).encode(), bool(typed), limit)
         running.prove(machines.results.tail_end)
-        if (suspect := self.suspects.get(group)) is None:
-            return
-        running.suspect, running.inquiry = suspect.call[0], _Inquiry(self, group, suspect)
-        if suspect.twice and suspect.value is not None:
-            machines.skips.hold(suspect.value, _WHY % "this call")
-            suspect.twice = False  # after a retry, one more death holds the value again
-            self.save()
-
-    def pardon(self) -> bool:
-        """Lets the calls without a value run once more. Returns whether there are any."""
-        barred = [each for each in self.suspects.values() if each.twice and each.value is None]
-        for suspect in barred:
-            suspect.twice = False
-        if barred:
-            self.save()
-        return bool(barred)
+        if (suspect := self.suspects.get(group)) is not None:
+            running.suspect, running.inquiry = suspect.call[0], _Inquiry(self, group, suspect)
 
 
 class _Inquiry(msgspec.Struct):
@@ -133,28 +121,23 @@ class _Inquiry(msgspec.Struct):
         return result
 
     def _acquit(self) -> None:
+        self.suspect.twice = False
         if self.deaths.suspects.pop(self.group, None) is not None:
             self.deaths.save()
 
-    def identify(self, begun: Begun, machine: int, indexes: list[int]) -> None:
-        """Stores the id of the value, so that the next process can hold it. The ``machine`` gets its values at ``indexes``."""
-        instance, _, part, index = self.suspect.call
-        if part == machine and 0 <= index < len(indexes):
-            index = begun.step.position(machine, indexes[index])
-            data = [each for _, run in begun.runs for each in run][index]
-            value = ValueId(instance, index, f"{checksum(data):08x}")
-            if self.suspect.value is None:
-                self.suspect.value = value
-                self.deaths.save()
-            elif self.suspect.value != value:  # it was skipped, and another value has its index now
-                self._acquit()
+    def identify(self, machine: int, positions: list[int]) -> int | None:
+        """Returns the position of the suspected value, if there is one. The ``machine`` gets its values at ``positions``."""
+        _, _, part, index = self.suspect.call
+        if part != machine or index < 0:
+            return None
+        if index >= len(positions) or self.suspect.position not in (None, positions[index]):
+            self._acquit()  # the value was skipped, and another one may have its index now
+        elif self.suspect.position is None:
+            self.suspect.position = positions[index]
+            self.deaths.save()
+        return self.suspect.position
 
     def check(self, phase: int, part: int) -> None:
-        """Raises DiedTwice before a call that must not run, and has no value that could be held."""
+        """Raises ValueHeld before a call that must not run."""
         if self.suspect.twice and self.suspect.call[1:3] == (phase, part):
-            raise DiedTwice(
-                _WHY
-                % {VALUE: "apply_batch", SWITCH: "a switch to other code"}.get(phase, "a timer")
-                + ". Stop the node, run `paxos admin accept-code`, and start it with corrected code. With the same code, it "
-                "then tries once more; see docs/how-to/repair.md"
-            )
+            raise ValueHeld(_WHY % {VALUE: "this call", SWITCH: "a switch to other code"}.get(phase, "a timer"))

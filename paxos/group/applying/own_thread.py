@@ -274,7 +274,7 @@ class ThreadApplier(Applier):
     def _end_pause(self) -> None:
         if self._paused:
             self._paused = False
-            applies = not (self.halted or self.suspended)  # otherwise the log may lack the next instance
+            applies = not (self.stopped or self.suspended)  # otherwise the log may lack the next instance
             self._engine.deliver_after(
                 self.applied if applies else max(self.applied, self._engine.first_instance() - 1)
             )
@@ -321,7 +321,7 @@ class ThreadApplier(Applier):
         return True
 
     def apply(self, instance: int, chain: int, runs: Runs, settled: Settled) -> None:
-        if instance != self.applied + 1 or self.paused:  # there is nothing to apply
+        if instance != self.applied + 1:  # there is nothing to apply
             super().apply(instance, chain, runs, settled)
             return
 
@@ -332,7 +332,7 @@ class ThreadApplier(Applier):
                 self._applied(instance, chain, results, settled)
                 return
             assert error is not None
-            self._not_applied(instance, error, settled, chain, runs)
+            self._not_applied(instance, error, settled)
 
         apply = self.machines.apply if self.marked is None else partial(self.marked.apply_marked, chain)
         self.run(partial(self.timed, apply, instance, runs, apart=True), done)

@@ -22,7 +22,6 @@ from paxos.alarm import Alarms, ends_process
 from paxos.errors import ConfigError, DamagedCheckpoint, WrongDirectory
 from paxos.group.applying.applier import Applier
 from paxos.group.applying.repair import Repair
-from paxos.group.calls.withheld import ANY_NODE_ID
 from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.progress import FolderWatch
@@ -364,10 +363,7 @@ class GroupRecovery:
             instance, chain, runs = self._values.popleft()
             self._next = instance + 1
             read_records(instance, runs)
-            if instance > applier.applied + 1 and not applier.halted:
-                break  # a pause has just ended, and the earlier instances come first
             if not applier.stopped:
-                applier.withheld.note_takers(instance, [ANY_NODE_ID])
                 applier.apply(instance, chain, runs, ())
             else:
                 applier.apply_cluster_records(instance, runs, ())
@@ -378,9 +374,9 @@ class GroupRecovery:
     def _wanted(self) -> int:
         """Returns the next instance to read. A halted group applies nothing, but must keep reading to see skip records."""
         after = self._applier.applied + 1
-        return max(after, self._next, self._checkpoints.newest) if self._applier.halted else after
+        return max(after, self._next, self._checkpoints.newest) if self._applier.stopped else after
 
     def _end(self) -> None:
         applier, first_instance = self._applier, self._engine.first_instance()
         self._state.change(StateChange.LOSE_STATE if applier.applied + 1 < first_instance else StateChange.RECOVER)
-        applier.continue_from(max(self._wanted(), first_instance if applier.halted else 0))
+        applier.continue_from(max(self._wanted(), first_instance if applier.stopped else 0))

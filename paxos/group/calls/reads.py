@@ -116,12 +116,6 @@ class Reads(WaitingReads):
             if self._asked:
                 self._engine.ask_read(self._token)
 
-    def prompt(self) -> None:
-        """Asks for a read index without a read. The resulting heartbeats tell all members at once what is chosen."""
-        with self._lock:
-            if not self._asked:
-                self._ask()
-
     def readable(self, index: int, token: int) -> None:
         """Handles the leader's answer to question ``token``. That answer is also valid for all earlier questions.
 

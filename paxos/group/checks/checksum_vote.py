@@ -111,11 +111,6 @@ class Checks:
             self._round = _Round(self._results.first, self._applier.applied, self._engine.now())
         return self._round
 
-    def _computed(self) -> list[Checksums]:
-        """Returns the checksums usable as votes. Nodes that wait for a verdict must not outvote other nodes (rule 64)."""
-        doubt = self._applier.failed_calls.doubt
-        return [each for each in self._results.computed() if doubt is None or each.end <= doubt]
-
     @property
     def enabled(self) -> bool:
         """Whether the options allow checks."""
@@ -161,11 +156,7 @@ class Checks:
             due = round_.asked is not None or self._may_digest(IDLE_SPACING_FACTOR)
         else:
             due = hurried or (round_.moved == now and now - round_.begun >= BUSY_NS)
-        if (
-            due
-            and not (applier.suspended or applier.paused)
-            and applier.failed_calls.sure(results.first) >= results.first
-        ):
+        if due and not applier.suspended:
             self._ask(round_, idle)
         return True
 
@@ -196,7 +187,7 @@ class Checks:
 
     def _send_question(self, round_: _Round, question: AskResults) -> None:
         if round_.asked is question:
-            own = [each for each in self._computed() if each.end in (round_.first, question.end)]
+            own = [each for each in self._results.computed() if each.end in (round_.first, question.end)]
             round_.asked = AskResults(question.revision, list(own), question.end, question.scope)
             if own:
                 self._tell_all(round_.asked)
@@ -242,7 +233,7 @@ class Checks:
     def _compute(self, question: AskResults, then: Callable[[], object]) -> None:
         """Computes the checksums of the open range, if the request refers to the current state. Then calls ``then``."""
         applier = self._applier
-        if question.end != applier.applied + 1 or applier.halted or question.revision != self._results.revision:
+        if question.end != applier.applied + 1 or applier.stopped or question.revision != self._results.revision:
             then()
             return
         work = partial(applier.machines.checksums, question.end, question.scope)
@@ -260,7 +251,7 @@ class Checks:
     def _answer(self, question: AskResults) -> None:
         """Broadcasts this node's checksums for the requested ranges. Omits ranges that this node may still compute later."""
         same = question.revision == self._results.revision
-        own = {each.key: each for each in self._computed()} if same else {}
+        own = {each.key: each for each in self._results.computed()} if same else {}
         asked = list(map(Checksums._make, question.checksums))
         never = self._applier.stopped or not same
         answers = [
@@ -293,7 +284,7 @@ class Checks:
             return
         voters = electorate(self._engine)
         undecided = False
-        for own in self._computed():
+        for own in self._results.computed():
             answers = self._answers(round_, own)
             for field in _FIELDS:
                 known = {node: value for node, each in answers.items() if (value := getattr(each, field)) is not None}
@@ -331,7 +322,7 @@ class Checks:
     def follow_objections(self) -> None:
         """Stops this node if a majority objects, and this node contradicts what an objector computed before restarting."""
         applier, objections = self._applier, self._objections
-        if objections is None or applier.halted:
+        if objections is None or applier.stopped:
             return
         for node, objection in objections.items():
             if isinstance(objection, Objection) and objection.end <= applier.applied + 1 and not applier.applying:

@@ -1,4 +1,4 @@
-"""Says who votes on checksums, skips and verdicts, and how many make a majority (rules 19, 33 and 64)."""
+"""Says who votes on checksums and skips, and how many make a majority (rules 19 and 33)."""
 
 from collections.abc import Mapping
 from functools import lru_cache

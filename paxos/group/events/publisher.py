@@ -60,7 +60,6 @@ class Publisher:
         "_choice",
         "_engine",
         "_history",
-        "_in_doubt",
         "_late",
         "_leadership",
         "_lengths",
@@ -98,7 +97,6 @@ class Publisher:
         self._lengths: dict[int, int] = {}  # how many of the keys of `_by_prefix` have each length
         # The feeds that wait for a time slice. None: no call of `_run_slice` is scheduled.
         self._late: deque[tuple[Feed, Future[None]]] | None = None
-        self._in_doubt = False  # whether `_run_slice` waits for a verdict
         self._history: object = None  # the inputs from which `_origin` was computed
         self._origin = ""
         self._seen = -1  # the last applied instance at the last check
@@ -181,16 +179,7 @@ class Publisher:
         number = feed.reached()
         return self._log.end - number if feed.origin and self._log.begin <= number <= self._log.end else 0
 
-    def go_on(self) -> None:
-        """Does the work that has waited for a verdict, or for the end of a pause (rules 64 and 78)."""
-        self._publish()
-        if self._in_doubt:
-            self._run_slice()
-
     def _run_slice(self) -> None:
-        self._in_doubt = self._applier.paused or self._applier.failed_calls.doubt is not None
-        if self._in_doubt:
-            return
         if not self._late:
             self._late = None
             return
@@ -297,8 +286,6 @@ class Publisher:
     def _publish(self) -> None:
         """Gives the new events to the feeds of their topics. The work for an event does not depend on feeds of other topics."""
         if not self.feeds or not self._state.serves:  # after a failure, the event log may hold a half-applied instance
-            return
-        if self._applier.paused or self._applier.failed_calls.doubt is not None:
             return
         news = self._log.take_news()
         if news is None or next(iter(self.feeds)).origin != self.origin():

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
-from dataclasses import dataclass
 
 from paxos.alarm import Alarms, ends_process
 from paxos.errors import (
@@ -17,39 +15,19 @@ from paxos.errors import (
     error_repr,
     how_to_name,
 )
-from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.life_cycle.state import Cause, GroupState, StateChange
+from paxos.group.life_cycle.state import GroupState
 from paxos.group.members.member_table import MembershipTable, node_names
-from paxos.group.system.answers import Runs
-from paxos.group.system.failed_calls import OtherInitial, OtherOutcome
 from paxos.group.system.folders import SET_ASIDE, is_full_disk, lacks_descriptors
 from paxos.group.system.machines import Machines, ValueHeld
 from paxos.group.system.marks import MarkedMachines
 from paxos.group.system.results import OtherResults, ways_on
 from paxos.group.system.skip_list import ValueId
 from paxos.group.system.wrong_state import note_wrong
-from paxos.machine.failed_calls import CallUndone
 from paxos.native.engine._node_engine import GroupEngine
 
 
-class DiedTwice(Exception):
-    """Takes the place of a timer or a switch in which the process has died twice."""
-
-
-@dataclass(slots=True, eq=False)
-class Pause:
-    """A group waits at a value, with a state that can go on with or without it (rule 78)."""
-
-    value: ValueId
-    error: CallUndone | ValueHeld
-    chain: int
-    runs: Runs
-    times: bytes
-    cause: Cause
-
-
 class FailureHandler:
-    """Stops or pauses one group after an error. Use it on the applying thread only."""
+    """Stops one group after an error. Use it on the applying thread only."""
 
     __slots__ = (
         "_advised",
@@ -57,12 +35,8 @@ class FailureHandler:
         "_engine",
         "_machines",
         "_marked",
-        "_on_pause",
         "_state",
         "failed_at",
-        "pause",
-        "paused",
-        "resumed_at",
     )
 
     def __init__(self, engine: GroupEngine, state: GroupState, machines: Machines, alarms: Alarms) -> None:
@@ -73,12 +47,6 @@ class FailureHandler:
         self._alarms = alarms
         #: The instance at which the user's code has last stopped the group, or None.
         self.failed_at: int | None = None
-        #: Whether the group only reads the records of new instances, and shows nothing. A joining node has no ``pause``.
-        self.paused = False
-        self.pause: Pause | None = None
-        #: The instance of the last pause that has ended.
-        self.resumed_at = -1
-        self._on_pause: Callable[[Pause], object] = bool
         self._advised = ""  # the last advice about a value
 
     def apply_failed(self, instance: int, error: BaseException) -> None:
@@ -91,55 +59,6 @@ class FailureHandler:
         self.fail(instance, error, None if self._is_too_old(error) else instance + 1, self._machines.failed)
         if ends_process(error):
             raise error
-
-    def overruled(self, applied: int, error: OtherOutcome | None = None) -> None:
-        """Stops a node that disagrees with a verdict (rule 64). No ``error`` means that no majority shares its failed call."""
-        calls = self._machines.system.failed_calls
-        if error is not None and error.instance < calls.sure(applied + 1):  # callers may have seen the outcome
-            self._missed_failure(applied, error)
-            return
-        assert calls.doubt is not None
-        instance = error.instance if error is not None and error.instance in calls.raised else calls.doubt
-        if isinstance(error, OtherInitial) or not calls.raised[instance].errors:
-            self._began_otherwise(applied, instance, error)
-            return
-        what, raised = self._machines.blame_raised(instance, applied)
-        why = f". {what}, but " + ("no majority has the same outcome" if error is None else f"{error.what} differ")
-        self._state.set_table_at(self._machines.table_at)
-        self.fail(instance, raised, applied + 1, self._machines.failed, why)
-
-    def _began_otherwise(self, applied: int, instance: int, error: OtherOutcome | None) -> None:
-        """Stops a node whose initial state differs from the group's. No caller has seen this state."""
-        if self._machines.table_at is None:
-            self._machines.complete_table(applied, ())
-        self._state.set_table_at(self._machines.table_at)
-        if isinstance(error, OtherInitial):
-            text = (
-                f"{error.what} differ between this node and its group. Restart each node that says so with the arguments "
-                "that the group had at first. Or run `paxos admin checkpoint` "
-                "at a node that works. To change a setting, use a command"
-            )
-            self.fail(instance, SchemaDiffers(text), applied + 1)
-        else:
-            diverged = self.explain(error or OtherOutcome(f"the results or the state at instance {instance}", instance))
-            self._alarms.sound("diverged", "%s", diverged, instance=instance)
-            self._state.fail(diverged, str(diverged), applied + 1)
-
-    def _missed_failure(self, applied: int, error: OtherOutcome) -> None:
-        """Handles a call that failed in the cluster, but has succeeded here.
-
-        Once the cause of the failure is gone, every replay of the call succeeds. So only a checkpoint can repair this node.
-        """
-        if any(each.instance > error.instance for each in CheckpointStore(self._engine.files()).list()):
-            self.diverge(error.instance, self.explain(error))  # no other node may fetch that wrong checkpoint
-            return
-        text = (
-            f"{error.what} differ, so the answers of this node since then were wrong. It stops applying, but still votes. Run "
-            "`paxos admin checkpoint` at a node that works: this node then fetches its state; see docs/how-to/repair.md"
-        )
-        self._alarms.sound("diverged", "%s", text, instance=error.instance)
-        self._state.set_table_at(self._machines.table_at)
-        self._state.fail(Diverged(text), text, applied + 1)
 
     def restore_failed(self, applied: int, checkpoint: int, error: BaseException) -> None:
         """Handles an error that was raised during a restore. ``checkpoint`` is the instance of the checkpoint."""
@@ -166,7 +85,6 @@ class FailureHandler:
         error: BaseException,
         resumes_from: int | None = None,
         value: ValueId | None = None,
-        why: str = "",
     ) -> None:
         """Raises the alarm, and stops before ``instance``. ``value`` is the value that has failed, if it is known."""
         if isinstance(error, SchemaDiffers):
@@ -203,20 +121,25 @@ class FailureHandler:
             self._state.fail(error, text, self._state.cause.resumes_from)
             return
         self.failed_at = instance
-        if isinstance(error, DiedTwice):
-            text = f"this node stops applying at instance {instance}, but still votes: {error}"
-            self._alarms.sound("apply-failed", "%s", text, instance=instance)
-            self._state.fail(error, text, resumes_from)
-            return
         which, way_out = ("", "") if value is None else self._advise(value)
         rescue = ". If another node has a later checkpoint, this node continues with that checkpoint by itself"
         way_out = way_out if resumes_from is None else rescue + way_out
+        if isinstance(error, ValueHeld):
+            text = f"the state machine has stopped at instance {instance}{which}: {error}"
+            self._alarms.sound(
+                "apply-failed",
+                "%s. This node applies no values, but still votes. A restart lets it try again; see docs/how-to/repair.md%s",
+                text, way_out, instance=instance, index=value.index if value else None,
+                checksum=value.checksum if value else None,
+            )  # fmt: skip
+            self._state.fail(error, text, resumes_from)
+            return
         self._alarms.sound(
             "apply-failed",
             "the state machine raised at instance %d%s. This node stops applying and gives up the leadership, but "
             "still votes. Give the node what it lacks, such as memory or a module (see docs/how-to/repair.md), and restart the "
             "node: it continues with instance %d%s",
-            instance, which + why, instance, way_out, instance=instance, index=value.index if value else None,
+            instance, which, instance, way_out, instance=instance, index=value.index if value else None,
             checksum=value.checksum if value else None, error=error,
         )  # fmt: skip
         text = f"the state machine of this node raised at instance {instance}: {error_repr(error)}"
@@ -226,7 +149,7 @@ class FailureHandler:
 
     def witnesses(self, value: ValueId) -> tuple[int, ...]:
         """Returns the members that are known to have applied a value."""
-        known = self._machines.skips.rulings[value].witnesses
+        known = self._machines.skips.witnesses.get(value, ())
         return tuple(node for node in known if MembershipTable.decode(self._engine.membership()).find(node))
 
     def why_not_skip(self, value: ValueId) -> str:
@@ -240,8 +163,7 @@ class FailureHandler:
         proof = "a checksum shows that the value was applied" if has_checksum else "the value was applied"
         if witnesses:
             proof += f" by {nodes}"
-        retry = f"run `paxos admin skip --retry {' '.join(map(str, value))}{option}`"
-        way_out = f"Give this node what it lacks, and {retry if self.pause else 'restart it'}"
+        way_out = "Give this node what it lacks, and restart it"
         if has_agreed:
             way_out = (
                 "This node has agreed to an earlier skip, so a new node must take its place: `paxos member replace`"
@@ -265,8 +187,6 @@ class FailureHandler:
                 f". If no node can apply this value, you can skip it: paxos admin skip {' '.join(map(str, value))}{option} "
                 f"--at ADDRESS, or {owner}.admin.skip{tuple(value)!r} in your own service"
             )
-            if self.pause:
-                self._advised += ". Add --retry (retry=True) to run the call again instead, without a time limit"
         return f": it could not apply the value at index {value.index} (checksum {value.checksum})", self._advised
 
     def renew_advice(self, value: ValueId) -> None:
@@ -276,57 +196,6 @@ class FailureHandler:
             which, way_out = self._advise(value)
             if way_out != before:
                 self._alarms.reword("apply-failed", f"{self._state.cause.text}{which}{way_out}")
-
-    # -- a pause (rule 78)
-
-    def watch_pauses(self, call: Callable[[Pause], object]) -> None:
-        self._on_pause = call
-
-    def set_paused(self, paused: bool) -> None:
-        self.pause, self.paused = None, paused
-
-    def begin_pause(self, pause: Pause) -> None:
-        self.pause, self.paused = pause, True
-        self._on_pause(pause)
-
-    def give_up(self, pause: Pause, more: str = "") -> None:
-        """Lets a paused group count as failed (rule 17). It can still go on."""
-        if self._state.stopped:
-            return
-        machines, begun, value, why = self._machines, self._machines.begun, pause.value, pause.error
-        machines.results.note_failure(value.instance, begun.total if begun else machines.results.tally.total)
-        machines.complete_table(value.instance, () if begun else pause.runs)
-        self.failed_at, error = value.instance, why.__cause__ or why
-        which, way_out = self._advise(value)
-        self._state.set_table_at(self._machines.table_at)
-        self._alarms.sound(
-            "apply-failed",
-            "the state machine has stopped at instance %d%s: %s. This node applies no values, but still votes. It goes on by "
-            "itself if another node has applied the call, or if the nodes decide that it fails; see docs/how-to/repair.md%s",
-            value.instance, which, f"{why}{more}", way_out, instance=value.instance, index=value.index, checksum=value.checksum,
-            error=error,
-        )  # fmt: skip
-        text = f"the state machine of this node has stopped at instance {value.instance}: {error_repr(error)}"
-        self._state.fail(error, text, value.instance + 1)
-        pause.cause = self._state.cause
-
-    def can_go_on(self, pause: Pause) -> bool:
-        """False if the group has also stopped for another reason, or has applied later records to the table of groups."""
-        system = self._machines.system
-        return self._state.cause is pause.cause and not (self._state.tombstoned or system.ahead or system.torn)
-
-    def take_calls(self, pause: Pause) -> None:
-        """Lets new calls wait for the end of a pause, which is near."""
-        if self.can_go_on(pause):
-            self._state.change(StateChange.RESUME)
-            pause.cause = self._state.cause
-
-    def resume(self, pause: Pause) -> None:
-        """Ends a pause. The caller must apply its instance at once."""
-        self.pause, self.paused, self.resumed_at = None, False, pause.value.instance
-        self._machines.agreed.return_to(pause.times)
-        self._machines.forget_failure()
-        self._state.change(StateChange.RESUME)
 
     # -- a state that differs from the cluster's
 

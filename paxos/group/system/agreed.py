@@ -198,11 +198,6 @@ class Agreed:
         if not (self._with_timers or self.typed.lacking):
             self.due = None
 
-    def return_to(self, times: bytes) -> None:
-        """Ends a pause. A failed first group has taken later timestamps meanwhile, and its node has ignored all news."""
-        self.times.restore(times)
-        self.news = True
-
     def clear_news(self) -> None:
         """Call this when the node has noticed all changes so far."""
         self.news = False

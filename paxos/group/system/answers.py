@@ -247,30 +247,3 @@ class Step:
             else [each.answer if isinstance(each, _GIVEN) else each for each in part]
             for part in self._parts
         ]
-
-
-class FastStep(Step):
-    """The step of an instance that the fast path has begun. Its results are those of the values, and the answers to the batches.
-
-    ``index_of`` is :meth:`position` for the only state machine. ``leave(results)`` stores the results for the callers.
-    """
-
-    __slots__ = ("_index_of", "_leave")
-
-    def __init__(
-        self,
-        machine: int,
-        values: list[bytes],
-        index_of: Callable[[int], int],
-        leave: Callable[[list[object]], list[Answer]],
-    ) -> None:
-        super().__init__()
-        self.add_values(machine, values)
-        self._index_of, self._leave = index_of, leave
-
-    def position(self, machine: int, index: int) -> int:
-        return self._index_of(index)
-
-    def wrap(self, results: Sequence[Sequence[object]], machines: Mapping[int, StateMachine]) -> list[Sequence[object]]:
-        answers = self._leave(list(results[0]))
-        return [results[0], [answer_of(each.result) if each.code is AnswerCode.DONE else each for each in answers]]

@@ -5,60 +5,37 @@ Nodes and mirrors use the same code, so that both get the same state.
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Mapping, MutableMapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping, MutableMapping, Sequence
 from functools import partial
-from typing import Final
 
 from paxos.errors import ConfigError, StateMachineFailed, StorageError
 from paxos.group.system.agreed import is_stamp
 from paxos.group.system.answers import DONE, AnswerCode, Runs, Step
-from paxos.group.system.failed_calls import OtherOutcome, comparisons_in
 from paxos.group.system.group_table import GroupTable
-from paxos.group.system.records import CALLS_ID, SKIPS_ID, SYSTEM_ID, Check, Checksums, Scope, Skip
+from paxos.group.system.records import CALLS_ID, SKIPS_ID, SYSTEM_ID, Check, Checksums, Scope, decode
 from paxos.group.system.results import Results
 from paxos.group.system.skip_list import SkipList, ValueId, record_in, value_of
 from paxos.group.system.storage import Storage
 from paxos.group.system.system_machine import SystemMachine
-from paxos.machine.failed_calls import CallUndone, Decided, Unlimited
-from paxos.machine.outcomes import refused
 from paxos.machine.statemachine import StateMachine, stores_state, unwrapped
 from paxos.machine.tables.stored import tables_in
 from paxos.machine.topics import Unfit
+from paxos.native.engine._receiver import json_records
 from paxos.native.engine._running import TIMER, VALUE, TrackedValues
 from paxos.native.protocol._codec import checksum
 
-#: Stands for the outcome of a skipped command until its batch has ended.
-_SKIPPED: Final = refused("was skipped")
-
 
 class ValueHeld(StateMachineFailed):
-    """An instance was not begun, because this node must not run one of its values yet."""
+    """This node must not run a value or a timer: it has agreed to a skip, or its process has died there twice."""
 
 
-@dataclass(slots=True)
-class Begun:
-    """An instance whose timestamp and records are applied, but whose values are not. ``total`` is the checksum before it."""
-
-    runs: Runs
-    step: Step
-    total: int
-    #: The results of the state machines that have finished.
-    results: dict[int, Sequence[object]] = field(default_factory=dict)
-    #: The outcomes of the next state machine, up to the call that was undone.
-    outcomes: list[bytes] = field(default_factory=list)
-
-    def find(self, machine: int, index: int, among: range) -> int | None:
-        """Converts the index of a value in the instance to its index in the batch of ``machine``, if that is in ``among``."""
-        at = among.start + bisect_left(among, index, key=partial(self.step.position, machine))
-        return at if at in among and self.step.position(machine, at) == index else None
-
-    def has_passed(self, index: int) -> bool:
-        """Whether the value at this index of the instance has an outcome. The state machines run in the order of their ids."""
-        paused = min((id_ for id_, _ in self.step.runs if id_ not in self.results), default=SKIPS_ID)
-        done = {**self.results, paused: self.outcomes}
-        return any(self.find(id_, index, range(len(each))) is not None for id_, each in done.items())
+def checks_in(runs: Runs) -> list[Check]:
+    """Returns the Check records of an instance. They refer to earlier instances."""
+    found = []
+    for id_, data in json_records(runs):
+        if id_ == SYSTEM_ID and data.startswith(Check.BEGINNING) and isinstance(record := decode(data), Check):
+            found.append(record)
+    return found
 
 
 class Machines(Storage):
@@ -102,11 +79,8 @@ class Machines(Storage):
         self._failed_at: tuple[int, int] | None = None  # the same value as (state machine, index in its batch)
         #: The failed instance, if all its records were still applied to the table of groups. Otherwise None.
         self.table_at: int | None = None
-        #: After CallUndone: the instance that the next :meth:`apply` continues (rule 78).
-        self.begun: Begun | None = None
         #: The ids of the state machines with ``last_applied`` whose last restore has not ended (rule 56).
         self.half_restored: set[int] = set()
-        self._is_ruled = False  # whether `skips` may concern the present instance
 
     @property
     def last(self) -> MutableMapping[int, int]:
@@ -129,27 +103,22 @@ class Machines(Storage):
     def apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         """Applies all values of an instance. Returns the results for each entry of ``runs``.
 
-        Raises OtherResults if this execution differs from an earlier one. After CallUndone or ValueHeld, call it again with the
-        same instance as soon as ``skips`` says how to go on.
+        Raises OtherResults if this execution differs from an earlier one.
         """
         if self.half_restored:
             raise StorageError(
                 f"the last restore of state machine {min(self.half_restored)} has not ended, and this node has no checkpoint to "
                 "repeat it. Move its files to another place, and keep them. Then start the node again: it builds the state anew"
             )
-        self._is_ruled = instance <= self.skips.last or instance <= self.skips.rulings.last
-        if self._is_ruled and self.begun is None and (held := self.skips.held(instance)):
-            self.failed = held[0]
-            raise ValueHeld(held[1])
-        for record in comparisons_in(runs) if self.begun is None else ():
-            try:
-                self.system.failed_calls.apply(instance, record)
-            except OtherOutcome:
-                self.complete_table(instance, runs)
-                raise
-            if isinstance(record, Check):
-                self.results.apply(instance, record, self._comparable(instance))
-        if self._is_ruled and self.skips.voids(instance):
+        may_skip = instance <= self.skips.last
+        if may_skip and (held := self.skips.undecided(instance)) is not None:
+            self.failed = held
+            self.results.note_failure(instance, self.results.tally.total)
+            self.complete_table(instance, runs)
+            raise ValueHeld("this node has agreed to skip the value, but the cluster has not decided yet")
+        for check in checks_in(runs):
+            self.results.apply(instance, check, self._comparable(instance))
+        if may_skip and self.skips.voids(instance):
             self.results.void()
         results = self._apply(instance, runs)
         if self.agreed.typed.unchecked:
@@ -192,49 +161,34 @@ class Machines(Storage):
 
     def _apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         step, agreed, total = None, self.agreed, self.results.tally.total
-        done: dict[int, Sequence[object]] = {}
-        values: Runs
         try:
-            if (begun := self.begun) is not None:
-                runs, step, total, done, values = begun.runs, begun.step, begun.total, begun.results, begun.step.runs
-            else:
-                agreed.begin(instance, runs)
-                # A lone timestamp bypasses the system state machine. The fast path must produce the same state as this method.
-                stamped = bool(runs) and runs[-1][0] == SYSTEM_ID and len(runs[-1][1]) == 1 and is_stamp(runs[-1][1][0])
-                values = runs[:-1] if stamped else runs
-                for id_, _ in values:
-                    if id_ in (SYSTEM_ID, CALLS_ID):
-                        step = self.system.unwrap(instance, runs)
-                        values = step.runs
-                        break
+            agreed.begin(instance, runs)
+            # A lone timestamp bypasses the system state machine. The fast path must produce the same state as this method.
+            stamped = bool(runs) and runs[-1][0] == SYSTEM_ID and len(runs[-1][1]) == 1 and is_stamp(runs[-1][1][0])
+            values = runs[:-1] if stamped else runs
+            for id_, _ in values:
+                if id_ in (SYSTEM_ID, CALLS_ID):
+                    step = self.system.unwrap(instance, runs)
+                    values = step.runs
+                    break
             ids = [id_ for id_, _ in values]
             agreed.check_values(ids)
-            if begun is not None or self._is_ruled or instance == self.running.suspect:
-                results = self._apply_runs(instance, values, done, begun or Begun(runs, step or Step.of(runs), total))
+            if instance in self.skips.instances or instance == self.running.suspect:
+                results = self._apply_runs(instance, values, partial(self._apply_unskipped, step or Step.of(runs)))
             elif ids == [self._only]:  # the usual case in a node with many groups
                 results = [self._apply_one(ids[0], instance, values[0][1])]
             else:
-                results = self._apply_runs(instance, values, done)
-            self.begun = None
+                results = self._apply_runs(instance, values, self._apply_one)
             agreed.end()
-            if instance in (calls := self.system.failed_calls).raised:
-                calls.locate(instance, [value for _, run in runs for value in run], (step or Step.of(runs)).position)
             results = results if step is None else step.wrap(results, self._machines)
             return [*results, [DONE]] if len(results) < len(runs) else results
-        except BaseException as error:
+        except BaseException:
             if self._failed_at is not None:
                 index = (step or Step.of(runs)).position(*self._failed_at)
                 self.blame(instance, index, [value for _, values in runs for value in values][index])
-            if isinstance(error, CallUndone):
-                self.keep_begun(Begun(runs, step or Step.of(values), total, done, error.outcomes))
-            else:
-                self.results.note_failure(instance, total)
-                self.complete_table(instance, runs if step is None else ())
+            self.results.note_failure(instance, total)
+            self.complete_table(instance, runs if step is None else ())
             raise
-
-    def keep_begun(self, begun: Begun | None) -> None:
-        """Sets ``begun``."""
-        self.begun = begun
 
     def complete_table(self, instance: int, runs: Runs) -> None:
         """Call this after an instance has failed, with the ``runs`` whose records were not applied. Sets ``table_at``."""
@@ -246,22 +200,14 @@ class Machines(Storage):
         """Notes the value that a state machine could not apply."""
         self.failed = ValueId(instance, index, f"{checksum(value):08x}")
 
-    def blame_raised(self, instance: int, applied: int) -> tuple[str, Exception]:
-        """Treats the first failed call of an instance as a value that could not be applied. Returns its text and exception."""
-        raised = self.system.failed_calls.raised[instance]
-        self.failed = raised.value
-        if self.table_at is None:
-            self.complete_table(applied, ())
-        return next(iter(raised.errors.items()))
-
     def forget_failure(self) -> None:
         """Call this before the group applies values again."""
         self.failed = self._failed_at = self.table_at = None
 
     def _apply_runs(
-        self, instance: int, runs: Runs, results: dict[int, Sequence[object]], ruled: Begun | None = None
+        self, instance: int, runs: Runs, apply: Callable[[int, int, list[bytes]], Sequence[object]]
     ) -> list[Sequence[object]]:
-        """Calls ``apply_batch`` of each state machine without ``results``. Returns the results for each entry of ``runs``."""
+        """Calls ``apply`` for each state machine. Returns the results for each entry of ``runs``."""
         values: dict[int, list[bytes]] = {id_: [] for id_ in sorted(self._machines)}  # events are emitted in id order
         spans = []
         for id_, run in runs:
@@ -274,45 +220,23 @@ class Machines(Storage):
             batch += run
         records = values.pop(SKIPS_ID, [])
         for record in map(record_in, records):
-            if isinstance(record, Skip):
+            if record is not None:
                 self.system.skipped.setdefault(value_of(record), instance)
-        apply = self._apply_one if ruled is None else partial(self._apply_ruled, ruled)
-        for id_, batch in values.items():
-            if id_ not in results:
-                results[id_] = apply(id_, instance, batch)
+        results = {id_: apply(id_, instance, batch) for id_, batch in values.items()}
         results[SKIPS_ID] = [None] * len(records)
         return [results[id_][start : start + count] for id_, start, count in spans]
 
-    def _apply_ruled(self, begun: Begun, id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
-        """Like ``_apply_one``, but follows ``skips``. The result of a skipped value is FENCED."""
-        skips, outcomes, begun.outcomes = self.skips, begun.outcomes, []
-        rest = range(len(outcomes), len(values))
-        first = begun.step.position(id_, rest.start) if rest else 0
-        ruled = {
-            at: value
-            for value in (*skips.instances.get(instance, ()), *skips.rulings.of(instance))
-            if value.index >= first and (at := begun.find(id_, value.index, rest)) is not None
-        }
-        omitted = {at for at in ruled if not self.is_typed and skips.is_left_out(ruled[at])}
-        if skips.succeeded(instance):
-            self.running.prove(instance + 1)
-        if instance == self.running.suspect:
-            self.running.inquiry.identify(begun, id_, [at for at in range(len(values)) if at not in omitted])
-        if not self.is_typed:
-            return self._apply_without(omitted, id_, instance, values)
-        # Each call keeps its index, so a node that has paused in the batch computes the same as a replay.
-        calls = [*map(Decided, values, outcomes), *values[len(outcomes) :]]
-        for at, value in ruled.items():
-            if skips.rulings[value].failed_at:
-                calls[at] = Decided(values[at], skips.rulings[value].outcome)
-            else:
-                calls[at] = Decided(values[at], _SKIPPED) if skips.is_left_out(value) else Unlimited(values[at])
-        return [AnswerCode.FENCED if each is _SKIPPED else each for each in self._apply_one(id_, instance, calls)]
-
-    def _apply_without(self, skipped: set[int], id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
+    def _apply_unskipped(self, step: Step, id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
+        """Like ``_apply_one``, but follows ``skips``, and names a deadly value. The result of a skipped value is FENCED."""
+        indexes = {value.index for value in self.skips.instances.get(instance, ())}
+        skipped = {at for at in range(len(values)) if indexes and step.position(id_, at) in indexes}
         kept = [at for at in range(len(values)) if at not in skipped]
+        deadly = self.running.inquiry.identify(id_, kept) if instance == self.running.suspect else None
         try:
             results = iter(self._apply_one(id_, instance, [values[at] for at in kept]))
+        except ValueHeld:
+            self._failed_at = None if deadly is None else (id_, deadly)
+            raise
         except BaseException:
             self._failed_at = self._failed_at and (id_, kept[self._failed_at[1]])
             raise

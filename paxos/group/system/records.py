@@ -1,7 +1,7 @@
 """All records that the library writes into the values of a group, and the one function that decodes them.
 
 The records are values for the reserved id ``SYSTEM_ID``; :mod:`paxos.group.system.system_machine` applies them. Only
-:class:`AboutValue` and :class:`Tombstone` have their own id, because a failed node must read them without applying anything.
+:class:`Skip` and :class:`Tombstone` have their own id, because a failed node must read them without applying anything.
 
 Each record begins with four bytes: 1, its kind, and two zeros. The rest has one of two encodings:
 
@@ -14,7 +14,6 @@ A new record or a new field needs a new format of the cluster; see :mod:`paxos.n
 from __future__ import annotations
 
 import struct
-import zlib
 from collections.abc import Callable
 from typing import Annotated, Any, ClassVar, Final, NamedTuple
 
@@ -26,7 +25,7 @@ from paxos.machine.inspection import Span
 
 #: The id of the system state machine. native/protocol/_batch_timestamps.pxd repeats this number.
 SYSTEM_ID: Final = 0xFFFF_FFFC
-#: The id for :class:`AboutValue` and :class:`Tombstone` records.
+#: The id for :class:`Skip` and :class:`Tombstone` records.
 SKIPS_ID: Final = 0xFFFF_FFFE
 #: The id for a batch with several values: a :class:`Calls` or :class:`KeyedCalls` record, and then the values as they are.
 #: native/engine/_receiver.pyx repeats this number.
@@ -50,8 +49,6 @@ _Epoch = Annotated[int, msgspec.Meta(ge=0, lt=1 << 41)]
 Scope = _Unsigned32
 #: The scope of a comparison of results alone.
 NO_STATE: Final = 0
-#: The names and checksums of attributes; see :mod:`paxos.group.system.deploy.initial`.
-Initial = tuple[tuple[str, _Unsigned32], ...]
 
 
 class Checksums(NamedTuple):
@@ -71,23 +68,6 @@ class Checksums(NamedTuple):
     def unknown(self) -> Checksums:
         """Returns the same range without checksums."""
         return self._replace(results=None, state=None)
-
-
-class Failure(NamedTuple):
-    """The calls of one instance that have raised an undeclared exception; see :mod:`paxos.group.system.failed_calls`."""
-
-    instance: int
-    checksum: _Unsigned32
-    """Covers the positions of these calls, and the classes of their exceptions."""
-    what: str
-    """Names the first call and its exception, for alarms."""
-    initial: Initial = ()
-    """The attributes that the instance has taken from ``__init__``. If no call has failed, ``checksum`` is 0."""
-
-    @property
-    def key(self) -> tuple[int, int]:
-        """The instance, and a checksum of its outcome."""
-        return self.instance, zlib.crc32(msgspec.json.encode(self.initial), self.checksum)
 
 
 def _prefix(kind: int) -> bytes:
@@ -356,44 +336,12 @@ class CheckAgain(_Tagged, frozen=True):
     """Makes the nodes compare their states soon, even if no value was applied since the last check (rule 75)."""
 
 
-class Verdict(_Tagged, frozen=True, omit_defaults=True):
-    """Decides that below ``end``, the only failed calls are ``failures`` and those of earlier verdicts (rule 64)."""
-
-    BEGINNING: ClassVar[bytes] = RARE + b'{"type":"Verdict",'
-
-    first: int
-    """If an earlier verdict already covers the instance ``first``, the record has no effect."""
-    end: int
-    failures: list[Failure] = []
-    revision: _Unsigned32 | None = None
-    """This and the next field are as in :class:`Check`. None: the proposer compares no results."""
-    checksums: Checksums | None = None
-
-
-class AboutValue(_Tagged, frozen=True):
-    """A record about an earlier value. The fields are those of :class:`paxos.group.system.rulings.ValueId`."""
+class Skip(_Tagged, frozen=True):
+    """Decides that all nodes skip a value (rule 33). The fields are those of its ``ValueId``."""
 
     instance: Annotated[int, msgspec.Meta(ge=0)]
     index: _Unsigned32
     checksum: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{8}\Z")]
-
-
-class Skip(AboutValue, frozen=True):
-    """Decides that all nodes skip a value (rule 33)."""
-
-
-class Failing(AboutValue, frozen=True):
-    """Announces a :class:`Failed` record. A node that joins after the announcement waits for the decision (rule 78)."""
-
-
-class Failed(AboutValue, frozen=True):
-    """Decides that a call fails with ``outcome``, unless an earlier record has skipped or retried it (rule 78)."""
-
-    outcome: bytes
-
-
-class TryAgain(AboutValue, frozen=True):
-    """Lets the nodes run a call again, without a time limit, unless an earlier record has skipped or failed it (rule 78)."""
 
 
 class Tombstone(_Tagged, frozen=True):
@@ -530,8 +478,8 @@ class ReportVoters(TableRecord, frozen=True):
 _Rare = (
     Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch | RestoreGroup | EndRestore
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
-    | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Verdict | Resume | CheckAgain | Rollback | SwitchAgain
-    | Failing | Failed | TryAgain | SetReplicas
+    | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Resume | CheckAgain | Rollback | SwitchAgain
+    | SetReplicas
 )  # fmt: skip
 Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | _Rare
 

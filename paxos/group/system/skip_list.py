@@ -6,43 +6,47 @@ applies the log again. A node that has lost this file learns the values again fr
 
 The file has a line for each value: instance, index, checksum, the instance of the record,
 and whether the state of this node contains the value. Before the record is chosen, its instance is ``UNDECIDED``.
-
-A call that fails without an operator needs less care, because no state contains it. It only gets a ruling (rule 78).
+Other lines name the witnesses of a value at which this node has failed.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping
-from contextlib import suppress
-from typing import Final, cast
-
-from msgspec.structs import replace
+from typing import Final, NamedTuple, cast
 
 from paxos.errors import ConfigError, StorageError, UnknownVersion
-from paxos.group.system.records import AboutValue, Failed, Failing, Skip, Tombstone, TryAgain, decode
-from paxos.group.system.rulings import Ruling, Rulings, ValueId, damaged
+from paxos.group.system.records import Skip, Tombstone, decode
 from paxos.logger import logger
 from paxos.native.log import quarantine_mark
 from paxos.native.log._python_files import Files
 
-__all__ = ["UNDECIDED", "SkipList", "ValueId", "record_in", "value_id", "value_of"]
-
 UNDECIDED: Final = (1 << 64) - 1
 FILE: Final = "skipped"
 ASIDE: Final = "contains-skipped-"
+_LINE: Final = re.compile(r"(\d+) (\d+) ([0-9a-f]{8}) ((?P<decided>\d+) (?P<applied>[01])|by(?P<witnesses>( \d+)+))")
 
 
-def record_in(data: bytes) -> AboutValue | None:
+class ValueId(NamedTuple):
+    """Identifies a value in the log."""
+
+    instance: int
+    index: int  # type: ignore[assignment]  # hides tuple.index, which nothing needs
+    """The index of the value in its instance, which may hold thousands of values."""
+    checksum: str
+    """The checksum of the value, as 8 hexadecimal digits."""
+
+
+def record_in(data: bytes) -> Skip | None:
     """Decodes a record for ``SKIPS_ID``. Returns None for a tombstone. Raises UnknownVersion if this build does not know it."""
     if isinstance(record := decode(data), Tombstone):
         return None
-    if not isinstance(record, AboutValue):
+    if not isinstance(record, Skip):
         raise UnknownVersion("a record about a skipped value has an unknown format: install the release that wrote it")
     return record
 
 
-def value_of(record: AboutValue) -> ValueId:
+def value_of(record: Skip) -> ValueId:
     return ValueId(record.instance, record.index, record.checksum)
 
 
@@ -65,30 +69,36 @@ class SkipList:
         self.instances: dict[int, dict[ValueId, int]] = {}
         #: The skipped values whose effects are in the state of this node.
         self._applied: frozenset[ValueId] = frozenset()
-        self.rulings = Rulings(files)
+        #: The nodes that have said that they have applied a value. They may have acknowledged it (rule 33).
+        self.witnesses: dict[ValueId, tuple[int, ...]] = {}
         #: The highest instance of a decision in ``instances``.
         self.last = -1
-        self._checked = 0  # the log shows that a node has applied the instances below this one
         #: The log shows that a majority has applied the instances below this one.
         self.confirmed = 0
-        self._file_is_stale = False  # whether the file may still list an agreement that has ended
+        self._file_is_stale = False  # whether the file lacks something that is in memory
         if files is None or FILE not in files.names():
             return
         with files.open(FILE) as file:
             lines = file.read(0, file.size).decode("utf-8", "replace").splitlines()
         for line in lines:
-            if (found := re.fullmatch(r"(\d+) (\d+) ([0-9a-f]{8}) (\d+) ([01])", line)) is None:
-                raise damaged(files, FILE, repr(line[:80]))
+            if (found := _LINE.fullmatch(line)) is None:
+                raise StorageError(
+                    f"{files.path}/{FILE} is damaged ({line[:80]!r}). Without it, this node may apply values that it has "
+                    "agreed to skip (rule 33). Repair the disk, or let a node with a new id take the place of this one: "
+                    "`paxos member replace`. Keep this directory until the new node votes"
+                )
             value = ValueId(int(found[1]), int(found[2]), found[3])
-            self.instances.setdefault(value.instance, {})[value] = int(found[4])
-            self.last = max(self.last, int(found[4]))
-            if found[5] == "1":
+            if found["witnesses"]:
+                self.witnesses[value] = tuple(map(int, found["witnesses"].split()))
+                continue
+            self.instances.setdefault(value.instance, {})[value] = int(found["decided"])
+            self.last = max(self.last, int(found["decided"]))
+            if found["applied"] == "1":
                 self._applied |= {value}
-            self._withdraw(value)
 
     def is_left_out(self, value: ValueId) -> bool:
-        """Whether a chosen record has skipped or failed this value."""
-        return self.decided(value) not in (None, UNDECIDED) or self.rulings[value].failed_at > 0
+        """Whether a chosen record has skipped this value."""
+        return self.decided(value) not in (None, UNDECIDED)
 
     def decided(self, value: ValueId) -> int | None:
         """Returns the instance of the record that has decided to skip this value.
@@ -117,6 +127,7 @@ class SkipList:
                 for each in skips.values()
                 for value, at in each.items()
             ]
+            lines += [" ".join(map(str, [*value, "by", *nodes])) + "\n" for value, nodes in self.witnesses.items()]
             quarantine_mark.replace(self._files, FILE, "".join(lines).encode())
         self.instances, self._applied, self._file_is_stale = skips, applied, False
         self.last = max([at for each in skips.values() for at in each.values()], default=-1)
@@ -188,94 +199,27 @@ class SkipList:
         if self._files is not None and self.instances:
             quarantine_mark.hide_checkpoints(self._files, ASIDE, self.contains_skipped)
 
-    # -- rulings (rule 78)
-
-    def held(self, instance: int) -> tuple[ValueId, str] | None:
-        """Returns a value that keeps this node from applying an instance, and the reason."""
-        if (value := self.undecided(instance)) is not None:
-            return value, "this node has agreed to skip the value, but the cluster has not decided yet"
-        for value in sorted(self.rulings.of(instance)):
-            if self.rulings[value].held and not self.is_left_out(value):
-                return value, self.rulings[value].held
-        return None
-
-    def hold(self, value: ValueId, why: str) -> None:
-        """Makes this node stop before a value, also after a restart, until the cluster says how to go on."""
-        if not self.is_left_out(value):
-            self._rule(value, replace(self.rulings[value], held=why))
-
-    def note_success(self, value: ValueId) -> None:
-        """Lets a call run again, because it has succeeded elsewhere."""
-        ruling = self.rulings[value]
-        self._rule(value, Ruling(succeeded=True, retried_at=ruling.retried_at, witnesses=ruling.witnesses))
-
     def note_witnesses(self, value: ValueId, nodes: Collection[int]) -> None:
         """Stores that these nodes have applied a value. They may be down when an operator wants to skip it (rule 33)."""
-        ruling = self.rulings[value]
-        witnesses = tuple(sorted({*ruling.witnesses, *nodes}))
-        if witnesses != ruling.witnesses:
-            self._rule(value, replace(ruling, witnesses=witnesses))
-
-    def note_checked(self, end: int, *, by_majority: bool) -> None:
-        """Notes that the log has a checksum or a verdict for the instances below ``end``."""
-        self._checked = max(self._checked, end)
-        if by_majority:
-            self.confirmed = max(self.confirmed, end)
-
-    def is_checked(self, instance: int) -> bool:
-        return instance < self._checked
-
-    def succeeded(self, instance: int) -> bool:
-        """Whether another node is known to have finished the calls of an instance that this node runs. Safe on any thread."""
-        ruled = self.rulings.of(instance)
-        return self.is_checked(instance) or (bool(ruled) and self.rulings[max(ruled)].succeeded)
-
-    def follow(self, record: AboutValue, instance: int) -> None:
-        """Notes the record in ``instance``. Only the first decision counts, so no earlier record on its value may be missing."""
-        ruling = self.rulings[value := value_of(record)]
-        if ruling.failed_at or (self.decided(value) or UNDECIDED) <= instance:
+        known = self.witnesses.get(value, ())
+        if set(nodes).issubset(known):
             return
-        if isinstance(record, Failing) and self._files is None:
-            return  # a tool has nobody to ask, and no decision may follow
-        if isinstance(record, Skip):
-            self.decide(value, instance, False)
-        elif isinstance(record, TryAgain) and instance > ruling.retried_at:
-            self._rule(value, Ruling(succeeded=ruling.succeeded, retried_at=instance, witnesses=ruling.witnesses))
-        elif isinstance(record, Failing) and not (ruling.retried_at or ruling.succeeded or ruling.announced_at):
-            held = ruling.held or "the call has failed on all earlier members"
-            self.rulings.note(value, replace(ruling, held=held, announced_at=instance))  # a restart reads it again
-        elif isinstance(record, Failed) and not ruling.retried_at:
-            self._rule(value, Ruling(failed_at=instance, outcome=record.outcome))
-            self._withdraw(value)
-
-    def _withdraw(self, value: ValueId) -> None:
-        """Forgets the agreement to skip a call that has failed first. The file keeps it until ``store``."""
-        if self.rulings[value].failed_at and self.instances.get(value.instance, {}).pop(value, 0):
-            self._file_is_stale = True
-            self.last = max([at for each in self.instances.values() for at in each.values()], default=-1)
-
-    def _rule(self, value: ValueId, ruling: Ruling) -> None:
+        self.witnesses[value] = tuple(sorted({*known, *nodes}))
+        self._file_is_stale = True
         try:
-            self.rulings.store(value, ruling)
+            self.store()
         except OSError as error:
-            logger.error("the ruling on a call could not be stored, so the next start has to learn it again: %s", error)
-            self.rulings.note(value, ruling)
+            logger.error("the next start has to learn again which nodes have applied a value: %s", error)
 
-    def prune(self, first: int) -> None:
-        """Forgets rulings below the instance ``first``, where the earliest replay begins."""
-        with suppress(OSError):  # the next start finds the files again
-            self.store()  # otherwise a withdrawn agreement would outlive its ruling
-            self.rulings.prune(first)
+    def note_confirmed(self, end: int) -> None:
+        """Notes that the log has a checksum of a majority for the instances below ``end``."""
+        self.confirmed = max(self.confirmed, end)
 
-    def decision(self, value: ValueId) -> tuple[AboutValue, int] | None:
-        """Returns the record that says what becomes of a value, with its instance."""
-        ruling = self.rulings[value]
-        if ruling.failed_at:
-            return Failed(*value, ruling.outcome), ruling.failed_at
-        if (at := self.decided(value)) is not None and at != UNDECIDED:
-            return Skip(*value), at
-        return (TryAgain(*value), ruling.retried_at) if ruling.retried_at else None
+    def follow(self, record: Skip, instance: int) -> None:
+        """For tools: notes the record in ``instance``. Only the first record about a value counts."""
+        if instance < (self.decided(value_of(record)) or UNDECIDED):
+            self.decide(value_of(record), instance, False)
 
-    def values(self) -> list[ValueId]:
-        """Returns the values that have an entry or a ruling, in the order of the log."""
-        return sorted({value for each in self.instances.values() for value in each} | dict(self.rulings.items()).keys())
+    def entries(self) -> list[tuple[ValueId, int]]:
+        """Returns each value with the result of :meth:`decided`, in the order of the log."""
+        return sorted(pair for each in self.instances.values() for pair in each.items())

@@ -18,7 +18,6 @@ from paxos.group.system import records as r
 from paxos.group.system.agreed import Agreed, is_stamp, saved_position
 from paxos.group.system.answers import DONE, LOST, MALFORMED, TAKEN, Answer, Given, GivenMany, Runs, Step
 from paxos.group.system.callers import CallerTable
-from paxos.group.system.failed_calls import FailedCalls
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.parts import PartTable
 from paxos.group.system.results import Results
@@ -78,7 +77,6 @@ class SystemMachine(StateMachine):
     ) -> None:
         self.agreed = Agreed(machines, last, first=table is not None)
         self.results = results or Results(machines)
-        self.failed_calls = FailedCalls(machines, self.agreed, self.results.revision)
         self.events = EventLog(self.agreed.context, self.results.tally)
         for id_, machine in machines.items():
             emit_into(unwrapped(machine), partial(self.events.add, id_))
@@ -90,8 +88,6 @@ class SystemMachine(StateMachine):
         self.skipped: dict[ValueId, int] = {}
         #: Whether an exception has interrupted the records of an instance. Only a restore repairs the state then.
         self.torn = False
-        #: Whether :meth:`apply_cluster_records` has changed more than the times. Only a restore makes the state whole again.
-        self.ahead = False
 
     def use_table(self, table: GroupTable) -> None:
         """Applies the records about groups to another table from now on."""
@@ -104,7 +100,6 @@ class SystemMachine(StateMachine):
         """
         self.table, self.callers, self.parts, self.skipped = None, CallerTable(), PartTable(), {}
         self.results.begin_at(last)
-        self.failed_calls.begin_at(last)
 
     def unwrap(self, instance: int, runs: Runs) -> Step:
         """Applies the system records of an instance. Returns the values for the other state machines, in their order.
@@ -165,7 +160,6 @@ class SystemMachine(StateMachine):
 
     def _cluster_answer(self, instance: int, record: r.Record | None) -> object:
         if isinstance(record, r.TableRecord | r.Knows | r.Raise | r.Rollback | r.Bind):
-            self.ahead = True
             return self._dispatch(instance, record, Step())
         return DONE
 
@@ -205,7 +199,7 @@ class SystemMachine(StateMachine):
             case r.CheckAgain():
                 self.results.want_digest()
                 return DONE
-            case r.Check() | r.Verdict():
+            case r.Check():
                 return DONE  # Machines.apply already applied this record, which concerns the state before the instance
             case r.Bind() if self.table is not None:
                 self.agreed.bind(instance, record)
@@ -239,7 +233,6 @@ class SystemMachine(StateMachine):
         self.callers.snapshot(writer.write)
         self.parts.snapshot(writer.write)
         self.results.snapshot(writer.write)
-        self.failed_calls.snapshot(writer.write)
         self.events.snapshot(writer.write)
 
     def restore(self, reader: SnapshotReader) -> None:
@@ -253,6 +246,5 @@ class SystemMachine(StateMachine):
         self.callers = CallerTable.restored(take)
         self.parts = PartTable.restored(take)
         self.results.restore(take)
-        self.failed_calls.restore(take)
         self.events.restore(take)
-        self.torn = self.ahead = False
+        self.torn = False

@@ -149,31 +149,6 @@ class LatestChecksums(Message, frozen=True):
     differing: Annotated[list[U32], Meta(max_length=MOST_CHECKSUMS)]
 
 
-# -- the verdict on failed calls: group/checks/failed_call_vote.py
-
-#: The largest number of instances with failed calls in an answer.
-MOST_FAILURES: Final = 1024
-
-
-class AskFailures(Message, frozen=True):
-    """Reports that a call in instance ``first`` failed at the sender, which has applied all instances below ``end``."""
-
-    first: U64
-    end: U64
-    scope: U32  # see `records.Scope`
-
-
-class Failures(Message, frozen=True):
-    first: U64  # as in the question
-    sure: U64  # the sender may have acknowledged the instances below this one
-    end: U64  # the sender has applied the instances below this one
-    failures: Annotated[list[tuple[U64, U32]], Meta(max_length=MOST_FAILURES)]  # from `first` on; see `records.Failure`
-    stopped: bool  # whether the sender has stopped applying values
-    revision: U32 | None  # the sender's option results_revision
-    checksums: _Checksums | None  # computed for the `end` and `scope` of AskFailures
-    initial: Annotated[tuple[tuple[Text, U32], ...], Meta(max_length=1 << 16)] = ()  # of the instance `first`
-
-
 # -- skipping a value: group/checks/skip_vote.py
 
 
@@ -189,11 +164,8 @@ class AskSkip(Message, frozen=True):
 class SkipReply(AnswerMessage, frozen=True):
     question: AskSkip
     reply: U32  # a ``skip_vote.Reply``
-    decided: U64 = 0  # the instance of the record that says what becomes of the value; 0: the sender knows none
-    record: Data = b""  # that record
-    counts: bool = False  # the sender has stored that the call has failed at its first attempt (rule 78)
-    succeeded: bool = False  # the sender has run the call to its end
-    restarted: bool = False  # an earlier process of the sender may have run the call
+    decided: U64 = 0  # the instance of the record that skips the value; 0: the sender knows none
+    restarted: bool = False  # an earlier process of the sender may have applied the value
     witnesses: Annotated[tuple[U32, ...], Meta(max_length=1024)] = ()  # the members that have applied it (rule 33)
 
 
@@ -443,7 +415,7 @@ class ArchiveNews(Message, frozen=True):
 ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
-    AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, AskFailures, Failures, Closes, Appointed, AskDelays, Delays,
+    AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, Closes, Appointed, AskDelays, Delays,
     RoomLeft, ArchiveNews, LatestChecksums, AskTrial, TrialReply,
     AskHosting, Hosting, LeadsElsewhere, AskPromotion,
 )  # fmt: skip

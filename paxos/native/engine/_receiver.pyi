@@ -59,7 +59,7 @@ class Callers:
 class Receiver:
     """Applies chosen values without calls of Python code of this library. This is the native part of ``Applier``.
 
-    Only the applying thread may change the fields. With ``typed``, the subclass needs ``failed_calls`` and ``withhold``.
+    Only the applying thread may change the fields.
     """
 
     def __init__(

@@ -34,7 +34,6 @@ from paxos.native.protocol._types cimport VALUE_BATCH, ChunkHead, Stamp, value_u
 
 from paxos.errors import PaxosError
 from paxos.machine import statemachine
-from paxos.machine.failed_calls import CallUndone
 
 cdef uint32_t FIRST_RESERVED_ID = statemachine.FIRST_RESERVED_ID
 cdef uint32_t JSON_KIND = 0x1101    # the first bytes of a JSON-encoded record; see group/system/records.py
@@ -309,9 +308,6 @@ cdef class Receiver:
         except BaseException as error:
             self.running.leave(outer)
             self.applying = False
-            if type(error) is CallUndone:
-                _pause(self, d, e, end, entries, values, starts, total, error)
-                return 0
             self.tally.total = total        # roll back: the checksum of the earlier instances is still useful
             position = position if position is None or starts is None else _entry_index(starts, position)
             self.raised(e.instance, entries, position, error, _own_chunks(d, e.value.data, end))
@@ -326,9 +322,6 @@ cdef class Receiver:
         meter.ran(begun, now)
         if meter.counts or now - begun >= meter.notable:
             self.callers.applied(begun, now, len(values), meter.command_timer)
-        if self.typed and self.failed_calls.doubt is not None:
-            _withhold(self, d, e, end, entries, results, starts, answers)
-            return 0
         if own:
             meter.moment = e.b if e.b > 1 else 0
             meter.taken, meter.begun, meter.ended, meter.now = begun, begun, now, now
@@ -370,61 +363,6 @@ cdef class Receiver:
         return values
 
 
-cdef list _takers(const Event *e):
-    """Returns the nodes that submitted the calls of an instance. Timestamps and JSON records are not calls."""
-    cdef list takers = []
-    cdef ChunkHead head
-    cdef size_t at = 0
-    cdef uint32_t kind
-    while e.value != NULL and e.value.kind == VALUE_BATCH and at + sizeof(ChunkHead) <= e.value.size:
-        memcpy(&head, e.value.data + at, sizeof(ChunkHead))
-        at += sizeof(ChunkHead)
-        kind = 0
-        if head.machine >= FIRST_RESERVED_ID and at + 8 <= e.value.size:
-            memcpy(&kind, e.value.data + at + 4, 4)
-        if kind != STAMP_KIND and kind != JSON_KIND and head.origin not in takers:
-            takers.append(head.origin)
-        at += head.size
-    return takers
-
-
-cdef int _withhold(Receiver receiver, const Queues *d, const Event *e, const uint8_t *end, list entries, list results,
-                   list starts, list answers) except -1:
-    """Runs instead of the last part of `Receiver.take` after a call has failed, and withholds the answers (rule 64)."""
-    receiver.fast_path = False
-    receiver.failed_calls.locate(e.instance, entries, lambda _, index: index if starts is None else _entry_index(starts, index))
-    receiver.withhold(e.instance, _takers(e), [results, answers], _own_calls(receiver, d, e, end, starts))
-    return 0
-
-
-cdef int _pause(Receiver receiver, const Queues *d, const Event *e, const uint8_t *end, list entries, list values, list starts,
-                uint32_t total, error) except -1:
-    """Leaves the rest of an instance to the general path, after a call was undone (rule 78)."""
-    index_of = int if starts is None else (lambda index: _entry_index(starts, index))
-    settled = _own_calls(receiver, d, e, end, starts)
-    receiver.undone(e.instance, <uint32_t>e.a, entries, values, index_of, total, error, _takers(e), settled)
-    return 0
-
-
-cdef list _own_calls(Receiver receiver, const Queues *d, const Event *e, const uint8_t *end, list starts):
-    """Like `_own_chunks`, but run 0 stands for the results of all values, and run 1 for the answers to all batches."""
-    cdef const uint8_t *p = e.value.data
-    cdef list settled = []
-    cdef ChunkHead head
-    cdef Py_ssize_t start = 0, chunk = 0, answered = 0
-    while p < end:
-        memcpy(&head, p, sizeof(ChunkHead))
-        p += sizeof(ChunkHead) + head.size
-        if own_chunk(d, &head) and head.machine == receiver.machine:
-            settled.append((head.seq, 0, start if starts is None else starts[chunk][0], head.count))
-        elif own_chunk(d, &head):
-            settled.append((head.seq, 1, answered, 1))
-        start += head.count
-        answered += head.machine != receiver.machine
-        chunk += 1
-    return settled
-
-
 cdef list _own_chunks(const Queues *d, const uint8_t *p, const uint8_t *end):
     """Returns the proposals of this process from `p` to `end`, in the form of `Chosen.settled`."""
     cdef list settled = []
@@ -461,7 +399,6 @@ cdef int _events_ahead(Queues *d, const Event *e, dict receivers) except -1:
         prefetch(<void *>(<Receiver>next).running, 256)
         prefetch(<void *>(<Receiver>next).timeline, 128)
         prefetch(<void *>(<Receiver>next).calls, 128)
-        prefetch(<void *>(<Receiver>next).failed_calls, 128)
     return 0
 
 
@@ -515,8 +452,6 @@ cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict recei
             item = to_python(d, e)
             if item is None:
                 continue
-            if e.type == EVENT_CHOSEN and group in receivers:
-                item.takers = _takers(e)
             if (e.type == EVENT_CHOSEN or e.type == EVENT_READ_INDEX) and e.b > 1:
                 _note_moment(d, e, item, receivers.get(group))
             if part is None:

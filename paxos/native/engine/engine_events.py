@@ -32,8 +32,6 @@ class Chosen(GroupEvent):
     #: One tuple (machine, values) for each series of adjacent chunks of one state machine. The list may be empty.
     runs: list[tuple[int, list[bytes]]]
     settled: Settled
-    #: The nodes that submitted the calls in the instance. Set only in the events of a running group.
-    takers: Sequence[int] = ()
 
 
 class ChunkFailed(GroupEvent):

@@ -28,7 +28,6 @@ from paxos.group.system.agreed import wall_of
 from paxos.group.system.answers import Runs
 from paxos.group.system.deploy.schemas import Schemas, with_accepted_code
 from paxos.group.system.group_table import GroupRow
-from paxos.group.system.rulings import Ruling
 from paxos.group.system.skip_list import SkipList, ValueId
 from paxos.node.cluster.groups import Groups
 
@@ -42,7 +41,6 @@ class Head(msgspec.Struct, frozen=True):
     row: GroupRow | None
     schemas: Schemas
     skips: list[tuple[ValueId, int]]
-    rulings: list[tuple[ValueId, Ruling]]
     manifests: list[bytes]
     first: int
     end: int
@@ -121,15 +119,12 @@ def _records(
             starts = list(islice((each for each in fit if wall is None or position_of(store, each)[1] < wall), 1))
         for start in starts:
             pins.enter_context(group.checkpoints.store.pinned(range(start.instance, start.instance + 1)))
-    skipped = [pair for each in skips.instances.values() for pair in each.items()]
     schemas = with_accepted_code(groups.first.agreed.versions.schemas, groups.first.engine.files(), node.signature())
     rows = [] if name else [each for each in list(groups.table.rows.values()) if not each.restoring]
     kinds = {each.name: each.kind for each in rows}
     held = {each.name for each in rows if each.id in groups.running and each.is_on(node.node_id)}
     manifests = [each.encode() for each in starts]
-    yield _encode(
-        Head(row, schemas, skipped, skips.rulings.items(), manifests, oldest, status.chosen, kinds, held, earliest)
-    )
+    yield _encode(Head(row, schemas, skips.entries(), manifests, oldest, status.chosen, kinds, held, earliest))
     for start in starts:
         for index, piece in start.pieces():
             pace()

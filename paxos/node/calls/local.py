@@ -323,9 +323,9 @@ class LocalGroup:
     def checkpoint(self, done: Completion, timeout: float) -> None:
         self._call(done, timeout, lambda group, done, _: group.checkpoint(done))
 
-    def skip(self, done: Completion, timeout: float, *, instance: int, index: int, checksum: str, retry: bool) -> None:
+    def skip(self, done: Completion, timeout: float, *, instance: int, index: int, checksum: str) -> None:
         nanoseconds(timeout)
-        self.group.skip_vote.begin(done, value_id(instance, index, checksum), timeout, retry)
+        self.group.skip_vote.begin(done, value_id(instance, index, checksum), timeout)
 
     def transfer(self, done: Completion, timeout: float, *, node_id: int) -> None:
         def begin(group: GroupRuntime, done: Completion, _: float) -> None:

@@ -69,7 +69,7 @@ class Closing:
 
     def _waits(self, group: GroupRuntime) -> bool:
         applier, engine = group.applier, group.engine
-        if not (applier.machines.is_typed or group.agreed.has_timers) or applier.halted or applier.suspended:
+        if not (applier.machines.is_typed or group.agreed.has_timers) or applier.stopped or applier.suspended:
             return False
         if (group.proposals.waiting or applier.unproven()) and has_majority(group):
             return True

@@ -11,7 +11,8 @@ from paxos.errors import RecoveryRefused, UnknownVersion, kind_title, listed
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.deploy.schemas import Schemas, code_of
 from paxos.group.system.group_table import GroupRow, GroupTable
-from paxos.group.system.records import RARE, SKIPS_ID
+from paxos.group.system.records import RARE, SKIPS_ID, Skip
+from paxos.group.system.skip_list import UNDECIDED
 from paxos.machine.deploy.schema import CODE
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.log._python_files import Files
@@ -157,8 +158,8 @@ def _numbers(source: ArchiveSource) -> dict[str, int]:
 
 def _recovered(source: ArchiveSource) -> SalvagedGroup:
     # A value stays skipped even if the decision came after the restore point.
-    decisions = filter(None, map(source.skips.decision, source.skips.values()))
-    late = [batch_value(SKIPS_ID, [each.encode()]) for each, at in decisions if each.instance < source.end <= at]
+    skipped = [value for value, at in source.skips.entries() if value.instance < source.end <= at < UNDECIDED]
+    late = [batch_value(SKIPS_ID, [Skip(*value).encode()]) for value in skipped]
     checkpoint = next((Checkpoint("the archive", source.store.files, each) for each in source.checkpoints), None)
     numbers = _numbers(source)
     return SalvagedGroup(

@@ -16,9 +16,8 @@ from paxos.errors import DamagedBackup
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.system.agreed import PAUSED_VERSION
 from paxos.group.system.answers import Runs
-from paxos.group.system.failed_calls import as_verdict, comparisons_in
 from paxos.group.system.group_table import GroupRow
-from paxos.group.system.records import SKIPS_ID, Skip, Tombstone, decode
+from paxos.group.system.records import SKIPS_ID, Tombstone, decode
 from paxos.group.system.skip_list import record_in
 from paxos.native.log._log_tail import values_of_run
 from paxos.native.log._python_files import Files
@@ -68,9 +67,6 @@ class ArchiveSource(GroupSource):
         self.store, self.checkpoints = CheckpointStore(files.part(f"u{id_}-")), []
         self.first = self.end = 0
         self._chain: int | None = 0  # the chain checksum before `first`. None: values only, possibly with gaps
-        self._after: tuple[int, int] | None = (
-            None  # the first instance that was not read, and the chain checksum before it
-        )
         self._runs: list[tuple[int, int, int, int, int]] = []  # first, end, chain before, offset and size in the spool
         self._chains: dict[int, set[int]] = defaultdict(set)  # by instance: the checksums of the runs that end there
         #: The time of the last timestamp, and of the first one after the end, in ns. 0: none is known.
@@ -131,11 +127,9 @@ class ArchiveSource(GroupSource):
             self._spool.write(run.data)
             self._chains[run.end].add(run.chain)
 
-    def _linked(
-        self, start: tuple[int, int] | None = None
-    ) -> Iterator[tuple[int, tuple[int, int, bytes, int, int, int]]]:
-        """Yields the values whose chain checksums form an unbroken chain, from (instance, checksum); see ``values_of_run``."""
-        at, chain = start or (self.first, self._chain)
+    def _linked(self) -> Iterator[tuple[int, tuple[int, int, bytes, int, int, int]]]:
+        """Yields the values whose chain checksums form an unbroken chain; see ``values_of_run``."""
+        at, chain = self.first, self._chain
         for first, end, before, offset, size in sorted(self._runs):
             if at < end and (first <= at or self._chain is None):
                 try:
@@ -166,29 +160,14 @@ class ArchiveSource(GroupSource):
                 self.changes.append(Value(kind, count, data))
             if 0 < version < PAUSED_VERSION:
                 self.versions.add(version)
-            self.end, self.time, self._after = instance + 1, time or self.time, (instance + 1, chain)
+            self.end, self.time = instance + 1, time or self.time
         self.complete = self.end == limit.instance
-
-    def read_decisions(self) -> set[str]:
-        """Reads on until no record can fail a call before the end (rule 78). Returns the packs that it needs next."""
-        if self._after is None or not self.schemas.bound:
-            return set()
-        for instance, each in self._linked(self._after):
-            value = Value(*each[:3])
-            verdicts = [as_verdict(record, 0) for record in comparisons_in(runs_of(value))]
-            if self._is_tombstone(instance, value) or any(verdict and verdict.end >= self.end for verdict in verdicts):
-                self._after = None
-                return set()
-            self._after = instance + 1, each[3]
-        spans = self._catalog.spans[self.id]
-        return {name for each in spans if each.span.first <= self._after[0] < each.span.end for name in each.packs()}
 
     def _is_tombstone(self, instance: int, value: Value) -> bool:
         """Also records skips in ``skips``: the uploader may have archived a skip record before its own node applied it."""
         records = [data for _, machine, data in value.values() if machine == SKIPS_ID]
         for record in filter(None, map(record_in, records)):
-            if isinstance(record, Skip) or record.instance >= self.first:
-                self.skips.follow(record, instance)
+            self.skips.follow(record, instance)
         return Tombstone(self.id) in map(decode, records)
 
     @property
@@ -230,20 +209,12 @@ class ArchiveSource(GroupSource):
 def fetch_values(catalog: Catalog, sources: Iterable[ArchiveSource], spool: IO[bytes]) -> None:
     """Loads the values of each source, and finds its end. Reads each pack once, however many groups share it."""
     by_id = {source.id: source for source in sources}
-    loaded: set[str] = set()
-
-    def load(packs: set[str]) -> None:
-        loaded.update(packs)
-        for _, run in catalog.runs(packs):
-            if run.group in by_id:
-                by_id[run.group].add(run)
-        spool.flush()
-
-    load({name for source in by_id.values() for name in source.packs()})
+    for _, run in catalog.runs({name for source in by_id.values() for name in source.packs()}):
+        if run.group in by_id:
+            by_id[run.group].add(run)
+    spool.flush()
     for source in by_id.values():
         source.find_end()
-    while more := {name for source in by_id.values() for name in source.read_decisions()} - loaded:
-        load(more)
 
 
 @contextmanager

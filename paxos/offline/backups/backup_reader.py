@@ -53,8 +53,6 @@ class _Copy(GroupSource):
         self.kinds, self.held = head.kinds, head.held
         for value, decided in head.skips:
             self.skips.add(value, decided)
-        for value, ruling in head.rulings:
-            self.skips.rulings.note(value, ruling)
         for manifest in map(Manifest.decode, head.manifests):
             self.take(manifest, self._pieces(manifest, records))
         self._stored = again or bool(head.manifests)

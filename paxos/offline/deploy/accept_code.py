@@ -7,7 +7,6 @@ import os
 from msgspec.structs import replace
 
 from paxos.errors import ConfigError, kind_title
-from paxos.group.applying.deaths import Deaths
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.system.deploy.schemas import GUIDE, AcceptedCode, Schemas, StoppedVersion
 from paxos.native.log._python_files import Files
@@ -17,8 +16,6 @@ from paxos.offline.stopped_node import StoppedNode
 def accept_code(directory: str | os.PathLike[str]) -> dict[str, AcceptedCode]:
     """Records the operator's permission in a data directory. Returns the accepted code of each kind.
 
-    A timer or a switch in which the process has died twice may then run again, also in a state machine of bytes.
-
     :raises ConfigError: the node has no typed state, or it has other members and its code has stopped no group. Or
         the state before a failed instance cannot be rebuilt.
     :raises StorageError: the node runs.
@@ -26,8 +23,6 @@ def accept_code(directory: str | os.PathLike[str]) -> dict[str, AcceptedCode]:
     with StoppedNode(directory) as node:
         system, files = node.system(), node.checkpoint_files()
         if files is None or not system.signature or not (schemas := Schemas.read(files, system.signature)).bound:
-            if files is not None and Deaths(files).pardon():
-                return {}
             raise ConfigError(
                 f"{node.path} names no code of a paxos.Replicated. Start the node: its error names the way out"
             )
@@ -39,7 +34,7 @@ def accept_code(directory: str | os.PathLike[str]) -> dict[str, AcceptedCode]:
                 # Keep the earlier stops, because replays need them.
                 earlier = schemas.accepted[kind].stops if stops and kind in schemas.accepted else {}
                 accepted[kind] = AcceptedCode(schemas.newest(kind), earlier | stops, alone)
-        if not (Deaths(files).pardon() or accepted):
+        if not accepted:
             raise ConfigError(
                 "this cluster has several nodes, and its code has stopped no group here. So the old code can still apply its "
                 f"values: start it, or add a copy of it with `paxos freeze MODULE:CLASS --from OLD_CHECKOUT`; see {GUIDE}"

@@ -44,12 +44,9 @@ from paxos.group.system.records import (
     NewEpoch,
     NodeLeaving,
     RestoreGroup,
-    Skip,
     TableRecord,
-    Verdict,
     decode,
 )
-from paxos.group.system.rulings import Rulings, ValueId
 from paxos.group.system.skip_list import SkipList, record_in, value_of
 from paxos.kernel import sync_all
 from paxos.native.log._data_dir import sync_directory
@@ -124,31 +121,20 @@ class SalvagedGroup:
     leadership: int
     """The new cluster's rounds and leadership versions are all higher than ``round`` and ``leadership``."""
     lease: int
-    held: tuple[tuple[ValueId, str], ...] = ()
-    """The calls before which a survivor has stopped, with its reasons. A replay of such a call may never end (rule 78)."""
 
     @classmethod
     def of(cls, judgement: Judgement) -> SalvagedGroup:
         report = judgement.report
         values = ((at, _unchecked(value) if at > report.certain else value) for at, value in judgement.values())
-        held = []
-        for each in judgement.survivors:
-            with suppress(StorageError, OSError):  # without the file, the new cluster finds the call by its deaths
-                rulings = Rulings(None if each.quarantined else each.log.checkpoint_files(each.group))
-                held += [
-                    (value, one.held) for value, one in rulings.items() if one.held and value.instance < report.kept
-                ]
-        return cls(judgement.source, values, report.kept, report.round, report.leadership, judgement.lease, tuple(held))
+        return cls(judgement.source, values, report.kept, report.round, report.leadership, judgement.lease)
 
 
 def _unchecked(value: Value) -> Value:
-    """Removes the checksums and verdicts from a value. They may refer to values that were not kept (rules 19, 64)."""
+    """Removes the checksums from a value. They may refer to values that were not kept (rule 19)."""
 
     def change(machine: int, data: bytes) -> bytes:
         if machine == SYSTEM_ID and data.startswith(Check.BEGINNING) and isinstance(record := decode(data), Check):
             return msgspec.structs.replace(record, checksums=[]).encode().ljust(len(data))
-        if machine == SYSTEM_ID and data.startswith(Verdict.BEGINNING):
-            return Verdict(0, 0).encode().ljust(len(data))
         return data
 
     return value.overwritten(change)
@@ -536,16 +522,10 @@ class ClusterMaker:
             # Replace old membership changes with no-ops, because they would bring old members back.
             values = ((instance, NOTHING if value.kind == "change" else value) for instance, value in values)
         chain, skips = self._write_values(group, values, chain, (first, end), list(logs.values()))
-        for value, why in recovered.held:
-            if value.instance >= first:
-                skips.hold(value, why)
         for files in targets:
             known = SkipList(files)
-            for each in skips.instances.values():
-                for skipped, decided in each.items():
-                    known.add(skipped, decided)
-            for ruled, ruling in skips.rulings.items():
-                known.rulings.store(ruled, ruling)
+            for skipped, decided in skips.entries():
+                known.add(skipped, decided)
         self.written[group] = _Written(first, end + len(more), chain, sorted(logs))
 
     def _write_values(
@@ -562,7 +542,7 @@ class ClusterMaker:
                 ):
                     if record.instance >= first:
                         skips.follow(record, instance)
-                    elif isinstance(record, Skip):  # the checkpoint may contain the value, so all new nodes keep it
+                    else:  # the checkpoint may contain the value, so all new nodes keep it
                         skips.add(value_of(record), record.instance)
             learned = learn_bytes(instance, chain, value)
             for log in logs:

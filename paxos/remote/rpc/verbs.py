@@ -142,9 +142,7 @@ VERBS: Final[dict[str, Verb]] = {
     "RESUME": Verb("resume", b"PAXOS.RESUME", _GROUP, VerbEffect.CLUSTER),
     "RESETTIME": Verb("reset_time", b"PAXOS.RESETTIME", _GROUP, VerbEffect.CLUSTER),
     "CHECKPOINT": Verb("checkpoint", b"PAXOS.CHECKPOINT", _GROUP, VerbEffect.NODE, {}, int, math.inf),
-    "SKIP": Verb(
-        "skip", b"PAXOS.SKIP", _KNOWN, VerbEffect.NODE, {"instance": int, "index": int, "checksum": str, "retry": bool}
-    ),
+    "SKIP": Verb("skip", b"PAXOS.SKIP", _KNOWN, VerbEffect.NODE, {"instance": int, "index": int, "checksum": str}),
     "TRANSFER": Verb("transfer", b"PAXOS.TRANSFER", _GROUP, VerbEffect.NODE, {"node_id": int}, Leader),
     "TRANSFERALL": Verb("transfer_all", b"PAXOS.TRANSFER", _NODE, VerbEffect.NODE, {"node_id": int}),
     "SETLEASE": Verb("set_lease", b"PAXOS.LEASE", _GROUP, VerbEffect.NODE, {"seconds": float}),

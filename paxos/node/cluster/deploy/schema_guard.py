@@ -231,7 +231,7 @@ class SchemaChecks:
 
         def has_passed(group: GroupRuntime | None, stop: StoppedVersion) -> bool:
             works = group is not None and group.error is None and not group.agreed.typed.waits
-            return is_ready or bool(group and works and 0 < stop.instance < group.applier.sure)
+            return is_ready or bool(group and works and 0 < stop.instance < group.applied + 1)
 
         stops = self.heard.stopped[kind]
         if (

@@ -263,7 +263,7 @@ class OwnTrials:
         # After `paxos recover`, a group may wait for an upgrade that only the first group has lost.
         found = {group.id: Tried() for group in held if group.recovery.awaited > question.version}
         for group in members:
-            is_current = group in chosen and group.applier.sure >= chosen[group]
+            is_current = group in chosen and group.applied + 1 >= chosen[group]
             if (outcome := await self._outcome(group, question, is_current)) is not None:
                 found[group.id] = outcome
         failed = {id_: each.error for id_, each in found.items() if each.error}
