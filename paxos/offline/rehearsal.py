@@ -17,7 +17,7 @@ from paxos.group.system.answers import Runs
 from paxos.group.system.deploy.schemas import code_of
 from paxos.group.system.records import BATCHES, CALLS_ID, SYSTEM_ID, Check, JoinParts, decode
 from paxos.group.system.results import OtherResults
-from paxos.machine.deploy.nondeterminism import refusal_of
+from paxos.machine.deploy.variables import refusal_of
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachineFactory
 from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, replica, scratch_files
 

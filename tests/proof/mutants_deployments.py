@@ -206,10 +206,10 @@ DEPLOYMENTS = (
     Mutant(
         "factory-behind-validation",
         "38: the scan misses a default factory that model_validate runs",
-        "machine/deploy/nondeterminism.py:_globals",
+        "machine/deploy/variables.py:_globals",
         "found + built",
         "found",
-        hunt="test machine/deploy/test_mistakes.py::test_a_factory_counts_if_the_data_lack_its_field",
+        hunt="test machine/deploy/test_constants.py::test_a_variable_that_is_no_constant_is_refused",
     ),
     Mutant(
         "large-table-needs-old-code",

@@ -43,6 +43,8 @@ _OF_PROCESS: Final = re.compile(
     r"|decimal\.getcontext|.*\.BaseSettings$"
     r"|builtins\.(open|input|print|hash|id|eval|exec|globals|__import__|__debug__)$"
 )
+#: But it may pass on these functions without calling them, as in ``default_factory=datetime.now``.
+_FACTORIES: Final = re.compile(r"datetime\..*\b(now|utcnow|today)|os\.urandom")
 
 
 class Variable(NamedTuple):
@@ -278,4 +280,6 @@ def _is_pure(path: tuple[str, ...], called: bool) -> bool:
         holder = inspect.getattr_static(holder, each, None)
     # This excludes attributes of ordinary objects, such as Django's `settings.FEE`.
     is_name = not called and issubclass(type(holder), type | ModuleType | enum.Enum | None)
+    if is_name and _FACTORIES.fullmatch(name):
+        return True
     return not _OF_PROCESS.match(name) and (is_name or bool(_PURE.match(name)))

@@ -15,7 +15,7 @@ import msgspec
 
 from paxos.errors import ConfigError, error_text
 from paxos.machine.deploy.imported import file_of, is_installed, own_packages
-from paxos.machine.deploy.nondeterminism import mistakes_in
+from paxos.machine.deploy.variables import mistakes_in
 from paxos.offline.deploy.extract import Extract
 from paxos.offline.deploy.freezing import proven_files, typed_machines
 

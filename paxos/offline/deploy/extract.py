@@ -18,10 +18,10 @@ from paxos.machine.declarations import rules_of
 from paxos.machine.deploy.borrowed import Borrowed, definition_of
 from paxos.machine.deploy.constants import Constants, Variable, is_settings_class
 from paxos.machine.deploy.frozen import INIT, CopyFacts, text_checksum
-from paxos.machine.deploy.nondeterminism import checked_constants, mistakes_in
 from paxos.machine.deploy.program import Module, NameTarget, is_instrument, parts_of
 from paxos.machine.deploy.source import ROOTS, CodePiece, Reach, source_of
 from paxos.machine.deploy.syntax import DEFINITIONS, assignments, is_cached_result, lines_of, text_of, writes_of
+from paxos.machine.deploy.variables import checked_constants, mistakes_in
 
 _HEAD: Final = """\
 # Written by `paxos freeze`. Commit this file, and do not edit it.

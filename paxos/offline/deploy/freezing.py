@@ -18,9 +18,9 @@ from paxos.machine.codec.stored_names import stored_name
 from paxos.machine.declarations import ClassRules
 from paxos.machine.deploy.frozen import INIT, JOIN, Package, folder_of, packages_in, series_of
 from paxos.machine.deploy.imported import is_installed, is_standard, own_packages
-from paxos.machine.deploy.nondeterminism import checked_constants, refusal_of
 from paxos.machine.deploy.schema import CODE, Schema, check_release, differences, identity, schema_of
 from paxos.machine.deploy.source import outline_of
+from paxos.machine.deploy.variables import checked_constants, refusal_of
 from paxos.machine.replicated import new_object, state_in
 from paxos.machine.state import StateSpec
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines

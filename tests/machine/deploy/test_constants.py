@@ -15,8 +15,8 @@ from nodes import book
 from paxos.cli.app import run
 from paxos.machine.deploy.frozen import copies_of
 from paxos.machine.deploy.imported import FROZEN
-from paxos.machine.deploy.nondeterminism import mistakes_in
 from paxos.machine.deploy.source import source_of
+from paxos.machine.deploy.variables import mistakes_in
 from projects import Project, project_in
 
 SECRET = "7654321"
@@ -86,7 +86,12 @@ def old(till: type) -> Any:
         (f"if {ENV}:\n def f(): return 1", "f()", {}),
         (SETTINGS, "settings.fee", {}),
         (SETTINGS + "\n@functools.cache\ndef get(): return Settings()", "get().fee", {}),
-        ("class BaseSettings: fee = 1", "BaseSettings().fee", {}),
+        ("get = datetime.datetime.now\nA = get()", "A", {}),
+        (
+            f"A = {ENV}\nclass C(pydantic.BaseModel): a: str = pydantic.Field(default_factory=lambda: A)",
+            "C.model_validate({})",
+            {},
+        ),
         (f"class C: A = {ENV}", "C.A", {}),
         (f"class C: A = {ENV}", "C().A", {}),
         (f"class C:\n A = {ENV}\n @classmethod\n def f(cls): return cls.A", "C.f()", {}),
@@ -177,6 +182,30 @@ def test_a_copy_keeps_what_a_release_redefines(project: Project, conf: str) -> N
     assert old(release(project, conf.replace("1", "2"), "A")).pay() == result
 
 
+CHANCE = """
+import random, secrets, time, uuid
+@dataclasses.dataclass
+class Inner:
+    id: uuid.UUID = dataclasses.field(default_factory=uuid.uuid4)
+    at: datetime.datetime = dataclasses.field(default_factory=datetime.datetime.now)
+    salt: bytes = dataclasses.field(default_factory=functools.partial(os.urandom, 8))
+class Outer(pydantic.BaseModel):
+    inner: Inner = pydantic.Field(default_factory=Inner)
+    at: datetime.datetime = pydantic.Field(default_factory=lambda: datetime.datetime.now(datetime.UTC))
+    token: str = pydantic.Field(default_factory=secrets.token_hex)
+def draw():
+    if time.time() < 0: raise PermissionError
+    return Outer(), random.random(), secrets.choice("ab"), uuid.uuid4(), datetime.date.today(), list({"a", "b"}), hash("a")
+"""
+
+
+def test_a_command_and_its_copy_may_use_the_clock_and_chance(project: Project) -> None:
+    assert not mistakes_in(release(project, CHANCE, "draw()", more="rows: paxos.Table[int, Outer]"))
+    freeze(project)
+    copy = old(release(project, ""))
+    assert copy.pay()[0].inner.id != copy.pay()[0].inner.id
+
+
 def test_settings_that_a_command_only_logs_are_the_live_ones(project: Project) -> None:
     conf = "class E(enum.Enum): A = 1\nclass BaseSettings: e, fee = E.A, 2\ns = BaseSettings()\ndef f(): print(s.fee)"
     release(project, conf, "f()", "s.fee, s.e is E.A")
@@ -246,4 +275,4 @@ def test_a_node_says_once_that_a_class_has_no_source(tmp_path: Path, caplog: pyt
     exec("class Cell(paxos.Replicated):\n @paxos.command\n def run(self) -> None: ...", names)
     for folder in "ab":
         paxos.SyncNode.open(tmp_path / folder, node_id=1, cluster=book(1), state_machine=names["Cell"]).close()
-    assert caplog.text.count("has not checked") == 1
+    assert caplog.text.count("has no source file") == 1

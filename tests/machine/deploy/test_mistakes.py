@@ -1,4 +1,4 @@
-"""The scan refuses the usual mistakes in new code, and nothing that works."""
+"""The scan refuses new code that reads settings, and nothing that works."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import paxos
 from backups import SMALL
 from nodes import DEADLINE, Journal, book
 from paxos import recipes
-from paxos.machine.deploy.nondeterminism import mistakes_in
+from paxos.machine.deploy.variables import mistakes_in
 from paxos.offline import Recovery, make_cluster
 from project.test_docs import TOP, examples
 
@@ -37,17 +37,6 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Load]:
     yield imported
     for name in names:
         sys.modules.pop(name, None)
-
-
-@pytest.mark.parametrize("file", ["mistakes.txt", "mistakes_with_tables.txt"])
-def test_exactly_the_marked_lines_are_refused(load: Load, file: str) -> None:
-    module, wrong = load(text := Path(__file__).with_name(file).read_text()), []
-    for number, line in enumerate(text.splitlines(), 1):
-        said = " ".join(each for each in mistakes_in(module.App) if each.startswith(f"{module.__file__}:{number}: "))
-        advice = line.partition("#! ")[2]
-        if advice not in said or (said and not advice):
-            wrong.append(f"{line.strip()}: {said}")
-    assert not wrong, "\n".join(wrong)
 
 
 def definitions(text: str) -> str:
@@ -89,12 +78,13 @@ def test_no_class_of_the_pages_the_examples_and_the_recipes_is_refused(
 
 CLOCK = """
 import time, paxos
+STARTED = time.time()
 class Clock(paxos.Replicated):
     @paxos.command
     def tick(self) -> bool:
-        return time.time() > 0
+        return STARTED > 0
 """
-REFUSAL = r"(?s)scanned_\d\.py:6: `time\.time\(\)` .* self\.paxos\.now.*# paxos: allow"
+REFUSAL = r"(?s)scanned_\d\.py:7: `STARTED` is not a constant.*# paxos: allow"
 
 
 def opened(path: Path, node: int = 1, **options: Any) -> paxos.SyncNode:
@@ -118,7 +108,7 @@ def test_new_code_is_refused_but_code_in_force_gets_a_warning(
         assert node.execute(wrong.tick(), timeout=DEADLINE)
     with opened(tmp_path / "1", state_machine=wrong, cluster=(at := book(1)), insecure=True):
         opened(tmp_path / "2", 2, state_machine=wrong, join=at[1], insecure=True).close()
-    assert caplog.text.count("reads the clock") == 3
+    assert caplog.text.count("is not a constant") == 3
 
 
 def test_a_kind_that_open_could_not_refuse_gets_no_group(load: Load, tmp_path: Path) -> None:
@@ -130,59 +120,3 @@ def test_a_kind_that_open_could_not_refuse_gets_no_group(load: Load, tmp_path: P
         pytest.raises(paxos.ConfigError, match=REFUSAL),
     ):
         node.create_group("a", kind="clock", timeout=DEADLINE)
-
-
-ORDERS = """
-import paxos, pydantic, uuid
-class New(pydantic.BaseModel):
-    customer: str
-class Order(New):
-    id: uuid.UUID = pydantic.Field(default_factory=uuid.uuid4)
-    @classmethod
-    def of(cls, new: New): return cls.model_validate(new.model_dump())
-    @classmethod
-    def made(cls, **fields): return cls(**fields)
-class Shop(paxos.Replicated):
-    orders: paxos.Table[int, Order]
-    @paxos.command
-    def place(self, new: New, whole: Order, data: dict[str, object], text: str) -> None:
-        %s
-        self.orders[0] = order
-"""
-
-
-@pytest.mark.parametrize(
-    "line",
-    [
-        "order = Order.model_validate(new.model_dump())",
-        "order = Order.model_validate(new, from_attributes=True)",
-        "order = Order.model_validate(data)",
-        "order = Order.model_validate_json(text)",
-        "order = Order.model_construct(customer=text)",
-        "order = Order(**new.model_dump())",
-        "order = Order.of(new)",
-        "order = Order.model_validate(self.orders[1].model_dump(exclude={'id'}))",
-        "own = dict(new); own['customer'] = text; own = own | {'a': 1}; order = Order.model_validate({**own})",
-    ],
-)
-def test_a_factory_counts_if_the_data_lack_its_field(load: Load, line: str) -> None:
-    (mistake,) = mistakes_in(load(ORDERS % line).Shop)
-    assert ":6: `uuid.uuid4` gives each node another id" in mistake
-
-
-@pytest.mark.parametrize(
-    "line",
-    [
-        "order = Order.model_validate(new.model_dump() | {'id': self.paxos.uuid4()})",
-        "order = Order(**new.model_dump(), id=self.paxos.uuid4())",
-        "order = Order.model_validate(whole.model_dump(exclude={'customer'}) | data)",
-        "order = Order.model_validate({**self.orders[0].model_dump(), **data})",
-        "order = Order.made(customer=text, id=whole.id)",
-        "data['id'] = self.paxos.uuid4(); order = Order.model_validate(data)",
-        "data |= {'id': whole.id}; order = Order.model_validate(data)",
-        "own = new.model_dump(); own.update(id=whole.id); order = Order.model_validate(own)",
-        "order = Order.model_validate(data)  # paxos: allow",
-    ],
-)
-def test_a_factory_does_not_count_if_the_data_have_its_field(load: Load, line: str) -> None:
-    assert not mistakes_in(load(ORDERS % line).Shop)

@@ -22,8 +22,8 @@ from paxos.group.system.records import Bind, Knows
 from paxos.group.tasks.runner import Tasks
 from paxos.logger import logger
 from paxos.machine.deploy.frozen import lacks_own_copy
-from paxos.machine.deploy.nondeterminism import refusal_of, warn_if_unchecked
 from paxos.machine.deploy.schema import CODE
+from paxos.machine.deploy.variables import refusal_of, warn_if_unchecked
 from paxos.machine.statemachine import StateMachine
 from paxos.node.cluster.kinds import Kinds
 
@@ -124,7 +124,7 @@ class SchemaChecks:
             )
 
     def check_mistakes(self, *, joins: bool) -> None:
-        """Raises ConfigError if new code has a common source of nondeterminism. Only warns about code that may be in force."""
+        """Raises ConfigError if new code reads a variable that is no constant. Only warns about code that may be in force."""
         # A joining node, or a node of a restored cluster, does not know yet which code is in force.
         knows = bool(self.heard.bound) or not (joins or self._logged)
         for kind in self.codes:
@@ -134,7 +134,7 @@ class SchemaChecks:
                 logger.warning("%s", refusal)
 
     def mistakes(self, kind: str) -> ConfigError | None:
-        """Returns the error for common sources of nondeterminism in the live code of a kind, or None."""
+        """Returns the error for the variables that are no constants in the live code of a kind, or None."""
         return refusal_of(state.rules.owner for state in (self.codes[kind] or BYTES).states.values())
 
     def _check_open(self) -> None:
