@@ -320,7 +320,7 @@ class Options:
     mirror: bool = True
     """Make checkpoints in a child process, which has a second copy of the state machine. The node then continues to
     apply values. If this option is False, or if another process cannot import the state machine, the node calls
-    ``snapshot()`` itself. It applies no values until ``snapshot()`` returns."""
+    ``snapshot()`` itself. It applies no values until ``snapshot()`` returns. Typed classes never need a mirror."""
     auto_upgrade: bool = False
     """While this node is the leader, it calls ``upgrade`` as soon as all members know a newer version of the rules, or a newer
     format. So once the last node runs the new code, you cannot go back to the old code."""

@@ -5,10 +5,8 @@ from __future__ import annotations
 import json
 import sys
 import time
-from contextlib import redirect_stdout
 from dataclasses import asdict
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,7 +15,7 @@ import click
 from paxos import BackupInfo, PaxosError
 from paxos.cli.backup_list import list_
 from paxos.cli.backup_restore_group import bring_back, group_options
-from paxos.cli.config_option import app_of, setting
+from paxos.cli.config_option import setting
 from paxos.cli.files import advise_on_zones, exit_on_sigterm, refusing, showing_progress
 from paxos.cli.inspect_sources import cluster_id_option, running_cluster
 from paxos.cli.params import Commands, json_option, parse_cluster, parsed
@@ -167,10 +165,10 @@ def restore_(
         if copy:  # the original still uses these addresses
             cluster = dict.fromkeys(cluster, "HOST:PORT")
     backups = [sys.stdin.buffer if file == "-" else file for file in files] or [setting("archive", "ARCHIVE or FILE")]
-    with exit_on_sigterm(), refusing(), redirect_stdout(sys.stderr), showing_progress() as progress:
+    with exit_on_sigterm(), refusing(), showing_progress() as progress:
         made = restore(
             *backups, to=to, nodes=cluster, copy=copy, before=before, group=group or "", cluster_id=cluster_id,
-            code=partial(app_of, required=False), accept_loss=accept_loss, progress=progress,
+            accept_loss=accept_loss, progress=progress,
         )  # fmt: skip
     if as_json:
         click.echo(json.dumps(asdict(made)))
@@ -180,10 +178,10 @@ def restore_(
         click.echo(f"  node {node} at {cluster[node]}: {path}")
     if made.time:
         click.echo(f"Its last write is from {time_text(made.time)}.")
-    for kind, versions in made.code.items():
-        needed = ", ".join(f"{version} (checksum {code})" for version, code in versions.items())
-        if app_of(kind, required=False) is None:
-            click.echo(f"For {kind_title(kind)}, the nodes need the code of version {needed}.")
+    for kind, checksum in made.code.items():
+        click.echo(
+            f"For {kind_title(kind)}, the code in force has the checksum {checksum}. Newer code needs an upgrade."
+        )
     for name, end in made.cut_short.items():
         click.echo(f"LOST: the writes of {group_title(name)} after {time_text(end)}", err=True)
     if copy:

@@ -180,7 +180,6 @@ def try_restore(locations: Sequence[str], cluster_id: str | None) -> None:
             nodes=[1],
             copy=True,
             cluster_id=cluster_id,
-            code=code,
             progress=progress,
         )
         with StoppedNode(made.directories[1]) as node:

@@ -22,7 +22,7 @@ from paxos.group.calls.proposals import Proposals
 from paxos.group.checks.divergence import OPEN_ROUNDS, Agreement, decide
 from paxos.group.checks.voters import electorate
 from paxos.group.system.records import NO_STATE, Check, Checksums, Scope
-from paxos.group.system.results import OtherResults, describe, ways_on
+from paxos.group.system.results import TYPED_CAUSE, OtherResults, describe, ways_on
 from paxos.group.tasks.messages import AskResults, Objection, ResultChecksums
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Future
@@ -344,11 +344,18 @@ class Checks:
         """Returns whether the request already includes all of this node's checksums. Another thread may still take a digest."""
         return not question.end or any([each[1] == question.end for each in question.checksums])
 
-    @staticmethod
-    def _nobody_is_right(what: str, revision: int) -> Diverged:
-        return Diverged(
+    def _nobody_is_right(self, what: str, revision: int) -> Diverged:
+        text = (
             f"{what} differ between the nodes, and no majority agrees. All nodes stop applying, because it is not known "
-            "which nodes are right. If the state machine is not deterministic, correct it: paxos.testing.check_determinism "
-            "helps to find the error. If the corrected nodes stop again, their checkpoints differ: make a new cluster from "
-            f"their directories with `paxos recover --copies`. {ways_on(revision)}"
+            "which nodes are right"
+        )
+        recover = "their checkpoints differ: make a new cluster from their directories with `paxos recover --copies`"
+        if self._applier.machines.is_typed:
+            return Diverged(
+                f"{text}. {TYPED_CAUSE}. Start each voter that is down, and restart the others: they build their rows anew. "
+                f"If all stop again, {recover}"
+            )
+        return Diverged(
+            f"{text}. If the state machine is not deterministic, correct it: paxos.testing.check_determinism helps to find "
+            f"the error. If the corrected nodes stop again, {recover}. {ways_on(revision)}"
         )

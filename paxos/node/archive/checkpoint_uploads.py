@@ -127,7 +127,8 @@ class CheckpointUploads:
             return max(has.end, has.checkpoint + 1)
         if has.end == has.checkpoint or not group.checkpoints.able:
             return 0
-        if group.agreed.in_force > max(has.version, 1):  # the newest state should need only the newest code
+        # The newest state should need only the newest code. A replay of commits needs no code at all.
+        if group.agreed.in_force > max(has.version, 1) and not group.applier.machines.is_typed:
             return group.applied + 1
         age = (self._uploaders.date().steady - has.since) / 1000 / self._requests.window
         costly = has.cost >= max(has.size, LEAST_COST_BYTES)

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Callable, Iterator
 from typing import IO
 
-from paxos.errors import RecoveryRefused, UnknownVersion, kind_title, listed
-from paxos.group.system.agreed import FIRST
-from paxos.group.system.deploy.schemas import Schemas, code_of
+from paxos.errors import RecoveryRefused, UnknownVersion, listed
+from paxos.group.system.deploy.schemas import Schemas
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.group.system.records import RARE, SKIPS_ID, Skip
 from paxos.group.system.skip_list import UNDECIDED
 from paxos.machine.deploy.schema import CODE
-from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.log._python_files import Files
 from paxos.offline.backups.archive_catalog import Catalog
 from paxos.offline.backups.archive_reader import ArchiveSource, HistoryLimit, fetch_values, runs_of
@@ -23,10 +20,7 @@ from paxos.offline.moments import Moment
 from paxos.offline.recovery.new_cluster import Origin, SalvagedGroup
 from paxos.offline.recovery.recoverable_values import beyond_lost_nodes
 from paxos.offline.recovery.survivors import Checkpoint
-from paxos.offline.replay import cluster_state, machines_of
-
-#: Returns the state machines that the new nodes will have for a kind, or None if they are not known.
-CodeOf = Callable[[str], StateMachineFactory | None]
+from paxos.offline.replay import cluster_state
 
 
 class ArchivedCluster:
@@ -77,31 +71,11 @@ class ArchivedCluster:
         wrote = any(0 < each.span.earliest < limit.time for each in self._catalog.spans[id_])
         return id_ in self._sources or (wrote and not self._sources[0].complete)
 
-    def _versions(self) -> Iterator[tuple[str, int]]:
-        """Yields the typed kinds, with each version whose code the new nodes need for their replay."""
-        for kind in self._schemas.bound:
-            if sources := [each for each in self._sources.values() if each.kind == kind]:
-                newest = self._schemas.newest(kind)
-                oldest = min(min(each.versions, default=1 if each.time else newest) for each in sources)
-                yield from ((kind, version) for version in range(oldest, newest + 1))
-
-    def _needed_code(self, code_for: CodeOf) -> dict[str, dict[int, str]]:
-        """Returns the checksums of the needed code, by kind and version. Raises UnknownVersion if ``code_for`` lacks some."""
-        needed: dict[str, dict[int, str]] = {}
-        for kind, version in self._versions():
-            if not (stored := self._schemas.schema(kind, version)):
-                continue
-            checksums = needed.setdefault(kind, {})[version] = ", ".join(each[CODE] for each in stored.values())
-            if (factory := code_for(kind)) is None:
-                continue
-            code = code_of(machines_of(factory))
-            if stored.keys() != code.schema.keys() or code.lacks(stored):
-                raise UnknownVersion(
-                    f"this moment needs the code of version {version} of {kind_title(kind)} (checksum {checksums}), but "
-                    f"{code.title} differs from it: {self._schemas.changes(kind, version, code)}. Run the command with that "
-                    f"code, or add a copy of it with {code.freeze_command}. Nothing was changed"
-                )
-        return needed
+    def _code_in_force(self) -> dict[str, str]:
+        """Returns the checksums of the code for the first new calls, by kind. The replay needs no code."""
+        kinds = {each.kind for each in self._sources.values()}
+        schemas = {kind: self._schemas.schema(kind, self._schemas.newest(kind)) for kind in sorted(kinds)}
+        return {kind: ", ".join(each[CODE] for each in schema.values()) for kind, schema in schemas.items() if schema}
 
     def _refuse_loss(self) -> None:
         """Raises RecoveryRefused if the new cluster would lack something that the old one had at the restore point."""
@@ -114,8 +88,8 @@ class ArchivedCluster:
                 f"for this moment, the archive lacks the groups {names}; see `paxos backup list`{advice}"
             )
 
-    def origin(self, code_for: CodeOf, accept_loss: bool) -> Origin:
-        code, sources = self._needed_code(code_for), self._sources.values()
+    def origin(self, accept_loss: bool) -> Origin:
+        code, sources = self._code_in_force(), self._sources.values()
         if not accept_loss:
             self._refuse_loss()
         groups = {id_: _recovered(each) for id_, each in self._sources.items()}
@@ -132,7 +106,6 @@ def _cluster_after(first: ArchiveSource) -> tuple[GroupTable, Schemas, bool]:
     cluster = cluster_state(first.store, next(iter(first.checkpoints), None))
     assert cluster.table is not None
     revision = cluster.table.revision
-    first.versions.add(cluster.agreed.versions.schemas.newest(FIRST) or 1)
     for instance, value in first.values():
         if RARE in value.data:
             cluster.apply_cluster_records(instance, runs_of(value))

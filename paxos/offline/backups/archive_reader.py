@@ -71,8 +71,6 @@ class ArchiveSource(GroupSource):
         self._chains: dict[int, set[int]] = defaultdict(set)  # by instance: the checksums of the runs that end there
         #: The time of the last timestamp, and of the first one after the end, in ns. 0: none is known.
         self.time = self.next_time = 0
-        #: The versions that are in force at the beginning, or that come into force later.
-        self.versions: set[int] = set()
         #: The changes of the members and of the leader.
         self.changes: list[Value] = []
         #: Whether the archive is known to have everything before the limit, and whether the group was dropped before it.
@@ -90,7 +88,7 @@ class ArchiveSource(GroupSource):
                 except DamagedBackup as error:
                     self._catalog.damage.append(str(error))
                     continue
-                self.checkpoints, self.versions = [manifest], {saved.version} - {0}
+                self.checkpoints = [manifest]
                 self.first, self._chain, self.time = manifest.instance, manifest.chain, saved.time
             return True
         return False
@@ -158,8 +156,6 @@ class ArchiveSource(GroupSource):
                 return
             if not count and data:
                 self.changes.append(Value(kind, count, data))
-            if 0 < version < PAUSED_VERSION:
-                self.versions.add(version)
             self.end, self.time = instance + 1, time or self.time
         self.complete = self.end == limit.instance
 

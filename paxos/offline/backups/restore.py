@@ -35,7 +35,7 @@ from paxos.native.log._python_files import Files
 from paxos.native.protocol.signatures import id_of
 from paxos.node.mounts import has_log
 from paxos.offline.backups.archive_catalog import ArchivePlace, Catalog, is_archive
-from paxos.offline.backups.archive_origin import ArchivedCluster, CodeOf
+from paxos.offline.backups.archive_origin import ArchivedCluster
 from paxos.offline.log_records import membership_fields
 from paxos.offline.moments import Moment, require_past
 from paxos.offline.recovery.new_cluster import ClusterMaker, NewCluster, Origin, SalvagedGroup, building, free_target
@@ -70,7 +70,6 @@ def restore(
     before: Moment | None = None,
     group: str = "",
     cluster_id: str | None = None,
-    code: CodeOf = lambda kind: None,
     accept_loss: bool = False,
     progress: Progress = silent,
 ) -> NewCluster:
@@ -78,6 +77,7 @@ def restore(
 
     A backup is a path, or a stream that is read to its end. From several backups of one cluster, each group gets its newest
     state. The directory ``to`` appears only after the new cluster is complete and verified. May be called on any thread.
+    It needs none of your code.
 
     :param nodes: the ids of the new nodes, or their addresses by id. The addresses keep the majority of a group off one host.
     :param copy: False: the new cluster replaces the old one, whose clients move to it. True: no client moves to it, and its
@@ -85,9 +85,8 @@ def restore(
     :param before: for an archive: a past time with a zone, or an instance of ``group``, at whose time all other groups end.
         None: the newest state.
     :param cluster_id: chooses one of several clusters in an archive.
-    :param code: returns the state machines of a kind, or None. The kind of the first group is the empty string.
     :param accept_loss: leave out the groups that are missing, and end a group at a gap or a move. The result names them.
-    :raises UnknownVersion: ``code`` cannot apply the values in the archive.
+    :raises UnknownVersion: the archive has a record of a newer release of paxos.
     :raises ConfigError: a file cannot be opened, ``to`` is not empty, or the node ids cannot be used.
     :raises StorageError: a backup is damaged or incomplete. Or groups are missing, or the backups belong to different clusters.
         Or the disk is full or has failed, or another process makes a cluster in the same directory.
@@ -111,7 +110,7 @@ def restore(
                 if catalog is None:
                     origin = _unpack(readers, directory.files(), accept_loss)
                 else:
-                    origin = ArchivedCluster(catalog, before, group, directory.files(), spool).origin(code, accept_loss)
+                    origin = ArchivedCluster(catalog, before, group, directory.files(), spool).origin(accept_loss)
                 made = ClusterMaker(replace(origin, copy=copy), folder, nodes, progress).make(target)
             shutil.rmtree(directory.path)
     return made

@@ -103,8 +103,8 @@ class NewCluster:
     """The groups that end at a gap or a move, each with the time of its last write or backup in ns since 1970."""
     time: int = 0
     """From an archive: the time of the last write, in ns since 1970."""
-    code: dict[str, dict[int, str]] = field(default_factory=dict)
-    """From an archive: the checksums of the code that the nodes need, by kind and version."""
+    code: dict[str, str] = field(default_factory=dict)
+    """From an archive: the checksums of the code in force, by typed kind."""
     placed: int = 0
     """The number of groups that are on only some nodes. Their nodes were chosen without the new settings ``zone``."""
 
@@ -160,7 +160,7 @@ class Origin:
     lost_groups: tuple[str, ...] = ()
     cut_short: dict[str, int] = field(default_factory=dict)
     time: int = 0
-    code: dict[str, dict[int, str]] = field(default_factory=dict)
+    code: dict[str, str] = field(default_factory=dict)
 
 
 def check_target(recovery: Recovery, to: str | os.PathLike[str], nodes: Sequence[int]) -> Path:

@@ -599,17 +599,14 @@ GUARD = 'if __name__ == "__main__": '
 
 
 @pytest.mark.proof
-def test_a_mirror_repeats_no_lines_of_commands(tmp_path: Path) -> None:
-    loud = """paxos.Replicated):
-        @paxos.command
-        def say(self) -> None:
-            print("printed")
-            logging.getLogger("shop").warning("logged")"""
-    text = SERVICE.format(guard=GUARD, factory="Mine", port=free_port()).replace("functools", "logging")
-    text = text.replace("machines.Journal):", loud).replace('b"%d" % i', "Mine.say()")
+def test_a_mirror_prints_nothing_again(tmp_path: Path) -> None:
+    loud = """machines.Journal):
+        def apply(self, instance, value):
+            print("printed")"""
+    text = SERVICE.format(guard=GUARD, factory="Mine", port=free_port()).replace("machines.Journal):", loud)
     command = [sys.executable, str(script(tmp_path, text))]
     said = subprocess.check_output(command, cwd=tmp_path, env=environment(), stderr=subprocess.STDOUT, timeout=DEADLINE)
-    assert [said.count(each) for each in (b"made ", b"printed", b"logged")] == [1, 5, 5], said
+    assert [said.count(each) for each in (b"made ", b"printed")] == [1, 5], said
 
 
 @pytest.mark.proof

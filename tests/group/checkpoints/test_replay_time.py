@@ -1,4 +1,4 @@
-"""The time that a start would replay makes checkpoints due. Commands let simulated time pass."""
+"""The time that a start would replay makes checkpoints due. Values let simulated time pass."""
 
 from __future__ import annotations
 
@@ -9,15 +9,20 @@ import pytest
 import paxos
 from paxos.testing import SimCluster
 
-PASS: list[Callable[[float], object]] = []  # paxos: allow
+PASS: list[Callable[[float], object]] = []
 
 
-class Worker(paxos.Replicated):
-    data: bytes = b""
+class Worker(paxos.StateMachine):
+    data = b""
 
-    @paxos.command
-    def work(self, seconds: float) -> None:
-        PASS[0](seconds)
+    def apply(self, instance: int, value: bytes) -> None:
+        PASS[0](float(value))
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        writer.write(self.data)
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        self.data = reader.read(1 << 20)
 
 
 class Threaded(Worker):
@@ -45,7 +50,7 @@ async def work(sim: SimCluster, name: str, seconds: int, kind: str = "worker") -
     running = {each.state.name: each.checkpoints for each in sim.node(1)._local.runtime.groups.running.values()}
     before = {key: each.newest for key, each in running.items()}
     for _ in range(seconds):
-        await group.execute(KINDS[kind].work(1.0))
+        await group.execute(b"1.0")
     await sim.sleep(3)
     return "".join(key for key, each in running.items() if each.newest != before[key])
 

@@ -13,12 +13,15 @@ from nodes import book
 
 RULES = """
 import paxos
-class Bank(paxos.Replicated):
-    total: int = 0
-    @paxos.command
-    def deposit(self, amount: int) -> int:
-        self.total += amount - {fee}
+class Bank(paxos.StateMachine):
+    total = 0
+    def apply(self, instance, value):
+        self.total += int(value) - {fee}
         return self.total
+    def snapshot(self, writer):
+        writer.write(b"%d" % self.total)
+    def restore(self, reader):
+        self.total = int(reader.read(100))
 """
 SERVICE = """
 import os, shutil, sys, paxos
@@ -29,12 +32,12 @@ maker.SMALL_IN_MEMORY_BYTES = 0
 {before}
 options = dict(node_id=1, cluster={cluster}, state_machine=Bank)
 with paxos.SyncNode.open("data", **options) as node:
-    node.execute(Bank.deposit(10))
+    node.execute(b"10")
     {after}
     node.admin.checkpoint()
     assert not node.status().alarms
 with paxos.SyncNode.open("data", **options) as node:
-    print(node.execute(Bank.deposit(0)))
+    print(node.execute(b"0"))
 """
 COPY = "shutil.copy2('new/rules.py', 'old')"
 

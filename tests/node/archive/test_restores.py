@@ -43,7 +43,7 @@ async def test_all_groups_come_back_as_they_were(sim: Archiving, tmp_path: Path)
     await sim.caught_up()
 
     def restored(name: str, **moment: Any) -> dict[str, list[int]]:
-        return states(restore(sim.archive, to=tmp_path / name, nodes=[1], copy=True, code=lambda kind: Notes, **moment))
+        return states(restore(sim.archive, to=tmp_path / name, nodes=[1], copy=True, **moment))
 
     assert restored("newest") == {"": [1, 3, 5], "late": []}
     assert restored("time", before=time) == {"": [1, 3], "early": [2, 4]}
@@ -56,7 +56,7 @@ async def test_the_new_members_have_a_higher_version_than_all_old_ones(sim: Arch
     for id_ in 3, 2:
         await sim.node(1).admin.remove(id_)
     await sim.add(2, pause=3)
-    made = restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True, code=lambda kind: Notes)
+    made = restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True)
     with StoppedNode(made.directories[1]) as node:
         assert node.system().membership_version > (await sim.node(1).members()).version
 
@@ -143,9 +143,7 @@ async def test_a_failed_call_stays_out_where_it_would_succeed(sim: Archiving, tm
     await sim.caught_up()
     (instance,) = {each.instance for each in sim.alarms if each.kind == "command-failed"}
     for before, items in (instance + 1, [1]), (None, [1, 2]):
-        made = restore(
-            sim.archive, to=tmp_path / str(before), nodes=[1], copy=True, before=before, code=lambda _: Roomy
-        )
+        made = restore(sim.archive, to=tmp_path / str(before), nodes=[1], copy=True, before=before)
         assert states(made, Roomy)[""] == notes_in(sim.archive, "", before, Roomy) == items
 
 

@@ -287,6 +287,6 @@ async def test_a_group_with_a_storage_of_its_own_is_restored(sim: Archiving, tmp
     await sim.node(1).execute(b"1", machine=0)
     chosen = (await sim.node(1).status()).chosen
     await sim.sleep(3)
-    made = restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=False, code=lambda kind: MIXED)
+    made = restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=False)
     with StoppedNode(made.directories[1]) as node:
         assert StoredGroup(node).end >= chosen
