@@ -550,7 +550,6 @@ class GroupRuntime:
         self.peers.close()
         self.checkpoints.close()
         self.fetcher.close()
-        self.applier.failures.watch_pauses(bool)  # breaks a reference cycle
         self.tasks.background.close()
         self.upkeep.background.close()
 
