@@ -38,7 +38,6 @@ from proof.mutants_skips import SKIPS
 from proof.mutants_state import STATE
 from proof.mutants_tables import TABLES
 from proof.mutants_tls import TLS
-from proof.mutants_verdicts import VERDICTS
 from proof.mutants_vfs import VFS
 
 __all__ = ["FIRST_OF_EACH_RULE", "MUTANTS", "Mutant"]
@@ -735,7 +734,6 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *EXPIRY,
     *LOCK,
     *PAGES,
-    *VERDICTS,
     *FLOW,
     *VFS,
     *TLS,

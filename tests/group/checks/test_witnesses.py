@@ -12,7 +12,6 @@ import pytest
 
 import paxos
 from failing import POISON, Failing, Sum
-from hosts import host_of, set_host
 from marks import proofs
 
 
@@ -29,36 +28,9 @@ class Bytes(Sum):
     def add(number: int) -> bytes:
         return b"%d" % number
 
-    @staticmethod
-    def show() -> None:
-        return None
-
 
 class ThreadBytes(Bytes):
     own_thread = True
-
-
-class Undone(paxos.Replicated):
-    """Its node pauses at the error (rule 78)."""
-
-    total: int = 0
-
-    def __init__(self, host: Callable[[int], object] = int) -> None:
-        set_host(self, host)
-
-    @paxos.command
-    def add(self, number: int) -> int:
-        host_of(self)(number)
-        self.total += number
-        return self.total
-
-    @paxos.query
-    def show(self) -> int:
-        return self.total
-
-
-class Overruled(Undone):
-    """Its node stops after a verdict (rule 64)."""
 
 
 class Hosts(Failing):
@@ -67,7 +39,7 @@ class Hosts(Failing):
     def __init__(self, code: Any, name: str, nodes: int = 3) -> None:
         self.code, self.name, self.lacking = code, name, set(range(1, nodes))
         super().__init__(code, nodes=nodes)
-        self.cluster.may_raise += (MemoryError, KeyError)
+        self.cluster.may_raise += (MemoryError,)
         self.cluster.compare = lambda *_: None  # type: ignore[method-assign]
 
     def _below(self, nodes: int, options: Any) -> Any:
@@ -77,7 +49,7 @@ class Hosts(Failing):
 
     def host(self, node: int, number: int) -> None:
         if number == POISON and node in self.lacking:
-            raise KeyError if self.code is Overruled else MemoryError
+            raise MemoryError
 
     def __getitem__(self, node: int) -> Any:
         return self.at(node, self.name)
@@ -114,25 +86,23 @@ class Hosts(Failing):
 
     async def obey(self, text: str) -> None:
         """Runs the ``skip`` that a text names."""
-        ((retry, instance, index, checksum, name),) = re.findall(
-            r"paxos admin skip (--retry )?(\d+) (\d+) (\w+)(?: --group (\w+))?", text
+        ((instance, index, checksum, name),) = re.findall(
+            r"paxos admin skip (\d+) (\d+) (\w+)(?: --group (\w+))?", text
         )
-        await self.at(1, name).admin.skip(int(instance), int(index), checksum, retry=bool(retry))
+        await self.at(1, name).admin.skip(int(instance), int(index), checksum)
         await self.sleep(1)
 
     async def repair(self, refusal: str) -> None:
+        assert "restart it" in refusal
         nodes, self.lacking = self.lacking, set()
-        await (self.restart(*nodes) if "restart it" in refusal else self.obey(refusal))
+        await self.restart(*nodes)
 
     async def agree(self, total: int, *nodes: int) -> None:
         await self.until(lambda: not any(self.failed(node, self.name) for node in nodes))
-        assert {await self[node].read(self.code.show(), timeout=20) for node in nodes} == {total}
+        assert {await self[node].read(None, timeout=20) for node in nodes} == {total}
 
 
-KINDS = pytest.mark.parametrize(
-    ("code", "name"),
-    [(Bytes, ""), (Undone, "shop"), (Overruled, ""), *proofs((ThreadBytes, "shop"), (Undone, ""), (Overruled, "shop"))],
-)
+KINDS = pytest.mark.parametrize(("code", "name"), [(Bytes, ""), (Bytes, "shop"), *proofs((ThreadBytes, "shop"))])
 
 
 @KINDS
@@ -143,7 +113,6 @@ def test_the_refusal_names_two_ways_that_keep_the_write(code: Any, name: str, wa
     async def story() -> None:
         await sim.acknowledge(3)
         refusal = await sim.refusal(1)
-        assert code is not Undone or not any("you can skip" in each.text for each in sim.alarms)
         assert "paxos admin checkpoint" in refusal
         await (sim[3].admin.checkpoint() if way == "checkpoint" else sim.repair(refusal))
         await sim.agree(100 + POISON, 1, 2, 3)
@@ -160,8 +129,6 @@ def test_a_skip_waits_for_the_removal_of_a_lost_witness(code: Any, name: str, fa
 
     async def story() -> None:
         await sim.acknowledge(3)
-        if code is Undone:
-            await sim.obey(await sim.refusal(1))  # a retry in vain must not erase the witness
         await sim.crash(3)
         sim.alarms.clear()
         await sim.restart(1, 2)
@@ -194,9 +161,8 @@ def test_a_node_that_was_down_learns_of_the_witness_from_another(code: Any, name
     sim.play(story)
 
 
-@pytest.mark.parametrize("code", [Bytes, Undone])
-def test_an_observer_is_a_witness_too(code: Any) -> None:
-    sim = Hosts(code, "", nodes=4)
+def test_an_observer_is_a_witness_too() -> None:
+    sim = Hosts(Bytes, "", nodes=4)
 
     async def story() -> None:
         await sim.node(1).admin.add(4, "node4:7000", observer=True)
@@ -225,7 +191,7 @@ def test_nodes_that_have_agreed_before_they_heard_the_witness_are_replaced() -> 
     sim.play(story)
 
 
-@pytest.mark.parametrize(("code", "name"), [(Bytes, "shop"), (Undone, "")])
+@pytest.mark.parametrize(("code", "name"), [(Bytes, "shop"), (Bytes, "")])
 def test_a_checksum_protects_a_value_that_fails_in_the_replay_of_all_nodes(code: Any, name: str) -> None:
     sim = Hosts(code, name)
 
@@ -287,6 +253,18 @@ def test_no_move_takes_a_group_from_its_only_working_voter(down: int) -> None:
         await sim.node(1).admin.set_voters("shop", [1, 3])
 
     sim.play(story)
+
+
+def test_a_failure_is_known_by_its_method_and_error() -> None:
+    async def story() -> None:
+        value = await sim.poison("", 1, 2, 3)
+        group, found = sim.cluster.replicas[0].runtime.first, sim.loop.create_future()
+        group.tasks.start(group.skip_vote.next_failure(0, group.peers.deadline(5)), found)
+        failure = await found
+        assert (failure.value, failure.what, failure.unsure) == (value, "Fussy.apply has raised Bug", [])
+
+    with Failing() as sim:
+        sim.run(story())
 
 
 def test_a_rescued_node_stops_looking_for_witnesses() -> None:

@@ -40,9 +40,6 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.Raise([(1, "ab")], 3), tagged('{"type":"Raise","members":[[1,"ab"]],"format":3,"kind":null,"overrules":{},'
                                      '"only_code":false}')),
     (r.Lifetime(5), tagged('{"type":"Lifetime","ns":5}')),
-    (r.Failing(1, 2, "0000abcd"), tagged('{"type":"Failing","instance":1,"index":2,"checksum":"0000abcd"}')),
-    (r.Failed(1, 2, "0000abcd", b"a"), tagged('{"type":"Failed","instance":1,"index":2,"checksum":"0000abcd","outcome":"YQ=="}')),
-    (r.TryAgain(1, 2, "0000abcd"), tagged('{"type":"TryAgain","instance":1,"index":2,"checksum":"0000abcd"}')),
     (r.Skip(1, 2, "0000abcd"), tagged('{"type":"Skip","instance":1,"index":2,"checksum":"0000abcd"}')),
     (r.CreateGroup("a", "k", [(1, "ab")], True, 4), tagged(
         '{"type":"CreateGroup","name":"a","kind":"k","members":[[1,"ab"]],"everywhere":true,"seen":4,"wanted":0,'
@@ -60,7 +57,6 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.SetReplicas(3), tagged('{"type":"SetReplicas","replicas":3}')),
     (r.NodeLeaving(1, None), tagged('{"type":"NodeLeaving","node":1,"instead":null}')),
     (r.NodeRemoved(1), tagged('{"type":"NodeRemoved","node":1}')),
-    (r.Verdict(1, 3, [r.Failure(2, 7, "x")]), tagged('{"type":"Verdict","first":1,"end":3,"failures":[[2,7,"x",[]]]}')),
     (r.SetHosts(1, [2]), tagged('{"type":"SetHosts","group":1,"hosts":[2],"placement":0}')),
     (r.SetVoters(1, None), tagged('{"type":"SetVoters","group":1,"voters":null,"wanted":0,"placement":null}')),
     (r.NewEpoch(7, "", True, "cd"), tagged('{"type":"NewEpoch","least":7,"paused":true,"cluster":"cd"}')),

@@ -12,7 +12,7 @@ import pytest
 
 from failing import Sum
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import NO_STATE, SYSTEM_ID, Check, Verdict
+from paxos.group.system.records import NO_STATE, SYSTEM_ID, Check
 from paxos.group.system.results import OtherResults, Results
 from paxos.group.system.skip_list import SkipList, ValueId
 from paxos.machine._checksums import Tally, checksum_of
@@ -144,13 +144,6 @@ def test_a_repeated_record_does_not_end_another_range() -> None:
     first = Check(0, 0, NO_STATE, [])
     run(machines := copy(Sum()), 0, b"1", first, b"2", first)
     assert [each.key[:2] for each in machines.results.computed()] == [(0, 1)]
-
-
-@pytest.mark.parametrize(("end", "judged"), [(1, 1), (2, 0)])
-def test_a_verdict_counts_only_if_it_follows_all_its_instances(end: int, judged: int) -> None:
-    run(machines := copy(Sum()), 0, b"1")
-    machines.apply(1, [(SYSTEM_ID, [Verdict(0, end).encode()])])
-    assert machines.system.failed_calls.judged == judged
 
 
 def test_a_skip_voids_the_checksums_up_to_its_record() -> None:
