@@ -86,7 +86,7 @@ HOT = {
     "paxos/group/tasks": ("_pending",),
     "paxos/machine": ("_calls", "_checksums", "_fingerprints"),
     "paxos/machine/codec": ("_cache", "_canonical", "_shapes", "_values"),
-    "paxos/machine/tables": ("_rows",),
+    "paxos/machine/tables": ("_journal", "_rows"),
     "paxos/native/engine": ("_alive", "_effects", "_old_copies", "_queues", "_receiver", "_round", "_running", "_wakeups"),
     "paxos/native/log": ("_log_writer", "_segment_pool", "_values"),
     "paxos/native/protocol": ("_codec", "_learner", "_proposer", "_read_index", "_replica", "_starts"),

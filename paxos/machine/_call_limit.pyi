@@ -16,12 +16,6 @@ class CallClock:
 
 @final
 class CallLimit:
-    """The time limit of a state machine and its frozen copies, and what its present call does outside the transaction."""
+    """The time limit of a state machine and its frozen copies."""
 
-    replays: bool
-    leaves_trace: bool
-    draws: dict[object, int] | None  # the position of each AgreedRandom before the call drew from it
     def enforce(self, clock: CallClock, seconds: float) -> None: ...
-
-def running_call() -> CallLimit | None:
-    """Returns the limit of the command or query that runs on this thread."""

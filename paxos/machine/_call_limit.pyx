@@ -18,9 +18,6 @@ from time import monotonic, process_time
 cdef extern from "Python.h":
     """
     static _Thread_local PyObject *paxos_running_call;
-    #if PY_VERSION_HEX < 0x030C0000
-    #define py_recursion_remaining recursion_remaining
-    #endif
     """
     PyObject *running "paxos_running_call"
     ctypedef struct PyFrameObject
@@ -29,9 +26,7 @@ cdef extern from "Python.h":
         Py_tracefunc c_tracefunc
         PyObject *c_traceobj
         unsigned long thread_id
-        int py_recursion_remaining
     PyThreadState *PyThreadState_Get()
-    int Py_GetRecursionLimit()
     void PyThreadState_EnterTracing(PyThreadState *thread)
     void PyThreadState_LeaveTracing(PyThreadState *thread)
     void PyEval_SetTrace(Py_tracefunc function, PyObject *argument)
@@ -42,16 +37,10 @@ cdef double TICK_SECONDS = 0.2
 cdef bytes SPIN = bytes([opmap["JUMP_BACKWARD"], 1])
 # A late call goes through turns. Each tick begins one, if the call has moved on. A short loop may meet one, but not two.
 cdef int LEAST_TICKS = 2
-# Each call counts as beginning at this depth. Otherwise a replay with a deeper stack could fail where the call has succeeded.
-cdef int FIRST_DEPTH = 10
 
 
 class Interrupted(BaseException):
     """Ends a call whose time is over."""
-
-
-def running_call():
-    return None if running == NULL else <object>running
 
 
 @cython.final
@@ -100,14 +89,11 @@ cdef class CallLimit:
     def enforce(self, CallClock clock not None, double seconds):
         self.clock, self.seconds = clock, seconds
 
-    cdef int start(self, bint is_limited) except -1:
+    cdef int start(self) except -1:
         global running
-        running, self.leaves_trace, self.error, self.draws = <PyObject *>self, False, None, None
-        cdef PyThreadState *thread = PyThreadState_Get()
-        self.levels = Py_GetRecursionLimit() - FIRST_DEPTH - thread.py_recursion_remaining
-        thread.py_recursion_remaining += self.levels
-        if is_limited and self.clock is not None:
-            self.thread, self.spent = thread, -1        # the time counts from the first tick
+        running, self.error = <PyObject *>self, None
+        if self.clock is not None:
+            self.thread, self.spent = PyThreadState_Get(), -1        # the time counts from the first tick
             if not self.is_watched:
                 (<CallClock>self.clock).watch(self)
         return 0
@@ -116,8 +102,6 @@ cdef class CallLimit:
         """Raises TimeoutError if the call was interrupted, even if it has caught the interruption."""
         global running
         cdef PyThreadState *thread = PyThreadState_Get()
-        thread.py_recursion_remaining -= self.levels
-        self.levels = 0
         running = self.thread = NULL
         if self.spent >= 0:
             self.overtime = None

@@ -7,10 +7,12 @@ from typing_extensions import disjoint_base
 from paxos.machine.codec._shapes import Shape
 from paxos.machine.codec._values import Codec
 from paxos.machine.codec.class_codec import ClassCodec
-from paxos.machine.codec.errors import Malformed, Unstorable
+from paxos.machine.codec.errors import Malformed
+from paxos.machine.declarations import ClassRules
 from paxos.machine.methods import Method
 from paxos.machine.tables._transaction import TableTransaction
 
+_T = TypeVar("_T")
 _R_co = TypeVar("_R_co", covariant=True)
 
 #: The queries that are running, by the id of their state machine.
@@ -69,13 +71,6 @@ class CallPlan:
     def run(self) -> Callable[..., object]:
         """Takes the state machine, and a value for each of ``names``."""
 
-@final
-class Emitting:
-    """The state that ``emit`` shares with the code that runs a command."""
-
-    allowed: bool
-    """Whether a command or ``wake`` runs now."""
-
 @disjoint_base
 class Decoder:
     """Decodes calls. Any thread may use it. A subclass defines ``new_plan(head)`` and ``refusal(plan, misfit)``."""
@@ -84,22 +79,33 @@ class Decoder:
     def decode(self, call: bytes, logged: bool = False) -> tuple[CallPlan, list[Any]]:
         """Returns the plan and the arguments. Raises Malformed if the call does not fit. Only new calls have limits."""
 
-    def apply(
-        self,
-        encode: Callable[[object, bool], bytes],
-        refused: Callable[[Any, Malformed], bytes],
-        raised: Callable[..., bytes],
-        unsendable: Callable[[object, Unstorable], bytes],
-        emitting: Emitting,
-        transaction: TableTransaction,
-        root: object,
-        machine: object,
-        calls: Iterable[bytes],
-    ) -> list[bytes]:
-        """Runs commands in ``machine``, and returns their outcomes. An exception that a command does not declare ends the call.
+class NotUndone(SystemError):
+    """A transaction has failed, and its changes may remain. The state machine must not be used again."""
 
-        ``refused`` gets ``root``: the object of the newest version.
-        """
+@final
+class Runner:
+    """Runs the commands and timers of one object, each in a transaction and within the time limit.
+
+    ``refused(error)`` returns the outcome of a call that does not fit the class. ``failed(what, error)`` gets each undeclared
+    exception of a command. Without ``failed``, :meth:`run` raises it.
+    """
+
+    def __init__(
+        self,
+        machine: object,
+        rules: ClassRules,
+        transaction: TableTransaction,
+        refused: Callable[[Malformed], bytes],
+        failed: Callable[[str, BaseException], object] | None,
+    ) -> None: ...
+    def run(self, calls: Iterable[bytes]) -> list[bytes]:
+        """Returns an outcome for each call. After an exception, a leader must drop the object."""
+
+    def wake(self, name: str, call: Callable[[], object]) -> None:
+        """Runs a timer. Raises its exception after the undo, or NotUndone."""
+
+    def ask(self, call: Callable[[], _T]) -> _T:
+        """Runs ``wake_at`` like a query."""
 
 @final
 class Answerer:

@@ -9,6 +9,7 @@ from libc.string cimport memchr, memcmp
 from paxos.machine.codec._shapes cimport first_misfit
 from paxos.machine._call_limit cimport CallLimit
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
+from paxos.machine.tables._journal cimport CALL, TIMER, Journal
 from paxos.machine.tables._transaction cimport TableTransaction
 
 import inspect
@@ -18,8 +19,6 @@ from paxos.alarm import ends_process
 from paxos.machine.codec.errors import Malformed, MissingResource, Unstorable
 from paxos.errors import DamagedState
 from paxos.machine import outcomes as _outcomes
-from paxos.machine.agreed_random import rewind
-from paxos.machine.failed_calls import CallUndone, Decided, Unlimited, fails_call, goes_on, is_declared
 
 cdef extern from "Python.h":
     object PyObject_Vectorcall(object function, PyObject **arguments, size_t count, PyObject *names)
@@ -110,7 +109,7 @@ def usual_reader(decode, general):
 cdef class CallPlan:
     """See the stub _calls.pyi."""
 
-    cdef bytes head
+    cdef bytes head, name
     cdef str label
     cdef bint is_of_later_version
     cdef tuple wanted, shapes
@@ -119,14 +118,8 @@ cdef class CallPlan:
     def __init__(self, bytes head not None, method, tuple wanted not None, names, tuple shapes not None, run):
         self.head, self.method, self.wanted, self.names, self.shapes, self.run = head, method, wanted, names, shapes, run
         self.label = f"{method.owner.__name__}.{method.name}"
+        self.name = method.name.encode()
         self.is_of_later_version = method.since > 1
-
-
-@cython.final
-cdef class Emitting:
-    """See the stub _calls.pyi."""
-
-    cdef public bint allowed
 
 
 cdef class Decoder:
@@ -172,87 +165,148 @@ cdef class Decoder:
         cdef CallPlan plan = self.plan_for(call)
         return plan, self.arguments(plan, call, not logged)
 
-    def apply(self, encode, refused, raised, unsendable, Emitting emitting not None, TableTransaction transaction not None,
-              root, machine, calls):
-        emitting.allowed = True
-        try:
-            return self.outcomes(encode, refused, raised, unsendable, transaction, root, machine, calls)
-        finally:
-            emitting.allowed = False
 
-    cdef list outcomes(self, encode, refused, raised, unsendable, TableTransaction transaction, root, machine, calls):
+class NotUndone(SystemError):
+    """A transaction has failed, and its changes may remain. The state machine must not be used again."""
+
+
+@cython.final
+cdef class Runner:
+    """See the stub _calls.pyi."""
+
+    cdef Decoder calls
+    cdef TableTransaction transaction
+    cdef Journal journal
+    cdef object machine, results, encode, refused, failed
+
+    def __init__(self, machine, rules, TableTransaction transaction not None, refused, failed):
+        self.machine, self.transaction, self.journal = machine, transaction, transaction.journal
+        self.calls, self.results, self.encode = rules.commands, rules.results, rules.results.encode_result
+        self.refused, self.failed = refused, failed
+
+    def run(self, calls):
         cdef list outcomes = [], values
         cdef CallPlan plan, timed = None
-        cdef bint is_limited
         cdef CommandTimer command_timer = command_timer_used()
         cdef int64_t begun = 0 if command_timer is None else command_timer.now(command_timer.context), count = 0
         if command_timer is not None:
             command_timer.present_row = None    # `wake` may have left a stale entry
         for call in calls:
-            is_limited = True
             if type(call) is not bytes:
-                if type(call) is Decided:
-                    outcomes.append(call.outcome)
-                    continue
-                is_limited, call = type(call) is not Unlimited, bytes(memoryview(call))
+                call = bytes(memoryview(call))
+            plan = None
             try:
-                plan = self.plan_for(<bytes?>call)
+                plan = self.calls.plan_for(<bytes>call)
                 if plan is not timed:
                     if count and command_timer is not None:
                         begun = command_timer.record(timed.label, count, begun)
                     timed, count = plan, 0
                 count += 1
                 if plan.is_of_later_version:
-                    plan.method.check_version(root.paxos.version)
-                values = self.arguments(plan, <bytes>call, False)
-            except Malformed as error:
-                outcomes.append(refused(root, error))
-                continue
-            values.insert(0, machine)
-            try:
-                outcomes.append(_all_or_nothing(transaction, plan, values, encode, unsendable, is_limited))
+                    plan.method.check_version(self.machine.paxos.version)
+                values = self.calls.arguments(plan, <bytes>call, False)
+                values.insert(0, self.machine)
             except BaseException as error:
-                if error is transaction.limit.error:
-                    if transaction.limit.leaves_trace or not goes_on(root):
-                        raise
-                    for numbers, draws in (transaction.limit.draws or {}).items():
-                        rewind(numbers, draws)
-                    what = f"{plan.label} has raised {type(error).__name__}"
-                    raise CallUndone(outcomes, raised(error, declared=False), what) from error
-                declared = is_declared(error, plan.method.raises)
-                if not declared and not fails_call(root, plan.method.name, len(outcomes), error):
-                    raise
-                outcomes.append(raised(error, declared=declared))
+                self.mark(plan)
+                outcomes.append(self.counted(self.refused(error)) if isinstance(error, Malformed) else self.failure(plan, error))
+                continue
+            self.mark(plan)
+            outcomes.append(self.outcome(plan, values))
         if count and command_timer is not None:
             command_timer.record(timed.label, count, begun)
         return outcomes
 
+    cdef inline int mark(self, CallPlan plan) except -1:
+        return 0 if self.journal is None else self.journal.begin(CALL, b"" if plan is None else plan.name)
 
-cdef object _all_or_nothing(TableTransaction transaction, CallPlan plan, list values, encode, unsendable, bint is_limited):
-    """Runs a command in a transaction, and returns its encoded result. A TypeError from `unsendable` undoes the command."""
-    machine = values[0]
-    cdef CallLimit limit = transaction.limit
-    cdef bint commits = False
-    transaction.begin(machine)
-    try:
+    cdef bytes outcome(self, CallPlan plan, list values):
+        """Runs a command in a transaction. A result that cannot be sent undoes the command."""
+        cdef CallLimit limit = self.transaction.limit
+        cdef bytes outcome
+        self.transaction.begin(self.machine)
         try:
-            limit.start(is_limited and not limit.replays)
-            result = PyObject_Vectorcall(plan.run, PySequence_Fast_ITEMS(values), <size_t>len(values), NULL)
             try:
-                outcome = encode(result, True)
-            except Unstorable as error:
-                outcome = unsendable(result, error)
-        finally:
-            limit.stop()
-        commits = True
-        transaction.commit(machine)
-    except BaseException as error:
+                limit.start()
+                result = PyObject_Vectorcall(plan.run, PySequence_Fast_ITEMS(values), <size_t>len(values), NULL)
+                try:
+                    outcome = self.encode(result, False)
+                except Unstorable as unstorable:
+                    outcome = _outcomes.of_command(result, unstorable, self.results)
+            finally:
+                limit.stop()
+            if self.journal is not None:
+                self.journal.count(len(outcome))
+            self.transaction.commit(self.machine)
+        except BaseException as error:
+            result = outcome = None
+            self.undo(plan.label, error)
+            if isinstance(error, plan.method.raises) and error is not limit.error:
+                return self.declared(plan, error)
+            return self.failure(plan, error)
+        return outcome
+
+    cdef undo(self, label, error):
         try:
-            _undo(transaction, plan, machine, error, commits)
+            _free_variables(error)
+            if not self.transaction.is_open():
+                raise RuntimeError("it has already ended")
+            self.transaction.undo(self.machine)
+            if self.transaction.checksum() != self.transaction.checksum_before:
+                raise RuntimeError("the sums of its tables differ")
         except Exception as failure:
-            raise SystemError(f"{plan.label} could not be undone: {failure!r}") from failure        # rule 17
-        raise
-    return outcome
+            raise NotUndone(f"{label} could not be undone: {failure!r}") from failure
+
+    cdef bytes declared(self, CallPlan plan, error):
+        try:
+            outcome = _outcomes.raised(error, self.results)
+            if self.journal is not None:
+                self.journal.count(len(outcome))
+        except Exception as unsendable:
+            return self.failure(plan, unsendable)
+        return outcome
+
+    cdef bytes failure(self, CallPlan plan, error):
+        """Reports an undeclared exception, and returns its outcome (rule 89)."""
+        if self.failed is None or ends_process(error):
+            raise error
+        label = type(self.machine).__name__ if plan is None else plan.label
+        self.failed(f"{label} has raised {type(error).__name__}", error)
+        return self.counted(_outcomes.failed(error, self.results))
+
+    cdef bytes counted(self, bytes outcome):
+        """No limit refuses these short outcomes, because each call needs one."""
+        if self.journal is not None:
+            self.journal.size += len(outcome)
+        return outcome
+
+    def wake(self, str name not None, call):
+        (<Journal?>self.journal).begin(TIMER, name.encode())
+        self.transaction.begin(self.machine)
+        try:
+            self.limited(call)
+            self.transaction.commit(self.machine)
+        except BaseException as error:
+            self.undo(f"{type(self.machine).__name__}.wake", error)
+            raise
+
+    def ask(self, call):
+        self.transaction.begin_query(self.machine)
+        try:
+            result = self.limited(call)
+            self.transaction.check_query(self.machine, "wake_at")
+        except BaseException as error:
+            _free_variables(error)
+            raise
+        finally:
+            self.transaction.end_query(self.machine)
+        return result
+
+    cdef limited(self, call):
+        try:
+            self.transaction.limit.start()
+            return call()
+        finally:
+            self.transaction.limit.stop()
 
 
 cdef _free_variables(error):
@@ -273,19 +327,6 @@ cdef _free_variables(error):
                     pass            # the frame still runs
         seen.add(id(error))
         chain += [error.__cause__, error.__context__]
-
-
-cdef _undo(TableTransaction transaction, CallPlan plan, machine, error, bint commits):
-    """Undoes a command, and notes in its limit whether the error depends on the machine."""
-    cdef CallLimit limit = transaction.limit
-    _free_variables(error)
-    if isinstance(error, (OSError, RecursionError, MemoryError)):
-        if commits or not is_declared(error, plan.method.raises):
-            limit.error, limit.leaves_trace = error, limit.leaves_trace or commits
-    if transaction.is_open():
-        transaction.undo(machine)
-        if transaction.checksum() != transaction.checksum_before:
-            raise RuntimeError("the sums of its tables differ")
 
 
 cdef inline bint needs_no_copy(value) noexcept:
@@ -333,7 +374,9 @@ cdef class Answerer:
         try:
             try:
                 if limit is not None:
-                    limit.start(True)
+                    limit.start()
+                if self.transaction.unreadable:
+                    raise TypeError(min(self.transaction.unreadable.values()))
                 if len(values) == 1:
                     result = plan.run(machine, values[0])
                 else:

@@ -10,8 +10,6 @@ import threading
 from collections.abc import Callable, Iterable, MutableSequence, Sequence
 from typing import Any, Final, TypeVar
 
-from paxos.machine._call_limit import running_call
-
 T = TypeVar("T")
 
 #: The threads that are in ``validate``. They must not draw numbers, or they would consume those of an instance on another thread.
@@ -38,8 +36,6 @@ class AgreedRandom:
             raise ValueError(f"cannot draw {n} bytes")
         if (seed := self._seed_now()) != self._seed:
             self._seed, self._draws = seed, 0
-        if (call := running_call()) is not None:
-            call.draws = {self: self._draws} | (call.draws or {})
         self._draws += 1
         return hashlib.shake_128(b"%b %d" % (seed, self._draws)).digest(n)
 
@@ -106,6 +102,6 @@ class AgreedRandom:
             x[index] = item
 
 
-def rewind(numbers: AgreedRandom, draws: int = 0) -> None:
-    """Takes back all but the first ``draws`` of the last instance. This is not a method, because only the node may call it."""
-    numbers._draws = draws
+def rewind(numbers: AgreedRandom) -> None:
+    """Takes back the draws of the last instance. This is not a method, because only the node may call it."""
+    numbers._draws = 0

@@ -12,8 +12,8 @@ from paxos.machine.codec.hints import annotated_names
 from paxos.machine.methods import Declaration
 from paxos.machine.statemachine import StateMachine
 
-#: These methods run the commands and the queries, so no class may replace them.
-_FINAL: Final = frozenset({"apply", "apply_batch", "read", "read_batch"})
+#: These methods run the commands and the queries, and compare the rows. So no class may replace them.
+_FINAL: Final = frozenset({"apply", "apply_batch", "digest", "read", "read_batch"})
 #: A class that defines both methods needs no ``@override``, because nobody defines both by accident.
 _TIMER: Final = frozenset({"wake", "wake_at"})
 

@@ -95,10 +95,17 @@ def _unsendable(result: object, error: Unstorable) -> bytes:
     return _outcome(_UNSENDABLE, "", f"its result{path_to(error.value, result)} {error}".encode("utf-8", "replace"))
 
 
-def raised(error: BaseException, codec: ClassCodec, declared: bool = True) -> bytes:
-    """Returns the outcome of a command that has raised an exception. Nodes compare only the class."""
-    if not declared:
+def failed(error: BaseException, codec: ClassCodec) -> bytes:
+    """Returns the outcome of a command that has raised an undeclared exception."""
+    try:
         return _bounded(_FAILED, error, codec, _LARGEST_FAILURE_BYTES, 300)
+    except Exception as other:  # for example, no memory is left for a copy of its arguments
+        plain = RuntimeError(f"its {type(error).__name__} cannot be sent, because of a {type(other).__name__}")
+        return _bounded(_FAILED, plain, codec, _LARGEST_FAILURE_BYTES, 300)
+
+
+def raised(error: BaseException, codec: ClassCodec) -> bytes:
+    """Returns the outcome of a command that has raised a declared exception."""
     return _outcome(_RAISED, type_name(type(error)), codec.encode_result(_parts(error, codec, _GROUP_LEVELS), False))
 
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import io
-import struct
 import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -13,43 +11,37 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 
 from paxos.errors import ConfigError, InvalidValue, VersionRefused
-from paxos.logger import replay_filter
 from paxos.machine import outcomes
 from paxos.machine._call_limit import CallClock
-from paxos.machine._calls import ANSWERING, Answerer, Emitting
-from paxos.machine._checksums import checksum_of
+from paxos.machine._calls import ANSWERING, Answerer, Runner
 from paxos.machine.codec.errors import Malformed, MissingResource, NotInForce, Unknown
 from paxos.machine.codec.hints import annotated_names, signature_of
 from paxos.machine.codec.texts import brief
 from paxos.machine.commands import Command, Query, takes_calls_of
-from paxos.machine.context import attach
+from paxos.machine.context import Context, attach
 from paxos.machine.declarations import ClassRules, rules_of
 from paxos.machine.deploy.arguments import new_like
 from paxos.machine.deploy.imported import note_files
-from paxos.machine.events import Record, encoded, event_value
+from paxos.machine.events import encoded, event_value
 from paxos.machine.hooks import check_hooks
 from paxos.machine.inspection import NEWEST_VERSION
 from paxos.machine.methods import Declaration, name_in
-from paxos.machine.state import StateSpec, next_piece, state_of, write_pieces
+from paxos.machine.state import StateSpec, state_of
 from paxos.machine.statemachine import (
     SnapshotReader,
     SnapshotWriter,
     StateMachine,
-    read_exactly,
 )
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables._transaction import TRANSACTIONS, TableTransaction
+from paxos.machine.tables.applied import AppliedState
 from paxos.machine.tables.binding import bind
 from paxos.machine.tables.declared import check_state
 from paxos.machine.tables.loading import load, scans_rows
-from paxos.machine.tables.stored import StoredState, checksums_in, pinned, read_state, stores_in, tables_in, write_state
+from paxos.machine.tables.stored import StoredState, held_by, stores_in
 from paxos.machine.topics import Unfit
 
 M = TypeVar("M", bound=StateMachine)
-T = TypeVar("T")
-
-_FORMAT: Final = 4  # of the snapshots
-_HEAD: Final = struct.Struct("<I")  # the format
 
 
 class Replicated(StateMachine):
@@ -138,39 +130,34 @@ class Replicated(StateMachine):
         :param event: an object of a class in :attr:`emits`, of up to 256 KiB.
         :raises TypeError: the topic or the event is bad, or the call is outside a command and ``wake``.
         """
-        running = _running.get(id(self))
-        if running is not None and running.record is not None:
-            if not running.emitting.allowed:
-                raise _not_in_command(self, event)
-            running.transaction.defer(partial(running.record, *_encoded_event(running.state.rules, topic, event)))
-        elif id(self) in ANSWERING:
+        transaction = TRANSACTIONS[id(self)]
+        if id(self) in ANSWERING or (transaction.has_node and not transaction.is_open()):
             raise _not_in_command(self, event)
+        name, data = _encoded_event(rules_of(type(self)), topic, event)
+        if transaction.has_node:
+            transaction.emit(name, data)
         else:
-            _, data = _encoded_event(rules_of(type(self)), topic, event)
-            TRANSACTIONS[id(self)].defer(partial(self.paxos.emitted.append, (topic, event_value(type(self), data))))
+            transaction.defer(partial(self.paxos.emitted.append, (topic, event_value(type(self), data))))
 
     def _paxos_check(self) -> None:
         """Raises ConfigError if the class has a mistake, or if checkpoints would lose a part of this new object."""
         super()._paxos_check()
         try:
             _check_time_limit(self)
+            _check_own_thread(self)
             if id(self) not in _running:
                 _start(self, newest=True)
         except TypeError as error:
             raise ConfigError(str(error)) from error
 
     def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
+        """Runs encoded commands on an object without a node, and returns their encoded outcomes."""
         if not values:
             return []
-        running = _running.get(id(self))
-        if running is not None and running.server is None and not running.replayed:  # the usual case
-            results = running.apply(self, self, values)
-        else:
-            running = _running_of(machine := serving(self))
-            results = _quiet_in_replay(self, running.apply, self, machine, values)
-        if running.has_tables:
-            running.report_writes(instance)
-        return results
+        running = _running_of(self)
+        if running.applied is not None:
+            return running.applied.apply_batch(instance, values)
+        return Runner(self, running.state.rules, running.transaction, partial(unknown_command, self), None).run(values)
 
     def _paxos_refuse(self, value: bytes) -> None:
         """Raises an error if neither this class nor a frozen copy accepts ``value`` as a command."""
@@ -195,95 +182,57 @@ class Replicated(StateMachine):
         return self.read_batch((query,))[0]
 
     def read_batch(self, queries: Sequence[Any]) -> Sequence[object]:
-        running = _running.get(id(self))
-        if running is not None and running.server is None:  # the usual case
+        running = _running.get(id(self)) or _running_of(self)
+        applied = running.applied
+        if applied is not None and not applied.is_shown and applied.has_layout:
+            return applied.read_batch(queries)
+        if running.view is None:  # the usual case
             return running.answerer.answer(self, self, queries)
-        machine = serving(self)
-        return _running_of(machine).answerer.answer(self, machine, queries)
+        return _running_of(running.view).answerer.answer(self, running.view, queries)
 
     def snapshot(self, writer: SnapshotWriter) -> Callable[[], object] | None:
-        _snapshot(self, writer)()
+        running = _running_of(self)
+        running.state.check_class_values(running.class_values)
+        write = applied_state(self).snapshot(writer)
+        if running.applied is not None:
+            return write
+        write()  # a unit test has no other thread for this
         return None
 
     def restore(self, reader: SnapshotReader) -> None:
-        TRANSACTIONS[id(self)].take_written()  # of an instance that has stopped half way
-        _free_rows(self)  # first, so that the old and the new rows need no memory at the same time
+        if (applied := _running_of(self).applied) is not None:
+            applied.restore(reader)
+            return
+        (state := AppliedState()).restore(reader)
         try:
-            load(self, _read_snapshot(reader, type(self)))
+            load(self, state.pinned())
         except (TypeError, Malformed, OverflowError, RecursionError) as error:  # all but the first need forged bytes
             raise ValueError(f"the state in the checkpoint does not fit {type(self).__name__}: {error}") from None
 
     def digest(self) -> str:
         """Returns a checksum of the attributes and the tables. It reads no row. The nodes compare it every few seconds."""
-        machine = serving(self)
-        return f"{checksum_of(checksums_in(machine)) ^ checksum_of_tables(machine):016x}"
+        return applied_state(self).digest()
 
 
-def checksum_of_tables(machine: StateMachine) -> int:
-    """Returns a 64-bit checksum of all rows of a state machine, without scanning them. Returns 0 if there are no rows."""
-    return TRANSACTIONS[id(machine)].checksum() if id(machine) in TRANSACTIONS else 0
-
-
-def begin_snapshot(root: StateMachine, writer: SnapshotWriter) -> Callable[[], object] | None:
-    """Takes a snapshot of the object that stores the state. Tables are only pinned: the returned function writes them."""
-    machine = serving(root)
-    return _snapshot(cast("Replicated", machine), writer) if tables_in(machine) else machine.snapshot(writer)
-
-
-def _snapshot(machine: Replicated, writer: SnapshotWriter) -> Callable[[], object]:
-    running = _running_of(machine)
-    running.state.check_class_values(running.class_values)
-    writer.write(_HEAD.pack(_FORMAT))
-    return partial(write_state, pinned(machine), partial(write_pieces, writer))
-
-
-def _read_snapshot(reader: SnapshotReader, kind: type) -> StoredState:
-    (number,) = _HEAD.unpack(read_exactly(reader, _HEAD.size, f"the values of {kind.__name__}"))
-    if number != _FORMAT:
-        raise ValueError(f"the state in the checkpoint has format {number}; this release knows {_FORMAT}")
-    return read_state(partial(next_piece, reader, kind.__name__))
+def begin_snapshot(machine: StateMachine, writer: SnapshotWriter) -> Callable[[], object] | None:
+    return machine.snapshot(writer)
 
 
 class _Running:
     """The library's bookkeeping for one state machine. It is stored outside the object, whose attributes are the state."""
 
-    __slots__ = (
-        "answerer", "apply", "class_values", "emitting", "has_tables", "limit", "record", "replayed", "report", "server", "state",
-        "transaction", "used",
-    )  # fmt: skip
+    __slots__ = ("answerer", "applied", "class_values", "is_new", "state", "transaction", "view")
 
     def __init__(self, state: StateSpec, transaction: TableTransaction) -> None:
-        self.state, self.transaction, self.has_tables = state, transaction, bool(transaction.tables)
-        codec = state.rules.results
-        raised = partial(outcomes.raised, codec=codec)
-        unsendable = partial(outcomes.of_command, codec=codec)
-        #: Called with an instance and the checksum of its table writes. None if this object has no node.
-        self.report: Callable[[int, int], object] | None = None
-        self.emitting = Emitting()
-        self.limit = transaction.limit
-        #: Records the events. None: this object has no node.
-        self.record: Record | None = None
-        self.apply = partial(
-            state.rules.commands.apply,
-            codec.encode_result,
-            _unknown_command,
-            raised,
-            unsendable,
-            self.emitting,
-            transaction,
-        )
+        self.state, self.transaction = state, transaction
         self.answerer = Answerer(state.rules.queries, state.rules.results, _check_query, _unknown_query, transaction)
         self.class_values = state.class_values()
-        #: The object that holds the state in place of this one, or None.
-        self.server: StateMachine | None = None
-        #: Whether this object has held the state of a group, and so is not new any more.
-        self.used = False
-        #: The number of instances in the log when the node started, or 0 once they have been replayed.
-        self.replayed = 0
-
-    def report_writes(self, instance: int) -> None:
-        if self.report is not None and (written := self.transaction.take_written()):
-            self.report(instance, written)
+        #: None: this object has no node.
+        self.applied: AppliedState | None = None
+        #: The object of a frozen class that answers queries in place of this one, or None.
+        self.view: Replicated | None = None
+        #: Whether this object still has the state that its factory gave it.
+        self.is_new = True
 
 
 _running: Final[dict[int, _Running]] = {}  # by the id of the object
@@ -316,61 +265,32 @@ def _check_time_limit(machine: Replicated) -> None:
         raise TypeError(f"{name}.time_limit is {seconds!r}. Give the seconds that a call may take (above 0), or None")
 
 
+def _check_own_thread(machine: Replicated) -> None:
+    if machine.own_thread:
+        raise TypeError(
+            f"{type(machine).__name__} sets own_thread, but commands run on the thread of the node. Remove the line, and do "
+            "slow work outside of commands, for example through an outbox"
+        )
+
+
 def limit_calls(root: StateMachine, clock: CallClock) -> None:
     """Puts the ``time_limit`` of a state machine in force. Only a node does so."""
     if isinstance(root, Replicated) and root.time_limit is not None:
-        _running_of(root).limit.enforce(clock, root.time_limit)
+        _running_of(root).transaction.limit.enforce(clock, root.time_limit)
 
 
-def expect_replay(root: StateMachine, end: int) -> None:
-    """Suppresses the time limit, and logging by commands and timers, while the instances below ``end`` are replayed."""
-    if end and isinstance(root, Replicated):
-        _running_of(root).replayed, _running_of(root).limit.replays = end, True
-        replay_filter.install()
+def _going(*arguments: Any) -> Any:
+    return 0
 
 
-def _quiet_in_replay(root: StateMachine, call: Callable[..., T], *arguments: object) -> T:
-    running = _running_of(cast("Replicated", root))
-    if running.replayed and root.paxos.instance >= running.replayed:
-        running.replayed, running.limit.replays = 0, False
-    return replay_filter.run(call, *arguments) if running.replayed else call(*arguments)
-
-
-def report_writes_to(machine: StateMachine, report: Callable[[int, int], object] | None) -> None:
-    """Makes a state machine report checksums of its table writes (rule 77). Afterwards, tables change only through the log."""
-    if isinstance(machine, Replicated):
-        running = _running_of(machine)
-        running.report = report
-        running.transaction.join_node()
-        if running.server is not None:
-            report_writes_to(running.server, report)
-
-
-# -- events
-
-
-def emit_into(machine: StateMachine, record: Record) -> None:
-    """Makes a state machine give its events to ``record``."""
-    if isinstance(machine, Replicated):
-        running = _running_of(machine)
-        running.record = record
-        if running.server is not None:
-            emit_into(running.server, record)
+expect_replay = report_writes_to = emit_into = serve_new = prepare_state = checksum_of_tables = _going
 
 
 def wake(root: StateMachine, call: Callable[[], object] | None = None) -> None:
-    """Calls ``wake`` of the object that runs the code in force, or calls ``call`` in its place."""
-    machine = serving(root)
-    if not isinstance(machine, Replicated):
-        machine.wake()
-        return
-    running, call = _running_of(machine), call or machine.wake
-    running.emitting.allowed = True
-    try:
-        _quiet_in_replay(root, running.transaction.run, machine, call)
-    finally:
-        running.emitting.allowed = False
-    running.report_writes(machine.paxos.instance)
+    (call or root.wake)()
+
+
+# -- events
 
 
 def _encoded_event(rules: ClassRules, topic: str, event: object) -> tuple[bytes, bytes]:
@@ -391,16 +311,18 @@ def _not_in_command(machine: Replicated, event: object) -> TypeError:
 # -- the code in force
 
 
-class _Unread(StateMachine):
-    """Holds a snapshot whose code this node lacks, until a later version takes it."""
+def join_node(root: StateMachine) -> None:
+    """Gives a typed state machine an empty applied state. From now on, only commits and restores change what it shows."""
+    if isinstance(root, Replicated) and (running := _running_of(root)).applied is None:
+        running.applied, running.transaction.has_node = AppliedState(), True
 
-    data = b""
 
-    def snapshot(self, writer: SnapshotWriter) -> None:
-        writer.write(self.data)
-
-    def restore(self, reader: SnapshotReader) -> None:
-        self.data = b"".join(iter(partial(reader.read, 1 << 20), b""))
+def applied_state(machine: StateMachine) -> AppliedState:
+    """Returns the applied state of a typed state machine. For an object without a node, that is a copy of its own state."""
+    if isinstance(machine, AppliedState):
+        return machine
+    assert isinstance(machine, Replicated)
+    return _running_of(machine).applied or AppliedState(held_by(machine).copy())
 
 
 def state_in(machine: StateMachine) -> StateSpec:
@@ -410,9 +332,13 @@ def state_in(machine: StateMachine) -> StateSpec:
 
 
 def serving(machine: M) -> M:
-    """Returns the object that holds the state in the version in force. This may be an object of a frozen class."""
+    """Returns the object that shows the state, perhaps of a frozen class. Without one, it returns the applied state."""
     running = _running.get(id(machine))
-    return machine if running is None or running.server is None else running.server  # type: ignore[return-value]
+    if running is None or running.applied is None or not running.applied.has_layout:
+        return machine
+    if not running.applied.is_shown:
+        return cast("M", running.applied)
+    return machine if running.view is None else cast("M", running.view)
 
 
 def new_object(root: StateMachine, kind: type) -> Replicated:
@@ -431,52 +357,45 @@ def _named_arguments(root: StateMachine) -> tuple[tuple[Any, ...], dict[str, Any
     return (), {each.name: value for each, value in zip(parameters, args, strict=True)} | kwargs
 
 
-def _object_for(root: Replicated, kind: type, *, new: bool) -> Replicated:
-    """Returns an object for the group of ``root``. That is ``root`` itself if possible, because the program may hold it."""
-    running = _running_of(root)
-    if kind is type(root) and not (new and running.used):
-        running.used = True
-        return root
-    machine = new_object(root, kind) if new else _empty_object(kind)
-    attach(machine, root.paxos)
-    _running_of(machine).record = running.record
-    TRANSACTIONS[id(machine)].limit = _running_of(machine).limit = running.limit
-    report_writes_to(machine, running.report)
+def first_state(root: StateMachine, kind: type) -> StoredState:
+    """Returns the state with which a group of the class ``kind`` begins. Raises TypeError."""
+    return held_by(root if kind is type(root) and _running[id(root)].is_new else new_object(root, kind))
+
+
+def object_beside(root: StateMachine, kind: type, context: Context) -> Replicated:
+    """Returns an object without a state for the group of ``root``, with the same time limit."""
+    attach(machine := _empty_object(kind), context)
+    transaction = _running_of(machine).transaction
+    transaction.has_node, transaction.limit = True, TRANSACTIONS[id(root)].limit
     return machine
 
 
-def serve_with(root: StateMachine, kind: type | None, *, new: bool = False) -> None:
-    """Makes an object of ``kind`` hold the state (None: the node lacks the code). The caller must restore it unless ``new``."""
-    assert isinstance(root, Replicated)
-    machine = _Unread() if kind is None else _object_for(root, kind, new=new)
-    _running_of(root).server = None if machine is root else machine
+def serve_with(root: StateMachine, kind: type | None) -> None:
+    """Lets an object of ``kind`` answer queries from the applied state. None: the node lacks the code. Raises TypeError.
 
-
-def serve_new(root: StateMachine) -> None:
-    """Lets the object of the live class answer reads for a group that has no version in force yet."""
-    assert isinstance(root, Replicated)
-    _running_of(root).server = None
-
-
-def prepare_state(root: StateMachine, kind: type) -> Callable[[], None]:
-    """Checks the stored data against ``kind``, and changes nothing. Raises TypeError. The returned function switches."""
-    assert isinstance(root, Replicated)
-    load(trial := _empty_object(kind), _stored_state(root))
-    state = pinned(trial)  # with the new indexes
-
-    def switch() -> None:
-        old, machine = serving(root), _object_for(root, kind, new=False)
-        _free_rows(old)
-        load(machine, state)
-        _running_of(root).server = None if machine is root else machine
-
-    return switch
+    That object is ``root`` itself if possible, because the program may hold it.
+    """
+    applied = applied_state(root)
+    if not isinstance(root, Replicated) or not applied.has_layout or type(serving(root)) is kind:
+        return
+    running = _running_of(root)
+    running.view, running.is_new = None, False
+    applied.show_in(None)
+    if kind is type(root):
+        applied.show_in(root)
+        return
+    for store in stores_in(root).values():
+        store.load(Rows())  # its class could misread later rows
+    if kind is not None:
+        running.view = object_beside(root, kind, root.paxos)
+        _running_of(running.view).applied = applied
+        applied.show_in(running.view)
 
 
 def reads_rows(root: StateMachine, kind: type) -> bool:
-    """Whether :func:`prepare_state` may take long."""
+    """Whether a switch to ``kind`` may take long."""
     try:
-        return scans_rows(_empty_object(kind), _stored_state(root))
+        return scans_rows(_empty_object(kind), applied_state(root).pinned())
     except TypeError:
         return False  # the class is refused by its types alone
 
@@ -485,24 +404,6 @@ def _empty_object(kind: type[Replicated]) -> Replicated:
     """Returns an object for a stored state. Its ``__init__`` does not run."""
     bind(machine := object.__new__(kind))
     return machine
-
-
-def _stored_state(root: StateMachine) -> StoredState:
-    old = serving(root)
-    return _read_snapshot(io.BytesIO(old.data), type(root)) if isinstance(old, _Unread) else pinned(old)
-
-
-def _free_rows(machine: StateMachine) -> None:
-    """Empties the tables of an object that does not hold the state. The program may keep that object for ever."""
-    if id(machine) in TRANSACTIONS:
-        TRANSACTIONS[id(machine)].hidden.tables.clear()
-    for table in stores_in(machine).values():
-        # Freeing a gigabyte in one step would keep the GIL from the event loop. Loops in Python let other threads run.
-        shares = [each for rows in (table.rows, *(index.rows for index in table.indexes)) for each in rows.shares()]
-        table.load(Rows())
-        table.build_indexes()
-        while shares:
-            shares.pop()
 
 
 def _not_in_force(root: StateMachine, error: Exception, outcome: str) -> str:
@@ -560,7 +461,8 @@ def _check_query(root: Replicated, query: object) -> None:
         raise TypeError(f"{query!r} was asked, but the state machine is a {name}")
 
 
-def _unknown_command(root: Replicated, error: Malformed) -> bytes:
+def unknown_command(root: StateMachine, error: Malformed) -> bytes:
+    """Returns the outcome of a call that the class in force does not accept."""
     return outcomes.refused(_not_in_force(root, error, "Nothing was changed"))
 
 

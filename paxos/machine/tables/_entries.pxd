@@ -1,4 +1,5 @@
 cimport cython
+from paxos.machine.tables._journal cimport Journal
 from paxos.machine.tables._rows cimport Rows
 
 # The stub _entries.pyi explains the class.
@@ -6,13 +7,12 @@ from paxos.machine.tables._rows cimport Rows
 cdef class Entries:
     cdef readonly object spec
     cdef readonly Rows rows
-    cdef readonly tuple zones
     cdef tuple fields, moments      # `moments` has the positions of the fields that may be datetimes
     cdef object key_type
     cdef bint is_unique
 
     # Of the open transaction:
-    cdef list journal               # each changed entry with its earlier value, until `original` takes over
+    cdef list swaps                 # each changed entry with its old and its new value, until `original` takes over
     cdef Rows original
     cdef tuple original_zones
     cdef set suspects               # the heads that have had two entries at some time
@@ -24,6 +24,8 @@ cdef class Entries:
     cdef int count_zones(self, tuple values, int step) except -1
     cdef list keys_at(self, bytes head)
     cdef int check(self, location) except -1
+    cdef int clear(self) except -1
+    cdef int write_to(self, Journal journal, bint is_cleared) except -1
     cdef Rows undone(self, Rows rows)
     cdef int undo(self) except -1
     cdef int end(self) except -1

@@ -6,6 +6,7 @@ Its value is the length of that key. A unique index has the same entries, becaus
 """
 cimport cython
 from paxos.machine.codec._objects cimport int_bytes
+from paxos.machine.tables._journal cimport Journal
 from paxos.machine.tables._keys cimport decode_key, encode_key
 from paxos.machine.tables._rows cimport Rows
 
@@ -15,7 +16,7 @@ from paxos.errors import DuplicateKey
 from paxos.machine.tables._keys import has_datetimes
 
 cdef enum:
-    JOURNAL_CHANGES = 1024  # a longer transaction pins the entries instead, which takes a time in proportion to their number
+    MOST_SWAPS = 1024  # a longer transaction pins the entries instead, which takes a time in proportion to their number
 
 
 cdef bytes row_key(bytes entry, bytes value):
@@ -27,15 +28,14 @@ cdef bytes row_key(bytes entry, bytes value):
 cdef class Entries:
     """See the stub _entries.pyi."""
 
-    def __init__(self, spec):
+    def __init__(self, spec, Rows rows=None):
         self.spec, self.fields, self.key_type, self.is_unique = spec, spec.fields, spec.key_type, spec.unique
         self.moments = tuple([at for at, each in enumerate(spec.key_type) if has_datetimes(each)])
-        self.journal, self.suspects = [], set()
-        self.load(Rows(), (0, 0) * len(spec.fields))
-
-    def load(self, Rows rows not None, tuple zones not None):
-        self.rows, self.zones = rows, zones
-        self.end()
+        self.swaps, self.suspects = [], set()
+        if rows is None:
+            rows = Rows()
+            rows.zones = (0, 0) * len(spec.fields)
+        self.rows, self.original_zones = rows, rows.zones
 
     cdef bytes head(self, tuple values):
         """Returns None if a row with these values has no entry. An absent row has no values. Raises TypeError or ValueError."""
@@ -72,17 +72,17 @@ cdef class Entries:
 
     cdef bytes swap(self, bytes entry, bytes value):
         if self.original is None:
-            self.journal.append((entry, self.rows.get(entry)))
-            if len(self.journal) > JOURNAL_CHANGES:
+            self.swaps.append((entry, self.rows.get(entry), value))
+            if len(self.swaps) > MOST_SWAPS:
                 self.original = self.undone(self.rows.copy())
         return self.rows.swap(entry, value)
 
     cdef int count_zones(self, tuple values, int step) except -1:
         for at in self.moments:
             if isinstance(values[at], datetime):
-                zones = [*self.zones]
+                zones = [*self.rows.zones]
                 zones[2 * at + (values[at].tzinfo is not None)] += step
-                self.zones = tuple(zones)
+                self.rows.zones = tuple(zones)
         return 0
 
     cdef list keys_at(self, bytes head):
@@ -96,7 +96,7 @@ cdef class Entries:
     cdef int check(self, location) except -1:
         """Raises DuplicateKey or TypeError if no transaction may end with these entries. `location` names a row by its key."""
         for at in self.moments:
-            if self.zones[2 * at] and self.zones[2 * at + 1]:
+            if self.rows.zones[2 * at] and self.rows.zones[2 * at + 1]:
                 raise TypeError(f"{self.spec.title} cannot sort its rows, because `{self.fields[at]}` would have a time zone in "
                                 "only some of them. Give a zone to all, or to none")
         for head in sorted(self.suspects):
@@ -109,18 +109,38 @@ cdef class Entries:
                 )
         return 0
 
+    cdef int clear(self) except -1:
+        if self.original is None:
+            self.original = self.undone(self.rows.copy())
+        self.rows.become(Rows())
+        self.rows.zones = (0, 0) * len(self.fields)
+        return 0
+
+    cdef int write_to(self, Journal journal, bint is_cleared) except -1:
+        if self.original is None:
+            for entry, _, value in self.swaps:
+                journal.put(self.rows, entry, value)
+        else:
+            journal.add_rows(self.rows, None if is_cleared else self.original)
+        return journal.add_zones(self.rows, self.original_zones)
+
     cdef Rows undone(self, Rows rows):
-        for entry, value in reversed(self.journal):
+        for entry, value, _ in reversed(self.swaps):
             rows.swap(entry, value)
         return rows
 
     cdef int undo(self) except -1:
-        self.rows, self.zones = self.undone(self.rows) if self.original is None else self.original, self.original_zones
+        if self.original is None:
+            self.undone(self.rows)
+        else:
+            self.rows.become(self.original)
+        self.rows.zones = self.original_zones
         return 0
 
     cdef int end(self) except -1:
-        self.original, self.original_zones = None, self.zones
-        if self.journal:
-            self.journal = []
+        self.original, self.original_zones = None, self.rows.zones
+        if self.swaps:
+            self.swaps = []
+        if self.suspects:
             self.suspects.clear()
         return 0

@@ -8,9 +8,13 @@ class Rows:
     ``pieces`` has the bytes from :meth:`pieces`, cut at any offsets. Raises ValueError if they are not valid.
     """
 
+    zones: tuple[int, ...]
+    """For an index, two numbers for each field: how many entries have a datetime without a zone there, and with a zone."""
     def __init__(self, pieces: Iterable[bytes] = ()) -> None: ...
     @property
     def count(self) -> int: ...
+    @property
+    def size(self) -> int: ...
     @property
     def checksum(self) -> int:
         """The 64-bit sum of the checksums of all (key, row) pairs. Each change updates it."""
@@ -27,6 +31,12 @@ class Rows:
 
     def copy(self) -> Rows:
         """Returns a copy in constant time. Both objects share each block until one of them changes it."""
+
+    def become(self, other: Rows) -> None:
+        """Replaces all rows by those of ``other``, in constant time. The zones stay."""
+
+    def changes_since(self, earlier: Rows) -> Iterator[tuple[bytes, bytes | None]]:
+        """Yields each key whose row differs, with its present row or None. It does not read the blocks that both share."""
 
     def shares(self) -> Iterator[list[bytes]]:
         """Yields objects that each keep a small part of the memory alive."""

@@ -39,29 +39,6 @@ cdef inline bytes _between(const uint8_t *start, const uint8_t *end):
     return PyBytes_FromStringAndSize(<const char *>start, end - start)
 
 
-cdef inline Py_ssize_t _read_length(const uint8_t **at, const uint8_t *end) noexcept:
-    cdef Py_ssize_t length = 0
-    cdef int shift = 0
-    if at[0] < end and at[0][0] < 0x80:
-        at[0] += 1
-        return (at[0] - 1)[0]
-    while at[0] < end and shift < 42:
-        length |= <Py_ssize_t>(at[0][0] & 0x7F) << shift
-        at[0] += 1
-        if (at[0] - 1)[0] < 0x80:
-            return length
-        shift += 7
-    return -1
-
-
-cdef inline uint8_t *_write_length(uint8_t *at, Py_ssize_t length) noexcept:
-    while length >= 0x80:
-        at[0] = <uint8_t>length | 0x80
-        at, length = at + 1, length >> 7
-    at[0] = <uint8_t>length
-    return at + 1
-
-
 cdef inline uint8_t *_write(uint8_t *at, const uint8_t *start, const uint8_t *end) noexcept:
     memcpy(at, start, <size_t>(end - start))
     return at + (end - start)
@@ -70,8 +47,8 @@ cdef inline uint8_t *_write(uint8_t *at, const uint8_t *start, const uint8_t *en
 cdef inline bint _parse(Entry *entry, const uint8_t *start, const uint8_t *end) noexcept:
     """Reads the entry at `start`. If no whole entry is there, it returns False, and `entry` is empty."""
     cdef const uint8_t *at = start
-    cdef Py_ssize_t key_size = _read_length(&at, end)
-    cdef Py_ssize_t row_size = _read_length(&at, end)
+    cdef Py_ssize_t key_size = read_length(&at, end)
+    cdef Py_ssize_t row_size = read_length(&at, end)
     if key_size < 0 or row_size < 0 or key_size + row_size > end - at:
         entry[0] = Entry(start, start, start, start)
         return False
@@ -100,6 +77,44 @@ cdef inline uint64_t _checksum(const uint8_t *start, const uint8_t *end) noexcep
 
 
 @cython.final
+@cython.internal
+cdef class Walk:
+    """A position in a list of blocks."""
+
+    cdef list blocks
+    cdef bytes block        # None: the end
+    cdef Py_ssize_t index, offset
+    cdef Entry entry
+
+    def __cinit__(self, list blocks):
+        self.blocks = blocks
+        self.enter(0)
+
+    cdef enter(self, Py_ssize_t index):
+        self.index, self.offset = index, 0
+        self.block = self.blocks[index] if index < len(self.blocks) else None
+
+    cdef pass_shared(self, Walk other):
+        """Moves both walks past the blocks that they share. It compares only addresses, as few blocks are in the CPU cache."""
+        cdef Py_ssize_t count = 0, most = min(len(self.blocks) - self.index, len(other.blocks) - other.index)
+        while count < most:
+            if PyList_GET_ITEM(self.blocks, self.index + count) != PyList_GET_ITEM(other.blocks, other.index + count):
+                break
+            count += 1
+        self.enter(self.index + count)
+        other.enter(other.index + count)
+
+    cdef read(self):
+        if self.block is not None and not _parse(&self.entry, _start(self.block) + self.offset, _end(self.block)):
+            raise SystemError("a block of rows is damaged")
+
+    cdef step(self):
+        self.offset = self.entry.end - _start(self.block)
+        if self.offset == len(self.block):
+            self.enter(self.index + 1)
+
+
+@cython.final
 cdef class Rows:
     """See the stub _rows.pyi."""
 
@@ -109,7 +124,7 @@ cdef class Rows:
         cdef const uint8_t *at
         cdef Entry entry
         cdef bytes last = None
-        self.blocks = []
+        self.blocks, self.zones = [], ()
         for piece in pieces:
             waiting += piece
             start = at = entry.end = waiting
@@ -118,6 +133,7 @@ cdef class Rows:
                     raise ValueError(f"row {self.count} is empty, or its key is out of order")      # a loop might never end
                 last = _between(entry.key, entry.row)
                 self.count += 1
+                self.size += entry.end - entry.start
                 self.checksum += _checksum(entry.start, entry.end)
                 if entry.end - at > BLOCK_BYTES and entry.start > at:
                     self.blocks.append(_between(at, entry.start))
@@ -130,8 +146,34 @@ cdef class Rows:
 
     def copy(self):
         cdef Rows other = Rows()
-        other.blocks, other.count, other.checksum = self.blocks, self.count, self.checksum
+        other.become(self)
+        other.zones = self.zones
         return other
+
+    cpdef become(self, Rows other):
+        self.count, self.size, self.checksum = other.count, other.size, other.checksum
+        self.blocks, self.ranks, self.last_key = other.blocks, None, None
+
+    def changes_since(self, Rows earlier not None):
+        cdef Walk old = Walk(earlier.blocks), new = Walk(self.blocks)
+        cdef Py_ssize_t order
+        if old.blocks is new.blocks:
+            return
+        while old.block is not None or new.block is not None:
+            if old.block is new.block:
+                old.pass_shared(new)
+                continue
+            old.read()
+            new.read()
+            order = 1 if old.block is None else -1 if new.block is None else _compare(&old.entry, new.entry.key, new.entry.row)
+            if order < 0:
+                yield _between(old.entry.key, old.entry.row), None
+            elif order > 0 or _between(old.entry.row, old.entry.end) != _between(new.entry.row, new.entry.end):
+                yield _between(new.entry.key, new.entry.row), _between(new.entry.row, new.entry.end)
+            if order <= 0:
+                old.step()
+            if order >= 0:
+                new.step()
 
     def shares(self):
         for start in range(0, len(self.blocks), PIECE_BYTES // BLOCK_BYTES):
@@ -214,11 +256,12 @@ cdef class Rows:
         if old == row:
             return old
         if row is not None:
-            head_end = _write_length(_write_length(head, len(key)), len(row))
+            head_end = write_length(write_length(head, len(key)), len(row))
             size = head_end - head + len(key) + len(row)
         cdef Py_ssize_t offset = entry.start - _start(block), growth = size - (entry.end - entry.start)
         cdef bytes changed = block
-        if growth or references(<PyObject *>block) > 3:     # 3 = the list and two variables; more: shared with a copy
+        cdef bint is_shared = references(<PyObject *>block) > 3     # 3 = the list and two variables
+        if growth or is_shared:
             changed = PyBytes_FromStringAndSize(NULL, len(block) + growth)
             at = _write(<uint8_t *>_start(changed), _start(block), entry.start)
             _write(at + size, entry.end, _end(block))
@@ -228,6 +271,8 @@ cdef class Rows:
             _write(_write(_write(at, head, head_end), _start(key), _end(key)), _start(row), _end(row))
             self.checksum += _checksum(at, at + size)
         self.count += <int>(old is None) - <int>(row is None)
+        self.size += growth
+        self.unshared += len(changed) if is_shared else growth
         self.last_key = None
         if not block:
             self.blocks.append(changed)

@@ -2,6 +2,7 @@ cimport cython
 from libc.stdint cimport uint64_t
 from paxos.machine._call_limit cimport CallLimit
 from paxos.machine.codec._values cimport Codec
+from paxos.machine.tables._journal cimport Journal
 
 # The stub _transaction.pyi explains the class.
 @cython.final
@@ -9,12 +10,12 @@ cdef class TableTransaction:
     cdef readonly dict tables
     cdef public Py_ssize_t least_room
     cdef public CallLimit limit
-    cdef bint has_node
-    cdef uint64_t written
+    cdef public bint has_node
+    cdef public Journal journal
     cdef readonly Codec codec
     cdef bint has_changed
     cdef public object hidden
-    cdef public dict kept
+    cdef public dict kept, unreadable
     cdef frozenset annotated
     cdef object refusal
     cdef list names, values     # the attributes at the last commit
@@ -26,11 +27,11 @@ cdef class TableTransaction:
     cdef list watches           # one for each nested call that is running
     cdef Py_ssize_t room        # the weight of the rows that may still be held before the next release
     cdef list deferred          # actions to run after the commit
-    cdef Py_ssize_t changes     # counts the assigned rows and the deferred actions
+    cdef Py_ssize_t changes     # counts the assigned rows and the events
     cdef uint64_t checksum_before
     cdef object half_done       # the name and the exception of a nested command that has raised after a change
 
-    cdef bint is_open(self) noexcept
+    cpdef bint is_open(self) noexcept
     cpdef uint64_t checksum(self) except? 0
     cpdef int begin(self, machine) except -1
     cpdef int commit(self, machine) except -1

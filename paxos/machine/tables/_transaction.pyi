@@ -7,6 +7,7 @@ from paxos.machine._call_limit import CallLimit
 from paxos.machine.codec._shapes import Shape
 from paxos.machine.codec.row_codec import RowCodec
 from paxos.machine.tables._entries import Entries
+from paxos.machine.tables._journal import Journal
 from paxos.machine.tables._keys import RangeEnd
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables.index import IndexSpec
@@ -38,8 +39,12 @@ class RowStore:
         """Builds the missing indexes, outside a transaction. Raises DuplicateKey, TypeError or ValueError."""
 
     def entries(self, spec: IndexSpec) -> Entries:
-        """Returns an index, with the changes of this thread's transaction."""
+        """Returns an index, with the changes of this thread's transaction. Equal declarations share one index.
 
+        A view builds a missing index for each use, because no commit would keep it up to date.
+        """
+
+    def clear(self) -> None: ...
     def location(self, encoded: bytes) -> str: ...
     def encoded(self, key: object, is_bound: bool = False, is_prefix: bool = False) -> bytes: ...
     def scan(
@@ -85,6 +90,11 @@ class TableTransaction:
     """The recorded schema, and the attributes and tables that the class lacks."""
     kept: dict[str, bytes]
     """The bytes of each attribute whose objects may have hidden fields. A commit keeps them up to date."""
+    unreadable: dict[str, str]
+    """In a view: the message for each attribute that this process cannot decode. Queries fail while there is one."""
+    has_node: bool
+    """If True, only :meth:`begin` opens a transaction, and no table changes outside of one."""
+    journal: Journal | None
     limit: CallLimit
     least_room: int
     """About how many bytes of rows are held between two releases. Only tests change it. Below 0, each use of a row releases."""
@@ -94,11 +104,9 @@ class TableTransaction:
     def use(self, codec: RowCodec, has_changed: bool) -> None:
         """Replaces the codec, also in the tables. ``has_changed``: another class may have written the rows."""
 
-    def join_node(self) -> None:
-        """From now on, only :meth:`begin` opens a transaction, and no table changes outside of one."""
-
-    def take_written(self) -> int:
-        """Returns a checksum of the writes of the commands since the last call, or 0."""
+    def is_open(self) -> bool: ...
+    def emit(self, topic: bytes, data: bytes) -> None:
+        """Writes an event of the open transaction to the journal."""
 
     def close(self) -> None:
         """Lets go of the tables, so that their memory does not wait for the garbage collector."""

@@ -6,10 +6,12 @@ immediately, so that ranges and lengths are right. A mutable row is encoded at t
 a list of their values is enough to restore them. Sums wrap around on purpose.
 
 From time to time, a long transaction *releases* the rows that its code can no longer reach: it stores them, and forgets their
-objects. Reference counts decide this, and they differ between Pythons. So no outcome may depend on what was released.
+objects. Reference counts decide this, so the code cannot tell.
 
 Rows change in place, so the indexes lag behind them. Each read of an index, each release and the commit first bring the entries of
 the held rows up to date (rule 79).
+
+At a leader, each transaction ends by writing its changes to a journal (rule 86).
 """
 cimport cython
 from cpython.dict cimport PyDict_Next
@@ -22,16 +24,16 @@ from paxos.machine.codec._values cimport Codec, is_scalar
 from paxos.machine._checksums cimport checksum_of_bytes, joined_checksum
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
 from paxos.machine.tables._entries cimport Entries, row_key
+from paxos.machine.tables._journal cimport EVENT, Journal
 from paxos.machine.tables._keys cimport RangeEnd, decode_key, encode_key
 from paxos.machine.tables._rows cimport Rows
 
 import zlib
 from functools import partial
-from operator import attrgetter
 from weakref import getweakrefcount
 
 from paxos.machine.codec.classes import describe
-from paxos.machine.codec.errors import Unstorable
+from paxos.machine.codec.errors import Malformed, Unstorable
 from paxos.machine.codec.row_codec import comes_back_alike
 from paxos.machine.codec.texts import brief, path_text, path_to, with_class
 from paxos.machine.tables._keys import check_zones, encode_bound, has_datetimes
@@ -99,7 +101,7 @@ cdef class HeldRow:
     cdef bytes with_hidden(self, bytes data):
         """Adds the hidden values that the row had when the transaction began. So a release in between changes nothing."""
         cdef RowStore store = self.store
-        if store.deleted is not None and self.key in store.deleted:
+        if store.is_cleared or (store.deleted is not None and self.key in store.deleted):
             return data
         try:
             return store.codec.replacing(self.before if store.original is None else store.original.get(self.key), data)
@@ -254,7 +256,7 @@ cdef class RowStore:
     cdef tuple fields           # of all indexes, one index after the other
 
     # Of the open transaction:
-    cdef bint used
+    cdef bint used, is_cleared
     cdef dict held              # by the encoded key
     cdef Rows original          # the rows as they were at the beginning; None until a changed row is released
     cdef Rows added             # for each key that was added during a loop: the value of `additions` then; or None
@@ -268,12 +270,13 @@ cdef class RowStore:
         self.specs, self.indexes, self.fields = {each.name: each for each in specs}, [], ()
 
     def load(self, Rows rows not None, indexes=()):
-        self.rows, self.indexes = rows, sorted(indexes, key=attrgetter("spec.name"))     # all nodes check them in one order
+        self.rows, self.indexes = rows, [*indexes]
         self.fields = tuple([name for index in self.indexes for name in index.spec.fields])
 
     def build_indexes(self):
         for spec in self.specs.values():
-            self.entries(spec)
+            if (index := self.entries(spec)) not in self.indexes:
+                self.load(self.rows, [*self.indexes, index])
         self.check_indexes()
         self.end()
 
@@ -383,8 +386,7 @@ cdef class RowStore:
 
     cdef int assign_alone(self, bytes key, row) except -1:
         """Stores or deletes a row outside a transaction, as a unit test does."""
-        if self.transaction.has_node or self.transaction.queries or self.transaction.thread:
-            raise TypeError(f"{self.name} must be equal on all nodes, so only a command or wake() may change it")
+        self.check_alone()
         cdef HeldRow held = HeldRow.__new__(HeldRow)
         held.store, held.key, held.row, held.is_mutable = self, key, row, row is not MISSING
         held.before = self.rows.get(key)
@@ -401,13 +403,38 @@ cdef class RowStore:
             self.additions += 1
         return 0
 
+    cdef check_alone(self):
+        if self.transaction.has_node or self.transaction.queries or self.transaction.thread:
+            raise TypeError(f"{self.name} must be equal on all nodes, so only a command or wake() may change it")
+
+    def clear(self):
+        cdef HeldRow held
+        if not self.transaction.is_open():
+            self.check_alone()
+            self.load(Rows())
+            self.build_indexes()
+        elif self.rows.count:
+            self.use()
+            self.keep_original()
+            self.is_cleared = True
+            self.transaction.changes += 1
+            self.rows.become(Rows())
+            for held in self.held.values():
+                held.row, held.stored, held.is_mutable, held.indexed = MISSING, None, False, ()
+            for index in self.indexes:
+                (<Entries>index).clear()
+
+    cdef inline int use(self) except -1:
+        if not self.used:
+            self.transaction.used.append(self)
+            self.used = True
+        return 0
+
     cdef HeldRow hold(self, bytes key, bytes data):
         cdef HeldRow held = HeldRow.__new__(HeldRow)
         held.store, held.key = self, key
         held.before = held.stored = data
-        if not self.used:
-            self.transaction.used.append(self)
-            self.used = True
+        self.use()
         self.held[key] = held
         self.transaction.room -= ROW_OVERHEAD_BYTES + len(data or b"")
         return held
@@ -423,14 +450,30 @@ cdef class RowStore:
         if self.original is None:
             self.original = self.undone(self.rows.copy())
 
+    cdef int write_to(self, Journal journal) except -1:
+        cdef HeldRow held
+        if self.original is None:
+            for held in self.held.values():
+                if held.stored != held.before:
+                    journal.put(self.rows, held.key, held.stored)
+        else:
+            journal.add_rows(self.rows, None if self.is_cleared else self.original)
+        for index in self.indexes:
+            (<Entries>index).write_to(journal, self.is_cleared)
+        return 0
+
     cdef int undo(self) except -1:
-        self.rows = self.undone(self.rows) if self.original is None else self.original
+        if self.original is None:
+            self.undone(self.rows)
+        else:
+            self.rows.become(self.original)
         for index in self.indexes:
             (<Entries>index).undo()
         return 0
 
     cdef int end(self) except -1:
-        self.used, self.original, self.added, self.deleted = False, None, None, None
+        self.used = self.is_cleared = False
+        self.original, self.added, self.deleted = None, None, None
         for held in self.held.values():
             (<HeldRow>held).note_size()
         self.held.clear()
@@ -441,10 +484,11 @@ cdef class RowStore:
     # -- indexes
 
     cpdef Entries entries(self, spec):
+        cdef Entries index
         if self.transaction.is_open():
-            _for_all(_reindex_rows, [*self.held.values()])
+            _reindex_rows([*self.held.values()])
         for index in self.indexes:
-            if (<Entries>index).spec is spec:
+            if index.spec is spec or (index.fields == spec.fields and index.is_unique == spec.unique):
                 return index
         return self.build(Entries(spec))
 
@@ -455,7 +499,6 @@ cdef class RowStore:
             row = self.codec.read_row(data)
             _move(key, self.moves([index], key, (), tuple([_field(row, name) for name in index.fields])))
             found = self.rows.after(key, False)
-        self.load(self.rows, [*self.indexes, index])
         return index
 
     def scan_index(self, spec, bytes low, bytes high, bint reverse, bint keys, bint rows, RangeEnd stop):
@@ -600,22 +643,8 @@ cdef int _reindex_rows(list rows) except -1:
     return 0
 
 
-cdef int _for_all(int (*step)(list) except -1, list rows) except -1:
-    try:
-        return step(rows)
-    except (MemoryError, SystemError):      # an entry may have moved half way
-        raise
-    except Exception:       # raised again below: the order of the rows depends on the releases, but the error must not
-        rows.sort(key=_place)
-    return step(rows)
-
-
 cdef list _held_in(list stores):
     return [held for store in stores for held in (<RowStore>store).held.values()]
-
-
-cdef tuple _place(HeldRow held):
-    return held.store.name, held.key
 
 
 @cython.final
@@ -625,24 +654,17 @@ cdef class TableTransaction:
     def __init__(self, Codec codec not None, frozenset annotated not None, refusal):
         self.codec, self.annotated, self.refusal, self.tables, self.names, self.values = codec, annotated, refusal, {}, [], []
         self.used, self.watches, self.least_room, self.limit = [], [], HELD_BYTES, CallLimit()
-        self.kept, self.deferred = {}, []
+        self.kept, self.unreadable, self.deferred = {}, {}, []
 
     def use(self, Codec codec not None, bint has_changed):
         self.codec, self.has_changed = codec, has_changed
         for table in self.tables.values():
             (<BaseTable>table).store.codec = codec
 
-    def join_node(self):
-        self.has_node, self.written = True, 0
-
-    def take_written(self):
-        written, self.written = self.written, 0
-        return written
-
     def close(self):
-        self.tables, self.names, self.values, self.hidden = {}, [], [], None
+        self.tables, self.names, self.values, self.hidden, self.journal = {}, [], [], None, None
 
-    cdef bint is_open(self) noexcept:
+    cpdef bint is_open(self) noexcept:
         """Whether this thread has the transaction open. Other threads, such as one in `validate`, are not part of it."""
         return self.thread != 0 and self.thread == PyThread_get_thread_ident()
 
@@ -659,7 +681,7 @@ cdef class TableTransaction:
     cpdef int begin(self, machine) except -1:
         if self.thread:
             raise RuntimeError(f"two commands of one {type(machine).__name__} object run at once. Use it on one thread")
-        _save_attributes(self, machine)
+        _start_from_attributes(self, machine)
         self.room = self.least_room
         self.checksum_before, self.thread = self.checksum() if self.tables else 0, PyThread_get_thread_ident()
         return 0
@@ -673,15 +695,17 @@ cdef class TableTransaction:
                 "and so does an argument or a row that cannot be stored"
             ) from error
         if self.used:
-            _for_all(_store_rows, _held_in(self.used))
+            _store_rows(_held_in(self.used))
             for store in self.used:
                 (<RowStore>store).check_indexes()
-        _save_attributes(self, machine)
+                if self.journal is not None:
+                    (<RowStore>store).write_to(self.journal)
+        if self.journal is None:
+            _save_attributes(self, machine)
+        elif not _matches(self, machine, False):
+            _write_attributes(self, machine)
         cdef list actions = self.deferred
-        cdef uint64_t change = self.checksum() - self.checksum_before if self.tables else 0
         self.end()
-        if change:
-            self.written = joined_checksum(self.written, change)
         for action in actions:
             action()
         return 0
@@ -690,6 +714,8 @@ cdef class TableTransaction:
         cdef RowStore store
         if not self.is_open():
             return 0
+        if self.journal is not None:
+            self.journal.undo()
         for store in self.used:
             store.undo()
         self.reset_attributes(machine)
@@ -725,6 +751,10 @@ cdef class TableTransaction:
             raise
         return result
 
+    def emit(self, bytes topic not None, bytes data not None):
+        (<Journal?>self.journal).add(EVENT, topic, data)
+        self.changes += 1
+
     def defer(self, action):
         if self.is_open():
             self.deferred.append(action)
@@ -756,7 +786,7 @@ cdef class TableTransaction:
         return result
 
     cdef int begin_query(self, machine) except -1:
-        _save_attributes(self, machine)
+        _start_from_attributes(self, machine)
         self.queries += 1
         return 0
 
@@ -818,7 +848,7 @@ cdef class TableTransaction:
         return len(now) == len(saved) and all([now.get(name, MISSING) is value for name, value in saved.items()])
 
     cdef bint differs(self, machine, dict attributes) except -1:
-        """Whether the attributes have changed. Compares encoded values, because object identity may differ between nodes."""
+        """Whether the attributes have changed. Compares encoded values, because an equal value is no change."""
         cdef dict now = self.attributes_of(machine)
         if now.keys() != attributes.keys():
             return True
@@ -885,6 +915,45 @@ cdef inline bint _matches(TableTransaction saved, machine, bint saves_scalars) e
 
 cdef inline int _save_attributes(TableTransaction transaction, machine) except -1:
     return 0 if _matches(transaction, machine, True) else transaction.accept_attributes(machine)
+
+
+cdef inline int _start_from_attributes(TableTransaction transaction, machine) except -1:
+    """A unit test may assign attributes between two calls. A journal would miss that, so it is taken back there."""
+    if transaction.journal is None:
+        return _save_attributes(transaction, machine)
+    return transaction.reset_attributes(machine)
+
+
+cdef int _write_attributes(TableTransaction transaction, machine) except -1:
+    """Saves the attributes, and writes the changed ones to the journal. After an exception, the earlier ones stay saved."""
+    cdef list names = transaction.names, values = transaction.values[:]
+    cdef dict kept = transaction.kept, before = None
+    cdef Py_ssize_t at
+    try:
+        _save_attributes(transaction, machine)
+        if transaction.names is not names:
+            before = dict(zip(names, values))
+        for at in range(len(transaction.names)):
+            name, value = transaction.names[at], transaction.values[at]
+            if value is not (values[at] if before is None else before.pop(name, MISSING)):
+                transaction.journal.assign(name, _attribute_bytes(transaction, machine, name, value))
+        for name in before or ():
+            transaction.journal.assign(name, None)
+    except BaseException:
+        transaction.names, transaction.values, transaction.kept = names, values, kept
+        raise
+    return 0
+
+
+cdef bytes _attribute_bytes(TableTransaction transaction, machine, name, value):
+    if is_scalar(value):
+        return transaction.codec.write_row(<PyObject *>value, None)
+    try:
+        data = transaction.kept.get(name) or transaction.codec.encode_row(value)
+        transaction.codec.read_row(data)        # each later leader must read it, before it can run any command
+    except (Unstorable, Malformed) as error:
+        raise TypeError(f"{type(machine).__name__}.{name} could not be read back: {error}. Store another value") from None
+    return data
 
 
 cdef dict _with_hidden(TableTransaction transaction, owner, dict attributes):

@@ -171,7 +171,7 @@ class IndexView(SortedMapping[Any, V]):
             raise self._misfit(str(error), type(error)) from None
         for at, value in enumerate(values):
             if isinstance(value, datetime):
-                without, with_zone = self._store.entries(self._spec).zones[2 * at : 2 * at + 2]
+                without, with_zone = self._store.entries(self._spec).rows.zones[2 * at : 2 * at + 2]
                 if with_zone if value.tzinfo is None else without:
                     raise self._misfit(
                         f"only one of {brief(value)} and the rows has a time zone. Give it as the rows do"

@@ -1,4 +1,4 @@
-"""Gives a stored state to an object: after a checkpoint, or when another release takes over (rule 85).
+"""Gives a stored state to an object: to run commands on a copy, or to answer queries from the very rows (rule 85).
 
 No stored value changes. Rows are read only if the new class allows less than the old one, or has a new index.
 """
@@ -9,11 +9,12 @@ import itertools
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from paxos.errors import DuplicateKey
+from paxos.errors import DuplicateKey, error_text
 from paxos.machine.codec._shapes import ABSENT, row_misfit
+from paxos.machine.codec.caching import cached
 from paxos.machine.codec.class_codec import stands_for
 from paxos.machine.codec.classes import EXTRA, describe, type_name
-from paxos.machine.codec.errors import Malformed, Unstorable
+from paxos.machine.codec.errors import Malformed, MissingResource, Unstorable
 from paxos.machine.codec.row_codec import class_id
 from paxos.machine.codec.stored_names import stored_name
 from paxos.machine.codec.texts import path_text, path_to, with_class
@@ -24,29 +25,35 @@ from paxos.machine.tables._transaction import TRANSACTIONS, RowStore
 from paxos.machine.tables.binding import row_shapes
 from paxos.machine.tables.enum_keys import keeps_keys, with_enums
 from paxos.machine.tables.names import shapes_of
-from paxos.machine.tables.stored import Stored, StoredState, stores_in
+from paxos.machine.tables.stored import Stored, StoredState, sorts_by, stores_in
 from paxos.machine.tables.view import View, view_of
 
 _SCALARS: Final = type(None), bool, int, float, str, bytes
 _WAY_OUT: Final = "Correct or delete the data with a command first, or let the class allow them"
 
 
+@cached
+def attribute_names(owner: type) -> dict[str, str]:
+    """Returns the name in the code for the stored name of each attribute that is not a table."""
+    return {stored_name(owner, name): name for name in rules_of(owner).hints if name not in describe(owner).tables}
+
+
 def load(machine: object, state: StoredState) -> None:
     """Replaces the state of an object. Raises TypeError if the stored data do not fit its class. The object is then unusable."""
     owner: type = type(machine)
     view, transaction = view_of(owner, state.recorded), TRANSACTIONS[id(machine)]
-    check, tables = _Check(owner, view), dict(state.tables)
+    check, tables = _Check(owner, view), state.copy().tables
     transaction.use(view.codec, view.has_changed)
     for name, store in stores_in(machine).items():
         stored = tables.pop(stored_name(owner, name), None) or Stored(store.key_type, Rows())
         was_read = check.table(name, store, stored)
         # The entry of an unchanged row may differ now, for example by the new value of an IntEnum.
-        store.load(stored.rows.copy(), () if was_read else stored.indexes_for(store))
+        store.load(stored.rows, () if was_read else stored.indexes_for(store))
         _build_indexes(store)
-    names = {stored_name(owner, name): name for name in rules_of(owner).hints if name not in transaction.tables}
+    names = attribute_names(owner)
     try:
         _load_attributes(machine, names, state, check)
-    except Malformed as error:
+    except (Malformed, MissingResource) as error:
         raise TypeError(f"an attribute of {owner.__name__} cannot be read: {error}. {_WAY_OUT}") from None
     for each, name in names.items():
         if each in view.added and not hasattr(machine, name):
@@ -57,15 +64,14 @@ def load(machine: object, state: StoredState) -> None:
         view.recorded,
         {name: data for name, data in state.assigned.items() if name not in names},
         {name: data for name, data in state.defaults.items() if name not in names},
-        {name: each._replace(indexes=()) for name, each in tables.items()},
+        {name: each._replace(indexes={}) for name, each in tables.items()},
     )
 
 
 def _load_attributes(machine: object, names: dict[str, str], state: StoredState, check: _Check) -> None:
-    """``names`` has the name in the code for each stored name."""
     owner: type = type(machine)
     transaction, own = TRANSACTIONS[id(machine)], vars(machine)
-    values, codec, kept = state.assigned | state.defaults, transaction.codec, {}
+    values, codec, kept = state.defaults | state.assigned, transaction.codec, {}
     for name in names.values():
         own.pop(name, None)
     for stored in [each for each in values if each in names]:
@@ -82,13 +88,57 @@ def _load_attributes(machine: object, names: dict[str, str], state: StoredState,
     transaction.kept.update(kept)
 
 
+def show(machine: object, state: StoredState) -> ShownAttributes:
+    """Makes an object a view of a state. It reads no row, because a leader has checked them. Raises TypeError."""
+    owner: type = type(machine)
+    view = view_of(owner, state.recorded)
+    TRANSACTIONS[id(machine)].use(view.codec, view.has_changed)
+    for name, store in stores_in(machine).items():
+        # The leader's release of a recipe may lack a table (rule 84).
+        stored = state.tables.get(stored_name(owner, name)) or Stored(store.key_type, Rows())
+        if stored.key_type != store.key_type:
+            raise TypeError(f"{store.name} is stored with another type of keys")
+        store.load(stored.rows, stored.indexes_for(store))
+    attributes = ShownAttributes(machine, state.defaults)
+    for name in attribute_names(owner):
+        attributes.update(name, state.assigned.get(name))
+    return attributes
+
+
+class ShownAttributes:
+    """The attributes of a view. It has no reference to the view itself, which would keep it alive for ever."""
+
+    __slots__ = ("_defaults", "_names", "_own", "_title", "_transaction")
+
+    def __init__(self, machine: object, defaults: dict[str, bytes]) -> None:
+        owner: type = type(machine)
+        self._own, self._transaction = vars(machine), TRANSACTIONS[id(machine)]
+        self._names, self._title, self._defaults = attribute_names(owner), owner.__name__, defaults
+
+    def update(self, stored: str, assigned: bytes | None) -> None:
+        """Gives an attribute its assigned value, or else its stored default."""
+        if (name := self._names.get(stored)) is None:
+            return
+        self._transaction.unreadable.pop(name, None)
+        if (data := assigned or self._defaults.get(stored)) is None:
+            self._own.pop(name, None)
+            return
+        try:
+            self._own[name] = self._transaction.codec.decode_row(data)
+        except Exception as error:  # for example, this host lacks a time zone. The node must still apply commits
+            self._own.pop(name, None)
+            self._transaction.unreadable[name] = (
+                f"this node cannot read {self._title}.{name}: {error_text(error)}. Ask another node, or assign another value"
+            )
+
+
 def scans_rows(machine: object, state: StoredState) -> bool:
     """Whether :func:`load` may read many rows. Raises TypeError."""
     view = view_of(type(machine), state.recorded)
     for name, store in stores_in(machine).items():
         stored = state.tables.get(name := stored_name(type(machine), name))
         if stored is not None and stored.rows.count:
-            lacks_index = len(stored.indexes_for(store)) < len(store.specs)
+            lacks_index = len(stored.indexes_for(store)) < len({*map(sorts_by, store.specs.values())})
             if lacks_index or view.narrowed_classes or name in view.narrowed_parts:
                 return True
     return False

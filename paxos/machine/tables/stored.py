@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import itertools
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 
@@ -15,6 +14,7 @@ from paxos.machine.codec.stored_names import stored_name
 from paxos.machine.codec.texts import path_to
 from paxos.machine.declarations import rules_of
 from paxos.machine.tables._entries import Entries
+from paxos.machine.tables._journal import ATTRIBUTES
 from paxos.machine.tables._keys import CODES, DOTS, OR_NONE
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables._transaction import TRANSACTIONS, RowStore, store_of
@@ -22,47 +22,53 @@ from paxos.machine.tables.enum_keys import KeyEnum, with_enums
 from paxos.machine.tables.index import IndexSpec
 from paxos.machine.tables.table import Table
 
-
-class _IndexHead(msgspec.Struct, array_like=True):
-    sorts_by: bytes
-    zones: tuple[int, ...]
-    checksum: int
+#: The section of an index has the name of its table, this mark, and its position. No text has this byte.
+INDEX_MARK: Final = b"\xff"
+_MOST_ZONES: Final = 8192  # two for each field of a class
 
 
-def _sorts_by(index: IndexSpec) -> bytes:
+def sorts_by(index: IndexSpec) -> bytes:
     """Returns what determines the entries for given rows. No name in the code does."""
     key_type = with_enums(index.key_type, lambda each: each.name)
     return msgspec.msgpack.encode((index.stored_fields, index.unique, key_type))
 
 
-class _TableHead(msgspec.Struct, array_like=True):
+class _TableLayout(msgspec.Struct, array_like=True):
     key_type: Any
-    checksum: int
-    indexes: list[_IndexHead]
+    indexes: dict[bytes, Annotated[int, msgspec.Meta(ge=0, le=_MOST_ZONES)]]  # the number of zones, by `sorts_by`
+
+
+class _Layout(msgspec.Struct, array_like=True):
+    recorded: bytes
+    defaults: dict[str, bytes]
+    tables: dict[Annotated[str, msgspec.Meta(min_length=1)], _TableLayout]
 
 
 class _Head(msgspec.Struct, array_like=True):
-    recorded: bytes
-    assigned: dict[str, bytes]
-    defaults: dict[str, bytes]
-    tables: dict[str, _TableHead]
+    layout: bytes
+    assigned: dict[str, Annotated[bytes, msgspec.Meta(min_length=1)]]
+    #: The checksum and the zones of each table and index.
+    sums: list[tuple[int, tuple[Annotated[int, msgspec.Meta(le=(1 << 63) - 1)], ...]]]
 
 
 class Stored(NamedTuple):
-    """A snapshot of a table's content."""
+    """The content of a table. The keys of ``indexes`` come from :func:`sorts_by`."""
 
     key_type: Any
     rows: Rows
-    indexes: Sequence[tuple[_IndexHead, Rows]] = ()
+    indexes: Mapping[bytes, Rows] = {}
+
+    def copy(self) -> Stored:
+        return Stored(self.key_type, self.rows.copy(), {name: rows.copy() for name, rows in self.indexes.items()})
 
     def indexes_for(self, table: RowStore) -> list[Entries]:
-        """Returns copies of the stored indexes that a table can use."""
-        found = {}
-        for spec, (head, rows) in itertools.product(table.specs.values(), self.indexes):
-            if head.sorts_by == _sorts_by(spec) and len(head.zones) == 2 * len(spec.fields):
-                found[spec.name] = Entries(spec)
-                found[spec.name].load(rows.copy(), head.zones)
-        return [*found.values()]
+        """Returns the stored indexes that a table can use."""
+        found, unused = [], dict(self.indexes)
+        for spec in table.specs.values():
+            rows = unused.pop(sorts_by(spec), None)
+            if rows is not None and len(rows.zones) == 2 * len(spec.fields):
+                found.append(Entries(spec, rows))
+        return found
 
     def encoded(self) -> Iterator[tuple[bytes, bytes]]:
         found = self.rows.after(b"", True)
@@ -72,14 +78,60 @@ class Stored(NamedTuple):
 
 
 class StoredState(NamedTuple):
-    """A snapshot of a state, by stored names. An attribute has the bytes of a row."""
+    """A state, by stored names. An attribute has the bytes of a row."""
 
     recorded: bytes
     """The schema; see :mod:`paxos.machine.tables.view`."""
     assigned: dict[str, bytes]
     defaults: dict[str, bytes]
-    """The attributes that still have their value from the class. A later class may have other defaults."""
+    """The values in the class, which count for the attributes that are not assigned. A later class may have others."""
     tables: dict[str, Stored]
+
+    def copy(self) -> StoredState:
+        """Returns a snapshot without copying rows. A change of one state does not reach the other."""
+        return self._replace(tables={name: each.copy() for name, each in self.tables.items()})
+
+    def all_rows(self) -> Iterator[tuple[str, bytes, Rows]]:
+        """Yields the rows of each table and index, after the names of the table and of the section."""
+        for name, table in sorted(self.tables.items()):
+            yield name, name.encode(), table.rows
+            for position, (_, rows) in enumerate(sorted(table.indexes.items())):
+                yield name, b"%b%b%d" % (name.encode(), INDEX_MARK, position), rows
+
+    def sections(self) -> dict[bytes, Rows]:
+        """Returns the tables, the indexes and a copy of the attributes, by the names that commits use."""
+        attributes = Rows()
+        for name, data in self.assigned.items():
+            attributes.swap(name.encode(), data)
+        return {ATTRIBUTES: attributes} | {section: rows for _, section, rows in self.all_rows()}
+
+    def layout(self) -> bytes:
+        """Returns all that no command changes: the schema, the defaults, and the list of the tables and indexes."""
+        tables = {}
+        for name, table in sorted(self.tables.items()):
+            indexes = {index: len(rows.zones) for index, rows in sorted(table.indexes.items())}
+            tables[name] = _TableLayout(_written(table.key_type), indexes)
+        return msgspec.msgpack.encode(_Layout(self.recorded, dict(sorted(self.defaults.items())), tables))
+
+    def laid_out(self, data: bytes) -> StoredState:
+        """Returns a state with another layout and the same rows. New tables and indexes are empty. Raises ValueError."""
+        try:
+            layout = msgspec.msgpack.decode(data, type=_Layout)
+            tables = {name: self._table_for(name, each) for name, each in layout.tables.items()}
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise ValueError(f"the list of the tables is not valid: {error}") from None
+        return StoredState(layout.recorded, self.assigned, layout.defaults, tables)
+
+    def _table_for(self, name: str, layout: _TableLayout) -> Stored:
+        old, indexes = self.tables.get(name, Stored(None, Rows())), {}
+        for index, zones in layout.indexes.items():
+            empty = Rows()
+            empty.zones = (0,) * zones
+            indexes[index] = old.indexes.get(index, empty)
+        return Stored(_key_type(layout.key_type), old.rows, indexes)
+
+
+NO_STATE: Final = StoredState(b"", {}, {}, {})
 
 
 def tables_in(machine: object) -> Mapping[str, Table[Any, Any]]:
@@ -117,48 +169,43 @@ def checksums_in(machine: object) -> dict[str, int]:
     return {stored_name(owner, name): each for name, each in found.items()}
 
 
-def pinned(machine: object) -> StoredState:
-    """Returns a snapshot of a state without copying rows. Later commands do not change it. Raises TypeError."""
+def held_by(machine: object) -> StoredState:
+    """Returns the state of an object, with the very rows that its commands change. Raises TypeError."""
     owner: type = type(machine)
     transaction = TRANSACTIONS[id(machine)]
     hidden, names = transaction.hidden, [each for each in rules_of(owner).hints if each not in transaction.tables]
 
-    def encoded(name: str) -> tuple[str, bytes]:
-        value = getattr(machine, name)
+    def encoded(name: str, value: object) -> bytes:
         try:
-            return stored_name(owner, name), transaction.kept.get(name) or transaction.codec.encode_row(value)
+            return transaction.codec.encode_row(value)
         except Unstorable as error:
             raise TypeError(f"{owner.__name__}.{name}{path_to(error.value, value)} {error}") from None
 
-    assigned = dict(encoded(name) for name in vars(machine) if name in names)
-    defaults = dict(
-        encoded(name)
-        for name in names
-        if name not in vars(machine) and name in describe(owner).defaults and hasattr(owner, name)
-    )
+    assigned, defaults = {}, {}
+    for name in names:
+        if name in vars(machine):
+            assigned[stored_name(owner, name)] = transaction.kept.get(name) or encoded(name, vars(machine)[name])
+        if name in describe(owner).defaults and hasattr(owner, name):
+            try:
+                defaults[stored_name(owner, name)] = encoded(name, getattr(owner, name))
+            except TypeError:
+                if name not in vars(machine):  # otherwise the default is only a placeholder
+                    raise
     tables = {
-        stored_name(owner, name): Stored(each.key_type, each.rows.copy(), [*_pinned_indexes(each)])
-        for name, each in stores_in(machine).items()
+        stored_name(owner, name): Stored(
+            store.key_type, store.rows, {sorts_by(each.spec): each.rows for each in store.indexes}
+        )
+        for name, store in stores_in(machine).items()
     }
     return StoredState(hidden.recorded, assigned | hidden.assigned, defaults | hidden.defaults, tables | hidden.tables)
 
 
-def _pinned_indexes(table: RowStore) -> Iterator[tuple[_IndexHead, Rows]]:
-    for index in table.indexes:
-        yield _IndexHead(_sorts_by(index.spec), index.zones, index.rows.checksum), index.rows.copy()
-
-
 def write_state(state: StoredState, write: Callable[[Iterable[bytes]], object]) -> None:
     """Passes a header, each table and each index as a stream to ``write``, on any thread. Raises ValueError on bad memory."""
-    heads = {
-        name: _TableHead(_written(each.key_type), each.rows.checksum, [head for head, _ in each.indexes])
-        for name, each in state.tables.items()
-    }
-    write([msgspec.msgpack.encode(_Head(state.recorded, state.assigned, state.defaults, heads))])
-    for name, each in state.tables.items():
-        write(_verified(name, each.rows))
-        for _, entries in each.indexes:
-            write(_verified(name, entries))
+    sums = [(rows.checksum, rows.zones) for _, _, rows in state.all_rows()]
+    write([msgspec.msgpack.encode(_Head(state.layout(), state.assigned, sums))])
+    for name, _, rows in state.all_rows():
+        write(_verified(name, rows))
 
 
 def _verified(name: str, rows: Rows) -> Iterator[bytes]:
@@ -185,23 +232,22 @@ def _key_type(written: object) -> Any:
         case {"enum": str(name), "members": [*names]} if all(type(each) is str for each in names):
             return KeyEnum(name, dict.fromkeys(names))
     if type(written) is not int or written not in CODES.values():
-        raise ValueError("a table in the checkpoint has an unknown type of keys")
+        raise ValueError("a table has an unknown type of keys")
     return written
 
 
 def read_state(more: Callable[[], bytes]) -> StoredState:
     """Reverses :func:`write_state`. ``more`` returns no bytes at the end of each stream. Raises ValueError."""
-    tables = {}
     try:
-        state = msgspec.msgpack.decode(b"".join(iter(more, b"")), type=_Head)
-        for head in state.tables.values():
-            head.key_type = _key_type(head.key_type)
+        head = msgspec.msgpack.decode(b"".join(iter(more, b"")), type=_Head)
     except (msgspec.DecodeError, RecursionError) as error:
         raise ValueError(f"the list of the tables in the checkpoint is not valid: {error}") from None
-    for name, head in state.tables.items():
-        rows = Rows(iter(more, b""))
-        indexes = [(each, Rows(iter(more, b""))) for each in head.indexes]
-        if rows.checksum != head.checksum or any(each.checksum != entries.checksum for each, entries in indexes):
+    state = NO_STATE._replace(assigned=head.assigned).laid_out(head.layout)
+    if [len(rows.zones) for _, _, rows in state.all_rows()] != [len(zones) for _, zones in head.sums]:
+        raise ValueError("the list of the tables in the checkpoint is not valid: it does not match their checksums")
+    for (name, _, rows), (checksum, zones) in zip(state.all_rows(), head.sums, strict=True):
+        rows.become(Rows(iter(more, b"")))
+        rows.zones = zones
+        if rows.checksum != checksum:
             raise ValueError(f"the rows of the table {name} in the checkpoint do not have their checksum")
-        tables[name] = Stored(head.key_type, rows, indexes)
-    return StoredState(state.recorded, state.assigned, state.defaults, tables)
+    return state

@@ -184,9 +184,8 @@ class Table(BaseTable, SortedMapping[K, V], MutableMapping[K, V]):
         raise KeyError(f"{store_of(self).name} is empty")
 
     def clear(self) -> None:
-        """Deletes all rows."""
-        for key in self:
-            del self[key]
+        """Deletes all rows. That is one small change in the log, however many there are."""
+        store_of(self).clear()
 
 
 def end_of(prefix: bytes) -> bytes | None:
