@@ -9,7 +9,6 @@ import sys
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any, Final
 
 import click
@@ -26,7 +25,6 @@ from paxos import (
     UnknownGroup,
     VersionRefused,
 )
-from paxos.cli.config_option import config_options, data_directory
 from paxos.cli.member import protect_keys
 from paxos.cli.params import Commands, json_option
 from paxos.cli.target import Operator, RequestFailed, Target, at_option
@@ -262,44 +260,6 @@ def rollback(at: Target) -> None:
     click.echo("All members have new checkpoints. Now start the previous build, node by node")
     click.echo("Keep the present release of paxos in that build: no rollback takes the library back")
     click.echo("Keep the newer build: backups and moments from between the upgrade and this rollback need it")
-
-
-@command.command(
-    "accept-code",
-    epilog="""\b
-Examples:
-  paxos admin accept-code data/1
-  paxos admin accept-code -c node.toml
-""",
-)
-@click.argument(
-    "directory", metavar="[DIR]", required=False, type=click.Path(exists=True, file_okay=False, path_type=Path)
-)
-@config_options
-def accept(directory: Path | None) -> None:
-    """Let new code apply the last values of a stopped node again.
-
-    If the code in force has stopped a group, run it for each node. The new code begins at the instance that has failed, and
-    acknowledged writes stay.
-
-    It also helps a cluster of one node that was killed before you changed the code. There, the values since the last checkpoint
-    may get other effects than their callers were told. `paxos freeze --from` has no such risk. See
-    docs/how-to/change-your-code.md.
-    """
-    from paxos.offline.deploy.accept_code import accept_code  # lazy: the other commands do not need the log modules
-
-    for kind, accepted in accept_code(data_directory(directory)).items():
-        checked = "nothing checks this" if accepted.alone else "the node stops if a checksum shows this"
-        effect = "It begins at the instance that has failed, so acknowledged writes stay"
-        if not accepted.stops or not all(stop.instance for stop in accepted.stops.values()):
-            effect = (
-                "It then applies the values since the last checkpoint again. The risk: an acknowledged write may get another "
-                f"effect, and {checked}"
-            )
-        click.echo(
-            f"{kind_title(kind)}: at the next start, new code may take the place of version {accepted.version}. {effect}"
-        )
-    click.echo("To take this back, start the node with the old code")
 
 
 @command.command(

@@ -135,11 +135,10 @@ class GroupRuntime:
         return self.state.closed
 
     def needs_code_before(self, version: int) -> bool:
-        """Whether the next start of this node may need the typed code of an earlier version. Safe on any thread."""
-        typed = self.agreed.typed
-        if not typed.begun:
+        """Whether this group may still need the typed code of an earlier version. Safe on any thread."""
+        if not self.agreed.typed.begun:
             return self.applied + 1 < self.engine.chosen()
-        return typed.taking.version < version or typed.switched_at >= self.checkpoints.newest
+        return self.agreed.in_force < version
 
     def leads(self) -> bool:
         """Returns whether this node is the leader of the group, as far as it knows."""
@@ -163,7 +162,7 @@ class GroupRuntime:
         self.applier.begin_replay(log.chosen)
         at_once = self.id == 0 or not self.applier.restores_apart
         manifest = self.recovery.open_checkpoints(restore=at_once)
-        if manifest is None or ((at_once or self.applier.restores_here(manifest)) and not self.recovery.awaited):
+        if manifest is None or at_once or self.applier.restores_here(manifest):
             self._recover_then_start(manifest, log.first_instance, recovered)
         else:
             self._start_then_recover(manifest, log.first_instance, recovered)
@@ -352,7 +351,7 @@ class GroupRuntime:
         while events and not applier.applying:
             event = events.popleft()
             if type(event) is Chosen:
-                if applier.suspended or self.recovery.awaits_schema(event.runs):
+                if applier.suspended:
                     applier.pass_over(event.instance, event.settled)
                 elif not self.state.stopped:
                     applier.apply(event.instance, event.chain, event.runs, event.settled)

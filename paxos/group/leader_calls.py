@@ -59,9 +59,9 @@ def has_majority(group: GroupRuntime, without: Iterable[int] = ()) -> bool:
     return sum(voters.votes(True, {**up, **dict.fromkeys(without, False)})) >= voters.majority
 
 
-def propose_timestamp(group: GroupRuntime, *, as_follower: bool = False) -> None:
-    """Proposes an empty batch, by default only if this node leads. Its timestamp records the time measured by the leader."""
-    if (as_follower or group.leads()) and not group.applier.suspended:  # else the timestamp would not be applied
+def propose_timestamp(group: GroupRuntime) -> None:
+    """Proposes an empty batch if this node leads. Its timestamp records the time measured by the leader."""
+    if group.leads() and not group.applier.suspended:  # else the timestamp would not be applied
         with contextlib.suppress(PaxosError):  # the next timer tries again
             group.proposals.submit_cluster_record(NOBODY, EMPTY, group.peers.stretch(1))
 

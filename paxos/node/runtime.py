@@ -417,9 +417,6 @@ class NodeRuntime:
         self._platform.background.close()
         self._shutdown_checksums.write()
         if not self._ended:
-            for group in groups:  # a failure may have used up the last turn, so that nothing has noticed it
-                if group.error is not None and self.cluster.versions.formed:
-                    self.cluster.versions.schemas.note_stop(group)
             self._closing.make_checkpoints(groups, seconds)
 
     def _report_wait(self, seconds: float) -> None:

@@ -1,5 +1,7 @@
 """Tests new code against the checkpoints and the log of a group, before that code is deployed. Changes no directory.
 
+The log of a typed group has no calls. So its rehearsal applies the commits, and then only tries the switch.
+
 ``paxos inspect state`` uses the same replay, because other code would show a state that no node has had.
 """
 
@@ -89,7 +91,7 @@ class _Replay:
                         self._compare(record)
                 copy.apply(instance, runs)
                 wrapped = any(isinstance(record, (*BATCHES, JoinParts)) for record in records)
-                if wrapped or any(id_ < FIRST_RESERVED_ID or id_ == CALLS_ID for id_, _ in runs):
+                if wrapped or any(id_ < FIRST_RESERVED_ID or id_ in (CALLS_ID, 0xFFFF_FFF1) for id_, _ in runs):
                     self._replayed += 1
                     self._open.append(instance)
                 self._compare_tail(tail)
@@ -193,7 +195,7 @@ def rehearse(source: GroupSource, factory: StateMachineFactory, revision: int = 
             try:
                 with _replay(source, factory, revision, start, None, report):
                     break
-            except UnknownVersion:  # the code needs no frozen copy of the versions before the newest checkpoint
+            except UnknownVersion:  # the code need not know the versions before the newest checkpoint
                 continue
         _go_on(source, factory, revision, starts[0], report)
     except OtherResults as error:
@@ -231,16 +233,15 @@ def _go_on(
 
         with _replay(source, factory, revision, start, None, report) as copy:
             save(copy)
-            report.lacks_code = bool(copy.state.agreed.typed.lacking)
+            report.lacks_code = copy.state.agreed.typed.lacking
             if (agreed := copy.state.agreed).outdated:
                 old, begun = agreed.in_force, time.perf_counter()
-                copy.upgrade()
-                report.upgrade = Upgrade(old, agreed.in_force, time.perf_counter() - begun)
-                save(copy)
-            # For a named group, use the schemas that include the version after the switch.
-            schemas = source.schemas if source.row is None else agreed.typed.schemas()
+                new = copy.upgrade()
+                report.upgrade = Upgrade(old, new, time.perf_counter() - begun)
+                if not agreed.is_typed:
+                    save(copy)
         for manifest, digest in saved:
-            with replica(factory, source.row, schemas, source.skips, revision) as again:
+            with replica(factory, source.row, source.schemas, source.skips, revision) as again:
                 again.restore(store, manifest, "its own checkpoint")
                 digest.expect_in(
                     again, "a checkpoint of the new code gives back another state. Check how it is restored"

@@ -16,6 +16,7 @@ from paxos.errors import (
     DamagedCheckpoint,
     DamagedLog,
     PaxosError,
+    SchemaDiffers,
     StateMachineFailed,
     StorageError,
     UnknownGroup,
@@ -27,7 +28,8 @@ from paxos.group.checkpoints.chosen import ChosenLog, usable_checkpoints
 from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines, table_in
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.answers import Runs
-from paxos.group.system.deploy.schemas import Schemas, with_accepted_code
+from paxos.group.system.deploy.code_in_force import Position
+from paxos.group.system.deploy.schemas import Schemas, Version
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import SKIPS_ID, SYSTEM_ID, Check, Tombstone, decode
@@ -112,17 +114,24 @@ class OfflineReplica:
         """Returns the objects that hold the state. Under an old version, these are frozen copies."""
         return [serving(each) for each in self.machines.values()]
 
-    def upgrade(self) -> None:
-        """Switches to the code's newest version. The log cannot be applied afterwards. Raises PaxosError."""
-        with self._blaming(f"take over the state of version {self.state.agreed.in_force}"):
-            self.state.agreed.rehearse_upgrade(self.next)
-            self._commit(self.next)
-        self.next += 1
+    def upgrade(self) -> int:
+        """Tries the newest version of the code, and returns it. The log cannot be applied afterwards. Raises PaxosError."""
+        agreed, typed = self.state.agreed, self.state.agreed.typed
+        if not agreed.is_typed:
+            agreed.raise_version(agreed.known[1])
+            self.apply(self.next, [])
+            return agreed.in_force
+        with self._blaming(f"take over the state of version {agreed.in_force}"):
+            try:
+                typed.try_switch(agreed.code.schema)
+            except TypeError as error:
+                raise SchemaDiffers(f"the code does not fit the stored data: {error}") from None
+        newest = typed.schemas().newest(typed.kind)
+        return newest if typed.bound(newest) == Version(agreed.code.name, agreed.known[1]) else newest + 1
 
-    def move(self, kind: str, schemas: Schemas, version: int, newest: int, start: int) -> None:
+    def move(self, position: Position, start: int) -> None:
         """Makes this the state of a new group before its instance ``start``; see ``Agreed.move``. Raises PaxosError."""
-        with self._blaming(f"take over the state of version {version}"):
-            self.state.agreed.move(start - 1, kind, schemas, version, newest)
+        self.state.agreed.move(position)
         self.apply(start - 1, [])
         self.state.system.leave_log(start - 1)
 
@@ -169,7 +178,7 @@ def replica(
     # The first group has its schemas in its own state, and checks them there.
     if row is not None and (refusal := schemas.refusal(row.kind, state.agreed.code, used=True)) is not None:
         raise refusal
-    state.agreed.follow(FIRST if row is None else row.kind, lambda: schemas, 0 if row is None else row.id)
+    state.agreed.typed.follow(FIRST if row is None else row.kind, lambda: schemas)
     with tempfile.TemporaryDirectory(prefix="paxos-replay-") as work, ExitStack() as opened:
         for id_, machine in machines.items():
             if has_marks(machine):
@@ -328,7 +337,7 @@ class StoredGroup(GroupSource):
                 cluster.apply_cluster_records(instance, runs)
             self._rows: dict[str, GroupRow] = rows_by_name(cluster)
             self.schemas, ids = (
-                with_accepted_code(cluster.agreed.versions.schemas, files, self.signature),
+                cluster.agreed.versions.schemas,
                 set(node.groups()),
             )
             self.kinds = {name: row.kind for name, row in self._rows.items()}

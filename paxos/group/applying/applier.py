@@ -165,7 +165,7 @@ class Applier(Receiver):
         self.machines.results.jump_to(self.applied + 1)
 
     def load_system(self) -> None:
-        """Prepares the system state for a replay from marks. Raises SchemaPending."""
+        """Prepares the system state for a replay from marks."""
         if self.machines.load_system():
             self.restores += 1
 
@@ -353,8 +353,6 @@ class Applier(Receiver):
         """
         if self.marked is not None and self._lacks_goal():
             return True
-        if self.machines.agreed.typed.waits:  # the group waits for its code to come into force
-            return True
         if (proof := self._proof) is None:
             return False
         (own, heard, until), end = proof, self.applied + 1
@@ -362,6 +360,10 @@ class Applier(Receiver):
             return True
         self._proof = None
         return False
+
+    def holds_stale_reads(self) -> bool:
+        """Returns whether even a stale read must wait. Any thread may call it."""
+        return self.machines.agreed.typed.waits or self.unproven()
 
     def own_check(self) -> Check | None:
         """Returns the checksums of the present state, for a mirror. None: this node computes none."""

@@ -5,7 +5,7 @@ At startup, the state machines restore a checkpoint if this is necessary, or fas
 The values of a group may be trimmed from the log before its state machines have applied them, for example while a method hangs.
 The values are then in a fetched checkpoint, or in the files of :mod:`paxos.group.checkpoints.unapplied`. Such a group is
 *suspended*: it ignores all that the engine delivers. It first restores the checkpoint, and applies the files. Then the engine
-delivers the later instances again. A group is also suspended while it waits for a schema, and before a damaged state is rebuilt.
+delivers the later instances again. A group is also suspended before a damaged state is rebuilt.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
-from typing import Final
 
 from paxos.alarm import Alarms, ends_process
 from paxos.errors import ConfigError, DamagedCheckpoint, WrongDirectory
@@ -28,16 +27,12 @@ from paxos.group.checkpoints.progress import FolderWatch
 from paxos.group.checkpoints.snapshot import bytes_below
 from paxos.group.life_cycle.state import StateChange
 from paxos.group.system.answers import Runs
-from paxos.group.system.deploy.schemas import SchemaPending
 from paxos.group.system.folders import STATE, Folders, is_full_disk
 from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.wrong_state import refuse_if_wrong, why_wrong
 from paxos.group.tasks.background import Background
 from paxos.machine.statemachine import has_last_applied
 from paxos.native.engine._node_engine import GroupEngine
-
-#: A group logs a warning after it has waited for a schema for this many ns.
-LONG_WAIT_NS: Final = 5 * 10**9
 
 #: A callback that sees each instance from the files of unapplied values before it is applied, even if the group has stopped.
 ReadRecords = Callable[[int, Runs], object]
@@ -68,11 +63,8 @@ class GroupRecovery:
         self._foreign: Manifest | None = None  # checkpoint that was restored before the cluster was formed
         self._values: deque[tuple[int, int, Runs]] | None = None  # instances that were read from a file
         self._next = 0  # the instance after the last one that was taken from `_values`
-        #: The version whose schema this named group waits for, because the group is ahead of the first group. 0: none.
-        self.awaited = 0
         #: The chosen watermark of the log at the start. The engine's status reports it only after the engine's first step.
         self.chosen_at_start = 0
-        self._warns_at: int | None = None
         self._unopened_at: int | None = None  # where the log began when a full disk interrupted the startup
 
     # -- startup
@@ -93,7 +85,7 @@ class GroupRecovery:
                 self._applier.fail(error)  # the repair will retry when the disk has space
             else:
                 self._applier.go_to_marks(at_start=True)
-                self._load_system()
+                self._applier.load_system()
         self.chosen_at_start = self._engine.recovered().chosen
         self._machines.skips.begin(self._applier.last())
         if self._machines.stored():
@@ -128,13 +120,12 @@ class GroupRecovery:
             self._applier.go_to_marks(at_start=True)
             marked.doubt(range(first_instance, self._checkpoints.newest))
             marked.ask_log(first_instance)
-        self._load_system()
+        self._applier.load_system()
 
     def open_checkpoints(self, *, restore: bool) -> Manifest | None:
         """Restores the newest undamaged checkpoint if this is necessary or saves time. Returns its manifest, or None.
 
-        Without ``restore``, a restore that needs another thread is left out. Then, or if the group now waits for a schema, the
-        caller must call ``restore_newest``.
+        Without ``restore``, a restore that needs another thread is left out. The caller must then call ``restore_newest``.
         """
         log, last = self._engine.recovered(), self._applier.last()
         first_instance = self._checkpoints.open(last, restore)
@@ -160,10 +151,7 @@ class GroupRecovery:
         ):
             return None
         if restore or self._applier.restores_here(chosen):
-            try:
-                self._read_checkpoint(chosen, older)
-            except SchemaPending as pending:
-                self._await_schema(pending.version)
+            self._read_checkpoint(chosen, older)
         if not log.formed:
             self._foreign = chosen
         return chosen
@@ -251,9 +239,6 @@ class GroupRecovery:
                 self._applier.restored(manifest)
             elif unread and isinstance(error, DamagedCheckpoint):
                 self._restore_another(manifest, str(error))
-            elif isinstance(error, SchemaPending):
-                self._await_schema(error.version)  # afterwards the replay restores the checkpoint
-                error = None
             elif self._applier.damaged(error):  # the new files are damaged, not the checkpoint (rule 58)
                 self._machines.system.note_partial_restore()
                 error = None  # after the repair, the replay restores the checkpoint
@@ -285,49 +270,13 @@ class GroupRecovery:
             self._applier.fail(self._no_checkpoint(first_instance))
         self._applier.suspend()
 
-    # -- the wait for a schema
-
-    def _load_system(self) -> None:
-        try:
-            self._applier.load_system()
-        except SchemaPending as pending:
-            self._await_schema(pending.version)
-
-    def _await_schema(self, version: int) -> None:
-        """Suspends the group until this node has received the schema of a version, and has checked its code (rule 38)."""
-        self.awaited, self._warns_at = version, self._engine.now() + LONG_WAIT_NS
-        self._state.note_waiting(
-            f"this node applies no values of the group until it has the schema of version {version} from the first group. If "
-            "`paxos recover` has made this cluster, the first group may have lost the upgrade: call admin.upgrade() again"
-        )
-        self._applier.suspend()
-
-    def awaits_schema(self, runs: Runs = ()) -> bool:
-        """Returns whether the group waits for a schema. Begins to wait if its next instance, ``runs``, needs one."""
-        agreed = self._machines.agreed
-        if agreed.typed.heard is None or self._state.stopped:
-            return False
-        if self.awaited and self.awaited <= agreed.typed.heard():
-            self.awaited = 0
-            self._state.note_waiting(None)
-        if version := agreed.unheard(runs):
-            self._await_schema(version)
-        elif self.awaited and self._warns_at is not None and self._engine.now() >= self._warns_at:
-            self._warns_at = None
-            self._alarms.log(logging.WARNING, "%s", self._state.waits_for)
-        return self.awaited > 0
-
     # -- a suspension
 
     def advance(self, read_records: ReadRecords, until: int) -> None:
         """Runs the next recovery step of a suspended group. Call this only while its state machines are idle."""
         applier = self._applier
-        if self.awaits_schema():
-            return
         if not applier.stopped and self._machines.damage is None:
-            self._load_system()
-            if self.awaited:
-                return
+            self._applier.load_system()
         if not applier.stopped and self._machines.damage is not None:
             if not self._checkpoints.release(self._wake):
                 return
@@ -357,7 +306,7 @@ class GroupRecovery:
         if not self._values:
             self._values = None
             return False
-        while self._values and not applier.applying and not self.awaits_schema(self._values[0][2]):
+        while self._values and not applier.applying:
             if self._machines.damage is not None and not applier.stopped:
                 break
             instance, chain, runs = self._values.popleft()

@@ -486,7 +486,7 @@ class Proposals(Callers):
         self, begun: int, ended: int, name: str = "", calls: int = 0, time: int = 0, row: tuple[int, str] | None = None
     ) -> None:
         if 2 * time < ended - begun:  # no single command dominates, as with a disk commit or many different commands
-            has_switched = self._agreed.typed.switched_at == self._agreed.context.instance
+            has_switched = self._agreed.switched_at == self._agreed.context.instance
             name, calls, time, row = SWITCH if has_switched else "apply", 1, ended - begun, None
         self.slow.ran(SlowCommand(self._state.name, name, calls, time / 1e9, row), ended, apart=self._own_thread())
 

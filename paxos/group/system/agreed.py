@@ -10,11 +10,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from paxos.errors import SchemaDiffers, UnknownVersion
 from paxos.group.system.answers import Answer, GivenMany, Runs, Step
-from paxos.group.system.deploy.code_in_force import CodeInForce
-from paxos.group.system.deploy.schemas import FIRST, NO_SCHEMAS, SchemaPending, Schemas, Version, code_of
+from paxos.group.system.deploy.code_in_force import CodeInForce, Position
+from paxos.group.system.deploy.schemas import FIRST, NO_SCHEMAS, Schemas, Version, code_of
 from paxos.group.system.deploy.version_table import VersionTable
 from paxos.group.system.keys import KeyTable
 from paxos.group.system.records import (
@@ -32,22 +33,20 @@ from paxos.group.system.records import (
     Resume,
     Rollback,
     Stamp,
+    Switch,
     sized,
     take_sized,
 )
 from paxos.group.system.timers import NEVER_SECONDS, Pauses, Timers
 from paxos.machine.context import Context, GroupContext
 from paxos.machine.inspection import NEWEST_VERSION, known_versions, of_library, span_text
-from paxos.machine.replicated import serving
 from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
 from paxos.native.engine import formats
 from paxos.native.engine._running import NEXT_WAKE, TIMER
 from paxos.native.engine._timeline import SAVED_BYTES, Timeline
 
-__all__ = ["FIRST", "PAUSED_VERSION", "Agreed", "is_stamp", "saved_position", "wall_of"]
+__all__ = ["FIRST", "Agreed", "is_stamp", "saved_position", "wall_of"]
 
-#: A timestamp with this version fires no timers. A leader uses it while it lacks the code in force and waits for an upgrade.
-PAUSED_VERSION: Final = NEWEST_VERSION
 _LONGEST_JSON_BYTES: Final = 1 << 28  # the maximum size of the JSON text in a snapshot, in bytes
 
 
@@ -63,13 +62,12 @@ class _Saved(msgspec.Struct, omit_defaults=True):
     schemas: Schemas = NO_SCHEMAS
     unbound: bool = False
     ancestors: tuple[str, ...] = ()
-    begun: bool = True
+    position: Position | None = None
     due: int | None = None
     pauses: Pauses = {}
     quota: int = 0
     paused: bool = False
     cluster: str = ""
-    refused: int = 0
 
 
 def _read_saved(take: Callable[[int], bytes]) -> _Saved:
@@ -80,7 +78,8 @@ def saved_position(take: Callable[[int], bytes]) -> tuple[int, int]:
     """Returns the version in force and ``times.wall`` from a snapshot's header. The version is 0 if none is in force yet."""
     saved, times = _read_saved(take), Timeline(Context())
     times.restore(take(SAVED_BYTES))
-    return saved.in_force if saved.begun and saved.instance >= 0 else 0, times.wall
+    version = saved.in_force if saved.position is None else saved.position.version
+    return version if saved.instance >= 0 else 0, times.wall
 
 
 def is_stamp(record: bytes) -> bool:
@@ -117,7 +116,6 @@ class Agreed:
         self._context = GroupContext()
         self._machines = bare
         self._with_timers = {id_: machine for id_, machine in bare.items() if _has_timers(machine)}
-        self._live_timers = bool(self._with_timers)
         self._timers = Timers(self._context, self.check_values, {})
         self._last = last
         self._instance = -1
@@ -131,8 +129,8 @@ class Agreed:
         self.format = formats.OLDEST_FORMAT
         #: The version of the state, and the highest version that the log has named.
         self.in_force = self.goal = 1
-        #: The version whose classes do not fit the stored data, or 0. It keeps ``in_force`` below ``goal``.
-        self.refused = 0
+        #: The last instance at which this process has applied a switch, or -1.
+        self.switched_at = -1
         self.times = Timeline(self._context)
         self._context.share(bare, self.times.last_stamp)
         self._resets_time = False
@@ -140,18 +138,21 @@ class Agreed:
         self.versions = VersionTable(lambda: self.in_force)
         # The signature of a cluster, and those of its ancestors. Other threads must see both change together.
         self._descent: tuple[str, tuple[str, ...]] = "", ()
-        #: Whether this is a first group with typed state machines but no schema yet. No values may be proposed to it meanwhile.
-        self.unbound = first and bool(self.code.name)
         self._refusal: SchemaDiffers | None = None  # why the state machines of the first group must apply nothing more
         #: Selects the live or frozen class that runs each typed state machine.
         self.typed = CodeInForce(bare, self.code, self.versions if first else None)
+        #: Whether the log has commits. It also holds in a tool that applies them without the user's code.
+        self.is_typed = bool(self.typed.machines)
+        self._without_code = self.is_typed and not self.code.name
+        if self._without_code:
+            self.known = 1, NEWEST_VERSION
+        #: Whether this is a first group with typed state machines but no schema yet. No values may be proposed to it meanwhile.
+        self.unbound = first and self.is_typed
 
     @property
     def fast_path(self) -> bool:
         """Whether an instance without records or a new version needs only ``times.take``, ``pass_time`` and ``plan_wake``."""
-        # The fast path calls `plan_wake` only if the live code has a timer.
-        usual = self.typed.begun and not self.typed.waits and (self._live_timers or not self._with_timers)
-        return usual and self.typed.replaced_at is None and self.known[0] <= self._context.version
+        return self.typed.begun and self.known[0] <= self._context.version
 
     @property
     def has_timers(self) -> bool:
@@ -188,16 +189,6 @@ class Agreed:
         # Until it applies its NewEpoch record, a new cluster has the old cluster's state, and cannot know whether it is a copy.
         return ancestors if cluster == signature else ()
 
-    def follow(self, kind: str, schemas: Callable[[], Schemas], group: int = 0) -> None:
-        """Sets the group's kind, its id, and the source of the versions known to the node. Call this before anything else."""
-        self.typed.follow(kind, schemas, group)
-
-    def _find_timers(self) -> None:
-        """Finds the state machines with timers. Call this whenever the classes in force may have changed."""
-        self._with_timers = {id_: each for id_, each in self._machines.items() if _has_timers(serving(each))}
-        if not (self._with_timers or self.typed.lacking):
-            self.due = None
-
     def clear_news(self) -> None:
         """Call this when the node has noticed all changes so far."""
         self.news = False
@@ -216,33 +207,15 @@ class Agreed:
 
     # -- applying an instance, in this order: `begin`, the records, `check_values`, the values, `end`
 
-    def unheard(self, runs: Runs) -> int:
-        """Returns the version that an instance brings into force, if the node has not heard of its schema yet. Otherwise 0."""
-        if self.typed.heard is None or not runs or runs[-1][0] != SYSTEM_ID or not is_stamp(stamp := runs[-1][1][-1]):
-            return 0
-        version = int.from_bytes(stamp[4:8], "little")
-        return version if self.typed.heard() < version < PAUSED_VERSION else 0
-
     def begin(self, instance: int, runs: Runs) -> None:
         """Applies the timestamp of an instance, which is valid for all its values. Wakes the state machines that are due."""
         self._instance = self._context.instance = instance
-        if self.typed.replaced_at == instance:
-            self.typed.switch_to(self.in_force, instance)
-            self._find_timers()
         if not runs or runs[-1][0] != SYSTEM_ID or not is_stamp(stamp := runs[-1][1][-1]):
             return
-        if (version := self.times.take(instance, stamp)) == PAUSED_VERSION:
-            return
-        # Once the first group has a schema, timestamps cannot raise its version. That needs a record, which binds the schema.
-        if (version or not self.typed.begun) and not (self.unbound or FIRST in self.versions.schemas.bound):
+        if (version := self.times.take(instance, stamp)) and not self.is_typed:
             self.goal = max(self.goal, version)
             self._put_in_force()
-        if self.typed.lacking and self._is_due():
-            self.check_values(self.typed.lacking)
         self.pass_time(self.times.steady)
-
-    def _is_due(self) -> bool:
-        return self.due is not None and self.due <= self.times.steady + 1000  # `due` is rounded
 
     def pass_time(self, steady: int) -> None:
         """Expires old keys, and wakes the state machines whose timers are due. Call this with each timestamp, in ns."""
@@ -255,46 +228,39 @@ class Agreed:
                 self.typed.running.end()
 
     def _put_in_force(self) -> None:
-        """Raises the version to ``goal``, unless the stored data do not fit its classes."""
+        """Raises the version of state machines of bytes to ``goal``."""
         self.news = True
-        if not self.code.name:
-            self._set_version(self.goal)
-            self._check_rules()
-            return
-        if self._refusal is not None:
-            raise self._refusal
-        if self._has_new_goal() or not self.typed.begun:
-            self._switch()
-        self._find_timers()
+        self.in_force = self._context.version = self.goal
+        self._check_rules()
 
     def _check_rules(self) -> None:
         if self._context.version > self.known[1]:
             raise self._unknown(f"since instance {self._instance}, the cluster uses")
 
-    def _has_new_goal(self) -> bool:
-        return self.goal != self.in_force and self.goal != self.refused
+    def take_switch(self, switch: Switch) -> None:
+        """Applies the switch of a valid commit. Raises UnknownVersion if this release lacks its version of the recipes."""
+        self._move_to(self.typed.position.after(switch))
+        self.switched_at = self._context.instance
+        if not switch.refused:
+            self._timers.pauses.clear()  # retry paused timers: the new code may have fixed them
+        self._check_rules()
 
-    def _switch(self) -> None:
-        """Goes straight to ``goal``. No version changes a stored value, so a group that lags needs none in between."""
-        self.refused = 0
-        self._context.version = (self.typed.bound(self.goal) or Version("")).number
-        try:
-            self._check_rules()
-            if self.typed.switch_to(self.goal, self._instance):
-                self._timers.pauses.clear()  # retry paused timers: the new code may have fixed them
-            else:
-                self.refused = self.goal
-        finally:  # after an exception, `goal` is the version that has stopped the group
-            self._set_version(self.in_force if self.refused else self.goal)
+    def _move_to(self, position: Position) -> None:
+        self.typed.move_to(position)
+        self.in_force, self._context.version = position.version or 1, position.number
+        self.goal = max(self.in_force, position.refused)
+        self.news = True
+
+    @property
+    def refused(self) -> int:
+        """The version whose classes do not fit the stored data, or 0. It keeps ``in_force`` below ``goal``."""
+        return self.typed.position.refused
 
     def switch_again(self) -> None:
-        """Repeats a refused switch at the end of this instance."""
-        self.refused = 0
-
-    def _set_version(self, version: int) -> None:
-        self.in_force = self._context.version = version
-        if self.code.name:
-            self._context.version = (self.typed.bound(version) or Version("")).number
+        """Lets the leader repeat a refused switch."""
+        if self.refused:
+            self._move_to(replace(self.typed.position, refused=0))
+            self.typed.show()
 
     @property
     def outdated(self) -> bool:
@@ -305,37 +271,22 @@ class Agreed:
     @property
     def too_old(self) -> bool:
         """After UnknownVersion: whether no later checkpoint can help, because this process lacks newer rules or formats."""
-        return not self.typed.has_missed and self._context.version >= self.known[0]
+        return self._context.version >= self.known[0]
 
-    def rehearse_upgrade(self, instance: int) -> None:
-        """Simulates an upgrade to the live code at ``instance``. Use this only on a copy of the state outside of any node."""
-        self.begin(instance, [])
-        self.goal = self.typed.add_live_version(self.known[1]) if self.code.name else self.known[1]
-        self.refused = 0
-        self._put_in_force()
-        if self.typed.misfit is not None:
-            raise SchemaDiffers(f"the code does not fit the stored data: {self.typed.misfit}")
-        self.end()
+    def raise_version(self, version: int) -> None:
+        """Gives state machines of bytes this version at the end of the instance. Typed ones wait for the leader's switch."""
+        if not self.is_typed:
+            self.goal = max(self.goal, version)
 
-    def move(self, instance: int, kind: str, schemas: Schemas, version: int, newest: int) -> None:
-        """Makes this the state of a restored group of ``kind``, and switches it from ``version`` to ``newest``.
-
-        The state passes each release whose code is there, so its new fields get the same first defaults as in the live groups.
-        It stays with the last one that fits, whose commands can fill the new names.
-        """
+    def move(self, position: Position) -> None:
+        """Makes this the state of a restored group. ``position`` has the numbers of the versions in its new kind."""
         self.unbound = False
         self.versions.restore({}, {}, NO_SCHEMAS)
-        self.typed.renumber(kind, schemas)
-        self.begin(instance, [])
-        self.in_force, self.refused = version, 0
-        known = [each for each in range(version + 1, newest) if schemas.schema(kind, each)]
-        for goal in *[each for each in known if not self.code.lacks(schemas.schema(kind, each))], newest:
-            self.goal = goal
-            if self.in_force != version and self.typed.may_skip_a_fill(version, goal):
-                self.refused = goal
+        if self.is_typed:
+            self._move_to(position)
+        else:
+            self.goal = position.version
             self._put_in_force()
-        if self.typed.waits:
-            raise self.typed.missing(self.in_force, "the new group needs")
 
     def applies(self, machine: int) -> bool:
         """Returns whether the current instance yields results. It does not if ``machine`` has stored it without marks."""
@@ -355,14 +306,12 @@ class Agreed:
             self.versions.add_entry(change)
         elif isinstance(change, Raise):
             self._raise_format(change.format)
-            self.goal = max(self.goal, self.versions.upgrade(change).get(FIRST, 0))
+            self.raise_version(self.versions.upgrade(change).get(FIRST, 0))
         elif isinstance(change, Rollback):
-            self.goal = max(self.goal, self.versions.roll_back(change).get(FIRST, 0))
+            self.versions.roll_back(change)
         elif isinstance(change, ResetTime):
             self._resets_time = True  # deferred to `end`, so that all values of an instance see the same time
         elif isinstance(change, Resume):
-            if self._context.paused and self.typed.lacking:
-                self.due = 0  # assume that a timer is due: only the missing code could tell
             self._context.paused = False
         elif isinstance(change, Quota):
             self._context.quota = change.size
@@ -380,7 +329,7 @@ class Agreed:
         self.format = max(self.format, number)
 
     def check_values(self, machines: Iterable[int]) -> None:
-        """Raises UnknownVersion if one of these state machines would get values under rules or code that this node lacks.
+        """Raises UnknownVersion if one of these state machines would get values under rules that this node lacks.
 
         Raises SchemaDiffers if the state machines of the first group do not fit its schemas.
         """
@@ -388,10 +337,6 @@ class Agreed:
             self.note_use()
         if self._refusal is not None:
             raise self._refusal
-        if not self.typed.begun and any(id_ in self.classes for id_ in machines):
-            self._put_in_force()
-        if self.typed.lacking and any(id_ in self.typed.lacking for id_ in machines):
-            raise self.typed.missing(self.in_force, f"instance {self._instance} needs")
         if self._context.version < self.known[0] and any(
             id_ in self.classes and self._applies(id_) for id_ in machines
         ):
@@ -399,10 +344,9 @@ class Agreed:
 
     def end(self) -> None:
         """Call this after the state machines have applied an instance, or were restored."""
-        if self.typed.restoring:
-            self.typed.after_restore()
-            self._find_timers()
-        if self._has_new_goal() or (not (self.typed.begun or self.unbound) and self.typed.is_first):
+        if self.typed.waits:
+            self.typed.show()
+        if self.goal != self.in_force and not self.is_typed:
             self._put_in_force()
         if self._resets_time:
             self._resets_time = False
@@ -420,7 +364,7 @@ class Agreed:
                 first = at
             self.typed.running.end()
         due = int(max(first, 0) * 1e9) if first < NEVER_SECONDS else None
-        if due != self.due and not self.typed.lacking:  # while code is missing, keep the `due` from the checkpoint
+        if due != self.due:
             self.due, self.news = due, True
 
     # -- the schemas in the first group
@@ -444,13 +388,14 @@ class Agreed:
 
     def _check_schemas(self, *, used: bool = False) -> None:
         if self.typed.is_first:
-            self._refusal = self.versions.schemas.refusal(FIRST, self.code, used=used)
+            if not self._without_code:
+                self._refusal = self.versions.schemas.refusal(FIRST, self.code, used=used)
             self.unbound &= FIRST not in self.versions.schemas.bound
 
     # -- checkpoints
 
     def check_restored(self, machines: Iterable[int]) -> None:
-        """Prepares these state machines for the checkpoint that this object has restored. Raises UnknownVersion."""
+        """Raises UnknownVersion if these state machines cannot take the checkpoint that this object has restored."""
         if self._refusal is not None:
             raise self._refusal
         old = (
@@ -458,9 +403,6 @@ class Agreed:
         )
         if old or self._context.version > self.known[1]:
             raise self._unknown("the checkpoint was made under")
-        if self.typed.chooses:
-            self.typed.before_restore(self.in_force, self._context.instance)
-            self._find_timers()
 
     def snapshot(self, write: Callable[[bytes], object]) -> None:
         """Writes the state to a checkpoint."""
@@ -474,34 +416,28 @@ class Agreed:
             self.versions.schemas,
             self.unbound,
             self._descent[1],
-            self.typed.begun,
-            self.due if self.code.name else None,
+            self.typed.position if self.is_typed else None,
+            self.due if self.is_typed else None,
             self._timers.pauses,
             self._context.quota,
             self._context.paused,
             self._descent[0],
-            self.refused,
         )
         text = msgspec.json.encode(saved)
         write(sized(text) + self.times.save())
         self.keys.snapshot(write)
 
     def restore(self, take: Callable[[int], bytes]) -> None:
-        """Reads the state. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid.
-
-        Raises SchemaPending, and changes nothing, if the node has not learned the checkpoint's schema yet.
-        """
+        """Reads the state. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
         saved = _read_saved(take)
-        goal = max(saved.in_force, saved.refused)
-        if self.typed.heard is not None and self.typed.heard() < goal:
-            raise SchemaPending(goal)
         self._raise_format(saved.format)
         self.versions.restore(saved.rows, saved.kinds, saved.schemas)
-        self._set_version(saved.in_force)
-        self.goal, self.refused, self.due = goal, saved.refused, saved.due
-        self.typed.note_begun(saved.begun and saved.instance >= 0)
+        self.in_force = self.goal = self._context.version = saved.in_force
+        if self.is_typed:
+            self._move_to(saved.position or Position())
+        self.due = saved.due
         # The repair of a stored state may rewind to a point before the schema was bound.
-        self.unbound |= saved.unbound and bool(self.code.name)
+        self.unbound |= saved.unbound and self.is_typed
         self._check_schemas(used=not saved.unbound)
         self.times.restore(take(SAVED_BYTES))
         self._context.epoch = saved.epoch

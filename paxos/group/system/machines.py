@@ -121,8 +121,6 @@ class Machines(Storage):
         if may_skip and self.skips.voids(instance):
             self.results.void()
         results = self._apply(instance, runs)
-        if self.agreed.typed.unchecked:
-            self.results.void()
         if instance == self.results.tally.stop_at:
             self.results.note(instance + 1, not runs, self._comparable(instance + 1))
         return results
@@ -139,8 +137,7 @@ class Machines(Storage):
 
     def _comparable(self, end: int) -> bool:
         """Returns whether all correct nodes have this state after the instances below ``end``."""
-        in_force = self.agreed.typed.begun and not self.agreed.typed.waits
-        return in_force and max(self._last.values()) < end and not self.skips.contains_skipped(end)
+        return self.agreed.typed.begun and max(self._last.values()) < end and not self.skips.contains_skipped(end)
 
     def checksums(self, end: int, scope: Scope) -> Checksums:
         """Returns the checksums of the open range. ``end`` is the next instance."""

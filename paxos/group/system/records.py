@@ -269,6 +269,16 @@ class Rollback(_Tagged, frozen=True):
     """The present versions of all typed kinds. If the actual versions differ, the record has no effect."""
 
 
+class Switch(msgspec.Struct, frozen=True, array_like=True):
+    """The part of a commit that gives the state to the code of another version (rule 38)."""
+
+    version: Annotated[int, msgspec.Meta(ge=1, lt=1 << 32)]
+    number: _Unsigned32
+    """The version of the recipes (rule 84)."""
+    refused: bool
+    """Whether the stored data do not fit. The group then keeps its code."""
+
+
 class SwitchAgain(_Tagged, frozen=True):
     """Makes a group repeat the switch that it has refused, if there is one (rule 38)."""
 

@@ -18,10 +18,7 @@ class Storage:
     damage: BaseException | None = None
 
     def load_system(self) -> bool:
-        """Loads the system state from which the replay starts. Returns whether the table of groups has changed.
-
-        Raises SchemaPending, and changes nothing, if the node does not know the schema yet.
-        """
+        """Loads the system state from which the replay starts. Returns whether the table of groups has changed."""
         return False
 
     def reach_back(self) -> bool:

@@ -243,10 +243,8 @@ class Report(Message, frozen=True):
     codes: Annotated[dict[Text, Text], Meta(max_length=1 << 16)]
     #: By typed kind with groups: the version whose code the sender runs.
     serves: Annotated[dict[Text, U32], Meta(max_length=1 << 16)]
-    #: The kinds whose code in force the sender lacks, and for which its groups are not ready for an upgrade.
-    unready: Annotated[list[Text], Meta(max_length=1 << 16)]
-    #: For each kind that was rolled back: the names of the groups without a checkpoint since the rollback.
-    unsaved: Annotated[dict[Text, Text], Meta(max_length=1 << 16)]
+    #: By typed kind: the newest version in the sender's file of schemas.
+    stored: Annotated[dict[Text, U32], Meta(max_length=1 << 16)]
 
 
 class AskReport(Report, frozen=True):

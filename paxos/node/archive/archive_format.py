@@ -391,7 +391,7 @@ class ClusterArchive:
         all_ = Schemas()
         for each in self._heads("schemas", Schemas, damage).values():
             bound = {kind: dict(sorted((all_.bound.get(kind, {}) | new).items())) for kind, new in each.bound.items()}
-            all_ = Schemas(bound, all_.texts | each.texts, accepted=all_.accepted | each.accepted)
+            all_ = Schemas(bound, all_.texts | each.texts)
         return all_
 
     def notices(self, damage: list[str]) -> dict[str, Notice]:

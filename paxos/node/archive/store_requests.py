@@ -8,11 +8,9 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
-from msgspec.structs import replace
-
 from paxos.errors import StorageError
 from paxos.group.group import GroupRuntime
-from paxos.group.system.deploy.schemas import Schemas, with_accepted_code
+from paxos.group.system.deploy.schemas import Schemas
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.native.protocol.signatures import id_of
 from paxos.node.archive.archive_format import Archive, ClusterArchive
@@ -96,9 +94,8 @@ class Requests:
         """Uploads the schemas if they have changed. No restore can use values or a checkpoint without them."""
         schemas = self._first.agreed.versions.schemas
         if schemas.bound and (self._schemas is None or self._schemas.bound != schemas.bound):
-            own = replace(with_accepted_code(schemas, self._first.engine.files(), self._engine.signature()), stopped={})
             date = self._uploaders.date()
-            await self.make(lambda archive: archive.put_schemas(own, date), 0)
+            await self.make(lambda archive: archive.put_schemas(schemas, date), 0)
             self._schemas = schemas
 
     def forget_schemas(self) -> None:

@@ -26,7 +26,7 @@ from paxos.group.checkpoints.snapshot import position_of
 from paxos.group.group import GroupRuntime
 from paxos.group.system.agreed import wall_of
 from paxos.group.system.answers import Runs
-from paxos.group.system.deploy.schemas import Schemas, with_accepted_code
+from paxos.group.system.deploy.schemas import Schemas
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.skip_list import SkipList, ValueId
 from paxos.node.cluster.groups import Groups
@@ -119,7 +119,7 @@ def _records(
             starts = list(islice((each for each in fit if wall is None or position_of(store, each)[1] < wall), 1))
         for start in starts:
             pins.enter_context(group.checkpoints.store.pinned(range(start.instance, start.instance + 1)))
-    schemas = with_accepted_code(groups.first.agreed.versions.schemas, groups.first.engine.files(), node.signature())
+    schemas = groups.first.agreed.versions.schemas
     rows = [] if name else [each for each in list(groups.table.rows.values()) if not each.restoring]
     kinds = {each.name: each.kind for each in rows}
     held = {each.name for each in rows if each.id in groups.running and each.is_on(node.node_id)}

@@ -104,7 +104,7 @@ class ClusterRuntime:
         self._drops = Drops(groups, tasks)
         self.restorer = GroupRestorer(groups, tasks, self._reported, self._create, stride)
         self.deployment = Deployment(groups, versions, tasks)
-        self.rollbacks = Rollbacks(first, versions, self.deployment, tasks)
+        self.rollbacks = Rollbacks(first, versions, tasks)
         self._reporting: Task | None = None
         # The table may list dropped groups until this node has applied all instances below this one.
         self._old_below = 0

@@ -21,7 +21,7 @@ import msgspec
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknown, StorageError
 from paxos.group.checkpoints.checkpoint import CheckpointReceiver, Manifest
 from paxos.group.group import GroupRuntime
-from paxos.group.system.deploy.schemas import Schemas, with_accepted_code
+from paxos.group.system.deploy.schemas import Schemas
 from paxos.group.system.deploy.version_table import VersionTable
 from paxos.group.system.group_names import checked_name
 from paxos.group.system.group_table import GroupRow
@@ -121,8 +121,7 @@ class GroupRestorer:
         if not self._table.has_groups(kind):  # its first group may bring new code into force
             founders = [(each.node_id, each.incarnation) for each in members.members if each.node_id in wanted]
             then.begin_kind(kind, founders, self._table.nodes_with(kind), first.node_id)
-        schemas = with_accepted_code(then.schemas, first.engine.files(), first.engine.node.signature())
-        return SeedPlan(schemas, then.version_of(kind), self._stride)
+        return SeedPlan(then.schemas, then.version_of(kind), self._stride)
 
     async def begin(
         self, ticket: str, name: str, kind: str, voters: list[int] | None, start: int, epoch: int, deadline: int

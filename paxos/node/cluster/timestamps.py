@@ -11,10 +11,8 @@ from typing import Final, NamedTuple, Protocol
 
 from paxos.errors import how_to_name
 from paxos.group.group import GroupRuntime
-from paxos.group.leader_calls import has_majority, propose_timestamp
+from paxos.group.leader_calls import propose_timestamp
 from paxos.group.members.known_leader import Leader
-from paxos.group.system.agreed import PAUSED_VERSION
-from paxos.group.tasks.messages import Closes
 from paxos.group.tasks.runner import Tasks
 from paxos.machine.inspection import UNVERSIONED
 
@@ -27,10 +25,8 @@ MAX_WAIT_SECONDS: Final = 3600
 #: The time since the last timestamp is known only in memory, so a restart loses it. Therefore a leader writes a
 #: timestamp after SAVE_SHARE of a timer's delay has passed: at least SAVE_AFTER_SECONDS, and at most ``MAX_WAIT_SECONDS``.
 SAVE_SHARE, SAVE_AFTER_SECONDS = 1 / 20, 60
-#: A close writes no timestamp for a timer that is due within this many ns. The timer might fire after the last checkpoint.
+#: A close writes no timestamp for a timer that is due within this many ns. Little time is at stake.
 DUE_SOON_NS: Final = 10**9
-#: A node that has begun to close counts as gone until its connection has ended, but at most for this many ns.
-CLOSING_NS: Final = 5 * 10**9
 #: Seconds between the instances that bring a new version to idle groups.
 APART_SECONDS: Final = 0.002
 #: The engine gets a new offset once the wall clock has drifted by this many ns against the steady clock.
@@ -57,7 +53,6 @@ class RuleVersions(Protocol):
     formed: bool
 
     def wanted(self, kind: str) -> int: ...
-    def lacks(self, kind: str) -> bool: ...
 
 
 class Timestamps:
@@ -89,17 +84,6 @@ class Timestamps:
         #: The groups whose state machines have ``wake_at``.
         self.with_timers: dict[int, GroupRuntime] = {}
         self._ahead: dict[int, None] = {}  # the groups whose agreed time has raised the alarm
-        self._closing: dict[int, int] = {}  # by node: the time until which it counts as gone
-        first.peers.on(Closes, self._note_closing)
-
-    def _note_closing(self, node: int, message: Closes) -> None:
-        self._closing[node] = self._tasks.now() + CLOSING_NS
-
-    def _forget_closed(self) -> None:
-        """Forgets a closing node once it disconnects or times out. Its next connection comes from a new process."""
-        if self._closing:
-            now, up = self._tasks.now(), self._engine.peers()
-            self._closing = {node: until for node, until in self._closing.items() if now < until and up.get(node)}
 
     def forget(self, group: GroupRuntime) -> None:
         """Call this when a group is closed."""
@@ -113,7 +97,6 @@ class Timestamps:
 
         Call this before the engine starts, and then once a second.
         """
-        self._forget_closed()
         wall = self._wall()
         offset = wall - self._tasks.now()  # in this order, a pause cannot make the wall clock seem later
         if self._wall_offset is None or abs(offset - self._wall_offset) > DRIFT_NS:
@@ -162,7 +145,7 @@ class Timestamps:
     def update(self, group: GroupRuntime, least: float = MIN_WAIT_SECONDS) -> None:
         """Call this after the agreed state of a group has changed. A timer waits at least for ``least`` seconds."""
         agreed, formed = group.agreed, self._versions.formed
-        version = PAUSED_VERSION if self._pauses(group) else self._versions.wanted(group.kind)
+        version = 0 if agreed.is_typed else self._versions.wanted(group.kind)
         timestamps = version if version > agreed.goal else 0, agreed.known != UNVERSIONED and not formed
         if timestamps != self._told.get(group.id, NO_VERSION):
             self._told[group.id] = timestamps
@@ -182,24 +165,12 @@ class Timestamps:
         if due is not None and seen is not None and due - seen.steady - (self._tasks.now() - seen.at) > DUE_SOON_NS:
             propose_timestamp(group)
 
-    def _loses_majority(self, group: GroupRuntime) -> bool:
-        """Whether a timestamp might be chosen only after a restart. Its timer would then need the old code."""
-        self._forget_closed()
-        return group.agreed.due is not None and not has_majority(group, without=self._closing)
-
-    def _pauses(self, group: GroupRuntime) -> bool:
-        """Whether a group waits for new code. A group that missed the last upgrade must first apply it, or say why it cannot."""
-        agreed, versions = group.agreed, self._versions
-        return versions.lacks(group.kind) and not (agreed.typed.begun and agreed.goal < versions.wanted(group.kind))
-
     def _left(self, group: GroupRuntime) -> float | None:
         """Returns the seconds until a group needs a timestamp, or None if it needs none."""
         agreed, seen = group.agreed, self._seen.get(group.id)
-        if group.closed or group.error is not None or self._pauses(group):
+        if group.closed or group.error is not None:
             return None
-        if self._versions.wanted(group.kind) > agreed.goal or (
-            agreed.typed.waits and not agreed.typed.begun and group.id
-        ):
+        if agreed.typed.switch_is_due if agreed.is_typed else self._versions.wanted(group.kind) > agreed.goal:
             return 0
         if agreed.due is None or seen is None:
             return None
@@ -225,7 +196,6 @@ class Timestamps:
         left = self._left(group)
         if left is None:
             return
-        if left <= 0 and not self._loses_majority(group):
-            # Even a follower proposes the first timestamp: a leader whose live code is in force does not know that it is needed.
-            propose_timestamp(group, as_follower=group.agreed.typed.waits and not group.agreed.typed.begun)
+        if left <= 0:
+            propose_timestamp(group)
         self.update(group, group.peers.stretch(CHECK_AGAIN_SECONDS) if left <= 0 else MIN_WAIT_SECONDS)

@@ -10,14 +10,17 @@ from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from contextlib import closing
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Any, Final
 
 import msgspec
 
-from paxos.errors import ChangeRefused, ConfigError, NotAvailable, PaxosError, Refused, group_title
+from paxos.errors import ChangeRefused, ConfigError, NotAvailable, PaxosError, Refused, group_title, listed
 from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import Cut, Writing, has_checkpoints
-from paxos.group.system.records import SYSTEM_ID, NewEpoch
+from paxos.group.system.deploy.code_in_force import Position
+from paxos.group.system.records import SYSTEM_ID, GroupSchema, NewEpoch
+from paxos.machine.deploy.schema import stored_names
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.node.cluster.restore_group import SeedPlan
 from paxos.offline.rehearsal import Rehearsal, replayed
@@ -45,8 +48,7 @@ class RestoredGroup:
     unconfirmed: int
     """The number of replayed instances whose results no checksum confirms."""
     warning: str | None
-    """Names a call that raised an exception in the replay, if the log does not say whether it also raised on the nodes.
-    Also says if the data do not fit the code in force."""
+    """Says why the group stays with an earlier version, if it does."""
 
 
 def restore_group(
@@ -92,6 +94,15 @@ async def _linked(address: str, login: Login) -> ClientLink:
     return await ClientLink(address, ClusterIdentity(), login, CALL_SECONDS).reached(CALL_SECONDS)
 
 
+def _skipped_fill(stored: GroupSchema, now: GroupSchema, goal: GroupSchema) -> str | None:
+    """Says why a state must not go on to ``goal``: that retires a name, while names that came after ``stored`` are empty."""
+    for id_ in stored:
+        before, present, after = (stored_names(each[id_]) for each in (stored, now, goal))
+        if (added := (present & after) - before) and (gone := (present & before) - after):
+            return f"the code in force lacks {listed(sorted(gone))}, and no command has filled {listed(sorted(added))} here"
+    return None
+
+
 class GroupRestore:
     """One restore. ``call(verb, seconds, **arguments)`` makes a call of ``VERBS``, always at the same real or simulated node."""
 
@@ -120,13 +131,8 @@ class GroupRestore:
             if source.row is not None and end < source.row.start:
                 raise ConfigError(f"{group_title(source.name)} had no state yet. Use a later moment, or another node")
             start = ((end + 1) // plan.stride + 1) * plan.stride
-            copy.move(self._kind, plan.schemas, self._version_in(plan, copy), plan.version, start)
-            warnings = [report.problem] if report.problem else []
-            if copy.state.agreed.refused:
-                warnings.append(
-                    f"the group runs the earlier version {copy.state.agreed.in_force}, so its nodes need that frozen copy. "
-                    f"Fill or correct its data, and run `paxos admin upgrade`: {copy.state.agreed.typed.misfit}"
-                )
+            position, warning = self._position_in(plan, copy)
+            copy.move(position, start)
             with Writing(store, Cut(start, 0, bytes(16), b"")) as writing:
                 source.progress("writing the checkpoint", 0, 1)
                 copy.write(writing)
@@ -143,20 +149,44 @@ class GroupRestore:
                         await self._cancel(error)
                     raise
         unconfirmed = report.replayed - report.compared
-        return RestoredGroup(self._name, self._kind, epoch, end, unconfirmed, ". And ".join(warnings) or None)
+        return RestoredGroup(self._name, self._kind, epoch, end, unconfirmed, warning)
+
+    def _position_in(self, plan: SeedPlan, copy: OfflineReplica) -> tuple[Position, str | None]:
+        """Returns the versions that the new group begins with, and a warning if these do not reach the one in force.
+
+        The leader takes the state through each release whose code it has. So new fields get the same first defaults as in the
+        live groups.
+        """
+        agreed = copy.state.agreed
+        if not agreed.is_typed:
+            if (refusal := plan.schemas.refusal(self._kind, agreed.code, used=True)) is not None:
+                raise refusal
+            self._version_in(plan, copy)
+            return Position(plan.version), None
+        if plan.schemas.schema(self._kind, plan.version).keys() != copy.machines.keys():
+            raise ConfigError(f"the kind {self._kind!r} has other state machines than {group_title(self._source.name)}")
+        if not agreed.typed.begun:
+            return Position(), None
+        first, bound = self._version_in(plan, copy), plan.schemas.bound[self._kind]
+        versions = [each for each in bound if each >= first]
+        route: list[int] = []
+        for now, goal in pairwise(versions):
+            if why := _skipped_fill(*[plan.schemas.schema(self._kind, each) for each in (first, now, goal)]):
+                return Position(first, bound[first].number, plan.version, tuple(route)), (
+                    f"the group runs the earlier version {now}, so its nodes need that frozen copy. Fill its data, and run "
+                    f"`paxos admin upgrade`: {why}"
+                )
+            route.append(goal)
+        return Position(first, bound[first].number, 0, tuple(route)), None
 
     def _version_in(self, plan: SeedPlan, copy: OfflineReplica) -> int:
         """Returns the state's version as the new group's kind numbers it. Each cluster and each kind has its own numbering."""
         agreed, bound = copy.state.agreed, plan.schemas.bound.get(self._kind, {})
-        if (refusal := plan.schemas.refusal(self._kind, agreed.code, used=True)) is not None:
-            raise refusal
         own = agreed.typed.bound(agreed.in_force)
-        if not agreed.typed.begun:
-            return plan.version
         # A new cluster begins with the newest rules of the recipes, which go on from each earlier state.
         if same := [at for at, each in bound.items() if own and each.code == own.code and each.number >= own.number]:
             return same[-1]  # the state must not pass through a release that was rolled back
-        if agreed.in_force <= plan.version and bound.get(agreed.in_force) == own:
+        if not agreed.is_typed and agreed.in_force <= plan.version:
             return agreed.in_force
         raise ConfigError(
             f"the state has version {agreed.in_force} of {group_title(self._source.name)}, but no version of the kind "

@@ -1,1 +1,1 @@
-"""Implements ``paxos freeze`` and ``paxos admin accept-code``."""
+"""Implements ``paxos freeze``."""

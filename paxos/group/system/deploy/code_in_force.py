@@ -1,37 +1,30 @@
-"""Runs each typed state machine with the code that is in force (rule 38).
+"""Chooses the classes that run the calls of a typed group, and that answer its queries (rule 38).
 
-This code is the user's live class, or a frozen copy. If the node has neither, the group keeps the raw bytes of its checkpoint.
-The group can then apply the log only as long as no value arrives and no timer is due. A later upgrade reads these bytes.
+Such a class is the user's live class, or a frozen copy. A node that has neither still applies all commits, because they need no
+class. It only answers no reads, and runs no calls.
 
-A *switch* hands the states of a group to the classes of another version. The group refuses it if the stored data do not fit.
-That depends only on the data and the classes, so each node, mirror and replay finds the same answer alone.
+A *switch* is a commit that gives the state to the classes of another version. The first state of a group is a switch, too.
+The leader refuses a switch if the stored data do not fit, and its commit says so.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Final, NamedTuple
 
-from msgspec.structs import replace
+import msgspec
 
-from paxos.errors import UnknownVersion, kind_title, listed
-from paxos.group.system.deploy.schemas import (
-    FIRST,
-    GUIDE,
-    NO_SCHEMAS,
-    ROLL_BACK,
-    LiveCode,
-    Schemas,
-    StoppedVersion,
-    Version,
-)
+from paxos.errors import ConfigError, UnknownVersion, kind_title
+from paxos.group.system.deploy.schemas import FIRST, GUIDE, NO_SCHEMAS, ROLL_BACK, LiveCode, Schemas, Version
 from paxos.group.system.deploy.version_table import VersionTable
-from paxos.group.system.records import GroupSchema
-from paxos.group.tasks.garbage import unfreeze
-from paxos.machine.deploy.schema import stored_names
-from paxos.machine.replicated import prepare_state, reads_rows, serve_new, serve_with, serving
+from paxos.group.system.records import GroupSchema, Switch
+from paxos.logger import logger
+from paxos.machine.context import Context
+from paxos.machine.inspection import known_versions
+from paxos.machine.replicated import applied_state, reads_rows, serve_with
 from paxos.machine.statemachine import StateMachine
+from paxos.machine.tables.applied import AppliedState
+from paxos.machine.tentative import Tentative
 from paxos.native.engine._running import SWITCH, RunningCall
 from paxos.native.protocol._codec import checksum
 
@@ -39,149 +32,97 @@ from paxos.native.protocol._codec import checksum
 _TRIAL_INSTANCE: Final = -2
 
 
-class Taking(NamedTuple):
-    """A version, and the classes that execute commands in that version, by the id of the state machine."""
+class Plan(NamedTuple):
+    """A version, its :attr:`Version.number`, and its classes by the id of the state machine."""
 
     version: int
+    number: int
     classes: Mapping[int, type]
+
+
+class Position(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The result of all switches of a group. Checkpoints store it."""
+
+    version: int = 0
+    """The version in force. 0: the group has no state yet."""
     number: int = 1
-    """See :attr:`Version.number`."""
+    refused: int = 0
+    """A higher version whose classes do not fit the stored data, or 0."""
+    route: tuple[int, ...] = ()
+    """The versions that a restored group has yet to pass."""
 
-
-class _Choice(NamedTuple):
-    """The class for a state machine in a version, or None. ``stands_in``: newer code substitutes for that version's code."""
-
-    kind: type | None
-    stands_in: bool = False
+    def after(self, switch: Switch) -> Position:
+        route = tuple(each for each in self.route if each > switch.version)
+        if switch.refused:
+            return Position(self.version, self.number, max(self.refused, switch.version), route)
+        return Position(switch.version, switch.number, self.refused if self.refused > switch.version else 0, route)
 
 
 class CodeInForce:
-    """The typed ``machines`` of one group.
-
-    Only the first group has a ``table``. Other threads may read the attributes.
-    """
+    """The typed ``machines`` of one group. Only the first group has a ``table``. Other threads may read the attributes."""
 
     def __init__(self, machines: Mapping[int, StateMachine], code: LiveCode, table: VersionTable | None) -> None:
-        self.kind, self._group, self._table = FIRST, 0, table
-        self._of_node: Callable[[], Schemas] = lambda: NO_SCHEMAS
-        #: In a named group with typed state machines: returns the highest version that the node has heard of.
-        self.heard: Callable[[], int] | None = None
-        #: False until the typed state machines have their first version. A named group takes it from its first timestamp.
-        self.begun = table is None or not code.name
-        #: Whether the group must answer no reads and make no checkpoints, because it waits for a version.
-        self.waits = False
-        #: The last instance at which this process has made or refused a switch, or -1.
-        self.switched_at = -1
-        #: Whether :meth:`after_restore` still has to be called.
-        self.restoring = False
-        self.machines = {id_: machines[id_] for id_ in code.schema}
-        self._code = code
-        self.running = RunningCall()
-        self.taking = Taking(1, {id_: type(machine) for id_, machine in self.machines.items()})
-        #: The state machines whose code this node lacks.
-        self.lacking: frozenset[int] = frozenset()
-        #: ``stands_in``: newer code substitutes for the code in force. ``unchecked``: the substitute's results are not compared.
-        self.stands_in = self.unchecked = False
-        #: The instance at which newer code will replace the code in force, or None.
-        self.replaced_at: int | None = None
-        #: Whether the group has needed code that this node lacks, since its last restore.
-        self.has_missed = False
-        #: Why this process has refused its last switch, or None.
+        self.machines = {
+            id_: each for id_, each in machines.items() if id_ in code.schema or isinstance(each, AppliedState)
+        }
+        self.kind, self._code, self._table = FIRST, code, table
+        self._heard: Callable[[], Schemas] = lambda: NO_SCHEMAS
+        self._live: Mapping[int, type] = {id_: type(machine) for id_, machine in self.machines.items()}
+        self._newest_number = known_versions(self._live)[1]
+        self._classes: dict[str, Mapping[int, type]] = {code.name: self._live}  # by the name of the code
+        self._shown: Mapping[int, type] | None = None
+        self.position = Position()
+        #: False until typed state machines have their first state.
+        self.begun = not self.machines
+        #: Whether reads must wait for a switch, or for the code in force.
+        self.waits = not self.begun
+        #: The version in force. It has the live classes if this node lacks its code.
+        self.taking = Plan(1, 1, self._live)
+        #: Why this process has refused a switch as the leader, or None.
         self.misfit: TypeError | None = None
-        self._on_begin: Callable[[GroupSchema], object] = lambda schema: None
-
-    def watch(self, call: Callable[[GroupSchema], object]) -> None:
-        """Calls ``call`` with the schema of the group's first version, after ``__init__`` has made the first states."""
-        self._on_begin = call
+        self.running = RunningCall()
 
     # -- the versions of the kind
 
-    def follow(self, kind: str, schemas: Callable[[], Schemas], group: int) -> None:
-        """Sets the kind and the id of the group, and the versions that the node has heard of."""
-        self.kind, self._of_node, self._group = kind, schemas, group
-        if self._code.name and self._table is None:
-            self.heard, self.begun = lambda: schemas().newest(kind), False
-        self._note(1, {})
+    def follow(self, kind: str, schemas: Callable[[], Schemas]) -> None:
+        """Sets the kind of a named group, and the source of the versions that the node has heard of."""
+        self.kind, self._heard = kind, schemas
 
     @property
     def is_first(self) -> bool:
         """Whether this is the first group."""
         return self._table is not None
 
-    @property
-    def chooses(self) -> bool:
-        """Whether the group has typed state machines, and knows versions for them."""
-        return bool(self._code.name) and (self._table is not None or self.heard is not None)
-
     def schemas(self) -> Schemas:
         """Returns the versions by which this group chooses its code."""
-        heard = self._of_node()
-        # The first group normally uses its own table. But stand-in code is of a later version, which that table may still lack.
-        if self._table is None or (FIRST in heard.accepted and heard.reaches(self._table.schemas)):
-            return heard
-        return replace(self._table.schemas, accepted=heard.accepted)
+        return self._heard() if self._table is None else self._table.schemas
 
     def bound(self, version: int) -> Version | None:
         """Returns a version of this kind, if it is known."""
         return self.schemas().bound.get(self.kind, {}).get(version)
 
-    def add_live_version(self, number: int) -> int:
-        """For a rehearsal: makes the live code the newest version, and returns this version."""
-        schemas, live = self.schemas(), Version(self._code.name, number)
-        if self.bound(schemas.newest(self.kind)) != live:
-            schemas = schemas.with_texts({live.code: self._code.schema}, [live.code]).with_next(self.kind, live)
-        self._of_node = lambda: schemas
-        if self._table is not None:
-            self._table.restore(self._table.entries, self._table.kinds, schemas)
-        return schemas.newest(self.kind)
+    def _plan_for(self, version: int) -> Plan | None:
+        """Returns None if this node has not heard of the version, or lacks its code."""
+        bound = self.bound(version)
+        if bound is None or not self._code.name or bound.number > self._newest_number:
+            return None
+        if bound.code not in self._classes:
+            self._classes[bound.code] = self._frozen(self.schemas().schema(self.kind, version))
+        classes = self._classes[bound.code]
+        return Plan(version, bound.number, classes) if classes else None
 
-    def renumber(self, kind: str, schemas: Schemas) -> None:
-        """For a restored group: switches to the versions of another kind or cluster."""
-        self.kind, self._of_node, self._table = kind, lambda: schemas, None
-
-    def may_skip_a_fill(self, first: int, goal: int) -> bool:
-        """For a restored group: whether ``goal`` retires a name, while names that came after ``first`` are still empty."""
-        stored, now, then = (self.schemas().schema(self.kind, each) for each in (first, self.taking.version, goal))
-        for id_ in stored:
-            before, present, after = (stored_names(each[id_]) for each in (stored, now, then))
-            if (added := (present & after) - before) and (gone := (present & before) - after):
-                self.misfit = TypeError(
-                    f"the code in force lacks {listed(sorted(gone))}, and no command has filled {listed(sorted(added))} here"
-                )
-                return True
-        return False
-
-    # -- the classes
-
-    def _stop(self) -> StoppedVersion | None:
-        """Returns the :class:`StoppedVersion` at which the operator lets newer code take over this group, or None."""
-        accepted = self.schemas().accepted.get(self.kind)
-        return None if accepted is None else accepted.stops.get(self._group)
-
-    def _choose_all(self, version: int, instance: int) -> dict[int, _Choice]:
-        stop = self._stop()
-        self.replaced_at = stop.instance if stop and 0 < version <= stop.version and instance < stop.instance else None
-        return {id_: self._choose(version, id_, instance) if version else _Choice(None) for id_ in self.machines}
-
-    def _choose(self, version: int, id_: int, instance: int) -> _Choice:
-        def find(version: int) -> type | None:
-            stored = self.schemas().schema(self.kind, version).get(id_)
-            return None if stored is None else self._code.class_for(id_, stored, self.machines[id_])
-
-        found, accepted = find(version), self.schemas().accepted.get(self.kind)
-        stop = self._stop()
-        if accepted is None or version > (last := (stop or accepted).version):
-            return _Choice(found)
-        if accepted.stops and (stop is None or instance < stop.instance):  # callers have seen the old code's results
-            return _Choice(found)
-        if found is not None and (stop is None or version < stop.in_force):
-            return _Choice(found)
-        newer = find(last + 1) if last < self.schemas().newest(self.kind) else type(self.machines[id_])
-        return _Choice(newer, newer not in (None, found))
+    def _frozen(self, stored: GroupSchema) -> Mapping[int, type]:
+        """Returns the classes for a schema, or none if one is missing."""
+        if stored.keys() != self.machines.keys() or self._code.lacks(stored):
+            return {}
+        try:
+            return self._code.classes_for(stored, self.machines)
+        except ConfigError as error:
+            logger.error("%s", error)
+            return {}
 
     def missing(self, version: int, what: str) -> UnknownVersion:
         """Returns the error for missing code. The message begins with ``what``."""
-        self.has_missed = True
         changes = self.schemas().changes(self.kind, version, self._code)
         bound = self.schemas().bound.get(self.kind, {})
         is_earlier = any(each.code == self._code.name for number, each in bound.items() if number < version)
@@ -191,97 +132,75 @@ class CodeInForce:
             f"{self._code.freeze_command}; see {GUIDE}" + f". {ROLL_BACK}" * is_earlier
         )
 
-    def note_begun(self, begun: bool) -> None:
-        """Takes ``begun`` from a checkpoint."""
-        self.begun = begun or not self.chooses
+    # -- the leader
 
-    def before_restore(self, version: int, instance: int) -> None:
-        """Prepares the state machines to restore a checkpoint of ``version``. ``instance`` is the checkpoint's last instance."""
-        version, self.restoring = version if self.begun else 0, True
-        self.misfit = None
-        if version and not self.schemas().schema(self.kind, version):
-            raise self.missing(version, "the checkpoint needs")
-        self.has_missed = False
-        choices = self._choose_all(version, instance)
-        for id_, (found, stands_in) in choices.items():
-            serve_with(self.machines[id_], None if stands_in else found)
-        self._note(version or 1, choices if version else {})
+    def plan(self) -> Plan | None:
+        """Returns the code that a leader must run now, or None if this node lacks it.
 
-    def after_restore(self) -> None:
-        """Hands the restored state to any stand-in code. A group that has no version yet ignores its checkpoint."""
-        self.restoring = False
-        if not self.begun:
-            for machine in self.machines.values():
-                serve_new(machine)
-        elif self.stands_in:
-            classes = {id_: kind for id_, kind in self.taking.classes.items() if id_ not in self.lacking}
-            self._hand_over(self._prepare(classes))
-
-    # -- switches
-
-    def switch_to(self, version: int, instance: int) -> bool:
-        """Switches to ``version``, or makes the first states. Raises UnknownVersion, and errors of the host.
-
-        Returns False if the stored data do not fit. All state machines then keep their code, and ``misfit`` says why.
+        No version changes a stored value, so a group that lags goes straight to the newest one.
         """
-        choices = self._choose_all(version, instance)
-        classes = {id_: each.kind for id_, each in choices.items() if each.kind is not None}
-        if len(classes) < len(choices):
-            raise self.missing(version, "the log needs")
-        stands_in = any(each.stands_in for each in choices.values())
-        self.running.begin(SWITCH, version)
-        self.misfit = None
-        self.switched_at = instance if self.begun else -1  # also for a refusal: a checkpoint spares replays the check
-        try:
-            switches = self._prepare(classes)
-        except TypeError as error:
-            if stands_in:  # the data may have fitted the real code, with which other nodes have gone on
-                raise
-            self.misfit = TypeError(*error.args)  # without the traceback, which holds half-built indexes
-            self._choose_all(self.taking.version, instance)  # sets `replaced_at` for the code that stays
-        else:
-            self._hand_over(switches)
-            if not (self.begun or stands_in):  # stand-in code may have a different __init__
-                self._on_begin(self.schemas().schema(self.kind, version))
-            self.begun = True
-            self._note(version, choices)
-        self.running.end()
-        return self.misfit is None
+        now, newest = self.position, self.schemas().newest(self.kind)
+        for version in now.route:
+            if (step := self._plan_for(version)) is not None:
+                return step
+        if newest > max(now.version, now.refused):
+            return self._plan_for(newest)
+        if not self.begun and self.misfit is None:  # this process may give other arguments to __init__
+            return self._plan_for(newest)
+        return self._plan_for(now.version) if self.waits else self.taking
 
-    def _prepare(self, classes: Mapping[int, type]) -> list[Callable[[], None]]:
-        """Returns a function for each state machine that gives it its class. Changes nothing. Raises TypeError."""
-        if not self.begun:
-            return [partial(serve_with, self.machines[id_], kind, new=True) for id_, kind in classes.items()]
-        return [prepare_state(self.machines[id_], kind) for id_, kind in self._changed(classes).items()]
+    @property
+    def switch_is_due(self) -> bool:
+        """Whether this node would propose a switch if it led."""
+        plan = self.plan()
+        return plan is not None and plan.version != self.position.version
 
-    def _changed(self, classes: Mapping[int, type]) -> dict[int, type]:
-        return {id_: kind for id_, kind in classes.items() if type(serving(self.machines[id_])) is not kind}
+    @property
+    def is_on_route(self) -> bool:
+        """Whether this is a restored group that has yet to reach its version."""
+        return any(map(self._plan_for, self.position.route))
 
-    def _hand_over(self, switches: list[Callable[[], None]]) -> None:
-        for switch in switches:
-            switch()
-        if switches and self.begun:
-            unfreeze()
+    # -- each node
 
-    def _note(self, version: int, choices: Mapping[int, _Choice]) -> None:
-        self.lacking = frozenset(id_ for id_, each in choices.items() if each.kind is None)
-        self.stands_in = any(each.stands_in for each in choices.values())
-        self.unchecked = self.stands_in and self.schemas().accepted[self.kind].alone
-        if self.begun:
-            self.waits = bool(self.lacking) or self.stands_in
-        else:  # the group's initial state may turn out to differ from a new object of the live class
-            heard = self._of_node()
-            self.waits = self.kind in heard.bound and heard.in_force(self.kind).code != self._code.name
-        found = {id_: each.kind for id_, each in choices.items() if each.kind is not None}
-        classes = {id_: found.get(id_, type(machine)) for id_, machine in self.machines.items()}
-        self.taking = Taking(version, classes, (self.bound(version) or Version("")).number)
+    def move_to(self, position: Position) -> None:
+        """Takes the position after a switch, or from a checkpoint. Reads wait until :meth:`show`."""
+        self.position, self.begun, self.waits = position, position.version > 0, True
+        if not position.refused:
+            self.misfit = None
+
+    @property
+    def lacking(self) -> bool:
+        """Whether the group has a state for which this node has no classes."""
+        return self.position.version > 0 and not self._shown
+
+    def show(self) -> None:
+        """Lets the classes in force answer queries. Call this after a switch or a restore, and after news of a version."""
+        if not (self._code.name and self.begun):
+            return
+        now = self.position
+        plan = self._plan_for(now.version)
+        classes = {} if plan is None else plan.classes
+        if classes != self._shown or not all(applied_state(self.machines[id_]).is_shown for id_ in classes):
+            try:
+                self._serve_with(classes)
+            except TypeError as error:  # after `paxos recover`, the number of a lost version may name other code
+                logger.error("the code of version %d does not fit the stored data: %s", now.version, error)
+                self._classes[self.schemas().bound[self.kind][now.version].code] = {}
+                self._serve_with({})
+        self.taking = Plan(now.version, now.number, self._shown or self._live)
+        self.waits = not self._shown or self.is_on_route
+
+    def _serve_with(self, classes: Mapping[int, type]) -> None:
+        for id_, root in self.machines.items():
+            serve_with(root, classes.get(id_))
+        self._shown = classes
 
     # -- trials
 
     def scans_for(self, goal: GroupSchema) -> bool:
         """Whether a switch to the code with this schema would read rows, and so may block writes for a long time."""
-        changed = self._changed(self._code.classes_for(goal, self.machines))
-        return any(reads_rows(self.machines[id_], kind) for id_, kind in changed.items())
+        classes = self._code.classes_for(goal, self.machines)
+        return any(reads_rows(self.machines[id_], kind) for id_, kind in classes.items())
 
     def try_switch(self, goal: GroupSchema) -> None:
         """Raises TypeError if the stored data do not fit the code with this schema. Changes nothing."""
@@ -289,4 +208,5 @@ class CodeInForce:
 
     def _try_switch(self, goal: GroupSchema) -> None:
         self.running.begin(SWITCH, checksum(self._code.name.encode()))  # corrected code gets a new trial
-        self._prepare(self._code.classes_for(goal, self.machines))
+        for id_, kind in self._code.classes_for(goal, self.machines).items():
+            Tentative(self.machines[id_], kind, Context(), lambda what, error: None)

@@ -44,14 +44,6 @@ _NEW_DIRECTORY: Final = "While you develop, you can instead keep this directory,
 _HEAD: Final = struct.Struct("<I16s")  # the file header: the checksum of the rest, and the signature of the cluster
 
 
-class SchemaPending(Exception):
-    """A checkpoint of a named group has a version whose schema this node has not heard of yet. Nothing was restored."""
-
-    def __init__(self, version: int) -> None:
-        super().__init__(f"this node has not heard of the schema of version {version} yet")
-        self.version = version
-
-
 @dataclass(frozen=True, slots=True, eq=False)
 class LiveCode:
     """The live code of the typed state machines of a group. All groups with the same classes share one object."""
@@ -159,29 +151,6 @@ class Release(msgspec.Struct, frozen=True):
     rolled_back: bool = False
 
 
-class StoppedVersion(msgspec.Struct, frozen=True):
-    """Records that the code of a version has stopped a group."""
-
-    version: int
-    in_force: int
-    """The version whose code has run. It is lower than ``version`` if the group had refused the switch to that one."""
-    instance: int
-    """The instance that has failed. 0 if the nodes differ, because no state from this code can then be trusted."""
-    replayable: bool
-    """Whether a later build can reach this instance by a frozen copy, without a new checkpoint."""
-
-
-class AcceptedCode(msgspec.Struct, frozen=True):
-    """The operator's permission to replay values with newer code: see ``paxos admin accept-code``."""
-
-    version: int
-    """If the code of ``version`` or of an earlier version is missing, the code of ``version + 1`` substitutes for it."""
-    stops: dict[int, StoppedVersion]
-    """The failures, by group id. If there are any, newer code replaces only a failed version, from the failed instance on."""
-    alone: bool
-    """Whether the cluster has only this node. The results are not compared then."""
-
-
 class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
     """The versions of the typed kinds. Each change makes a new object, so other threads may read an old one."""
 
@@ -195,9 +164,6 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
     withdrawn: dict[str, str] = {}
     #: The version of the recipes with which a new typed kind begins (rule 84). 0: the cluster has not met a typed kind yet.
     recipes: int = 0
-    #: The next two fields are local to one node, by kind. They are stored only in that node's file.
-    stopped: dict[str, dict[int, StoppedVersion]] = {}
-    accepted: dict[str, AcceptedCode] = {}
 
     def newest(self, kind: str) -> int:
         """Returns the highest version of a typed kind, or 0."""
@@ -225,11 +191,6 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
         """Returns the code of the last release for the kinds that still await their upgrade. A rollback withdraws it, too."""
         codes = self.release.codes if self.release else {}
         return {kind: codes[kind] for kind in self.bound if codes.get(kind, "") not in ("", self.in_force(kind).code)}
-
-    def accepted_stops(self, kind: str) -> list[StoppedVersion]:
-        """Returns the failures of the code in force for which the operator has allowed other code as a substitute."""
-        stops = self.accepted[kind].stops.values() if kind in self.accepted else ()
-        return [each for each in stops if each.version == self.newest(kind)]
 
     def earlier(self, kind: str, code: LiveCode) -> int:
         """Returns the last version of a kind that had this code, or 0. Returns 0 for code that a rollback has withdrawn."""
@@ -320,8 +281,3 @@ class Schemas(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 NO_SCHEMAS: Final = Schemas()
-
-
-def with_accepted_code(schemas: Schemas, files: Files, signature: str) -> Schemas:
-    """Adds a node's permissions from ``paxos admin accept-code``, so that a replay chooses the same code as that node."""
-    return replace(schemas, accepted=Schemas.read(files, signature).accepted)

@@ -1,27 +1,26 @@
 """Rolls back the last release (rule 38).
 
-A rollback is an upgrade to a frozen copy. So it is a new version, and all acknowledged writes stay. The previous build lacks
-the newer code. That build can start only from checkpoints made after the rollback, so the call waits until they exist.
+A rollback is an upgrade to a frozen copy. So it is a new version, and all acknowledged writes stay. A node refuses the previous
+build until it has stored that version, so the call waits for all members.
 """
 
 from __future__ import annotations
 
-from paxos.errors import OutcomeUnknown, PaxosError, VersionRefused, kind_title, listed
+from paxos.errors import OutcomeUnknown, PaxosError, VersionRefused, kind_title
 from paxos.group.group import GroupRuntime
 from paxos.group.members.member_table import node_names
 from paxos.group.system.deploy.schemas import GUIDE
 from paxos.group.system.records import Rollback
 from paxos.group.tasks.completion import Completion, nanoseconds
 from paxos.group.tasks.runner import Tasks
-from paxos.node.cluster.deploy.deployment import Deployment
 from paxos.node.cluster.deploy.versions import Versions
 
 
 class Rollbacks:
     """The calls of ``admin.rollback`` at one node."""
 
-    def __init__(self, first: GroupRuntime, versions: Versions, deployment: Deployment, tasks: Tasks) -> None:
-        self._first, self._versions, self._deployment, self._tasks = first, versions, deployment, tasks
+    def __init__(self, first: GroupRuntime, versions: Versions, tasks: Tasks) -> None:
+        self._first, self._versions, self._tasks = first, versions, tasks
         self._table = first.agreed.versions
 
     def start(self, completion: Completion, timeout: float) -> None:
@@ -49,7 +48,7 @@ class Rollbacks:
             versions = {kind: self._table.version_of(kind) for kind in kinds}
             if silent := await self._versions.trials.await_groups(kinds, deadline):
                 raise OutcomeUnknown(silent)
-            await self._await_checkpoints(versions, deadline)
+            await self._await_members(versions, deadline)
         except PaxosError as error:
             if self._tasks.closed:
                 raise OutcomeUnknown(f"{error}. Repeat the rollback at another node") from error
@@ -91,23 +90,22 @@ class Rollbacks:
         tried = [await self._versions.trials.run(kind, each.code) for kind, each in previous.items()]
         return [line for _, lines in tried for line in lines]
 
-    async def _await_checkpoints(self, versions: dict[str, int], deadline: int) -> None:
-        begun, applied = self._tasks.now(), self._first.applied
+    async def _await_members(self, versions: dict[str, int], deadline: int) -> None:
+        begun = self._tasks.now()
 
-        def missing() -> list[str]:
-            reports = self._versions.reports(begun)
-            told = {node: each.unsaved for node, each in reports.items() if each.applied >= applied}
-            told[self._first.node_id] = self._deployment.unsaved()
+        def missing() -> list[int]:
+            stored = {node: each.stored for node, each in self._versions.reports(begun).items()}
+            stored[self._first.node_id] = self._versions.schemas.stored_versions()
             return [
-                f"node {node} has none of {told[node][kind]}" if node in told else f"node {node} is down or behind"
+                node
                 for node, _ in self._versions.members()
-                for kind in ([each for each in versions if each in told[node]] if node in told else [""])
+                if any(stored.get(node, {}).get(kind, 0) < version for kind, version in versions.items())
             ]
 
         if not await self._versions.poll(lambda: not missing(), deadline, ask=True) and missing():
             raise OutcomeUnknown(
-                f"the previous code is in force, but the previous build needs new checkpoints: {listed(missing(), '; ')}. "
-                "Run these nodes with the newer build, and repeat the rollback, which then only waits"
+                f"the previous code is in force, but this is not stored on {node_names(missing())}, where the previous build may "
+                "not start. Run these nodes with the newer build, and repeat the rollback, which then only waits"
             )
 
 

@@ -1,8 +1,8 @@
-"""Keeps a node from applying or proposing values under a version whose code it lacks (rule 38).
+"""Keeps a node from taking calls under a version whose code it lacks (rule 38).
 
 - The first group of a new cluster has no schema. Its proposals wait until a chosen record has bound one.
 - The first group checks its own state machines; see :mod:`paxos.group.system.agreed`. This module checks the named groups.
-- A named group may be ahead of the first group. It then waits until this node has heard of the schema of its next version.
+- A named group may be ahead of the first group. Its calls then wait until this node has heard of its version.
 - The node copies the bound schemas to a file. So ``open`` can refuse mismatched code without reading the log.
 """
 
@@ -14,15 +14,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from paxos.errors import ConfigError, Diverged, PaxosError, SchemaDiffers, UnknownVersion, kind_title, listed
+from paxos.errors import ConfigError, PaxosError, SchemaDiffers, kind_title, listed
 from paxos.group.group import GroupRuntime
 from paxos.group.system.agreed import FIRST
-from paxos.group.system.deploy.schemas import BYTES, NO_SCHEMAS, AcceptedCode, LiveCode, Schemas, StoppedVersion
+from paxos.group.system.deploy.schemas import BYTES, NO_SCHEMAS, LiveCode, Schemas
 from paxos.group.system.records import Bind, Knows
 from paxos.group.tasks.runner import Tasks
 from paxos.logger import logger
 from paxos.machine.deploy.frozen import lacks_own_copy
-from paxos.machine.deploy.schema import CODE
 from paxos.machine.deploy.variables import refusal_of, warn_if_unchecked
 from paxos.machine.statemachine import StateMachine
 from paxos.node.cluster.kinds import Kinds
@@ -48,29 +47,15 @@ class SchemaChecks:
         self.heard = self._written = Schemas.read(first.engine.files(), log.signature) if log.formed else NO_SCHEMAS
         self._refusals: dict[tuple[str, LiveCode, bool], SchemaDiffers | None] = {}
         self._sounded: set[str] = set()  # the kinds that have raised the alarm
-        #: The typed kinds for which this node lacks the code in force, or must not use it.
+        #: The typed kinds for which this node lacks the code in force.
         self.lacking: frozenset[str] = frozenset()
         #: Whether the last write of the file has failed. If so, ``open`` would check the next build against a stale version.
         self.unwritten = False
-        self._end_needless_permission()
-        first.agreed.follow(FIRST, self._present)
         if first.agreed.unbound:
             first.proposals.hold(records=True)
 
     def _present(self) -> Schemas:
         return self.heard
-
-    def _end_needless_permission(self) -> None:
-        """Withdraws the permission of ``accept-code`` if this process has the code in force.
-
-        The permission is meant only for the next restart. It must not let later code replace the code in force.
-        """
-        for kind, accepted in self.heard.accepted.items():
-            if accepted.version == self.heard.newest(kind) and self.is_in_force(kind):
-                stops = {id_: each for id_, each in accepted.stops.items() if each.version < accepted.version}
-                version = accepted.version - 1 if stops or not accepted.stops else 0
-                earlier = AcceptedCode(version, stops, accepted.alone)
-                self.heard = replace(self.heard, accepted=self.heard.accepted | {kind: earlier})
 
     def is_in_force(self, kind: str) -> bool:
         """Returns whether the live code of a typed kind is in force, as far as this node has heard."""
@@ -83,8 +68,7 @@ class SchemaChecks:
 
     def _find_lacking(self) -> None:
         def lacks(kind: str, code: LiveCode) -> bool:
-            version, replaced = self.heard.newest(kind), bool(self.heard.accepted_stops(kind))
-            return self._refusal(kind, code) is None and (replaced or code.lacks(self.heard.schema(kind, version)))
+            return self._refusal(kind, code) is None and code.lacks(self.heard.schema(kind, self.heard.newest(kind)))
 
         self.lacking = frozenset(kind for kind, code in self.codes.items() if code is not None and lacks(kind, code))
 
@@ -180,7 +164,7 @@ class SchemaChecks:
                 logger.warning(
                     "version %d of %s is in force. Since version %d: %s", version, kind_title(kind), before, changes
                 )
-        self.heard = replace(schemas.with_texts({}, ()), stopped=self.heard.stopped, accepted=self.heard.accepted)
+        self.heard = schemas.with_texts({}, ())
         self._refusals = {}
         self._find_lacking()
         return True
@@ -198,48 +182,32 @@ class SchemaChecks:
             self.write()
 
     def update(self, group: GroupRuntime) -> None:
-        """Call this after the agreed state of a group has changed. Holds back proposals while this node cannot apply them."""
-        agreed = group.agreed
-        if agreed.unbound or group.error is not None:
+        """Call this after the agreed state of a group has changed. Holds back proposals while this node lacks their code."""
+        agreed, typed = group.agreed, group.agreed.typed
+        if not agreed.is_typed or agreed.unbound or group.error is not None or group.applier.applying:
             return
-        if group.kind in self.lacking or agreed.typed.waits:
+        if typed.waits:
+            typed.show()
+            if not typed.waits:
+                group.engine.poke()  # reads may wait
+        is_stuck = typed.lacking and not typed.switch_is_due
+        group.state.note_waiting(self._why_stuck(group) if is_stuck else None)
+        if is_stuck or group.kind in self.lacking:
             group.proposals.hold(records=False)
         else:
             group.proposals.release()
 
-    def note_stop(self, group: GroupRuntime) -> None:
-        """Call this for a group that has failed. If its code is the cause, ``accept-code`` may replace this code."""
-        agreed, stops = group.agreed, self.heard.stopped.get(group.kind, {})
-        instance = 0 if isinstance(group.error, Diverged) else group.applier.failures.failed_at
-        if (
-            instance is None
-            or not agreed.code.name
-            or isinstance(group.error, UnknownVersion)
-            or agreed.typed.stands_in
-        ):
-            return
-        stored = self.heard.schema(group.kind, agreed.typed.taking.version)
-        has_copies = {each[CODE] for each in stored.values()} <= {*agreed.code.copies()}
-        # Code that the group has refused cannot repair it, so only a later version may stand in.
-        stop = StoppedVersion(agreed.refused or agreed.in_force, agreed.in_force, instance, has_copies)
-        if stops.get(group.id) != stop:
-            self.heard = replace(self.heard, stopped=self.heard.stopped | {group.kind: stops | {group.id: stop}})
-            self.write()
+    def _why_stuck(self, group: GroupRuntime) -> str:
+        if (version := group.agreed.in_force) <= self.heard.newest(group.kind):
+            return str(group.agreed.typed.missing(version, "the group needs"))
+        return (
+            f"this node takes no calls for the group until it has the schema of version {version} from the first group. If "
+            "`paxos recover` has made this cluster, the first group may have lost the upgrade: call admin.upgrade() again"
+        )
 
-    def forget_stops(self, kind: str, is_ready: bool) -> None:
-        """Forgets each recorded failure that its group is past. ``is_ready``: all groups of the kind have applied their logs."""
-
-        def has_passed(group: GroupRuntime | None, stop: StoppedVersion) -> bool:
-            works = group is not None and group.error is None and not group.agreed.typed.waits
-            return is_ready or bool(group and works and 0 < stop.instance < group.applied + 1)
-
-        stops = self.heard.stopped[kind]
-        if (
-            left := {id_: each for id_, each in stops.items() if not has_passed(self._running.get(id_), each)}
-        ) != stops:
-            stopped = {each: some for each, some in (self.heard.stopped | {kind: left}).items() if some}
-            self.heard = replace(self.heard, stopped=stopped)
-            self.write()
+    def stored_versions(self) -> dict[str, int]:
+        """Returns the version of each kind against which the next ``open`` will check its code."""
+        return {} if self.unwritten else self._written.versions()
 
     def write(self) -> None:
         """Writes the schemas to their file. Sets ``unwritten`` on failure."""
@@ -262,8 +230,8 @@ class SchemaChecks:
                 if group.error is None:
                     self._sound(group.kind, refusal)
                     group.state.fail(refusal, str(refusal))
-            elif group.recovery.awaited:
-                group.engine.poke()
+            else:
+                self.update(group)
 
     def stop(self, kind: str, refusal: PaxosError) -> None:
         """Stops the groups of a kind whose code this node lacks."""
@@ -286,7 +254,7 @@ class SchemaChecks:
             else:
                 self._sound(group.kind, refusal)
             raise SchemaDiffers(*refusal.args)
-        group.agreed.follow(group.kind, self._present, group.id)
+        group.agreed.typed.follow(group.kind, self._present)
 
     def _replays(self) -> bool:
         return self._first.applied + 1 < self._logged and self._first.error is None

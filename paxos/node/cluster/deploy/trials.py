@@ -229,7 +229,7 @@ class OwnTrials:
     def update_alarm(self, group: GroupRuntime) -> None:
         """Call this after the agreed state of a group has changed."""
         agreed = group.agreed
-        if not agreed.refused:
+        if not agreed.refused or agreed.typed.is_on_route:
             self._alarmed.pop(group.id, None)
             group.alarms.end("switch-refused")
         elif self._alarmed.get(group.id) != agreed.refused:
@@ -261,7 +261,7 @@ class OwnTrials:
         if any(group.applied + 1 < end for group, end in chosen.items()):
             await self._tasks.sleep(CATCH_UP_SECONDS)
         # After `paxos recover`, a group may wait for an upgrade that only the first group has lost.
-        found = {group.id: Tried() for group in held if group.recovery.awaited > question.version}
+        found = {group.id: Tried() for group in held if _is_ahead(group, question)}
         for group in members:
             is_current = group in chosen and group.applied + 1 >= chosen[group]
             if (outcome := await self._outcome(group, question, is_current)) is not None:
@@ -276,11 +276,14 @@ class OwnTrials:
 
     async def _outcome(self, group: GroupRuntime, question: AskTrial, is_current: bool) -> Tried | None:
         """Returns None if this node cannot answer for the group yet."""
-        if not group.agreed.typed.begun:  # a node that is behind may be the only one without the state
-            return Tried() if is_current else None
         if _has_switched(group, question):
             return Tried()
-        if group.agreed.goal < question.version or not group.state.serves:
+        typed = group.agreed.typed
+        if typed.switch_is_due or typed.schemas().newest(group.kind) < question.version:
+            return None
+        if not typed.begun:  # a node that is behind may be the only one without the state
+            return Tried() if is_current else None
+        if not group.state.serves:
             return None
         group.tasks.start(self._try(group, question, is_current), done := self._tasks.future())
         if (failure := await done.error()) is not None:
@@ -305,17 +308,20 @@ class OwnTrials:
             return outcome
         with contextlib.suppress(PaxosError):  # the question comes again
             await group.proposals.commit(SwitchAgain().encode(), group.peers.deadline(COMMIT_SECONDS, 2))
-        return outcome if _has_switched(group, question) else None
+        return None  # the next question finds the outcome of the switch
 
 
 def _chosen(group: GroupRuntime) -> int:
     return max(group.engine.chosen(), group.engine.backlog()[0])
 
 
+def _is_ahead(group: GroupRuntime, question: AskTrial) -> bool:
+    return group.agreed.in_force > max(question.version, group.agreed.typed.schemas().newest(group.kind))
+
+
 def _has_switched(group: GroupRuntime, question: AskTrial) -> bool:
     """Whether a group runs the code that a question names, in its version or a later one."""
-    # `in_force` rises last, but also if the switch has stopped the group.
-    version = min(group.agreed.typed.taking.version, group.agreed.in_force)
+    version = group.agreed.typed.position.version
     bound = group.agreed.typed.bound(version)
     return version >= question.version and bound is not None and bound.code == question.code
 

@@ -88,11 +88,7 @@ class Versions:
         self._admitted = 0
         self._reporting: Task | None = None
         self._running = running
-        self._is_ready: Callable[[str], bool] = lambda kind: False
-        self._unsaved: Callable[[], dict[str, str]] = dict
         self.trials = Trials(first, running, tasks, self.schemas)
-        #: The ids of the groups that have no checkpoint since their last switch to other code.
-        self.upgraded: dict[int, None] = {}
         self.timestamps = Timestamps(first, running, tasks, self, wall)
         first.peers.on(AskReport, self._receive)
         first.peers.on(Report, self._receive)
@@ -160,7 +156,7 @@ class Versions:
             elif kind in self.trials.failed:
                 why = "it does not fit the stored data. `paxos admin upgrade` shows the error"
             elif self.lacks(kind):
-                why = "all members must run, and must have applied their logs"
+                why = "all members must run"
             else:
                 why = "all members have it, and `paxos admin upgrade` puts it in force"
             yield f"the new version of {kind_title(kind)} is not in force: {why}"
@@ -264,19 +260,15 @@ class Versions:
     def notice(self, group: GroupRuntime) -> None:
         """Call this after a group has handled events. Its agreed state may have changed."""
         agreed = group.applier.machines.agreed  # avoids a slow property, because this runs for each read
-        # Also update a group with a pending timer, because this node may just have become its leader.
-        if (agreed.news or agreed.due is not None) and not group.applier.applying:
+        # Also update a group that waits for a timer or a switch, because this node may just have become its leader.
+        if (agreed.news or agreed.due is not None or agreed.typed.waits) and not group.applier.applying:
             agreed.clear_news()
             self._update(group)
-        if group.state.cause.error is not None and self.formed:
-            self.schemas.note_stop(group)
 
     def _update_group(self, group: GroupRuntime) -> None:
         self.timestamps.update(group)
         self.schemas.update(group)
         self.trials.own.update_alarm(group)
-        if group.agreed.typed.switched_at >= group.checkpoints.newest:
-            self.upgraded[group.id] = None
 
     def _update(self, group: GroupRuntime) -> None:
         agreed = self._first.agreed
@@ -465,11 +457,6 @@ class Versions:
             if stale := changed():
                 raise VersionRefused(f"the nodes {stale} have not reported their new code yet. Upgrade again")
             for kind, version in raised.items():
-                if unready := self._unready(kind, begun):
-                    raise VersionRefused(
-                        f"the nodes {unready} lack the code in force for {kind_title(kind)}, and have not applied their logs. "
-                        "Nothing was upgraded. Follow their alarms, or upgrade again"
-                    )
                 left = deadline - self._tasks.now()
                 seconds, _ = await self.trials.run_for_upgrade(kind, version.code)
                 # Exclude the trial and the switch from the timeout: large states take longer.
@@ -502,10 +489,6 @@ class Versions:
                 "nodes the same code. Then upgrade again"
             )
 
-    def _unready(self, kind: str, since: int) -> list[int]:
-        nodes = [node for node, report in self.reports(since).items() if kind in report.unready]
-        return sorted(nodes + [self._first.node_id] * (self.lacks(kind) and not self._is_ready(kind)))
-
     async def try_upgrade(self, deadline: int, only: str | None) -> list[str]:
         """Runs the trials for an upgrade. Returns the lines for the operator."""
         wanted = self._all_kinds() if only is None else [only]
@@ -515,7 +498,7 @@ class Versions:
         return [line for _, lines in tried for line in lines]
 
     async def _wait_for_leaders(self, deadline: int) -> None:
-        """Waits until the other nodes know the new versions. Each leader passes them to its groups in its timestamps."""
+        """Waits until the other nodes know the new versions. Each leader passes them to its groups."""
         applied = self._first.applied
         await self._await_reports(lambda report: report.applied >= applied, deadline)
 
@@ -560,10 +543,6 @@ class Versions:
 
     # -- messages
 
-    def ask_about_groups(self, is_ready: Callable[[str], bool], unsaved: Callable[[], dict[str, str]]) -> None:
-        """Registers the methods of :class:`paxos.node.cluster.deploy.deployment.Deployment` that a report needs."""
-        self._is_ready, self._unsaved = is_ready, unsaved
-
     def reports(self, since: int) -> dict[int, Report]:
         """Returns the other members' reports that were requested at ``since`` or later."""
         return {node: report for node, report in self._reports.items() if report.asked >= since}
@@ -581,11 +560,10 @@ class Versions:
         first = self._first
         heard, lacking = self.schemas.heard, self.schemas.lacking
         working = {group.kind for group in self._running.values() if group.error is None} if heard.bound else set()
-        serves = {each: heard.newest(each) for each in sorted(working - lacking) if each not in heard.stopped}
-        unready = [each for each in sorted(lacking) if not self._is_ready(each)]
+        serves = {each: heard.newest(each) for each in sorted(working - lacking)}
         format_, applied = first.agreed.newest_format, first.applier.table_applied
         first.peers.send(
-            node, kind(asked, format_, applied, self.known, self._entry.codes, serves, unready, self._unsaved())
+            node, kind(asked, format_, applied, self.known, self._entry.codes, serves, self.schemas.stored_versions())
         )
 
     def _receive(self, node: int, report: Report) -> None:
