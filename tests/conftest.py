@@ -296,9 +296,3 @@ def make_engines(tmp_path: Path) -> Iterator[MakeEngines]:
     yield engines
     for each in made:
         each.stop()
-
-
-@pytest.fixture
-def replay_after_close(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Lets each state count as large. So the nodes of this process make no checkpoint at their close, and replay their logs."""
-    monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints._needs_checkpoint", lambda group: False)

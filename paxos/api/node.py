@@ -21,7 +21,7 @@ from paxos.logger import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.network._engine import Engine
 from paxos.node.calls.local import Applying, LocalNode
-from paxos.node.checkpoints.last_checkpoints import SETTLE_STEP_SECONDS
+from paxos.node.closing import SETTLE_STEP_SECONDS
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.joining import Sockets
 from paxos.node.open_node import may_open, open_node

@@ -22,7 +22,7 @@ from paxos.logger import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.network._engine import Engine
 from paxos.node.calls.local import Applying, LocalNode
-from paxos.node.checkpoints.last_checkpoints import SETTLE_SECONDS, SETTLE_STEP_SECONDS
+from paxos.node.closing import SETTLE_SECONDS, SETTLE_STEP_SECONDS
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.open_node import may_open, open_node
 from paxos.node.runtime import NodeRuntime
@@ -34,7 +34,7 @@ _open: Final[set[SyncNode]] = set()
 
 
 def close_at_exit() -> None:
-    """Closes all open nodes, so that they make a checkpoint. Without one, a node could restart only with the same code."""
+    """Closes all open nodes, so that their leaders hand over."""
     for node in [*_open]:
         if not node._forked:
             node._close(_EXIT_WAIT_SECONDS)

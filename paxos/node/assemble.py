@@ -50,10 +50,10 @@ from paxos.node.archive.store_requests import Requests
 from paxos.node.archive.uploaders import Uploaders
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
 from paxos.node.checkpoints.checkpoint_scheduler import CheckpointScheduler
-from paxos.node.checkpoints.last_checkpoints import Closing
 from paxos.node.checkpoints.log_budget import LogBudget
 from paxos.node.checks.comparisons import Comparisons
 from paxos.node.checks.shutdown_checksums import ShutdownChecksums
+from paxos.node.closing import Closing
 from paxos.node.cluster.balancing import Balancer
 from paxos.node.cluster.cluster import ClusterRuntime
 from paxos.node.cluster.deploy.versions import Versions

@@ -24,10 +24,10 @@ from paxos.group.tasks.runner import Tasks
 from paxos.native.engine.engine_events import EngineEvent, ReadAnswer
 from paxos.node.archive.archiver import Archiver
 from paxos.node.checkpoints.checkpoint_scheduler import CheckpointScheduler
-from paxos.node.checkpoints.last_checkpoints import Closing
 from paxos.node.checkpoints.log_budget import LogBudget
 from paxos.node.checks.comparisons import Comparisons
 from paxos.node.checks.shutdown_checksums import ShutdownChecksums
+from paxos.node.closing import Closing
 from paxos.node.cluster.balancing import Balancer
 from paxos.node.cluster.cluster import ClusterRuntime
 from paxos.node.cluster.groups import Groups
@@ -400,7 +400,7 @@ class NodeRuntime:
     def stop(self, seconds: float = 30.0) -> None:
         """Ends all background work, and waits until it has ended. May be called on any thread after ``refuse_calls``.
 
-        Waits up to ``seconds`` for the state machines that run on their own threads. Then makes the last checkpoints.
+        Waits up to ``seconds`` for the state machines that run on their own threads.
         """
         self.first.checkpoints.store.files.hurry()  # hurry, because a leader hands over only after this method returns
         groups = self.groups.snapshot().values()
@@ -416,8 +416,6 @@ class NodeRuntime:
                 group.alarms.log(logging.ERROR, LEFT_BEHIND, PINNING, seconds)
         self._platform.background.close()
         self._shutdown_checksums.write()
-        if not self._ended:
-            self._closing.make_checkpoints(groups, seconds)
 
     def _report_wait(self, seconds: float) -> None:
         awaited = [

@@ -164,7 +164,6 @@ def files(path: Path) -> dict[Path, tuple[int, int]]:
 
 
 @pytest.mark.parametrize("name", [pytest.param("", marks=pytest.mark.proof), "europe"])
-@pytest.mark.usefixtures("replay_after_close")
 def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog: pytest.LogCaptureFixture) -> None:
     at, shop, data = book(1)[1], [*app("OldShop"), "--group", name], tmp_path / "1"
     state = {"stock": {"a": 3, "b\x1b\x9b": 5, "ä": 7}, "items": [{"name": "hat", "price": "1.50"}]}

@@ -101,7 +101,6 @@ def test_only_the_printed_rows_are_decoded() -> None:
 
 @pytest.mark.proof
 @pytest.mark.parametrize("name", ["", "europe"])
-@pytest.mark.usefixtures("replay_after_close")
 def test_the_tools_see_the_rows(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:

@@ -272,7 +272,6 @@ def test_a_set_arrives_as_an_ordered_set() -> None:
     box.snapshot(io.BytesIO())
 
 
-@pytest.mark.usefixtures("replay_after_close")
 def test_odd_values_stop_no_checkpoint_and_no_backup(tmp_path: Path) -> None:
     values = [float("nan"), 10**4000, -(2**63) - 1, "\ud800", {float("nan"): 1}, 1j, {(1, frozenset("ab"))}]
 

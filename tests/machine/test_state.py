@@ -399,7 +399,6 @@ def test_a_checkpoint_of_other_types_is_not_restored(load: Load) -> None:
 # -- in a cluster
 
 
-@pytest.mark.usefixtures("replay_after_close")
 def test_a_node_restarts_from_a_checkpoint_with_shared_objects(load: Load, tmp_path: Path) -> None:
     for expected in ([[1]], [[1, 1]]):
         machine = load(WORKS["one list in two places"])

@@ -11,7 +11,6 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import paxos
-from paxos.node.checkpoints import last_checkpoints
 from ports import free_port
 from process_cluster import wait_until
 from promise import recipes
@@ -32,8 +31,6 @@ def pack(source: Path, file: Path) -> None:
 
 def record(folder: Path) -> None:
     folder.mkdir()  # the files of a release are never made again
-    # Later releases must read the log, so the close makes no checkpoint.
-    last_checkpoints._needs_checkpoint = lambda group: False
     with TemporaryDirectory() as scratch:
         directory, archive, code = (Path(scratch, name) for name in ("1", "archive", "code"))
         shops.freeze(code, shops.FIRST)

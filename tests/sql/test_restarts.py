@@ -13,12 +13,12 @@ from unittest.mock import Mock
 import pytest
 
 import paxos
+import paxos.node.closing
 from bare_database import Stage
 from nodes import DEADLINE
 from paxos.api.waiting import STUCK
 from paxos.group.applying import own_thread
 from paxos.group.applying.own_thread import StoringApplier
-from paxos.node.checkpoints import last_checkpoints
 from paxos.sql import MayBeCommitted, NotCommitted, Unavailable
 from process_cluster import wait_until
 from sql_site import Site
@@ -84,7 +84,7 @@ def test_an_interruption_ends_only_the_present_wait(stage: Stage, error: type[Ba
 
 @pytest.mark.parametrize("idle", [True, False])
 def test_only_a_long_transaction_keeps_the_write_lock_of_a_stopped_node(site: Site, idle: bool) -> None:
-    site.patch.setattr(last_checkpoints, "FINISH_SECONDS", 0)
+    site.patch.setattr(paxos.node.closing, "FINISH_SECONDS", 0)
     (db := site.connect()).executescript(f"begin; {CREATE}; {'commit' * idle}")
     site.node.close()
     site.start()
@@ -101,8 +101,8 @@ def test_a_stopping_node_lets_a_transaction_end_and_no_other_begin(site: Site) -
             return "is stopping" in str(error)
 
     for limit in (
-        "node.checkpoints.last_checkpoints.FINISH_SECONDS",
-        "node.checkpoints.last_checkpoints.SETTLE_SECONDS",
+        "node.closing.FINISH_SECONDS",
+        "node.closing.SETTLE_SECONDS",
         "api.sync.SETTLE_SECONDS",
     ):
         site.patch.setattr(f"paxos.{limit}", DEADLINE)

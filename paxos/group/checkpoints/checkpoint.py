@@ -52,7 +52,6 @@ from paxos.native.protocol._codec import checksum
 __all__ = ["SUSPECT", "CheckpointReceiver", "CheckpointStore", "CheckpointWriter", "Manifest", "StreamWriter"]
 
 SUSPECT: Final = "suspect-"  # prefix for the files of a checkpoint that waits for its replacement
-CLOSES_KEPT: Final = 2  # shutdown checkpoints to keep; from the older one, the last run's code can replay that run
 ZSTD_LEVEL: Final = 3  # compression level of zstd
 WORTH_COMPRESSING_SHARE: Final = 0.9  # a stream is compressed only if its first piece shrinks to 90 % or less
 FILLER: Final = struct.pack("<II", 0x184D2A50, PIECE_BYTES) + bytes(PIECE_BYTES)  # a frame that zstd skips
@@ -244,20 +243,13 @@ class CheckpointStore:
     ) -> builtins.list[int]:
         """Returns the instances of the checkpoints to remove: the ``damaged`` ones, and all others except the newest
         ``kept``, the ``needed`` and the pinned ones. The ``unwanted`` ones are never among the ``kept``.
-
-        Checkpoints made at a close do not count toward ``kept``. Otherwise restarts would displace the regular checkpoints.
         """
-        listed = {each.instance: each.at_close for each in self.list()}
+        listed = [each.instance for each in self.list()]
         there = {instance for instance, _ in self.damaged}.union(listed)
         bad = [instance for instance in damaged if instance in there]
-        old, regular, closes = [], 0, 0
-        for instance in [instance for instance in listed if instance not in bad]:
-            if regular >= kept or instance in unwanted or (listed[instance] and closes >= CLOSES_KEPT):
-                old.append(instance)
-            elif listed[instance]:
-                closes += 1
-            else:
-                regular += 1
+        good = [instance for instance in listed if instance not in bad]
+        newest = [instance for instance in good if instance not in unwanted][:kept]
+        old = [instance for instance in good if instance not in newest]
         spared = [needed, *self._pins.copy().values()]
         return bad + [instance for instance in old if not any(instance in some for some in spared)]
 
@@ -380,7 +372,7 @@ class CheckpointWriter:
         self._streams[machine, path] = stream
         return stream
 
-    def commit(self, *, at_close: bool = False) -> Manifest:
+    def commit(self) -> Manifest:
         """Completes the checkpoint, and makes it durable. After an ``OSError``, call ``abort()``."""
         self._usable()
         open_ = [stream for stream in self._streams.values() if stream.entry is None]
@@ -392,7 +384,7 @@ class CheckpointWriter:
         for stream in self._streams.values():
             stream.make_durable()
         entries = tuple(stream.entry for stream in self._streams.values() if stream.entry is not None)
-        manifest = replace(self._head, entries=entries, at_close=at_close)
+        manifest = replace(self._head, entries=entries)
         write_manifest(self._store.files, manifest)
         self._ended = True
         self._store._busy.discard(manifest.instance)

@@ -41,7 +41,7 @@ INFLATION_SLACK_BYTES: Final = 64 << 20
 # The head is the same in every version: magic, checksum of all bytes after the checksum, length of the whole manifest,
 # version, zeros.
 _HEAD: Final = struct.Struct("<4sIIB3s")
-# After the head: instance, chain checksum, size of the membership, number of entries, `at_close`, signature of the cluster.
+# After the head: instance, chain checksum, size of the membership, number of entries, zero, signature of the cluster.
 _BODY: Final = struct.Struct("<QIIII16s")
 # The fixed part of an entry: id of the state machine, size of the path, codec, zero, size of the data file, number of
 # bytes that the state machine wrote, checksum of the data file, number of pieces.
@@ -84,7 +84,6 @@ class Manifest(Struct, frozen=True):
     signature: bytes  # signature of the cluster, 16 bytes
     membership: bytes  # membership as the core encodes it; this module does not decode it
     entries: tuple[ManifestEntry, ...]
-    at_close: bool = False  # whether a closing node has made it; see paxos.node.checkpoints.last_checkpoints
 
     @property
     def raw_size(self) -> int:
@@ -115,7 +114,7 @@ class Manifest(Struct, frozen=True):
         if (wrong := self._wrong()) is not None:
             raise StorageError(f"the manifest of checkpoint {self.instance}: {wrong}")
         count, extra = len(self.entries), len(self.membership)
-        parts = [_BODY.pack(self.instance, self.chain, extra, count, self.at_close, self.signature), self.membership]
+        parts = [_BODY.pack(self.instance, self.chain, extra, count, 0, self.signature), self.membership]
         for e in self.entries:
             path = e.path.encode()
             parts.append(_ENTRY.pack(e.machine, len(path), e.codec, 0, e.stored, e.raw_size, e.crc, len(e.pieces)))
@@ -140,12 +139,12 @@ class Manifest(Struct, frozen=True):
         """
         _verify(data, name)
         reader = _Reader(data, name)
-        instance, chain, extra, count, at_close, signature = reader.take(_BODY)
-        if at_close > 1 or count > (len(data) - _HEAD.size - _BODY.size) // _ENTRY.size:
+        instance, chain, extra, count, zero, signature = reader.take(_BODY)
+        if zero or count > (len(data) - _HEAD.size - _BODY.size) // _ENTRY.size:
             raise DamagedCheckpoint(f"{name}, offset {_HEAD.size}: the counts are not possible")
         membership = reader.raw(extra)
         entries = tuple(reader.entry() for _ in range(count))
-        manifest = cls(instance, chain, signature, membership, entries, bool(at_close))
+        manifest = cls(instance, chain, signature, membership, entries)
         if reader.at != len(data):
             raise DamagedCheckpoint(f"{name}, offset {reader.at}: there are bytes after the last entry")
         if (wrong := manifest._wrong()) is not None:

@@ -139,10 +139,10 @@ class Writing:
             with self._writer.stream(SYSTEM_ID, TABLE_FILE) as stream:
                 stream.write(table)
 
-    def commit(self, *, at_close: bool = False) -> Manifest:
+    def commit(self) -> Manifest:
         """Completes the checkpoint, and makes it durable."""
         self.fill()
-        return self._writer.commit(at_close=at_close)
+        return self._writer.commit()
 
     def abort(self) -> None:
         """Removes everything that was written. Does nothing after ``commit()``."""

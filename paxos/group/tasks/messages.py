@@ -276,10 +276,6 @@ class TrialReply(AnswerMessage, frozen=True):
     seconds: Seconds = 0  # of all trials
 
 
-class Closes(Message, frozen=True):
-    """The sender is shutting down, so it may stop voting at any moment."""
-
-
 class SpareMe(Message, frozen=True):
     """The sender has handed over all its groups, and wants no leaderships for a while."""
 
@@ -413,7 +409,7 @@ class ArchiveNews(Message, frozen=True):
 ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
-    AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, Closes, Appointed, AskDelays, Delays,
+    AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, Appointed, AskDelays, Delays,
     RoomLeft, ArchiveNews, LatestChecksums, AskTrial, TrialReply,
     AskHosting, Hosting, LeadsElsewhere, AskPromotion,
 )  # fmt: skip

@@ -14,7 +14,6 @@ from typing import IO, Final, NamedTuple
 
 from paxos.errors import DamagedBackup
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.system.agreed import PAUSED_VERSION
 from paxos.group.system.answers import Runs
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.records import SKIPS_ID, Tombstone, decode
@@ -143,7 +142,7 @@ class ArchiveSource(GroupSource):
         limit, self.end, early = self._limit, self.first, self._last_early()
         for instance, (kind, count, data, chain, time, version) in self._linked():
             is_late = time >= limit.time and (instance >= early or time < limit.time + PRECISION_NS)
-            if instance >= limit.instance or is_late or limit.version <= version < PAUSED_VERSION:
+            if instance >= limit.instance or is_late or limit.version <= version:
                 self.complete, self.next_time = True, time
                 return
             if instance + 1 in self._chains and self._chains[instance + 1] != {chain}:

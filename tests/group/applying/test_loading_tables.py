@@ -100,7 +100,7 @@ def test_a_close_during_the_load_ends_the_calls_and_loses_nothing(
         await stop_with_a_row(c)
         await c.start()
         await until(gate.reached.is_set, "the load begins")
-        monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints.SETTLE_SECONDS", 0)
+        monkeypatch.setattr("paxos.node.closing.SETTLE_SECONDS", 0)
         read = c.nodes[1].group("a").read(Shop.count(), timeout=DEADLINE)
         reading = c.nodes[1]._runtime.groups.get("a").checkpoints.store.reading
         closing = asyncio.create_task(c.stop())

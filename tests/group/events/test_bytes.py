@@ -151,7 +151,6 @@ def test_a_state_without_marks_cannot_emit() -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.usefixtures("replay_after_close")
 def test_the_checkpoint_of_a_mirror_has_the_bytes(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     options: Any = SMALL | {"node_id": 1, "cluster": book(1), "state_machine": Crier, "mirror": True}
     with paxos.SyncNode.open(tmp_path, **options) as node:

@@ -300,7 +300,6 @@ def test_a_new_cluster_ends_all_cursors(how: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.usefixtures("replay_after_close")
 def test_the_checkpoint_of_a_mirror_has_the_events(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     with opened(tmp_path, mirror=True) as (node, _):
         _, cursor = node.read(Board.said(), with_cursor=True, timeout=DEADLINE)

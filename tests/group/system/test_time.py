@@ -274,7 +274,6 @@ async def test_a_restarted_node_does_not_guess_the_expiry_of_a_call(world: SimCl
 
 @pytest.mark.proof
 @pytest.mark.usefixtures("large_states")
-@pytest.mark.usefixtures("replay_after_close")
 def test_real_nodes_keep_the_times_in_groups_and_in_checkpoints_of_a_mirror(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         group = await c.nodes[1].create_group("timer", kind="timer", timeout=DEADLINE)

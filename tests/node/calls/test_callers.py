@@ -292,7 +292,6 @@ def test_a_skip_leaves_out_only_its_value_of_a_batch() -> None:
 
 
 @pytest.mark.parametrize("values", [[b"poison"], [b"poison" + bytes(3 << 19)], [b"a", b"poison", b"b"]], ids=len)
-@pytest.mark.usefixtures("replay_after_close")
 def test_a_node_starts_without_a_skipped_value(tmp_path: Path, values: list[bytes]) -> None:
     alarms: list[paxos.Alarm] = []
     options: Any = {"node_id": 1, "cluster": book(1), "state_machine": Echo, "max_value": 2 << 20}

@@ -212,7 +212,6 @@ class Sizes(paxos.StateMachine):
 
 
 @pytest.mark.parametrize("size", [0, 3 << 19], ids=["small", "in parts"])
-@pytest.mark.usefixtures("replay_after_close")
 def test_threads_results_and_skipped_values(tmp_path: Path, size: int) -> None:
     alarms: list[paxos.Alarm] = []
     options: Any = {"node_id": 1, "cluster": book(1), "state_machine": Sizes, "max_value": 2 << 20}

@@ -58,7 +58,6 @@ def use(node: paxos.SyncNode) -> list[tuple[list[int], list[int]]]:
 
 
 @pytest.mark.parametrize("how", ["restore", "recover", "restore with a clock that is behind"])
-@pytest.mark.usefixtures("replay_after_close")
 def test_numbers_do_not_repeat_in_a_new_cluster(how: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with opened(tmp_path / "old") as node:
         kept = use(node)
@@ -89,7 +88,6 @@ def test_numbers_do_not_repeat_in_a_new_cluster(how: str, tmp_path: Path, monkey
         assert [epochs[-1] for epochs, _ in use(node)] == [epochs[-1] for epochs, _ in new]
 
 
-@pytest.mark.usefixtures("replay_after_close")
 def test_numbers_do_not_repeat_in_a_new_group_although_clocks_are_wrong() -> None:
     async def job(token: int) -> int:
         return token
@@ -144,7 +142,6 @@ def test_an_epoch_counts_milliseconds() -> None:
 
 
 @pytest.mark.proof
-@pytest.mark.usefixtures("replay_after_close")
 def test_a_mirror_begins_with_the_first_epoch_of_its_group(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     with opened(tmp_path / "node", mirror=True) as node:
         group = node.create_group("a", kind="all", timeout=LIMIT)

@@ -134,7 +134,6 @@ async def assert_stopped(world: SimCluster, node: int, words: str, group: str = 
 
 @pytest.mark.parametrize("where", ["log", "checkpoint"])
 @pytest.mark.parametrize("kind", ["", "shop"])
-@pytest.mark.usefixtures("replay_after_close")
 def test_other_code_is_refused_at_open_and_the_old_code_opens_again(tmp_path: Path, where: str, kind: str) -> None:
     def code(shop: type) -> dict[str, Any]:
         return {"machine": None, "kinds": {kind: lambda: shop()}} if kind else {"machine": shop}

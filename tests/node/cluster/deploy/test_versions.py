@@ -168,7 +168,6 @@ async def deploy(c: Cluster, machine: Any, *nodes: int, **options: Any) -> None:
         await c.nodes[node].wait_ready(DEADLINE)
 
 
-@pytest.mark.usefixtures("replay_after_close")
 def test_code_that_does_not_know_the_version_applies_nothing(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.nodes[1].execute(b"10")
