@@ -292,18 +292,10 @@ AGREED: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "group-runs-ahead-of-its-schema",
-        "38: a named group applies values before its node has heard of their schema",
-        "group/system/agreed.py:unheard",
-        "self.typed.heard() < version < PAUSED_VERSION",
-        "False",
-        hunt="test node/cluster/deploy/test_schemas.py::test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema",
-    ),
-    Mutant(
-        "group-restored-ahead-of-its-schema",
-        "38: a named group restores a checkpoint before its node has heard of the schema",
-        "group/system/agreed.py:restore",
-        "raise SchemaPending(goal)",
-        "pass",
+        "38: a named group answers reads before its node has heard of their schema",
+        "group/system/deploy/code_in_force.py:show",
+        "{} if plan is None",
+        "self._live if plan is None",
         hunt="test node/cluster/deploy/test_schemas.py::test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema",
     ),
     Mutant(

@@ -1,11 +1,10 @@
-"""Bugs in the choice of the code that applies a value."""
+"""Bugs in the choice of the code that runs a call."""
 
 from __future__ import annotations
 
 from proof.mutant import Mutant
 
 _TEST = "test node/cluster/deploy/test_deployments.py::test_"
-_KILL = _TEST + "after_a_kill_new_code_applies_nothing_and_the_old_code_can_return"
 _REFUSED = "test node/cluster/deploy/test_refused_switches.py::test_"
 _SERVES = _REFUSED + "the_group_serves_with_its_old_code_until_the_operator_repeats"
 _RECIPES = "test recipes/test_recipe_versions.py::test_"
@@ -52,36 +51,12 @@ DEPLOYMENTS = (
         hunt=_TEST + "a_rolling_deployment_under_load_changes_no_acknowledged_result",
     ),
     Mutant(
-        "timer-of-missing-code-lost",
-        "38: a node without the old code passes over its timer",
-        "group/system/agreed.py:_is_due",
-        "self.due is not None and",
-        "False and",
-        hunt=_KILL,
-    ),
-    Mutant(
-        "timers-run-without-code",
-        "38: a leader without the code in force lets its timers become due",
-        "node/cluster/timestamps.py:update",
-        "PAUSED_VERSION if self._pauses(group)",
-        "PAUSED_VERSION if False",
-        hunt=_TEST + "edit_stop_and_start_need_nothing_more",
-    ),
-    Mutant(
         "value-proposed-without-code",
         "38: a node proposes values that no running code can apply",
         "node/cluster/deploy/schema_guard.py:update",
-        "group.kind in self.lacking or agreed.typed.waits",
+        "is_stuck or group.kind in self.lacking",
         "False",
         hunt=_TEST + "calls_wait_until_all_members_have_the_new_code",
-    ),
-    Mutant(
-        "upgrade-before-the-replay",
-        "38: an upgrade ends the way back although the log needs the old code",
-        "node/cluster/deploy/deployment.py:_is_ready",
-        "for group in self._of_kind(kind)",
-        "for group in ()",
-        hunt=_KILL,
     ),
     Mutant(
         "opens-beside-old-code",
@@ -92,36 +67,12 @@ DEPLOYMENTS = (
         hunt=_TEST + "a_node_without_a_copy_does_not_open_beside_the_old_code",
     ),
     Mutant(
-        "leave-outlasts-its-start",
-        "38: accept-code lets much later code replay old values",
-        "node/cluster/deploy/schema_guard.py:_end_needless_permission",
-        "accepted.version - 1",
-        "accepted.version",
-        hunt=_TEST + "a_start_with_the_old_code_takes_the_permission_back",
-    ),
-    Mutant(
-        "accepted-code-replays-earlier-values",
-        "38: corrected code applies acknowledged values again",
-        "group/system/deploy/code_in_force.py:_choose",
-        "(stop is None or instance < stop.instance)",
+        "rollback-not-stored",
+        "38: a rollback succeeds although a node will refuse the previous build",
+        "node/cluster/deploy/schema_guard.py:stored_versions",
+        "self.unwritten",
         "False",
-        hunt=_TEST + "corrected_code_begins_at_the_instance_that_has_failed",
-    ),
-    Mutant(
-        "failed-object-saved",
-        "38: the checkpoint of a stopped group has half of the failed instance",
-        "node/checkpoints/last_checkpoints.py:_write",
-        "if applier.stopped else",
-        "if False else",
-        hunt=_TEST + "corrected_code_begins_at_the_instance_that_has_failed",
-    ),
-    Mutant(
-        "rollback-before-checkpoints",
-        "38: the previous build starts on a log that needs the newer code",
-        "node/cluster/deploy/deployment.py:unsaved",
-        "if behind:",
-        "if False:",
-        hunt=_TEST + "after_a_rollback_the_previous_build_starts_and_keeps_the_newer_values",
+        hunt=_TEST + "a_rollback_waits_for_the_file_by_which_open_judges_the_previous_build",
     ),
     Mutant(
         "rollback-undone-by-itself",
@@ -129,7 +80,7 @@ DEPLOYMENTS = (
         "group/system/deploy/version_table.py:possible",
         "code == self.schemas.withdrawn.get(kind)",
         "False",
-        hunt=_TEST + "a_rollback_names_missing_checkpoints_and_nothing_repeats_or_undoes_it",
+        hunt=_TEST + "a_rollback_names_absent_nodes_and_nothing_repeats_or_undoes_it",
     ),
     Mutant(
         "silent-group-upgraded",
@@ -148,52 +99,28 @@ DEPLOYMENTS = (
         hunt=_REFUSED + "a_rollback_also_withdraws_the_kinds_that_await_their_upgrade",
     ),
     Mutant(
-        "late-row-stops-the-group",
-        "38: a row that comes after the trial stops its group",
-        "group/system/deploy/code_in_force.py:switch_to",
-        "if stands_in:",
-        "if True:",
-        hunt=_SERVES,
-    ),
-    Mutant(
-        "stand-in-refuses-a-switch",
-        "38: a node keeps old code although the others may have switched",
-        "group/system/deploy/code_in_force.py:switch_to",
-        "if stands_in:",
-        "if False:",
-        hunt=_REFUSED + "a_misfit_of_code_that_stands_in_for_one_state_machine_stops_the_group",
-    ),
-    Mutant(
         "host-error-refuses-a-switch",
-        "38: a node without memory goes on alone with the old code",
-        "group/system/deploy/code_in_force.py:switch_to",
+        "38: a leader without memory keeps its group at the old code",
+        "group/commits/committer.py:_switching",
         "except TypeError",
         "except Exception",
-        hunt=_REFUSED + "an_error_of_the_host_stops_the_group_and_corrected_code_repairs_it",
+        hunt=_REFUSED + "an_error_of_the_host_only_delays_the_switch",
     ),
     Mutant(
         "restart-repeats-a-switch",
-        "38: a node that starts from a checkpoint switches alone",
+        "38: a node that starts from a checkpoint forgets that its group has refused a switch",
         "group/system/agreed.py:restore",
-        "goal, saved.refused,",
-        "goal, 0,",
+        "saved.position or Position()",
+        "replace(saved.position or Position(), refused=0)",
         hunt=_SERVES,
     ),
     Mutant(
         "refused-switch-not-reported",
         "38: an upgrade succeeds although a group has kept its code",
         "node/cluster/deploy/trials.py:_has_switched",
-        "min(group.agreed.typed.taking.version, group.agreed.in_force)",
+        "group.agreed.typed.position.version",
         "group.agreed.goal",
         hunt=_SERVES,
-    ),
-    Mutant(
-        "refused-code-stands-in",
-        "38: accept-code gives a group the code that it has refused",
-        "node/cluster/deploy/schema_guard.py:note_stop",
-        "agreed.refused or ",
-        "",
-        hunt=_REFUSED + "the_code_that_a_group_has_refused_does_not_stand_in_after_a_stop",
     ),
     Mutant(
         "own-package-not-copied",
@@ -210,14 +137,6 @@ DEPLOYMENTS = (
         "found + built",
         "found",
         hunt="test machine/deploy/test_constants.py::test_a_variable_that_is_no_constant_is_refused",
-    ),
-    Mutant(
-        "large-table-needs-old-code",
-        "38: a close leaves values of a large table for the next code",
-        "node/checkpoints/last_checkpoints.py:make_checkpoints",
-        "_has_tables(group)",
-        "False",
-        hunt="test node/checkpoints/test_last_checkpoints.py::test_only_the_time_limits_the_rows_of_tables",
     ),
     Mutant(
         "url-loses-its-class",

@@ -80,14 +80,6 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         hunt="test group/checks/test_checks.py::test_a_hidden_change_undoes_no_acknowledged_write",
     ),
     Mutant(
-        "close-saves-an-unchecked-replay",
-        "19: a closing node makes a checkpoint of a replay that has not passed its checksums",
-        "node/checkpoints/last_checkpoints.py:_obstacle",
-        "applier.unproven()",
-        "False",
-        hunt="test node/checkpoints/test_last_checkpoints.py::test_the_close_says_why_it_makes_no_checkpoint",
-    ),
-    Mutant(
         "mirror-not-compared",
         "19: a mirror does not compare its checksums with those of its node",
         "group/checkpoints/mirror.py:replayed",

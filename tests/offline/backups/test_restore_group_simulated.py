@@ -13,7 +13,7 @@ import paxos
 from banks import Bank, FeeBank
 from campaign.brought_back import call, newest_checkpoint
 from marks import proofs
-from paxos.errors import ChangeRefused, NotAvailable, PaxosError, UnknownVersion
+from paxos.errors import ChangeRefused, NotAvailable, PaxosError
 from paxos.group.applying.fetcher import Fetcher
 from paxos.group.life_cycle.state import GroupState
 from paxos.native.engine.engine_events import LeaderChanged
@@ -283,13 +283,10 @@ def test_the_state_gets_the_code_in_force(world: World, when: str) -> None:
         if when == "before":
             await upgrade()
             await world.node(1).drop_group("old")
-            with pytest.raises(UnknownVersion, match="the code of version 2"):
-                await world.restore(source)
-            assert world.table.newest == 1
         if when == "BEGINRESTORE":
             with pytest.raises(ChangeRefused, match="other code meanwhile"):
                 await world.restore(source, FeeBank, BEGINRESTORE=upgrade)
-        await world.restore(source, FeeBank, None, **{when: upgrade})
+        await world.restore(source, Bank, None, **{when: upgrade})  # the tool needs no newer code
         assert await world.node(3).group("new").execute(Bank.deposit(3)) == 9
 
     world.run(main())

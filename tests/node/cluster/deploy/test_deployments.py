@@ -1,4 +1,4 @@
-"""Only the code in force applies a value: with frozen copies, without them, and with the operator's leave (rule 38)."""
+"""Only the code in force runs a call, with frozen copies or without them (rule 38)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Coroutine, Iterator
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -21,14 +21,12 @@ from click.testing import CliRunner
 import paxos
 from failing import Failing, Sum, copied, fill
 from marks import proofs
-from nodes import DEADLINE, Cluster, book, run, until
+from nodes import DEADLINE, book
 from paxos.cli import admin
-from paxos.group.system.records import SYSTEM_ID, Stamp
 from paxos.machine.deploy import schema
 from paxos.machine.replicated import state_in
-from paxos.native.engine.engine_events import Chosen
 from paxos.node.cluster.deploy import deployment
-from paxos.node.cluster.deploy.versions import Versions
+from paxos.node.cluster.timestamps import Timestamps
 from paxos.testing import SimCluster
 from releases import follows
 
@@ -197,13 +195,12 @@ def test_code_that_does_not_fit_the_real_state_upgrades_nothing(release: Release
 
 
 @both_kinds
-def test_soon_after_an_upgrade_no_start_needs_the_old_code(release: Release, kind: str) -> None:
+def test_after_an_upgrade_no_start_needs_the_old_code(release: Release, kind: str) -> None:
     old = release()
 
     async def story(bank: Service) -> None:
         await bank.at(1).execute(old.deposit(7))
         await bank.upgrade(release(1, copies=(old,)))
-        await bank.world.sleep(10)
         await bank.deploy(release(1))
         assert await bank.everywhere(old.get()) == {7}
 
@@ -337,7 +334,8 @@ def test_after_a_rollback_the_previous_build_starts_and_keeps_the_newer_values(r
             await bank.world.crash(node)
         await bank.deploy(old)
         assert await bank.at(3).execute(old.deposit(1), timeout=30) == 10
-        await bank.close()  # the previous build writes the checkpoints
+        for node in (1, 2, 3):
+            await bank.at(node).admin.checkpoint()
         assert await bank.upgrade(new) == 4
         assert (await bank.everywhere(old.get()), await bank.everywhere(old.get("limit"))) == ({10}, {5})
 
@@ -345,7 +343,7 @@ def test_after_a_rollback_the_previous_build_starts_and_keeps_the_newer_values(r
 
 
 @both_kinds
-def test_a_rollback_names_missing_checkpoints_and_nothing_repeats_or_undoes_it(release: Release, kind: str) -> None:
+def test_a_rollback_names_absent_nodes_and_nothing_repeats_or_undoes_it(release: Release, kind: str) -> None:
     first = release()
     second = release(1, copies=(first,))
     third = release(2, copies=(first, second))
@@ -363,7 +361,7 @@ def test_a_rollback_names_missing_checkpoints_and_nothing_repeats_or_undoes_it(r
         await bank.world.sleep(1)
         with pytest.raises(paxos.SchemaDiffers, match=r"earlier version 2.*paxos admin rollback"):
             await bank.deploy(second, 3)
-        with pytest.raises(paxos.OutcomeUnknown, match="checkpoints: node 3 is down"):
+        with pytest.raises(paxos.OutcomeUnknown, match="not stored on node 3"):
             await bank.world.node(1).admin.rollback(timeout=6)
         await bank.deploy(third, 3)
         await bank.world.sleep(3)
@@ -402,7 +400,7 @@ def test_a_rollback_waits_for_the_file_by_which_open_judges_the_previous_build(r
         await bank.deploy(release(0, LIMIT, (old,)), 1)
         await bank.at(1).admin.upgrade()
         full = mock.patch("paxos.group.system.deploy.schemas.Schemas.write", side_effect=OSError("no space"))
-        with full, pytest.raises(paxos.OutcomeUnknown, match="a write has failed"):
+        with full, pytest.raises(paxos.OutcomeUnknown, match="not stored on node 1"):
             await bank.at(1).admin.rollback(timeout=3)
         await bank.at(1).admin.rollback()
         await bank.deploy(old, 1)
@@ -497,16 +495,12 @@ def test_edit_stop_and_start_need_nothing_more(release: Release, kind: str, node
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_a_leader_leaves_no_due_timer_in_its_log_while_its_majority_closes(release: Release, nodes: int) -> None:
+def test_new_code_applies_the_timers_that_a_leader_has_left_unchosen(release: Release, nodes: int) -> None:
     async def story(bank: Service) -> None:
         await bank.world.sleep(0.1)
         *others, leader = sorted(bank.world.nodes, key=lambda node: node._runtime.first.leads())
-        closes = asyncio.gather(*(node.close() for node in others))
-        await bank.world.sleep(0.002)
-        submitted = leader._runtime.first.engine.submitted()
-        await closes
+        await asyncio.gather(*(node.close() for node in others))
         await bank.world.sleep(0.3)
-        assert leader._runtime.first.engine.submitted() == submitted
         await leader.close()
         await bank.deploy(new := release(1, TIMER), *range(1, nodes + 1))
         await bank.world.sleep(3)
@@ -526,46 +520,6 @@ def test_a_due_timer_waits_for_the_switch_if_the_old_code_is_gone(release: Relea
         assert await bank.at(1).execute(new.deposit(10)) == 19
 
     play(story, old, "bank", nodes=1)
-
-
-@pytest.mark.parametrize("fails", [False, True])
-def test_only_a_group_that_applies_values_waits_for_a_schema(release: Release, fails: bool) -> None:
-    async def story(bank: Service) -> None:
-        await bank.at(1).execute(code.deposit(10))
-        group = bank.world.node(1)._runtime.groups.get("a")
-        if fails:
-            group.applier.fail(paxos.UnknownVersion("no such code"))
-        stamp = Stamp(version=2).encode()  # the first group has not heard of this version
-        group.handle([Chosen(group.id, group.applied + 1, 0, [(SYSTEM_ID, [stamp])], [])], mock.Mock())
-        assert ("until it has the schema of version 2" in str(group.state.waits_for)) != fails
-
-    play(story, code := release(), "bank", nodes=1)
-
-
-def test_the_leader_hears_that_an_idle_node_closes(release: Release) -> None:
-    async def story(bank: Service) -> None:
-        await bank.world.sleep(0.5)
-        follower, leader = sorted(bank.world.nodes, key=lambda node: node._runtime.first.leads())
-        await follower.close()
-        assert leader._runtime.cluster.versions.timestamps._closing
-
-    play(story, release(0, TIMER.replace("0.02", "3")), nodes=2)
-
-
-def test_a_node_that_has_started_again_holds_up_no_timer(release: Release) -> None:
-    code = release(0, TIMER)
-
-    async def story(bank: Service) -> None:
-        ticks = await bank.at(1).read(code.get("ticks"))
-        await bank.world.sleep(0.1)
-        follower = 3 - (await bank.at(1).status()).leader_id
-        await bank.at(follower).close()
-        await bank.world.sleep(0.3)
-        await bank.world.start(follower)
-        await bank.world.sleep(3)
-        assert await bank.at(1).read(code.get("ticks")) > ticks + 30
-
-    play(story, code, nodes=2)
 
 
 @pytest.mark.parametrize(("waited", "timestamps"), [(0.5, 1), (2.5, 0)])
@@ -629,6 +583,9 @@ def test_calls_wait_until_all_members_have_the_new_code(release: Release, kind: 
         ]
         await bank.world.sleep(3)
         assert not any(each.done() for each in (write, *reads))
+        with pytest.raises(paxos.NotAvailable, match="only when all members run it"):
+            await bank.at(1).execute(new.deposit(10), timeout=1)
+        assert await bank.at(2).admin.checkpoint()
         await bank.deploy(new, 3)
         assert await write == 16
         assert {*await asyncio.gather(*reads)} <= {7, 16}
@@ -661,10 +618,9 @@ def test_a_group_that_waits_for_its_code_holds_no_log(
             await sim.deploy(node, kinds={"bank": new})
         assert await sim.at(2, "a").execute(new.deposit(10), timeout=30) == 16
         await fill(sim, "", 2.5)
-        assert bool(copied(sim, 1)) != freed
+        assert not copied(sim, 1)  # a checkpoint needs no code
         await sim.node(2).admin.set_voters("a", [1, 2, 3])
         assert await sim.at(1, "a").read(new.get(), timeout=30) == 16
-        await sim.until(lambda: not copied(sim, 1))
 
     with Failing(Sum) as sim:
         sim.run(story(sim))
@@ -689,7 +645,7 @@ def test_a_node_without_a_copy_does_not_open_beside_the_old_code(release: Releas
 
 @both_kinds
 @pytest.mark.parametrize("since_checkpoint", ["all", "value", "timer"])
-def test_after_a_kill_new_code_applies_nothing_and_the_old_code_can_return(
+def test_after_a_kill_new_code_keeps_all_acknowledged_writes(
     release: Release, kind: str, since_checkpoint: str
 ) -> None:
     more = TIMER * (since_checkpoint == "timer")
@@ -707,19 +663,15 @@ def test_after_a_kill_new_code_applies_nothing_and_the_old_code_can_return(
             await bank.world.crash(node)
         await bank.deploy(release(1, more))
         await bank.world.sleep(5)
-        with pytest.raises(paxos.NotAvailable, match=r"needs the code of version 1.*paxos freeze"):
-            await bank.at(1).read(old.get())
-        with pytest.raises(paxos.Refused):
-            await bank.world.node(1).admin.upgrade()
-        await bank.deploy(old)
         assert await bank.everywhere(old.get()) == {total}
-        assert (await bank.at(1).status()).version == 1
+        assert await bank.at(1).execute(old.deposit(7)) == total + 6
+        assert (await bank.at(1).status()).version == 2
 
     play(story, old, kind, auto_upgrade=True)
 
 
 @both_kinds
-def test_a_killed_node_without_the_code_fetches_a_checkpoint(release: Release, kind: str) -> None:
+def test_a_killed_node_without_the_code_catches_up(release: Release, kind: str) -> None:
     old = release()
 
     async def story(bank: Service) -> None:
@@ -751,7 +703,7 @@ def test_a_checkpoint_has_the_versions_of_the_kinds(release: Release) -> None:
     play(story, old, "bank")
 
 
-def test_a_group_that_has_missed_an_upgrade_names_the_code_that_it_needs(
+def test_a_group_that_has_missed_an_upgrade_needs_no_code_of_it(
     release: Release, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     old = release()
@@ -759,233 +711,37 @@ def test_a_group_that_has_missed_an_upgrade_names_the_code_that_it_needs(
     async def story(bank: Service) -> None:
         await bank.at(1).execute(old.deposit(7))
         with monkeypatch.context() as patch:
-            patch.setattr(Versions, "wanted", lambda self, kind: 1)
+            patch.setattr(Timestamps, "_left", lambda self, group: None)
             await bank.deploy(release(1, copies=(old,)), 1)
             with pytest.raises(paxos.OutcomeUnknown, match="version 2 is in force in group 'a'"):
                 await bank.world.node(1).admin.upgrade()
             await bank.close()
-        with pytest.raises(paxos.SchemaDiffers, match="needs the code of version 2"):
-            await bank.deploy(release(2), 1)
+        await bank.deploy(release(2), 1)
+        assert await bank.at(1).execute(old.deposit(7)) == 12
 
     play(story, old, "bank", nodes=1)
-
-
-# -- the operator's leave
 
 
 @contextlib.contextmanager
 def opened(path: Path, code: Any, kind: str) -> Iterator[Any]:
     given: dict[str, Any] = {"kinds": {kind: code}} if kind else {"state_machine": code}
     with paxos.SyncNode.open(path, node_id=1, cluster=book(1), **given) as node:
-        yield node, node.create_group("a", kind=kind, timeout=DEADLINE) if kind else node
-
-
-def accept(path: Path) -> str:
-    result = CliRunner().invoke(admin.command, ["accept-code", str(path)], catch_exceptions=False)
-    return result.output
+        yield node.create_group("a", kind=kind, timeout=DEADLINE) if kind else node
 
 
 @both_kinds
 @pytest.mark.parametrize("checkpoint", [False, True])
-def test_one_step_lets_a_killed_single_node_go_on(
+def test_a_killed_single_node_goes_on_with_edited_code(
     release: Release, tmp_path: Path, kind: str, checkpoint: bool
 ) -> None:
     old, new, killed = release(), release(1, LIMIT), tmp_path / "killed"
-    with opened(tmp_path / "node", old, kind) as (_, bank):
+    with opened(tmp_path / "node", old, kind) as bank:
         bank.execute(old.deposit(7), timeout=DEADLINE)
         if checkpoint:
             bank.admin.checkpoint()
         bank.execute(old.deposit(7), timeout=DEADLINE)
         shutil.copytree(tmp_path / "node", killed)
-    with (
-        pytest.raises(paxos.SchemaDiffers, match=f"{new.__module__}:Bank --from.*accept-code {killed}`"),
-        opened(killed, new, kind),
-    ):
-        pass
-    assert "an acknowledged write may get another effect" in accept(killed)
-    for _ in range(2):
-        with opened(killed, new, kind) as (_, bank):
-            assert bank.read(new.get(), timeout=DEADLINE) == (13 if checkpoint else 12)
+    for total in 20, 26:
+        with opened(killed, new, kind) as bank:
+            assert bank.execute(new.deposit(7), timeout=DEADLINE) == total
             assert (bank.status().version, bank.status().alarms) == (2, {})
-
-
-STOPS = """
-    @paxos.command
-    def spoil(self) -> None:
-        self.total += 1000
-        if not False:
-            raise SystemError  # stops the group
-"""
-
-
-@both_kinds
-@pytest.mark.parametrize("killed", [False, True])
-def test_corrected_code_begins_at_the_instance_that_has_failed(
-    release: Release, tmp_path: Path, kind: str, killed: bool
-) -> None:
-    old, path = release(0, STOPS), tmp_path / ("killed" if killed else "node")
-    new = release(1, STOPS.replace("False", "True").replace("1000", "500"), (old,) * killed)
-    with opened(tmp_path / "node", old, kind) as (node, bank):
-        if kind:
-            node.create_group("b", kind=kind, timeout=DEADLINE).execute(old.deposit(5), timeout=DEADLINE)
-        assert [bank.execute(old.deposit(each), timeout=DEADLINE) for each in (100, 3)] == [100, 103]
-        with pytest.raises(paxos.PaxosError, match="SystemError"):
-            bank.execute_many([old.deposit(1), old.spoil()], timeout=DEADLINE)  # half of the instance is applied
-        asyncio.run(
-            until(lambda: b"stopped" in (tmp_path / "node/checkpoints/schemas").read_bytes(), "the stop is noted")
-        )
-        shutil.copytree(tmp_path / "node", tmp_path / "killed")
-    if killed:
-        with pytest.raises(paxos.ConfigError, match=r"freeze .* --from .*paxos admin skip"):
-            accept(path)
-        with mock.patch("paxos.node.checkpoints.last_checkpoints.Closing.make_checkpoints"), opened(path, new, kind):
-            asyncio.run(
-                until(lambda: b'"replayable":true' in (path / "checkpoints/schemas").read_bytes(), "the copy stops")
-            )
-    assert "acknowledged writes stay" in accept(path)
-    for _ in range(2):
-        with opened(path, new, kind) as (node, bank):
-            assert bank.execute(old.deposit(1), timeout=DEADLINE) == 603
-            assert not kind or node.group("b").read(old.get(), timeout=DEADLINE) == 5
-
-
-@pytest.mark.parametrize("same", [False, True])
-def test_a_stopped_state_is_built_again_from_new_objects_of_the_factory(
-    release: Release, tmp_path: Path, same: bool
-) -> None:
-    quiet = STOPS + "    @paxos.command\n    def add(self) -> None: self.total += 1"  # no result shows the state
-    old = release(0, quiet)
-
-    def make() -> Any:
-        bank = old()
-        bank.total = 50
-        return bank
-
-    with opened(tmp_path / "node", cache(make) if same else make, "") as (node, _):
-        node.execute(old.add(), timeout=DEADLINE)
-        with pytest.raises(paxos.PaxosError, match="SystemError"):
-            node.execute(old.spoil(), timeout=DEADLINE)
-    if same:
-        with pytest.raises(paxos.ConfigError, match="neither a checkpoint"):
-            accept(tmp_path / "node")
-        return
-    accept(tmp_path / "node")
-    with opened(tmp_path / "node", release(0, quiet.replace("False", "True")), "") as (node, _):
-        assert node.read(old.get(), timeout=DEADLINE) == 1051
-
-
-def test_an_old_stop_lets_no_code_stand_in_for_a_later_version(
-    release: Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(
-        deployment.Deployment, "tend", lambda self: None
-    )  # no checkpoint comes, and no stop is forgotten
-    monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints._needs_checkpoint", lambda group: False)
-    first, path = release(0, STOPS), tmp_path / "node"
-    second = release(1, STOPS.replace("False", "self.total > 1000"), (first,))
-    for code, name in (first, "a"), (second, "b"):
-        with opened(path, code, "bank") as (node, bank):
-            total = bank.execute(first.deposit(10), timeout=DEADLINE)
-            with pytest.raises(paxos.PaxosError, match="SystemError"):
-                node.create_group(name, kind="bank", timeout=DEADLINE).execute(first.spoil(), timeout=DEADLINE)
-        accept(path)
-    with opened(path, release(5, STOPS.replace("False", "True"), (first, second)), "bank") as (_, bank):
-        assert bank.read(first.get(), timeout=DEADLINE) == total == 1019
-
-
-def test_accepted_code_may_raise_where_the_old_code_has_succeeded(release: Release, tmp_path: Path) -> None:
-    old, new = release(), release("0 // (amount - 7)")
-    with opened(tmp_path / "node", old, "") as (node, _):
-        node.execute(old.deposit(7), timeout=DEADLINE)
-        results = node._runtime.first.applier.machines.results
-        asyncio.run(until(lambda: not results.unrecorded, "the log has the checksums"))
-        node.execute(old.deposit(1), timeout=DEADLINE)
-        shutil.copytree(tmp_path / "node", tmp_path / "killed")
-    accept(tmp_path / "killed")
-    with opened(tmp_path / "killed", new, "") as (node, _):
-        assert node.execute(new.deposit(1), timeout=DEADLINE) == 2
-        assert node.status().alarms == {"command-failed": 1}
-
-
-@both_kinds
-def test_accepted_code_replays_a_switch_that_no_checkpoint_has(
-    release: Release, tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(deployment, "CHECKPOINTS_PER_SECOND", 0)
-    old, killed = release(), tmp_path / "killed"
-    with opened(tmp_path / "node", old, kind) as (_, bank):
-        bank.execute(old.deposit(7), timeout=DEADLINE)
-    with opened(tmp_path / "node", release(0, LIMIT), kind) as (_, bank):
-        assert bank.execute(old.deposit(2), timeout=DEADLINE) == 9
-        shutil.copytree(tmp_path / "node", killed)
-    accept(killed)
-    with opened(killed, release(1, LIMIT), kind) as (_, bank):
-        assert bank.read(old.get(), timeout=DEADLINE) == 8
-
-
-def test_after_a_stop_the_old_code_serves_the_other_groups_despite_a_permission(
-    release: Release, tmp_path: Path
-) -> None:
-    old, path = release(0, STOPS), tmp_path / "node"
-    with opened(path, old, "bank") as (node, _), pytest.raises(paxos.PaxosError, match="SystemError"):
-        node.create_group("b", kind="bank", timeout=DEADLINE).execute(old.spoil(), timeout=DEADLINE)
-    assert "acknowledged writes stay" in accept(path)
-    with opened(path, old, "bank") as (_, bank):
-        assert bank.execute(old.deposit(7), timeout=DEADLINE) == 7
-        assert bank.status().version == 1
-
-
-def test_a_stop_just_before_the_close_is_recorded(
-    release: Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """On a busy node, the failure uses up the turn, and the close may come before the next one."""
-    old, path = release(0, STOPS), tmp_path / "node"
-    with opened(path, old, "bank") as (node, bank):
-        bank.execute(old.deposit(7), timeout=DEADLINE)
-        notice = (versions := node._runtime.cluster.versions).notice
-        monkeypatch.setattr(versions, "notice", lambda group: group.error or notice(group))
-        with pytest.raises(paxos.PaxosError, match="SystemError"):
-            bank.execute(old.spoil(), timeout=DEADLINE)
-    assert "acknowledged writes stay" in accept(path)
-
-
-def test_a_start_with_the_old_code_takes_the_permission_back(release: Release, tmp_path: Path) -> None:
-    old = release()
-    for _ in range(2):
-        with opened(tmp_path / "node", old, "") as (node, _):
-            node.execute(old.deposit(7), timeout=DEADLINE)
-            shutil.rmtree(tmp_path / "killed", ignore_errors=True)
-            shutil.copytree(tmp_path / "node", tmp_path / "killed")
-        accept(tmp_path / "node")
-    with pytest.raises(paxos.SchemaDiffers, match="accept-code"), opened(tmp_path / "killed", release(1), ""):
-        pass
-
-
-@pytest.mark.proof
-def test_corrected_code_replaces_code_on_which_no_majority_agrees(release: Release, tmp_path: Path) -> None:
-    old, new = release("self.__hash__()"), release()
-
-    async def story(c: Cluster) -> None:
-        await c.nodes[1].execute(old.deposit(7), timeout=DEADLINE)
-        await until(lambda: all("diverged" in each.status().result().alarms for each in c.nodes.values()), "all stop")
-        for node in (1, 2, 3):
-            await c.stop(node)
-            accept(tmp_path / str(node))
-        await asyncio.gather(*[c.start(node, machine=new) for node in (1, 2, 3)])
-        assert await c.nodes[2].execute(new.deposit(1), timeout=DEADLINE) == 8
-
-    run(tmp_path, story, machine=old)
-
-
-def test_a_member_of_a_working_cluster_gets_no_leave(release: Release, tmp_path: Path) -> None:
-    old, addresses = release(), book(2)
-    with contextlib.ExitStack() as stack:
-        nodes = [
-            stack.enter_context(
-                paxos.SyncNode.open(tmp_path / str(each), node_id=each, cluster=addresses, state_machine=old)
-            )
-            for each in addresses
-        ]
-        nodes[0].execute(old.deposit(7), timeout=DEADLINE)
-    with pytest.raises(paxos.ConfigError, match="several nodes"):
-        accept(tmp_path / "1")

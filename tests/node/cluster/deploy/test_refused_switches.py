@@ -10,9 +10,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest import mock
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
+from paxos.machine.tentative import Tentative
 
 import paxos
 from campaign.brought_back import call, newest_checkpoint
@@ -20,13 +21,9 @@ from failing import Bug, Failing
 from marks import proofs
 from nodes import DEADLINE, book
 from paxos.cli import main
-from paxos.group.checkpoints import maker
-from paxos.group.system.deploy import code_in_force
-from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.node.cluster.deploy.trials import Trials
 from paxos.node.cluster.groups import Groups
 from paxos.offline.backups.restore_group import GroupRestore
-from process_cluster import wait_until
 from releases import follows
 
 
@@ -42,7 +39,7 @@ class Old(paxos.Replicated):
     @paxos.command
     def put(self, key: int, name: str) -> list[str]:
         self.people[key] = Person(name)
-        return self.show()  # so the nodes also compare which code has run
+        return self.show()
 
     @paxos.query
     def show(self) -> list[str]:
@@ -82,12 +79,6 @@ class Tolerant(Marked):
 
 #: Leaves out the trial, as if the row that does not fit came after it.
 no_trial = partial(mock.patch.object, Trials, "run", AsyncMock(return_value=(0, [])))
-
-
-@pytest.fixture
-def replays(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No checkpoint follows a switch, so each restart replays it."""
-    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS_PER_SECOND", 0)
 
 
 class Shops(Failing):
@@ -132,10 +123,9 @@ class Shops(Failing):
         return [each.group or "" for each in self.facts().alarms if each.active and each.cause == "switch-refused"]
 
 
-def test_a_group_that_has_stopped_does_not_hold_up_the_release_that_may_repair_it() -> None:
+def test_a_group_that_has_stopped_does_not_hold_up_the_release() -> None:
     async def story(sim: Shops) -> None:
-        with mock.patch.object(Old, "apply_batch", side_effect=Bug), pytest.raises(paxos.PaxosError):
-            await sim.at(2, "far").execute(Old.put(1, "b"), timeout=2)
+        sim.cluster.replicas[1].runtime.groups.get("far").state.fail(Bug(), "the group has failed")
         with pytest.raises(paxos.OutcomeUnknown, match="in force in group 'far'"):
             await sim.node(1).admin.upgrade()
         assert await sim.show("near") == ["+a"]
@@ -258,7 +248,6 @@ def test_a_refused_rollback_leaves_the_newer_code(way: str) -> None:
     Shops().play(story)
 
 
-@pytest.mark.usefixtures("replays")
 @pytest.mark.parametrize("group", ["near", *proofs("", "far")])
 def test_a_release_that_accepts_the_data_may_follow(group: str) -> None:
     async def story(sim: Shops) -> None:
@@ -289,20 +278,6 @@ def test_a_release_without_copies_takes_over_a_group_that_lags() -> None:
     Shops().play(story)
 
 
-def test_no_thread_sees_a_version_that_the_group_then_refuses() -> None:
-    async def story(sim: Shops) -> None:
-        def switch_to(typed: CodeInForce, *arguments: int, real: Any = CodeInForce.switch_to) -> Any:
-            seen.add(agreed.in_force)
-            return real(typed, *arguments)
-
-        seen, agreed = set[int](), sim.cluster.replicas[1].runtime.groups.get("far").agreed
-        with mock.patch.object(CodeInForce, "switch_to", switch_to):
-            await sim.fail_in("far")
-        assert seen == {1}
-
-    Shops().play(story)
-
-
 def test_a_corrected_group_does_not_wait_for_another_one() -> None:
     async def story(sim: Shops) -> None:
         await sim.put("near", "a")
@@ -316,12 +291,8 @@ def test_a_corrected_group_does_not_wait_for_another_one() -> None:
     Shops().play(story)
 
 
-@pytest.mark.usefixtures("replays")
-@pytest.mark.parametrize("own_thread", [False, *proofs(True)])
 @pytest.mark.parametrize("group", ["near", *proofs("")])
-def test_an_absent_node_and_each_replay_refuse_at_the_same_instance(
-    group: str, own_thread: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_absent_node_and_each_replay_refuse_at_the_same_instance(group: str) -> None:
     async def story(sim: Shops) -> None:
         await sim.crash(3)
         await sim.sleep(5)
@@ -337,7 +308,6 @@ def test_an_absent_node_and_each_replay_refuse_at_the_same_instance(
         for node in 1, 2, 3:
             assert await sim.at(node, group).execute(Old.put(3, "d")) == ["+a", "+b", "+c", "+d"]
 
-    monkeypatch.setattr(Old, "own_thread", own_thread)
     Shops().play(story)
 
 
@@ -402,7 +372,6 @@ def test_the_rollback_of_another_kind_leaves_the_way_on() -> None:
 
 @pytest.mark.proof
 @pytest.mark.parametrize("way", ["watches", "observer", "voter", "checkpoint"])
-@pytest.mark.usefixtures("replays")
 def test_observers_and_new_members_keep_the_old_code(way: str) -> None:
     async def story(sim: Shops) -> None:
         add = partial(sim.node(1).admin.add, 3, "node3:7000", observer=way in ("watches", "observer"))
@@ -427,25 +396,6 @@ def test_observers_and_new_members_keep_the_old_code(way: str) -> None:
     Shops(first=2).play(story)
 
 
-def test_a_misfit_of_code_that_stands_in_for_one_state_machine_stops_the_group() -> None:
-    """Other nodes may have switched to the real code, so this node must not go on with the old one."""
-    choose = CodeInForce._choose
-
-    def accepted(typed: CodeInForce, version: int, id_: int, instance: int) -> object:
-        return choose(typed, version, id_, instance)._replace(stands_in=(version, id_) == (2, 1))
-
-    async def story() -> None:
-        sim.cluster.tolerate(TypeError)
-        await sim.node(1).execute_many([Old.put(0, "a"), Old.put(1, "a")], machine=1)
-        with mock.patch.object(CodeInForce, "_choose", accepted):
-            await sim.deploy(1, {0: New, 1: New})
-            await sim.until(lambda: sim.alarms)
-        assert [alarm.cause for alarm in sim.alarms] == ["apply-failed"]
-
-    with no_trial(), Failing({0: Old, 1: Old}, nodes=1, first=1, auto_upgrade=True) as sim:
-        sim.run(story())
-
-
 def test_no_state_machine_switches_alone_and_auto_upgrade_does_not_repeat() -> None:
     async def story() -> None:
         await sim.node(1).execute(Old.put(0, "a"), machine=0)
@@ -468,9 +418,9 @@ def test_a_group_that_is_brought_back_keeps_the_old_code() -> None:
         await sim.at(2, "far").admin.checkpoint()
         with newest_checkpoint(sim, 2, "far") as source:
             async with await sim.connect(2) as client:
-                made = await GroupRestore(partial(call, client), source, "back").run(New)
-        assert "earlier version 1" in str(made.warning)
+                await GroupRestore(partial(call, client), source, "back").run(New)
         assert await sim.show("back") == ["a", "a"]
+        assert "back" in sim.alarmed()
         await asyncio.gather(sim.put("far", "b"), sim.put("back", "c"))
         await sim.node(1).admin.upgrade()
         assert await sim.show("back") == ["+a", "+c"]
@@ -480,10 +430,9 @@ def test_a_group_that_is_brought_back_keeps_the_old_code() -> None:
 
 @pytest.mark.proof
 @pytest.mark.processes
-@pytest.mark.usefixtures("replays")
 @pytest.mark.parametrize("name", ["", "a"])
-def test_a_mirror_and_a_tool_refuse_the_switch_too(
-    tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+def test_a_tool_and_a_checkpoint_keep_the_refusal(
+    tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     @contextlib.contextmanager
     def opened(code: type[Old]) -> Any:
@@ -494,7 +443,6 @@ def test_a_mirror_and_a_tool_refuse_the_switch_too(
     at = ["--at", f"unix:{tmp_path}/s"]
     with opened(Old) as group:
         group.execute_many([Old.put(0, "a"), Old.put(1, "a")], timeout=DEADLINE)
-    monkeypatch.setattr("paxos.node.checkpoints.last_checkpoints.Closing.make_checkpoints", Mock())
     with no_trial(), opened(New) as group:
         assert main(["admin", "upgrade", *at]) == 1
         assert "by_name" in capsys.readouterr().err
@@ -503,11 +451,9 @@ def test_a_mirror_and_a_tool_refuse_the_switch_too(
     capsys.readouterr()
     assert main(["inspect", "state", "--app", f"{__name__}:New", "--path", f"{tmp_path}/node", "--group", name]) == 0
     assert '"b"' in capsys.readouterr().out
-    monkeypatch.setattr(maker, "SMALL_IN_MEMORY_BYTES", 0)
     with opened(New) as group:
         assert group.read(Old.show(), timeout=DEADLINE) == ["a", "b"]
-        with mock.patch("paxos.group.checkpoints.checkpoint.CheckpointWriter.commit", side_effect=OSError("no mirror")):
-            group.admin.checkpoint()
+        group.admin.checkpoint()
         assert group.status().alarms == {"upgrade-overdue": 1}
     with opened(New) as group:
         assert group.read(Old.show(), timeout=DEADLINE) == ["a", "b"]
@@ -515,24 +461,15 @@ def test_a_mirror_and_a_tool_refuse_the_switch_too(
         assert group.read(Old.show(), timeout=DEADLINE) == ["+a", "+b"]
 
 
-@pytest.mark.proof
-def test_an_error_of_the_host_stops_the_group_and_corrected_code_repairs_it(tmp_path: Path) -> None:
-    opened = partial(paxos.SyncNode.open, tmp_path, node_id=1, cluster=book(1))
-    with opened(kinds={"shop": Old}) as node:
-        node.create_group("a", kind="shop", timeout=DEADLINE).execute(Old.put(0, "a"), timeout=DEADLINE)
-    greedy = mock.patch.object(code_in_force, "prepare_state", side_effect=MemoryError)
-    with no_trial(), greedy, opened(kinds={"shop": New}) as node:
+def test_an_error_of_the_host_only_delays_the_switch() -> None:
+    async def story(sim: Shops) -> None:
+        with no_trial(), mock.patch.object(Tentative, "__init__", side_effect=MemoryError):
+            with pytest.raises(paxos.OutcomeUnknown, match="in force in"):
+                await sim.node(1).admin.upgrade(kind="shop")
+            assert (await sim.show("near"), sim.alarmed()) == (["a"], [])
+        assert await sim.at(2, "near").execute(Old.put(1, "b")) == ["+a", "+b"]
 
-        def names_the_group() -> bool:
-            with pytest.raises(paxos.PaxosError) as raised:
-                node.admin.upgrade(timeout=1)
-            assert not isinstance(raised.value, paxos.VersionRefused) or "not fit" not in str(raised.value)
-            return "in force in group 'a'" in str(raised.value) and "apply-failed" in node.status().alarms
-
-        wait_until(names_the_group, "the group stops")
-    assert main(["admin", "accept-code", str(tmp_path)]) == 0
-    with opened(kinds={"shop": Tolerant}) as node:
-        assert node.group("a").execute(Old.put(1, "a"), timeout=DEADLINE) == ["+a", "+a"]
+    Shops().play(story)
 
 
 @pytest.fixture
@@ -544,19 +481,6 @@ def lagging(tmp_path: Path) -> Callable[..., paxos.SyncNode]:
     with no_trial(), opened(state_machine=New) as node, pytest.raises(paxos.VersionRefused, match="does not fit"):
         node.admin.upgrade(timeout=DEADLINE)
     return opened
-
-
-def test_the_code_that_a_group_has_refused_does_not_stand_in_after_a_stop(
-    lagging: Callable[..., paxos.SyncNode], tmp_path: Path
-) -> None:
-    with lagging(state_machine=New) as node:
-        node.execute(Old.put(2, "c"), timeout=DEADLINE)
-        with mock.patch.object(Person, "__init__", side_effect=SystemError), pytest.raises(paxos.PaxosError):
-            node.execute(Old.put(2, "b"), timeout=DEADLINE)
-    assert main(["admin", "accept-code", str(tmp_path)]) == 0
-    for _ in range(2):
-        with lagging(state_machine=Tolerant) as node:
-            assert node.read(Old.show(), timeout=DEADLINE) == ["+a", "+a", "+b"]
 
 
 @pytest.mark.usefixtures("lagging")

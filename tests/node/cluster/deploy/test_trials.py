@@ -1,4 +1,4 @@
-"""The trial before an upgrade: where it runs, and what the operator hears."""
+"""The trial before an upgrade, and what the operator hears."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import contextlib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
@@ -14,8 +13,6 @@ import paxos
 from marks import proofs
 from nodes import DEADLINE, book
 from paxos.cli import main
-from paxos.group.checkpoints import maker
-from paxos.group.checkpoints.mirror import Mirror, OtherCode
 from paxos.group.system.deploy.code_in_force import CodeInForce
 from releases import follows
 
@@ -42,22 +39,20 @@ class Narrow(Prices):
 
 @pytest.fixture
 def trials(monkeypatch: pytest.MonkeyPatch) -> list[object]:
-    """Has an entry for each trial in this process. Each state counts as large, and each scan as long."""
+    """Has an entry for each trial in this process. Each scan counts as long."""
     found: list[object] = []
     real: Any = CodeInForce.try_switch
     monkeypatch.setattr(CodeInForce, "try_switch", lambda *arguments: found.append(arguments) or real(*arguments))
     monkeypatch.setattr("paxos.node.cluster.deploy.trials.NOTICEABLE_SECONDS", 0)
-    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS_PER_SECOND", 0)
-    monkeypatch.setattr(maker, "SMALL_IN_MEMORY_BYTES", 0)
     return found
 
 
 @contextlib.contextmanager
-def deployed(path: Path, new: type, kind: str = "", *, mirror: bool = False) -> Iterator[Any]:
-    """Yields a node before its upgrade, and a group with one write in its checkpoint and one in its log."""
+def deployed(path: Path, new: type, kind: str = "") -> Iterator[Any]:
+    """Yields a node before its upgrade, and a group with two writes."""
     for code in Prices, new:
         given: dict[str, Any] = {"kinds": {kind: code}} if kind else {"state_machine": code}
-        given |= {"mirror": mirror and code is new, "serve": f"unix:{path}/s"}
+        given |= {"serve": f"unix:{path}/s"}
         with paxos.SyncNode.open(path / "node", node_id=1, cluster=book(1), **given) as node:
             group = node.create_group("a", kind=kind, timeout=DEADLINE) if kind else node
             group.execute(Prices.put(1), timeout=DEADLINE)
@@ -81,22 +76,11 @@ def test_only_a_scan_of_rows_has_a_warning(
     assert len(trials) == 1 or not count, "the upgrade reuses a long trial"
 
 
-@pytest.mark.processes
 @pytest.mark.parametrize("kind", proofs("", "bank"))
-def test_the_mirror_tries_the_present_state(tmp_path: Path, trials: list[object], kind: str) -> None:
-    with deployed(tmp_path, Narrow, kind, mirror=True) as (node, group):
+def test_a_trial_sees_the_present_state(tmp_path: Path, kind: str) -> None:
+    with deployed(tmp_path, Narrow, kind) as (node, group):
         group.execute(Prices.put(None), timeout=DEADLINE)
         with pytest.raises(paxos.VersionRefused, match=r"does not fit.*prices"):
             node.admin.upgrade(timeout=DEADLINE)
         group.execute(Prices.put(1), timeout=DEADLINE)
         assert node.admin.upgrade(kind=kind, timeout=DEADLINE) == 2
-    assert not trials
-
-
-def test_the_node_runs_the_trial_if_its_mirror_fails(
-    tmp_path: Path, trials: list[object], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(Mirror, "answer", answer := Mock(side_effect=OtherCode("bank.py")))
-    with deployed(tmp_path, Narrow, mirror=True) as (node, _):
-        assert node.admin.upgrade(timeout=DEADLINE) == 2
-        assert len(trials) == answer.call_count == 1
