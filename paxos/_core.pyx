@@ -12,7 +12,7 @@ file. Therefore a simulation can run it, too. Four roles do most of the work:
 
 The roles share one struct, `Replica`, and never call one another. `_finish` ends each step and passes the results of
 one role to the others. `_membership` and `_leadership` keep state that is the same on all nodes. `_read_index` confirms
-reads without a log write.
+reads without a log write. `_requests` brings the calls of typed classes to the Python code of the leader.
 
 Where the state changes, `invariant` states what safety rests on. No effect of a step that breaks an invariant is executed.
 
@@ -97,6 +97,7 @@ from paxos.native.protocol._read_index cimport (
     read_index_answered, read_index_ask, read_index_asked, read_index_begin, read_index_deadline, read_index_due,
     read_index_elected, read_index_pump, read_index_reply, read_index_step_down,
 )
+from paxos.native.protocol._requests cimport requests_offer, requests_relieve
 from paxos.native.protocol._sleep cimport sleep_asked, sleep_asks, sleep_disturbed, sleep_due, sleep_end, sleep_ends
 from paxos.native.protocol._replica cimport (
     Chunk, FEW_SLOTS, Options, Pending, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, FIRST_SLOTS, Replica, Slot, frame_begin,
@@ -143,20 +144,26 @@ cdef Replica *replica_new(const Options *options, const Membership *members, uin
     return r
 
 
+cdef void _free_chunks(Chunk *c) noexcept nogil:
+    cdef Chunk *next
+    while c != NULL:
+        next = c.next
+        value_unref(c.bytes)
+        free(c)
+        c = next
+
+
 cdef void replica_free(Replica *r) noexcept nogil:
     cdef uint64_t i
-    cdef Chunk *c
     if r == NULL:
         return
     for i in range(r.slot_room):
         slot_free(&r.slots[i])
     for i in range(r.pending_room):
         value_unref(r.pending[i].bytes)
-    while r.queue_head != NULL:
-        c = r.queue_head
-        r.queue_head = c.next
-        value_unref(c.bytes)
-        free(c)
+    _free_chunks(r.queue_head)
+    _free_chunks(r.requests.head)
+    _free_chunks(r.given.head)
     for i in range(MEMBER_ROWS):
         free(r.origins[i].bits)
     free(r.wanted)
@@ -241,6 +248,8 @@ cdef void _answer_heartbeat(Replica *r, uint32_t to, const Ballot *ballot, uint6
     reply.lease = lease
     # While another leader may hold a lease from this node, this node cannot take over. So it reports priority 0.
     reply.priority = r.options.priority if r.may_lead and not leadership_bound(r, ballot, ballot) else 0
+    if r.now < r.spared_until:
+        reply.priority = min(reply.priority, 1)     # or the leadership would come back at once (rule 90)
     reply.full = r.disk_full
     frame_end(r, NULL)
 
@@ -421,6 +430,8 @@ cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept 
         value_unref(value)
     elif frame.type == FRAME_PROMISE:
         election_promise(r, index, frame, <const Promise *>data)
+    elif frame.type == FRAME_RELIEVE and (<const Relieve *>data).busy:
+        requests_relieve(r, index, <const Relieve *>data)
     elif frame.type == FRAME_RELIEVE:
         if election_relieved(r, index, <const Relieve *>data):
             leadership_hand(r, index)
@@ -571,6 +582,11 @@ cdef bint replica_transfer(Replica *r, int64_t now, uint32_t node) noexcept nogi
     if until != 0:
         r.hand_until = until        # keep the old time limit, because new values wait during a hand-over
     return True
+
+
+cdef void replica_offer(Replica *r, int64_t now) noexcept nogil:
+    _now(r, now)
+    requests_offer(r)
 
 
 cdef bint replica_lease(Replica *r, int64_t now, uint64_t lease) noexcept nogil:

@@ -7,7 +7,7 @@ A frame that depends on log records is held until these records are durable (rul
 _log_backlog, which keeps them in memory while the disk is full.
 """
 cimport cython
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MIN, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcmp, memcpy, memset
 from paxos.native.protocol._codec cimport crc32c, out_clear
@@ -17,7 +17,8 @@ from paxos._core cimport (
 from paxos.native.engine._busy cimport busy_wake
 from paxos.native.engine._queues cimport (
     EVENT_BEHIND, EVENT_DIVERGED, EVENT_FORMED, EVENT_LEADER, EVENT_LEADERSHIP, EVENT_MEMBERSHIP, EVENT_READ_INDEX,
-    EVENT_SETTLED, Event, Submission, clock_now, queues_event, queues_lease, queues_log, queues_members,
+    EVENT_LEADER_BUSY, EVENT_REQUEST, EVENT_SETTLED, Event, Submission, clock_now, queues_event, queues_lease, queues_log,
+    queues_members,
 )
 from paxos.native.engine._chosen_cache cimport cache_chosen, cache_jump
 from paxos.native.protocol._leadership cimport leadership_lease
@@ -29,7 +30,7 @@ from paxos.native.protocol._types cimport (
     EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_FORMED, EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP,
     EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_SEND, EFFECT_SETTLED, SETTLE_NOT_AVAILABLE, BLOCK_BYTES,
     ChunkHead, Effect, Frame, NO_ROW, Outbox, RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, VALUE_BATCH, Value, bit,
-    value_ref, value_unref, xalloc, xrealloc,
+    value_ref, value_unref, xalloc, xrealloc, EFFECT_LEADER_BUSY, EFFECT_REQUEST,
 )
 from paxos.native.engine._log_backlog cimport log_record
 from paxos.native.engine._step_log cimport step_log
@@ -165,6 +166,16 @@ cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil:
             cache_chosen(h, g, e.instance, e.value)
             if e.value != NULL and e.value.kind == VALUE_BATCH:
                 _note_learned(h, g, e.instance + 1)
+        elif e.type == EFFECT_REQUEST:
+            event = queues_event(&h.queues, EVENT_REQUEST, group)
+            event.value = value_ref(e.value)
+            event.instance = e.instance
+            event.a = e.end
+            event.b = <uint64_t>(g.replica.stamp.time - g.replica.stamp.reading if h.wall_known else INT64_MIN)
+        elif e.type == EFFECT_LEADER_BUSY:
+            event = queues_event(&h.queues, EVENT_LEADER_BUSY, group)
+            event.a = e.code
+            event.b = <uint64_t>h.now
         elif e.type == EFFECT_READ:
             peers = node_member_indexes(g, e.peers)
             for k in range(h.formation.members.count):

@@ -98,7 +98,7 @@ cdef void groups_make(Host *h, uint32_t id, const Value *members) noexcept nogil
 @cython.overflowcheck(False)        # the id of the clock is a hash
 cdef bint group_stamp(Host *h, HostedGroup *g) noexcept nogil:
     cdef Replica *r = g.replica
-    if r.queue_head == NULL:
+    if r.queue_head == NULL and r.requests.head == NULL:
         return True
     if h.wall_known:
         r.stamp.kind = STAMP_KIND

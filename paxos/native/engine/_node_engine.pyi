@@ -194,6 +194,21 @@ class GroupEngine:
         """
     def submit_one(self, callers: Callers, completion: Any, value: bytes, timeout: float, machine: int) -> bool:
         """The fast path of ``submit`` for one value. Returns False if the caller must use ``submit``. Raises Overloaded."""
+    def submit_request(self, into: int, values: Sequence[bytes | bytearray | memoryview], deadline_ns: int) -> int:
+        """Like ``submit``, but the leader does not propose the chunk. Its Python code gets a Request event (rule 87).
+
+        In ``Chosen.settled``, the chunk has one value: its receipt.
+        """
+    def submit_commit(self, record: bytes, receipts: Sequence[bytes], deadline_ns: int) -> int:
+        """Proposes ``record``, followed by the receipts, as values for COMMITS_ID in one instance. Returns the record's number.
+
+        The outcome is "not available" unless this node leads, under the ballot of each receipt. No option limits commits. Raises
+        ValueError above 64 MiB, and Overloaded only if 65,535 chunks have followed one that still waits.
+        """
+    def set_working(self, works: bool) -> None:
+        """Says that the applying thread begins or ends making a commit of this group. That causes no hand-over (rule 90)."""
+    def offer_relief(self) -> None:
+        """Answers a LeaderBusy event: this node could run the calls now."""
     def admit(self) -> None:
         """Raises Overloaded if every proposal would be refused now. May be called on any thread."""
     def start(self, applied: int) -> int:

@@ -9,7 +9,7 @@ cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 from paxos.native.engine._groups cimport groups_add
-from paxos.native.engine._histogram cimport shared_get
+from paxos.native.engine._histogram cimport shared_get, shared_set
 from paxos.native.engine._ids cimport Ids
 from paxos.native.engine._meter cimport Meter, histogram_read
 from paxos.native.engine._queues cimport (
@@ -18,7 +18,7 @@ from paxos.native.engine._queues cimport (
     ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS, ORDER_STOP_VOTING, ORDER_TRANSFER,
     ORDER_TRIM_LOG, ORDER_ABSTAIN, ORDER_WALL, REASON_COUNT, Status, clock_now, queues_add, queues_alive, queues_disk_full,
     queues_forget, queues_gather, queues_group, queues_leased, queues_members, queues_membership, queues_order,
-    queues_poke, queues_remove, queues_share_lease, queues_status,
+    queues_poke, queues_remove, queues_share_lease, queues_status, ORDER_OFFER,
 )
 from paxos.native.protocol._formation cimport STATE_EMPTY, STATE_FORMED, formation_init
 from paxos.native.log._log_format cimport SEGMENT_FOR_ANY_BYTES, SEGMENT_MAX_BYTES, SEGMENT_MIN_BYTES, RecordRef
@@ -31,11 +31,11 @@ from paxos.native.engine._state cimport LinkFigures, Host, HostedGroup
 from paxos.native.log._log_writer cimport index_chain
 from paxos.native.protocol._starts cimport starts_own
 from paxos.native.engine._pending_proposals cimport (
-    proposals_admit, proposals_drain, proposals_queue, proposals_submit, proposals_submit_one,
+    proposals_admit, proposals_drain, proposals_queue, proposals_submit, proposals_submit_commit, proposals_submit_one,
 )
 from paxos.native.protocol._types cimport (
     ALPHA, WINDOW_CHUNKS, ChunkHead, GROUP_ID_MAX, MAX_MEMBERS, Membership, MembershipHead, NO_ROW, ROUND_MAX, Value,
-    popcount, value_new, xalloc,
+    REQUEST_ID, popcount, value_new, xalloc,
 )
 
 from paxos.native.engine.engine_status import EngineLink, EngineStatus, Recovered
@@ -44,7 +44,7 @@ from paxos.native.engine.known_members import Others, decide, newest, others_of,
 from paxos.native.log.quarantine_mark import NO_WRONG_INSTANCE, distrusted, mark, set_aside
 from paxos.native.log._log_tail import LogTail
 from paxos.native.log._scrub import SegmentScrub
-from paxos.errors import ConfigError, DamagedLog, DiskFull, NodeClosed, NotAvailable, StorageError
+from paxos.errors import ConfigError, DamagedLog, DiskFull, NodeClosed, NotAvailable, Overloaded, StorageError
 
 logger = logging.getLogger("paxos")
 
@@ -610,6 +610,29 @@ cdef class GroupEngine:
         # the caller. No object that the garbage collector tracks may be allocated in between: a collection could release the GIL.
         callers.waiting[proposals_submit_one(&self.host.queues, self.id, callers.machine, value, now, deadline)] = entry
         return True
+
+    def submit_request(self, uint32_t into, values not None, int64_t deadline_ns):
+        self.ensure_open()
+        cdef const GroupQueue *q = proposals_queue(&self.host.queues, self.id)
+        if q.next_seq - q.oldest >= WINDOW_CHUNKS // 2:     # the other numbers are left to the commits
+            raise Overloaded(f"{q.pending_chunks} writes are waiting already: try again later, or write less at once")
+        if not values:
+            raise ValueError("a request holds at least one value")
+        return self.submit(REQUEST_ID, [(<const char *>&into)[:4], *values], deadline_ns)
+
+    def submit_commit(self, bytes record not None, receipts not None, int64_t deadline_ns):
+        cdef bytes joined = b"".join(receipts)
+        self.ensure_open()
+        if len(record) + len(joined) > VALUE_MAX_BYTES:
+            raise ValueError(f"a commit of {len(record) + len(joined)} bytes does not fit into a frame: submit it in parts")
+        return proposals_submit_commit(&self.host.queues, self.id, record, joined, deadline_ns)
+
+    def set_working(self, bint works):
+        shared_set(&self.host.queues.working, <int64_t>self.id + 1 if works else 0)
+
+    def offer_relief(self):
+        if not self.node.stopped:
+            self.order(ORDER_OFFER, 0, 0, 0, NULL)
 
     def admit(self):
         proposals_admit(&self.host.queues, self.id, clock_now(&self.host.queues.clock))

@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
-from paxos._core cimport replica_lease, replica_members, replica_read, replica_transfer
+from paxos._core cimport replica_lease, replica_members, replica_offer, replica_read, replica_transfer
 from paxos.native.engine._busy cimport busy_wake
 from paxos.native.engine._chosen_cache cimport cache_free, frame_head
 from paxos.native.engine._effects cimport begin_delivery, execute_effects
@@ -14,7 +14,7 @@ from paxos.native.engine._queues cimport (
     EVENT_CHAIN, Event, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_DAMAGED_SEGMENT,
     ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS, ORDER_PATIENT,
     ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS, ORDER_STEP_LOG, ORDER_STOP_VOTING,
-    ORDER_TRANSFER, ORDER_ABSTAIN, ORDER_WALL, ORDER_TRIM_LOG, Order, queues_event, queues_orders,
+    ORDER_TRANSFER, ORDER_ABSTAIN, ORDER_OFFER, ORDER_WALL, ORDER_TRIM_LOG, Order, queues_event, queues_orders,
 )
 from paxos.native.engine._state cimport PEER_BACKLOG_BYTES, HostedGroup, group_of
 from paxos.native.engine._step_log cimport step_log_switch
@@ -140,6 +140,9 @@ cdef void _for_group(Host *h, HostedGroup *g, const Order *o) noexcept nogil:
         member_index = membership_index(&g.replica.members, o.node)
         if o.chain or (member_index != NO_ROW and g.replica.priority[member_index] >= g.replica.options.priority):
             replica_transfer(g.replica, h.now, o.node)
+    elif o.type == ORDER_OFFER:
+        replica_offer(g.replica, h.now)
+        execute_effects(h, &g.replica.out, g)
     elif o.type == ORDER_PROMOTE_ONLY:
         g.replica.admitted = o.node
     elif o.type == ORDER_LEASE:

@@ -9,7 +9,7 @@ the chosen values.
 import logging
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MIN, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy
 from paxos.native.engine._admission cimport (
@@ -18,24 +18,27 @@ from paxos.native.engine._admission cimport (
 from paxos.native.engine._queues cimport (
     EVENT_AHEAD, EVENT_BEHIND, EVENT_CHAIN, EVENT_CHOSEN, EVENT_FORMED, EVENT_LOG, EVENT_LEADER, EVENT_LEADERSHIP,
     EVENT_MEMBERSHIP, EVENT_PEER_MESSAGE, EVENT_READ_INDEX, EVENT_SETTLED, EVENT_STEP, Event, GroupQueue,
-    PendingProposal, Queues, Step, clock_now, queues_group, queues_pop, queues_put,
+    EVENT_LEADER_BUSY, EVENT_REQUEST, PendingProposal, Queues, Status, Step, clock_now, queues_group, queues_pop, queues_put,
+    queues_status,
 )
 from paxos.native.engine._step_log cimport step_text
 from paxos.native.protocol._types cimport (
-    WINDOW_CHUNKS, ChunkHead, VALUE_BATCH, Value, incarnation_tag_of, value_new, value_unref, xzalloc,
+    COMMITS_ID, RECEIPT_KIND, REQUEST_ID, WINDOW_CHUNKS, ChunkHead, Receipt, VALUE_BATCH, Value, incarnation_tag_of, value_new,
+    value_unref, xzalloc,
 )
 from paxos.native.log._values cimport chunk_head, chunk_values
 
 from paxos.alarm import text_of_peer
 from paxos.native.engine.engine_events import (
     AppliedAhead, ChainAnswer, ChainsDiffer, Chosen, ChunkFailed, ClusterFormed, FellBehind, LogMessage, LeaderChanged,
-    LeadershipChosen, MembershipChanged, PeerMessage, ReadAnswer,
+    LeaderBusy, LeadershipChosen, MembershipChanged, PeerMessage, ReadAnswer, Request,
 )
 from paxos.errors import NodeClosed, Overloaded, ValueTooLarge
 
 cdef enum:
     # A group may use the reserve only while it holds at most `max_pending_bytes` / RESERVE_DIVISOR.
     RESERVE_DIVISOR = 64
+    REQUEST_HEADS_BYTES = 4096      # a request may exceed the limits by this much: it is never split, and has records around its values
 
 cdef int DEBUG = logging.DEBUG
 # Names of the alarms in paxos.alarm, by AlarmKind.
@@ -58,6 +61,8 @@ cdef uint64_t pend(Queues *d, GroupQueue *q, int64_t now, uint64_t values, uint6
     p.bytes = bytes
     p.values = values
     p.at = now
+    if values == 0:
+        return seq
     if q.pending_chunks == 0:
         admission_begin(&q.admission, now)
     admission_take(&q.admission, now, values, bytes)
@@ -73,7 +78,7 @@ cdef bint settle(Queues *d, GroupQueue *q, uint64_t seq) noexcept nogil:
         return False
     p = proposal(q, seq)
     p.seq = 0
-    q.pending_chunks -= 1
+    q.pending_chunks -= p.values != 0
     q.pending_bytes -= p.bytes
     d.pending_bytes -= p.bytes
     admission_settled(&q.admission, p.values, p.bytes)
@@ -119,6 +124,17 @@ cdef int proposals_admit(Queues *d, uint32_t group, int64_t now) except -1:
     return 0
 
 
+cdef inline void _write_head(const Queues *d, Value *chunk, uint32_t machine, uint64_t seq, uint32_t count, uint64_t size) noexcept:
+    cdef ChunkHead *head = <ChunkHead *>chunk.data
+    head.size = <uint32_t>size
+    head.count = count
+    head.origin = d.node
+    head.restart_count = d.restart_count
+    head.seq = seq
+    head.machine = machine
+    head.incarnation_tag = incarnation_tag_of(d.inc_lo)
+
+
 cdef Value *_new_chunk(Queues *d, uint32_t group, uint32_t machine, int64_t now, uint32_t count, uint64_t size) except NULL:
     """Returns a pending chunk with room for `size` bytes after its head. The caller must fill it, and put it in the queue."""
     cdef GroupQueue *q = proposals_queue(d, group)
@@ -126,14 +142,7 @@ cdef Value *_new_chunk(Queues *d, uint32_t group, uint32_t machine, int64_t now,
         d.crowded = True
         raise Overloaded(f"writes of {d.pending_bytes} bytes are waiting already: try again later")
     cdef Value *chunk = value_new(VALUE_BATCH, count, <uint32_t>(sizeof(ChunkHead) + size))
-    cdef ChunkHead *head = <ChunkHead *>chunk.data
-    head.size = <uint32_t>size
-    head.count = count
-    head.origin = d.node
-    head.restart_count = d.restart_count
-    head.seq = pend(d, q, now, count, size)
-    head.machine = machine
-    head.incarnation_tag = incarnation_tag_of(d.inc_lo)
+    _write_head(d, chunk, machine, pend(d, q, now, count, size), count, size)
     return chunk
 
 
@@ -159,7 +168,7 @@ cdef object proposals_submit_one(Queues *d, uint32_t group, uint32_t machine, by
 
 cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object values, int64_t deadline):
     cdef uint64_t size = 0
-    cdef uint64_t n
+    cdef uint64_t n, spare = REQUEST_HEADS_BYTES if machine == REQUEST_ID else 0
     cdef uint8_t *p
     cdef Value *chunk
     cdef int64_t now
@@ -174,10 +183,10 @@ cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object
         if not PyBytes_CheckExact(value):
             value = items[i] = memoryview(value).tobytes()
         n = <uint64_t>PyBytes_GET_SIZE(value)
-        if n > d.max_value:
+        if n > d.max_value + spare:
             raise ValueTooLarge(f"a value of {n} bytes is above the limit of {d.max_value} bytes")
         size += 4 + n
-    if size > d.max_chunk:
+    if size > d.max_chunk + spare:
         raise ValueTooLarge(f"values of {size} bytes together are above the limit of {d.max_chunk} bytes for one "
                             "submission: split them into several")
     chunk = _new_chunk(d, group, machine, now, <uint32_t>len(items), size)
@@ -185,6 +194,24 @@ cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object
     for value in items:
         p = _fill(p, value)
     return _hand_in(d, group, deadline, chunk)
+
+
+cdef object proposals_submit_commit(Queues *d, uint32_t group, bytes record, bytes receipts, int64_t deadline):
+    cdef GroupQueue *q = proposals_queue(d, group)
+    cdef size_t size = 4 + <size_t>len(record), count = <size_t>len(receipts) // sizeof(Receipt), i
+    cdef Receipt receipt
+    if count * sizeof(Receipt) != <size_t>len(receipts):
+        raise ValueError("a receipt must be the field `receipt` of a Request")
+    for i in range(count):          # a malformed chunk would make the log unreadable
+        memcpy(&receipt, <const char *>receipts + i * sizeof(Receipt), sizeof(Receipt))
+        if receipt.head.count != 1 or not receipt.head.size == <size_t>receipt.length + 4 == sizeof(Receipt) - sizeof(ChunkHead):
+            raise ValueError("a receipt must be the field `receipt` of a Request")
+    if q.next_seq - q.oldest >= WINDOW_CHUNKS - 1:
+        raise Overloaded(f"{q.next_seq - q.oldest} writes have followed one that is still waiting: try again later")
+    cdef Value *unit = value_new(VALUE_BATCH, <uint32_t>count + 1, <uint32_t>(sizeof(ChunkHead) + size + count * sizeof(Receipt)))
+    _write_head(d, unit, COMMITS_ID, pend(d, q, clock_now(&d.clock), 0, 0), 1, size)
+    memcpy(_fill(unit.data + sizeof(ChunkHead), record), <const char *>receipts, count * sizeof(Receipt))
+    return _hand_in(d, group, deadline, unit)
 
 
 # ---- events from the engine ----
@@ -230,9 +257,29 @@ cdef object decode(Queues *d, const Event *e):
     return Chosen(e.group, e.instance, e.a, runs, settled)
 
 
+cdef object decode_request(Queues *d, const Event *e):
+    """Converts a request into a Request event. Returns None if the engine has taken the request back (rule 87)."""
+    cdef list values = []
+    cdef ChunkHead head
+    cdef Receipt receipt
+    cdef Status status
+    queues_status(d, e.group, &status)
+    if status.group.leader != d.node or status.group.leader_round != e.a:
+        return None
+    cdef const uint8_t *p = chunk_head(&head, e.value.data, e.value.data + e.value.size, e.instance)
+    chunk_values(&head, p, e.instance, values)
+    into = int.from_bytes(values.pop(0), "little")
+    head.size, head.count, head.machine = sizeof(Receipt) - sizeof(ChunkHead), 1, COMMITS_ID
+    receipt = Receipt(head=head, length=head.size - 4, kind=RECEIPT_KIND, values=<uint32_t>len(values), round=e.a)
+    wall_offset = None if <int64_t>e.b == INT64_MIN else <int64_t>e.b
+    return Request(e.group, into, values, PyBytes_FromStringAndSize(<const char *>&receipt, sizeof(Receipt)), e.instance, wall_offset)
+
+
 cdef object to_python(Queues *d, const Event *e):
     if e.type == EVENT_CHOSEN:
         return decode(d, e)
+    if e.type == EVENT_REQUEST:
+        return decode_request(d, e)
     if e.type == EVENT_SETTLED:
         # Python gets one outcome for each chunk. The result None means: Python already knows that the chunk was chosen.
         return ChunkFailed(e.group, e.instance, e.a) if settle(d, queues_group(d, e.group), e.instance) else None
@@ -256,6 +303,8 @@ cdef object to_python(Queues *d, const Event *e):
         return LeadershipChosen(e.group, e.a, e.b, e.instance)
     if e.type == EVENT_READ_INDEX:
         return ReadAnswer(e.group, e.instance, e.a)
+    if e.type == EVENT_LEADER_BUSY:
+        return LeaderBusy(e.group, e.a, <int64_t>e.b)
     if e.type == EVENT_STEP:
         return LogMessage(DEBUG, step_text(<const Step *>e.value.data, e.a), None)
     return ChainsDiffer(e.group, e.instance, e.a)

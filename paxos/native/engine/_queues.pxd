@@ -34,6 +34,9 @@ cdef enum EventType:                # the kinds of events for Python
     EVENT_LEADERSHIP = 12           # a leadership was chosen. a: leader; b: version; instance: length of leases in ns
     EVENT_READ_INDEX = 11           # the answer to ORDER_READ. a: token of the read; instance: the read index
     EVENT_STEP = 13                 # a message of the debug log. value: a Step; a: number of messages lost before this message
+    # value: a request; instance: the watermark; a: the ballot's round; b: the offset of the wall clocks, or INT64_MIN
+    EVENT_REQUEST = 14
+    EVENT_LEADER_BUSY = 15          # the leader, node `a`, has asked for relief at the time `b`
 
 cdef enum AlarmKind:                # the alarm that an EVENT_LOG raises; 0: none
     ALARM_DISK_FULL = 1
@@ -96,6 +99,7 @@ cdef enum OrderType:
     ORDER_PROMOTE_ONLY = 20         # node: Replica.admitted
     ORDER_ABSTAIN = 21              # take no more values of this group into the log, until the process ends
     ORDER_PATIENT = 22              # node: HostedGroup.patient
+    ORDER_OFFER = 23                # the answer to EVENT_LEADER_BUSY
 
 cdef struct Order:
     int type
@@ -108,7 +112,7 @@ cdef struct Order:
 cdef struct PendingProposal:        # a submitted chunk whose outcome Python does not know yet
     uint64_t seq                    # the number that submit() returned; 0: Python knows the outcome
     uint64_t bytes
-    uint64_t values
+    uint64_t values                 # 0: a commit, which counts for no limit
     int64_t at                      # time when submit() was called
 
 cdef struct GroupStatus:            # the state of one group on this node
@@ -190,6 +194,7 @@ cdef struct Queues:
     uint32_t restart_count
     uint64_t inc_hi
     uint64_t inc_lo
+    int64_t working                 # id of the group whose calls Python runs now, plus 1; 0: none. Use shared_get and shared_set
     # mutex
     Event *ring                     # events for Python. ring_size is a power of two; head and tail only grow
     uint64_t ring_size

@@ -44,7 +44,7 @@ from paxos.native.engine._groups cimport (
     group_stamp, group_stand, groups_add, groups_ask, groups_dropped, groups_free, groups_stop_voting, groups_log,
     groups_restore, groups_stand,
 )
-from paxos.native.engine._histogram cimport histogram_add, shared_set
+from paxos.native.engine._histogram cimport histogram_add, shared_get, shared_set
 from paxos.native.engine._orders cimport handle_orders
 from paxos.native.protocol._formation cimport (
     HELLO_NEWER, REFUSE_NONE, REFUSE_OTHER_INCARNATION, STATE_EMPTY, STATE_FORMED, formation_admits, formation_durable,
@@ -61,6 +61,7 @@ from paxos.native.engine._state cimport (
 )
 from paxos.native.protocol._links cimport LANE_BULK, LinkState
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, slack_of_voters
+from paxos.native.protocol._requests cimport requests_wait
 from paxos.native.protocol._starts cimport starts_heard, starts_newest
 from paxos.native.log._log_writer cimport (
     STORE_NO_ROOM_CODE, store_flush, store_full, store_pending, store_recycle, store_rotate,
@@ -454,6 +455,9 @@ cdef void pump(Host *h) noexcept nogil:
             g.replica.throttled = ((h.awaits_checkpoint and prune_full(h)) or proposer_crowded(g.replica)
                                    or not log_takes_queue(h, g.replica) or not group_stamp(h, g))
             g.replica.notice_wait = wait if g.id != 0 else 0
+            if requests_wait(g.replica):
+                g.replica.python_paused = not g.delivers
+                g.replica.python_works = shared_get(&h.queues.working) == <int64_t>g.id + 1
             before = g.replica.next_instance
             replica_pump(g.replica, h.now)
             time_trip(h, g, before)
@@ -642,8 +646,8 @@ cdef bint round_steps(Host *h) noexcept nogil:
 cdef bint quiet(const HostedGroup *g) noexcept nogil:
     """Returns whether a group has nothing to do until its next timeout, frame or order."""
     cdef const Replica *r = g.replica
-    return not (r.logged != g.reported or (r.throttled and r.queue_head != NULL) or cache_behind(g) or g.tail_count
-                or g.reading)
+    cdef bint is_held_up = r.throttled and (r.queue_head != NULL or r.requests.head != NULL)
+    return not (r.logged != g.reported or is_held_up or cache_behind(g) or g.tail_count or g.reading)
 
 
 cdef inline int64_t _due(HostedGroup *g) noexcept nogil:

@@ -43,6 +43,27 @@ class ChunkFailed(GroupEvent):
     code: int
 
 
+class Request(GroupEvent):
+    """A node has called ``submit_request``, and this node leads. The next LeaderChanged ends the request (rule 87)."""
+
+    into: int
+    values: list[bytes]
+    #: Give this to ``submit_commit``, with the record by which the calls take effect.
+    receipt: bytes
+    #: The instances below this one were chosen when the engine gave out the request.
+    after: int
+    #: The wall clock of a majority of the voters minus ``engine.now()``, in ns. None before ``set_wall_clock``.
+    wall_offset: int | None
+
+
+class LeaderBusy(GroupEvent):
+    """Requests have waited for a second at the leader, which looks for a voter that could run them (rule 90)."""
+
+    leader: int
+    #: The time at which the question reached the engine of this node.
+    asked_at: int
+
+
 class LeaderChanged(GroupEvent):
     """The leader or its ballot has changed, or the leader has become established."""
 

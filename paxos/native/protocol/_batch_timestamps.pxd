@@ -42,8 +42,3 @@ cdef inline bint stamp_at(const Value *batch, size_t at) noexcept nogil:
 cdef inline void stamp_read(const Value *batch, Stamp *stamp) noexcept nogil:
     """Reads the timestamp of a batch that has one."""
     memcpy(stamp, batch.data + batch.size - sizeof(Stamp), sizeof(Stamp))
-
-
-cdef inline uint32_t proposed_count(const Value *value) noexcept nogil:
-    """Returns the number of values, excluding the timestamp. Use only for metrics: a value can imitate a timestamp."""
-    return value.count - (value.size >= STAMP_BYTES and stamp_at(value, value.size - STAMP_BYTES))

@@ -22,7 +22,7 @@ from paxos.native.protocol._types cimport (
     ForwardRefused, Frame, Heartbeat, HeartbeatReply, Hello, INSTANCE_MAX, Join, LEASE_MAX_NS, Leadership, Learn, Learned,
     LogTruncated, MAX_MEMBERS, MEMBER_LEAVING, MEMBER_VOTER, Member, MembershipHead, MembershipRow, Outbox, PIECE_MIN_BYTES,
     PeerMessage, Piece, Prepare, Prevote, PrevoteReply, Probe, Promise, PromiseValue, ROUND_MAX, ReadIndex,
-    ReadIndexReply, Record, RecordAccept, RecordBase, RecordIdentity, RecordLearn, RecordPromise, RecordWatermark,
+    ReadIndexReply, Receipt, Record, RecordAccept, RecordBase, RecordIdentity, RecordLearn, RecordPromise, RecordWatermark,
     RecordWrite, Refuse, Reject, Relieve, SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, Sleep, Stamp, Start,
     Transfer, VALUE_BATCH, VALUE_CHANGE, VALUE_LEADER, VALUE_NOOP, VERSION_MAX, Value, ValueHead, value_new,
     value_unref, xrealloc,
@@ -117,7 +117,7 @@ _SIZES = {
     "Change": (sizeof(Change), 8), "MembershipHead": (sizeof(MembershipHead), 56),
     "Leadership": (sizeof(Leadership), 32), "MembershipRow": (sizeof(MembershipRow), 40),
     "RecordBase": (sizeof(RecordBase), 40), "Start": (sizeof(Start), 48),
-    "Dropped": (sizeof(Dropped), 8), "Probe": (sizeof(Probe), 64),
+    "Dropped": (sizeof(Dropped), 8), "Probe": (sizeof(Probe), 64), "Receipt": (sizeof(Receipt), 52),
 }
 for _name, (_is, _should) in _SIZES.items():
     if _is != _should:

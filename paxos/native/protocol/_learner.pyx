@@ -32,8 +32,9 @@ from paxos.native.protocol._replica cimport (
     CHUNK_FREE, Pending, ROLE_LEADER, Replica, Slot, answer_time, arriving, draw, frame_begin, frame_end, invariant, others,
     pending_at, record_add, slack, slack_of_voters, slot_free, slot_of, slot_take,
 )
-from paxos.native.protocol._batch_timestamps cimport proposed_count
+from paxos.native.protocol._batch_timestamps cimport STAMP_BYTES, stamp_at
 from paxos.native.protocol._types cimport (
+    COMMITS_ID, RECEIPT_KIND, Receipt,
     ALPHA, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_READ, Effect,
     FRAME_LOG_TRUNCATED, FRAME_LEARN, Frame, INSTANCE_MAX, LogTruncated, Learn, Learned, Membership, NO_ROW, RECORD_BASE,
     RECORD_LEARN, RECORD_WATERMARK, RING_INSTANCES, RecordBase, RecordLearn, RecordWatermark, VALUE_BATCH, VALUE_CHANGE,
@@ -80,6 +81,29 @@ cdef void learner_watermark(Replica *r) noexcept nogil:
     record.chain = r.chain
 
 
+cdef uint64_t _submitted_count(const Value *value) noexcept nogil:
+    """Returns the number of values that nodes have submitted. Use it only for metrics: a value can imitate a timestamp.
+
+    Timestamps and commits do not count. A receipt counts as the values of its request.
+    """
+    cdef uint64_t count = value.count - (value.size >= STAMP_BYTES and stamp_at(value, value.size - STAMP_BYTES))
+    cdef uint64_t of_commits = 0
+    cdef size_t at = 0
+    cdef ChunkHead head
+    cdef Receipt receipt
+    while value.kind == VALUE_BATCH and at < value.size:
+        memcpy(&head, value.data + at, sizeof(ChunkHead))
+        if head.machine < COMMITS_ID:
+            break                   # a group with values of bytes has no commits
+        if head.machine == COMMITS_ID:
+            of_commits += head.count
+            if sizeof(ChunkHead) + head.size == sizeof(Receipt):
+                memcpy(&receipt, value.data + at, sizeof(Receipt))
+                count += receipt.values if receipt.kind == RECEIPT_KIND else 0
+        at += sizeof(ChunkHead) + head.size
+    return count - min(count, of_commits)
+
+
 cdef void _advance(Replica *r, Slot *s) noexcept nogil:
     """Raises the watermark by one. Slot `s` holds the chosen value of the next instance."""
     cdef Value *value = s.value
@@ -92,7 +116,7 @@ cdef void _advance(Replica *r, Slot *s) noexcept nogil:
         membership_chosen(r, r.chosen, value)
     elif value.kind == VALUE_LEADER:
         leadership_chosen(r, r.chosen, value)
-    r.counters.chosen_values += proposed_count(value)
+    r.counters.chosen_values += _submitted_count(value)
     slot_free(s)
     r.chosen += 1
     membership_advance(r)
@@ -100,11 +124,13 @@ cdef void _advance(Replica *r, Slot *s) noexcept nogil:
 
 cdef void _choose(Replica *r, Slot *s) noexcept nogil:
     """Handles the chosen value of the next instance in normal operation, as opposed to recovery."""
+    cdef uint64_t count
     if s.value.kind == VALUE_BATCH:
         _settle_chunks(r, s.value)
     if s.own:
-        r.counters.rounds += <uint64_t>s.rounds * proposed_count(s.value)
-        r.counters.proposed_values += proposed_count(s.value)
+        count = _submitted_count(s.value)
+        r.counters.rounds += s.rounds * count
+        r.counters.proposed_values += count
     _advance(r, s)
     if r.lease_logged != r.members.lease:
         # The log must contain the length of leases before this node grants a lease (rule 21).

@@ -20,6 +20,8 @@ whole. A node keeps its own chunks in `pending` until their outcome is known:
 A QUEUED chunk was certainly not executed. A FORWARDED or PROPOSED chunk may be executed, because it has left this node or is in
 its log (rule 18). A FORWARD names the ballot of the leader that it is meant for. That leader processes each chunk at most once
 (rule 6). It also remembers the chunks that it has refused, so it ignores late copies of them.
+
+The calls of typed classes travel in the same way, but the leader proposes a commit in their place: see _requests.
 """
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
@@ -38,12 +40,16 @@ from paxos.native.protocol._replica cimport (
     set_leader, slack, slack_of_voters, slot_of, slot_take,
 )
 from paxos.native.protocol._batch_timestamps cimport STAMP_BYTES, stamp_write
+from paxos.native.protocol._requests cimport (
+    machine_of, requests_add, requests_admit_commit, requests_answered, requests_give, requests_recall, requests_wait,
+    requests_watch,
+)
 from paxos.native.protocol._types cimport (
     ALPHA, Accept, Accepted, Ballot, WINDOW_CHUNKS, ChunkHead, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_FORWARD,
     FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, Forward, ForwardRefused, Frame, Heartbeat, MEMBER_LEAVING, Membership, NO_ROW,
     RING_INSTANCES, SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, SETTLE_UNKNOWN, VALUE_BATCH, VALUE_NOOP, Value,
     ballot_compare, bit, incarnation_tag_of, is_majority, is_quorum, is_quorum_of_all, value_new, value_ref, value_unref,
-    voters_at, xalloc, xzalloc,
+    voters_at, xalloc, xzalloc, COMMITS_ID, REQUEST_ID,
 )
 
 cdef enum:
@@ -63,6 +69,9 @@ cdef void _enqueue(Replica *r, Value *bytes) noexcept nogil:
     cdef Chunk *c = <Chunk *>xalloc(sizeof(Chunk))
     c.bytes = value_ref(bytes)
     c.next = NULL
+    if machine_of(bytes) == REQUEST_ID:
+        requests_add(r, c)
+        return
     if r.queue_tail == NULL:
         r.queue_head = c
     else:
@@ -232,6 +241,8 @@ cdef void _propose_reported(Replica *r) noexcept nogil:
 cdef Chunk *_first_waiting(Replica *r) noexcept nogil:
     """Returns the first chunk of the queue, or NULL. Drops stale chunks."""
     while r.queue_head != NULL and _stale(r, <const ChunkHead *>r.queue_head.bytes.data):
+        if machine_of(r.queue_head.bytes) == COMMITS_ID:
+            requests_answered(r, r.queue_head.bytes)        # or they would hold their credit for good
         _drop(_dequeue(r))
     return r.queue_head
 
@@ -273,6 +284,8 @@ cdef void _propose_batch(Replica *r, uint64_t most) noexcept nogil:
             p = pending_at(r, head.seq)
             p.state = CHUNK_PROPOSED
             p.ballot = r.ballot
+            if head.machine == COMMITS_ID:
+                requests_answered(r, c.bytes)
         _drop(c)
     _propose(r, value)
 
@@ -358,6 +371,10 @@ cdef void _propose_waiting(Replica *r) noexcept nogil:
         r.lease_wanted = 0
     if r.queue_head != NULL and not r.throttled and r.next_instance < end:
         _propose_batches(r, end)
+    # Python gets requests only while their commit could be proposed. So under overload they wait here, where the limits are.
+    if (r.requests.head != NULL and r.queue_head == NULL and r.next_instance < end and r.leader_settled
+            and not (r.throttled or r.python_paused)):
+        requests_give(r)
     # The newest change of the voters is complete only after a later instance is chosen. If there are no new values, the
     # leader proposes no-ops up to that instance (rule 7).
     while r.next_instance < membership_settled(r) and r.next_instance < end:
@@ -506,14 +523,21 @@ cdef void _refuse(Replica *r, uint32_t index, uint32_t restart_count, uint32_t i
     frame_end(r, NULL)
 
 
+cdef void _give_back(Replica *r, Chunk *c) noexcept nogil:
+    """Drops a chunk that this leader has certainly not proposed. Its origin gives it to the next leader, unless it is a commit."""
+    cdef const ChunkHead *head = <const ChunkHead *>c.bytes.data
+    cdef uint32_t index = membership_index(&r.members, head.origin)
+    if index != r.self and index != NO_ROW:
+        _refuse(r, index, head.restart_count, head.incarnation_tag, SETTLE_NOT_AVAILABLE, &head.seq, 1)
+    elif head.machine == COMMITS_ID and not _stale(r, head):
+        _settle(r, pending_at(r, head.seq), SETTLE_NOT_AVAILABLE)
+    _drop(c)
+
+
 cdef void proposer_step_down(Replica *r) noexcept nogil:
-    """Empties the leader's queue. Chunks of this node stay QUEUED, and the next leader gets them. Chunks of other nodes
-    are refused, because they were certainly not proposed."""
+    """Empties the leader's queues. Chunks of this node stay QUEUED, and chunks of other nodes are refused."""
     cdef uint64_t i
     cdef Slot *s
-    cdef Chunk *c
-    cdef const ChunkHead *head
-    cdef uint32_t index
     for i in range(r.chosen, r.chosen + r.slot_room):
         s = slot_of(r, i)
         if s != NULL:
@@ -521,12 +545,11 @@ cdef void proposer_step_down(Replica *r) noexcept nogil:
             s.chosen = False
             s.acks = 0
     while r.queue_head != NULL:
-        c = _dequeue(r)
-        head = <const ChunkHead *>c.bytes.data
-        index = membership_index(&r.members, head.origin)
-        if index != r.self and index != NO_ROW:
-            _refuse(r, index, head.restart_count, head.incarnation_tag, SETTLE_NOT_AVAILABLE, &head.seq, 1)
-        _drop(c)
+        _give_back(r, _dequeue(r))
+    while requests_wait(r):
+        _give_back(r, requests_recall(r))
+    r.relief_due = 0
+    r.wants_relief = False
     r.pending_scan = r.pending_first
     r.extending = False
     changes_forget(r)
@@ -543,6 +566,11 @@ cdef void proposer_submit(Replica *r, uint64_t seq, Value *chunk, int64_t deadli
     p.bytes = chunk
     p.chosen = 0
     r.pending_end = seq + 1
+    if machine_of(chunk) == COMMITS_ID:
+        if not requests_admit_commit(r, chunk):
+            _settle(r, p, SETTLE_NOT_AVAILABLE)
+            return
+        r.last_commit = seq
     if r.role == ROLE_LEADER:
         _enqueue(r, chunk)
         if r.pending_scan == seq:
@@ -732,6 +760,8 @@ cdef void proposer_pump(Replica *r) noexcept nogil:
         r.pending_scan = r.pending_first
     if r.role == ROLE_LEADER:
         _propose_waiting(r)
+        if requests_wait(r) or r.relief_due != 0:
+            requests_watch(r)
         if r.hand_to != 0 and not r.handed and r.chosen == r.next_instance and _brief_successor(r):
             leadership_tell(r)
         _notice(r)
@@ -845,6 +875,8 @@ cdef int64_t proposer_deadline(Replica *r) noexcept nogil:
             due = r.notice_due
         if r.hand_to != 0 and r.hand_until < due:
             due = r.hand_until
+        if r.relief_due != 0 and r.relief_due < due:
+            due = r.relief_due
     return due
 
 
@@ -873,6 +905,15 @@ cdef bint _take(Replica *r, Origin *o, uint64_t seq) noexcept nogil:
     return True
 
 
+cdef inline bint _may_be_forwarded(const ChunkHead *head, const uint8_t *values) noexcept nogil:
+    """False for a commit, which only the leader makes, and for a request that lacks its id or its values."""
+    cdef uint32_t length
+    if head.machine != REQUEST_ID:
+        return head.machine != COMMITS_ID
+    memcpy(&length, values, 4)
+    return length == 4 and head.count >= 2
+
+
 cdef void proposer_forwarded(Replica *r, uint32_t index, const Frame *frame) noexcept nogil:
     cdef const uint8_t *data = <const uint8_t *>frame + sizeof(Frame)
     cdef Forward body
@@ -880,6 +921,7 @@ cdef void proposer_forwarded(Replica *r, uint32_t index, const Frame *frame) noe
     cdef size_t at = sizeof(Forward), end = frame.length - sizeof(Frame)
     cdef Origin *o = &r.origins[index]
     cdef uint64_t *refused
+    cdef uint64_t queued
     cdef uint32_t count = 0, reason = SETTLE_NOT_AVAILABLE
     cdef Value *bytes
     if r.role == ROLE_LEADER:
@@ -900,10 +942,14 @@ cdef void proposer_forwarded(Replica *r, uint32_t index, const Frame *frame) noe
                 or head.incarnation_tag != incarnation_tag_of(frame.inc_lo)):
             r.counters.refused_frames += 1
             break
+        if not _may_be_forwarded(&head, data + at + sizeof(ChunkHead)):
+            r.counters.refused_frames += 1
+            break
         if _take(r, o, head.seq):
+            queued = r.queue_bytes + r.requests.bytes
             # An empty queue admits a chunk of any size, because the sender may have higher limits than this leader.
             if (r.role == ROLE_LEADER and reason != SETTLE_FULL
-                    and (r.queue_bytes == 0 or r.queue_bytes + head.size <= r.options.queue_bytes)):
+                    and (queued == 0 or queued + head.size <= r.options.queue_bytes)):
                 bytes = value_new(VALUE_BATCH, head.count, <uint32_t>sizeof(ChunkHead) + head.size)
                 memcpy(bytes.data, data + at, sizeof(ChunkHead) + head.size)
                 _enqueue(r, bytes)

@@ -19,7 +19,7 @@ cdef enum ChunkState:
     CHUNK_FREE = 0
     CHUNK_QUEUED = 1                # waits on this node; certainly not proposed so far
     CHUNK_FORWARDED = 2             # was sent to the leader of `Pending.ballot`
-    CHUNK_PROPOSED = 3              # was proposed by this node under `Pending.ballot`
+    CHUNK_PROPOSED = 3              # was proposed by this node, or given to its Python as a request, under `Pending.ballot`
 
 cdef struct Options:                # all times are in ns
     uint32_t group
@@ -57,6 +57,12 @@ cdef struct Slot:                   # what this node knows about one instance ab
 cdef struct Chunk:                  # a chunk in the queue of a leader; any node may have sent the chunk
     Value *bytes                    # the ChunkHead and the values
     Chunk *next                     # next chunk in the queue
+
+cdef struct ChunkList:
+    Chunk *head
+    Chunk *tail
+    uint64_t bytes
+    uint64_t values
 
 cdef struct Pending:                # a chunk of this node; kept until the host has delivered its instance
     uint64_t seq
@@ -199,6 +205,15 @@ cdef struct Replica:
     uint32_t forward_copies         # number of times that `forward_first` was resent
     bint settle_old                 # true if proposer_settle_old has not yet run for the present leader
     int64_t settle_due              # time when this node stops waiting for refusals from an old leader; 0: not waiting
+    # requests: see _requests
+    ChunkList requests              # requests that wait in this leader
+    ChunkList given                 # requests that Python has got, and whose receipts are not proposed yet
+    uint64_t last_commit            # sequence number of the newest commit of this node
+    bint python_paused              # the host sets this while Python takes no events of this group
+    bint python_works               # the host sets this while Python runs calls of this group
+    bint wants_relief               # true while this leader hands over to a voter that offers to run the requests
+    int64_t relief_due              # time when this leader asks for such a voter; 0: no request waits for Python
+    int64_t spared_until            # this node was relieved, and reports the lowest priority until this time
     # reads
     uint64_t round                  # number of the newest heartbeat round that needs answers: a unique time in ns
     uint64_t read_token             # token of the newest read that waits on this node; 0: none

@@ -20,6 +20,7 @@ from libc.stdint cimport uint32_t
 from paxos.native.protocol._election cimport election_deaf, election_heard
 from paxos.native.protocol._membership cimport membership_settled, votes
 from paxos.native.protocol._replica cimport ROLE_FOLLOWER, ROLE_LEADER, frame_begin, frame_end, others
+from paxos.native.protocol._requests cimport requests_wait
 from paxos.native.protocol._types cimport (
     FRAME_ACCEPTED, FRAME_HEARTBEAT_REPLY, FRAME_SLEEP, MEMBER_LEARNER, ballot_compare, bit, is_quorum,
 )
@@ -34,6 +35,8 @@ cdef bint _idle(const Replica *r) noexcept nogil:
 cdef bint _done(const Replica *r) noexcept nogil:
     """Whether this leader has nothing to do, and all members that it can reach know all chosen values."""
     cdef uint32_t i, heard = election_heard(r) & ~r.down
+    if requests_wait(r):
+        return False
     if (not _idle(r) or not r.leader_settled or r.next_instance != r.chosen or r.noticed != r.chosen
             or r.queue_head != NULL or r.chosen < membership_settled(r) or r.wanted != NULL or r.joiner or r.extending
             or r.lease_wanted or r.hand_to or r.prefer or not is_quorum(&r.members, r.chosen, heard)):

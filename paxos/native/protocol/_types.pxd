@@ -18,6 +18,9 @@ cdef extern from *:
     int _atomic_add "__atomic_add_fetch"(int *at, int by, int order) noexcept nogil
     int _RELAXED "__ATOMIC_RELAXED"
     int _ACQUIRE_RELEASE "__ATOMIC_ACQ_REL"
+    # Values of ChunkHead.machine; see _requests. The first value of a request has 4 bytes: the id that its other values are for.
+    const uint32_t REQUEST_ID "0xFFFFFFF0U"
+    const uint32_t COMMITS_ID "0xFFFFFFF1U"
 
 cdef struct Ballot:                 # ballots are compared by round, then node, then incarnation
     uint64_t round                  # 0: no ballot
@@ -98,6 +101,13 @@ cdef struct ChunkHead:              # head of a chunk; a chunk holds the values 
     uint64_t seq                    # number of the chunk; after each restart, the node counts from 1 again
     uint32_t machine                # id of the state machine that gets the values
     uint32_t incarnation_tag        # lowest 32 bits of the incarnation of the node `origin`
+
+cdef packed struct Receipt:         # a whole chunk that follows a commit, and names a request that the commit answers
+    ChunkHead head                  # that of the request, but with one value for COMMITS_ID
+    uint32_t length                 # of that value, which is the rest of this struct
+    uint32_t kind                   # RECEIPT_KIND
+    uint32_t values                 # number of values that the origin has submitted
+    uint64_t round                  # of the ballot under which the leader gave the request to Python
 
 cdef struct Stamp:                  # the last value of a batch; see _batch_timestamps.pxd and native/engine/_timeline
     uint32_t kind                   # STAMP_KIND
@@ -200,7 +210,7 @@ cdef struct Alive:
 cdef struct Relieve:
     Ballot ballot
     uint32_t heard                  # bits of the members that the sender has heard recently
-    uint32_t zero
+    uint32_t busy                   # 1: the leader asks who could run its requests, or a voter offers to; see _requests
 
 cdef struct ReadIndex:
     uint64_t token
@@ -390,6 +400,7 @@ cdef enum:
     SEGMENT_VERSION = 8             # version of a log segment; it also covers the library's records in values
     FRAME_MAGIC = 0x31465850        # "PXF1"
     SEGMENT_MAGIC = 0x31535850      # "PXS1"
+    RECEIPT_KIND = 0x1B01           # the first bytes of the value of a Receipt: format 1, kind 27
     BLOCK_BYTES = 4096              # every write to the log starts and ends at a multiple of this many bytes
     ALPHA = 64                      # a change of the voters is in force after this many instances (rule 7)
     RING_INSTANCES = 1024           # a node stores values for at most this many instances above its watermark
@@ -493,6 +504,8 @@ cdef enum EffectType:
     EFFECT_INSTALLED = 11           # a checkpoint set the watermark to `instance` and the chain checksum to `after`
     EFFECT_LEADERSHIP = 13          # node `code` took over with leadership version `instance`; leases last `end` ns
     EFFECT_READ_INDEX = 12          # the read with token `after` has the read index `instance`
+    EFFECT_REQUEST = 14             # give the request `value` to Python; `instance`: the watermark; `end`: the ballot's round
+    EFFECT_LEADER_BUSY = 15         # the leader, node `code`, asks whether Python could run its requests here
 
 cdef struct Effect:
     int type

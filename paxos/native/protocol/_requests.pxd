@@ -1,0 +1,28 @@
+# cython: language_level=3
+from libc.stdint cimport uint32_t
+from paxos.native.protocol._replica cimport Chunk, Replica
+from paxos.native.protocol._types cimport ChunkHead, Relieve, Value
+
+cdef inline uint32_t machine_of(const Value *chunk) noexcept nogil:
+    return (<const ChunkHead *>chunk.data).machine
+
+cdef inline bint requests_wait(const Replica *r) noexcept nogil:
+    """Whether this leader has requests for which it has proposed no commit yet."""
+    return r.requests.head != NULL or r.given.head != NULL
+
+cdef void requests_add(Replica *r, Chunk *c) noexcept nogil
+# Gives waiting requests to Python, as far as the credit allows.
+cdef void requests_give(Replica *r) noexcept nogil
+# Whether this node leads, and has given out all requests of a commit under its present ballot.
+cdef bint requests_admit_commit(const Replica *r, const Value *commit) noexcept nogil
+# Forgets the requests that a commit answers, so that they are never refused.
+cdef void requests_answered(Replica *r, const Value *commit) noexcept nogil
+# Called when the leader steps down. Removes and returns the oldest unanswered request, or NULL.
+cdef Chunk *requests_recall(Replica *r) noexcept nogil
+
+# Asks for a voter that can take over, if the requests have waited too long (rule 90).
+cdef void requests_watch(Replica *r) noexcept nogil
+# Handles a RELIEVE with `busy`: the question of a leader, or the offer of a voter.
+cdef void requests_relieve(Replica *r, uint32_t index, const Relieve *body) noexcept nogil
+# Tells the leader that this node could run the requests.
+cdef void requests_offer(Replica *r) noexcept nogil

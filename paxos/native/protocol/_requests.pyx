@@ -1,0 +1,177 @@
+# cython: language_level=3
+"""Requests: chunks of calls that the leader does not propose, but gives to its Python code (rule 87).
+
+    any node                  the leader's engine                          the leader's Python
+    submit_request -FORWARD-> Replica.requests --> Replica.given --------> runs the calls
+                                                                               |
+    finds its receipt <------ proposes the commit with its receipts <----- submit_commit
+
+A *receipt* is a small chunk with the head of its request. So the origin takes it for its own chunk when it is chosen.
+
+Calls take effect only through the commit that has their receipt. A leader that steps down refuses the requests whose receipts it
+has not proposed, even if Python has run them. That is safe, because it proposes a receipt only under the ballot of the request.
+
+**A busy leader (rule 90).** If Python makes no commit for a second while requests wait, the leader asks the voters for relief.
+Only the Python code of a voter answers, which shows that its thread is free. The leader hands over to the first one.
+"""
+from libc.stdint cimport int64_t, uint32_t
+from libc.stdlib cimport free
+from libc.string cimport memcpy
+
+from paxos.native.protocol._codec cimport out_effect
+from paxos.native.protocol._leadership cimport leadership_fit, leadership_hand
+from paxos.native.protocol._membership cimport remote_leader
+from paxos.native.protocol._replica cimport (
+    CHUNK_PROPOSED, CHUNK_QUEUED, ChunkList, Pending, ROLE_LEADER, frame_begin, frame_end, others, pending_at,
+)
+from paxos.native.protocol._types cimport (
+    EFFECT_LEADER_BUSY, EFFECT_REQUEST, Effect, FRAME_RELIEVE, NO_ROW, Receipt, ballot_compare, bit, value_ref, value_unref,
+)
+
+cdef int64_t BUSY_AFTER_NS = 1_000_000_000      # a leader asks for relief after requests have waited this long for a commit
+cdef int64_t ASK_EVERY_NS = 250_000_000
+cdef int64_t SPARED_NS = 60_000_000_000         # a relieved leader reports the lowest priority for this long
+
+
+cdef void _append(ChunkList *chunks, Chunk *c) noexcept nogil:
+    c.next = NULL
+    if chunks.tail == NULL:
+        chunks.head = c
+    else:
+        chunks.tail.next = c
+    chunks.tail = c
+    chunks.bytes += c.bytes.size
+    chunks.values += c.bytes.count
+
+
+cdef Chunk *_remove(ChunkList *chunks, Chunk *before) noexcept nogil:
+    """Removes the chunk after `before`, or the first chunk if that is NULL."""
+    cdef Chunk **link = &chunks.head if before == NULL else &before.next
+    cdef Chunk *c = link[0]
+    link[0] = c.next
+    if chunks.tail == c:
+        chunks.tail = before
+    chunks.bytes -= c.bytes.size
+    chunks.values -= c.bytes.count
+    return c
+
+
+cdef void _drop(Chunk *c) noexcept nogil:
+    value_unref(c.bytes)
+    free(c)
+
+
+cdef inline const ChunkHead *_head(const Chunk *c) noexcept nogil:
+    return <const ChunkHead *>c.bytes.data
+
+
+# ---- requests and their receipts ----
+
+cdef void requests_add(Replica *r, Chunk *c) noexcept nogil:
+    _append(&r.requests, c)
+
+
+cdef void requests_give(Replica *r) noexcept nogil:
+    cdef Chunk *c
+    cdef Pending *p
+    cdef Effect *e
+    while r.requests.head != NULL and r.given.bytes < r.options.batch_bytes and r.given.values < r.options.batch_values:
+        c = _remove(&r.requests, NULL)
+        if _head(c).origin == r.options.node:
+            p = pending_at(r, _head(c).seq)
+            if p == NULL:
+                _drop(c)            # its caller was told that it was not executed (rule 18)
+                continue
+            p.state = CHUNK_PROPOSED
+            p.ballot = r.ballot
+        _append(&r.given, c)
+        e = out_effect(&r.out, EFFECT_REQUEST)
+        e.instance = r.chosen
+        e.end = r.ballot.round
+        e.value = value_ref(c.bytes)
+
+
+cdef inline size_t _first_receipt(const Value *commit) noexcept nogil:
+    return sizeof(ChunkHead) + (<const ChunkHead *>commit.data).size
+
+
+cdef bint requests_admit_commit(const Replica *r, const Value *commit) noexcept nogil:
+    cdef size_t at = _first_receipt(commit)
+    cdef Receipt receipt
+    while at + sizeof(Receipt) <= commit.size:
+        memcpy(&receipt, commit.data + at, sizeof(Receipt))
+        if receipt.round != r.ballot.round:
+            return False
+        at += sizeof(Receipt)
+    return r.role == ROLE_LEADER
+
+
+cdef void _forget(Replica *r, ChunkHead head) noexcept nogil:
+    cdef Chunk *before = NULL
+    cdef Chunk *c = r.given.head        # Python answers in order, so this is usually the one
+    while c != NULL:
+        if (_head(c).seq == head.seq and _head(c).origin == head.origin and _head(c).restart_count == head.restart_count
+                and _head(c).incarnation_tag == head.incarnation_tag):
+            _drop(_remove(&r.given, before))
+            return
+        before = c
+        c = c.next
+
+
+cdef void requests_answered(Replica *r, const Value *commit) noexcept nogil:
+    cdef size_t at = _first_receipt(commit)
+    cdef Receipt receipt
+    while at + sizeof(Receipt) <= commit.size:
+        memcpy(&receipt, commit.data + at, sizeof(Receipt))
+        _forget(r, receipt.head)
+        at += sizeof(Receipt)
+
+
+cdef Chunk *requests_recall(Replica *r) noexcept nogil:
+    cdef Chunk *c
+    if r.given.head == NULL:
+        return NULL if r.requests.head == NULL else _remove(&r.requests, NULL)
+    c = _remove(&r.given, NULL)
+    if _head(c).origin == r.options.node and pending_at(r, _head(c).seq) != NULL:
+        pending_at(r, _head(c).seq).state = CHUNK_QUEUED
+    return c
+
+
+# ---- a busy leader ----
+
+cdef void _send_relieve(Replica *r, uint32_t to) noexcept nogil:
+    cdef Relieve *body = <Relieve *>frame_begin(r, FRAME_RELIEVE, to, 0, sizeof(Relieve))
+    body.ballot = r.leader_ballot
+    body.busy = True
+    frame_end(r, NULL)
+
+
+cdef void requests_watch(Replica *r) noexcept nogil:
+    cdef bint waits_for_python = r.given.head != NULL or (r.requests.head != NULL and r.python_paused)
+    # While a commit is on its way, Python may have to wait for it. Another leader would be no faster.
+    if not waits_for_python or pending_at(r, r.last_commit) != NULL:
+        r.relief_due = 0
+        r.wants_relief = False
+    elif r.relief_due == 0 or r.python_works:
+        r.relief_due = r.now + BUSY_AFTER_NS
+        r.wants_relief = False
+    elif r.now >= r.relief_due:
+        r.relief_due = r.now + ASK_EVERY_NS
+        r.wants_relief = True
+        _send_relieve(r, others(r) & r.members.voters)
+
+
+cdef void requests_relieve(Replica *r, uint32_t index, const Relieve *body) noexcept nogil:
+    if ballot_compare(&body.ballot, &r.leader_ballot) != 0:
+        return
+    if r.role != ROLE_LEADER:
+        if index == remote_leader(r) and r.may_lead:
+            out_effect(&r.out, EFFECT_LEADER_BUSY).code = r.leader
+    elif r.wants_relief and r.leader_settled and r.hand_to == 0 and leadership_fit(r, index):
+        r.spared_until = r.now + SPARED_NS
+        leadership_hand(r, index)
+
+
+cdef void requests_offer(Replica *r) noexcept nogil:
+    if remote_leader(r) != NO_ROW:
+        _send_relieve(r, bit(remote_leader(r)))
