@@ -71,6 +71,7 @@ _KIND_OF: Final[dict[str, Kind]] = {
     "archive-gap": "archive-failed",
     "archive-unpruned": "archive-failed",
     "archive-unrenewed": "archive-failed",
+    "tentative-differs": "bug",
     "value-too-large": "bug",  # every log that a node creates can hold a value of the maximum size
     "log-too-long": "checkpoint-failed",
     "time-ahead": "clock-wrong",

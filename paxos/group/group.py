@@ -24,6 +24,8 @@ from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checks.checksum_vote import Checks
 from paxos.group.checks.divergence import Divergence
 from paxos.group.checks.skip_vote import Skipping
+from paxos.group.commits.committer import Committer
+from paxos.group.commits.sender import give_back
 from paxos.group.events.publisher import Publisher
 from paxos.group.life_cycle.last_resort import LastResort
 from paxos.group.life_cycle.state import GroupState, StateChange, dropped, node_closed
@@ -56,6 +58,7 @@ from paxos.native.engine.engine_events import (
     MembershipChanged,
     PeerMessage,
     ReadAnswer,
+    Request,
 )
 
 #: A checkpoint of a new group waits this many ns for the first instance.
@@ -98,6 +101,8 @@ class GroupRuntime:
     fetcher: Fetcher
     recovery: GroupRecovery
     publisher: Publisher
+    #: None unless the group is typed.
+    committer: Committer | None
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[EngineEvent] = field(default_factory=deque, init=False)
     #: Notified when a leader has taken over, or the group has failed.
@@ -243,6 +248,8 @@ class GroupRuntime:
                 self._await_method(notify)
             else:
                 self._finish(notify, only_values)
+                if self.committer is not None:
+                    self.guard(self.committer.run, until)
         except MemoryError as error:
             self.out_of_memory(error)
         except BaseException:
@@ -375,7 +382,14 @@ class GroupRuntime:
             self.reads.readable(event.index, event.token)
         elif type(event) is PeerMessage:
             self.guard(self.peers.receive, event.node, event.data)
+        elif type(event) is Request:
+            if self.committer is not None:
+                self.committer.inbox.append(event)
+            else:  # this node has other state machines than its group, or could not make them
+                give_back(self.engine, [event.receipt], has_run=False)
         elif type(event) is LeaderChanged:
+            if self.committer is not None:
+                self.committer.follow_leader(event.leader, event.round)
             self._on_leader(event.leader, event.established)
         elif type(event) is LeadershipChosen:
             self.leadership.chosen(Leader(event.leader, event.version), event.lease_ns)
@@ -558,6 +572,8 @@ class GroupRuntime:
         self.stop()
         self._events.clear()
         self.proposals.close()
+        if self.committer is not None:
+            self.committer.follow_leader(0, 0)
         self.reads.end()
         self.publisher.end()
         if gone is not node_closed:  # the node keeps running, so nothing else wakes callers that await a leader

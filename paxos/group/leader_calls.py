@@ -63,7 +63,10 @@ def propose_timestamp(group: GroupRuntime) -> None:
     """Proposes an empty batch if this node leads. Its timestamp records the time measured by the leader."""
     if group.leads() and not group.applier.suspended:  # else the timestamp would not be applied
         with contextlib.suppress(PaxosError):  # the next timer tries again
-            group.proposals.submit_cluster_record(NOBODY, EMPTY, group.peers.stretch(1))
+            if group.agreed.is_typed:
+                group.proposals.request_commit(NOBODY, group.peers.stretch(1))
+            else:
+                group.proposals.submit_cluster_record(NOBODY, EMPTY, group.peers.stretch(1))
 
 
 def set_lease(group: GroupRuntime, seconds: float, completion: Completion) -> None:

@@ -126,6 +126,25 @@ for _name in _FACTS:
     setattr(_View, _name, property(attrgetter(f"_group.{_name}")))
 
 
+class CommitContext(Context):
+    """The context of the commands that a leader runs. A commit does not know its instance yet, so there is none."""
+
+    __slots__ = ("commit_id",)
+
+    def __init__(self, applied: Context, version: int) -> None:
+        super().__init__(version, applied.epoch)
+        del self.instance
+        self.paused, self.quota = applied.paused, applied.quota
+        self.begin(b"", applied.now, applied.steady)
+
+    def begin(self, commit_id: bytes, now: float, steady: float) -> None:
+        """Call this for each commit."""
+        self.commit_id, self.now, self.steady = commit_id, now, steady
+
+    def _seed(self) -> bytes:
+        return self.commit_id
+
+
 class _WithoutNode(Context):
     """The context of a state machine that does not belong to a node."""
 

@@ -25,6 +25,8 @@ from paxos.group.checkpoints.scrub import Scrub
 from paxos.group.checks.checksum_vote import Checks
 from paxos.group.checks.divergence import Divergence
 from paxos.group.checks.skip_vote import Skipping
+from paxos.group.commits.committer import Committer
+from paxos.group.commits.sender import Sender
 from paxos.group.events.publisher import Publisher
 from paxos.group.group import GroupRuntime
 from paxos.group.life_cycle.last_resort import LastResort
@@ -280,10 +282,14 @@ class _GroupBuilder:
         leadership = Leadership(alarms)
         last_resort = LastResort(engine, peers, state, leadership, upkeep, options.election_timeout)
         publisher = Publisher(engine, applier, reads, leadership, proposals.choice, tasks.background)
+        committer = None
+        if machines.is_typed:
+            sender, unique = Sender(engine, proposals, self._own[0]), proposals.unique().encode() + platform.salt
+            committer = Committer(engine, applier, sender, tasks.background, alarms, unique)
         group = GroupRuntime(
             id_, kind, engine, state, alarms, guard, tasks, upkeep, peers, proposals, applier, reads, leadership, members,
             checkpoints, divergence, Checks(engine, peers, applier, proposals), skip_vote, last_resort, fetcher, recovery,
-            publisher,
+            publisher, committer,
         )  # fmt: skip
         self._shutdown_checksums.watch(group)
         if self._backlog is not None:

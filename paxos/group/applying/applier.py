@@ -67,11 +67,13 @@ class Applier(Receiver):
         proposals: Proposals,
         alarms: Alarms,
     ) -> None:
-        typed = proposals.machines[proposals.machine].commands_of is not None
+        commits = machines.system.commits if machines.is_typed else None
         agreed = machines.agreed
         marked = machines if isinstance(machines, MarkedMachines) else None
-        after_values = self._commit if marked is not None else agreed.plan_wake if agreed.has_timers else None
-        super().__init__(proposals, agreed.times, machines.results.tally, typed, after_values, machines.running)
+        after_values = (
+            self._commit if marked is not None else agreed.plan_wake if agreed.has_timers and not commits else None
+        )
+        super().__init__(proposals, agreed.times, machines.results.tally, commits, after_values, machines.running)
         self._engine = engine
         self.state = state
         self.machines = machines
@@ -94,7 +96,9 @@ class Applier(Receiver):
         self.thread: threading.Thread | None = None
         #: The same object as ``machines`` if a state machine has marks, else None.
         self.marked = marked
-        if len(proposals.machines) == 1:
+        if commits is not None:
+            self.apply_batch = commits.apply_batch
+        elif len(proposals.machines) == 1:
             machine = proposals.machines[self.machine]
             self.apply_batch = machine.apply_batch if marked is None else MethodType(apply_watched, machine)
 
@@ -205,6 +209,9 @@ class Applier(Receiver):
             if self.suspended or self._unanswered or (self.marked is not None and not self.marked.fast_path):
                 return
             self.since = max(self.machines.last.values())
+            self.fast_path = self.machines.skips.last <= self.applied
+            if self.machines.is_typed:
+                return  # a commit has its own callers, keys and time
             system = self.machines.system
             self.calls = None if system.parts else system.callers  # only the general path expires old parts
             agreed = system.agreed
@@ -213,7 +220,6 @@ class Applier(Receiver):
                 self.after_stamp = pass_time if self.marked is None else partial(watched, pass_time)
             else:
                 self.after_stamp = agreed.keys.forget if agreed.keys else None  # only the general path adds keys
-            self.fast_path = self.machines.skips.last <= self.applied
 
     def close_fast_path(self) -> None:
         """Makes the next instances arrive as events."""

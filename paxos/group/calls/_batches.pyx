@@ -59,7 +59,8 @@ cdef class FastSender:
     def __init__(self, group, dict bounds not None, dict owners not None, tuple sizes not None, int64_t margin,
                  int64_t longest):
         self.proposals, self.numbers, self.times = group.proposals, group.proposals.numbers, group.agreed.times
-        self.now, self.submit = group.engine.node.now, group.engine.submit
+        self.now = group.engine.node.now
+        self.submit = group.engine.submit_request if group.agreed.is_typed else group.engine.submit
         self.state, self.agreed, self.group_id = group.state, group.agreed, group.id
         self.bounds, self.owners, self.leadership = bounds, owners, group.leadership
         self.most_bytes, self.most_values, self.largest, self.each = sizes

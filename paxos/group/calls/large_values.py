@@ -62,6 +62,10 @@ class LargeValueBudget:
         """The number of parts that a group proposes at the same time, unless parts are slow or the deadline is near."""
         return PARTS_BESIDE_OTHERS if len(self._groups) > 1 else PARTS_AT_ONCE
 
+    def for_commits(self) -> LargeValueBudget:
+        """Returns a budget with the same pace for a leader, which sends one large commit at a time."""
+        return LargeValueBudget(0, self._groups, (self.above, self.part_size))
+
     def take(self, size: int) -> None:
         """Reserves ``size`` bytes, or raises Overloaded. A value is always accepted if no other large value is waiting."""
         with self._lock:
@@ -121,7 +125,7 @@ class InOrder:
             while self._ends and error is None:
                 start, self._proposed = self._proposed, self._ends.popleft()
                 part = ChunkCompletion(self._many, start, self._proposed - start)
-                if part.count == 1 and len(self._values[start]) > self._proposals.large.above:
+                if part.count == 1 and self._proposals.large.splits(self._values[start]):
                     self._proposals.large.add(
                         part, self._values[start], self._deadline, self._machine, self.propose_next
                     )
@@ -172,7 +176,10 @@ class LargeValues:
         run_id: str,
         budget: LargeValueBudget,
         background: Background,
+        *,
+        are_requests: bool = False,
     ) -> None:
+        self._are_requests = are_requests
         self._proposals = proposals
         self._engine = engine
         self._lock = threading.Lock()
@@ -184,6 +191,10 @@ class LargeValues:
         self._background = background
         #: Values of more than ``above`` bytes are split into parts of ``part_size`` bytes.
         self.above, self.part_size = budget.above, budget.part_size
+
+    def splits(self, value: bytes) -> bool:
+        """Whether a value must travel in parts. A request does not, because it is never written to a log."""
+        return len(value) > self.above and not self._are_requests
 
     def add(
         self,

@@ -20,7 +20,7 @@ from paxos.group.calls.large_values import InOrder, LargeValueBudget, LargeValue
 from paxos.group.calls.slow import SWITCH, Course, SlowCalls, SlowCommand
 from paxos.group.life_cycle.state import GroupState, node_closed
 from paxos.group.system.agreed import Agreed
-from paxos.group.system.records import CALLS_ID, SKIPS_ID, SYSTEM_ID
+from paxos.group.system.records import ASK_TIME, CALLS_ID, REQUESTS, SKIPS_ID, SYSTEM_ID
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import NOBODY, ChunkCompletion, Completion, Many, cuts, fail, nanoseconds
 from paxos.group.tasks.runner import Future
@@ -94,6 +94,7 @@ class Proposals(Callers):
         "_options",
         "_rider",
         "_state",
+        "_submit",
         "_validating",
         "background",
         "choice",
@@ -120,6 +121,7 @@ class Proposals(Callers):
         super().__init__(slow.meter)
         self.slow, self._agreed = slow, agreed
         self._engine = engine
+        self._submit = partial(_submit_typed, engine) if agreed.is_typed else engine.submit
         self._state = state
         self.background = background
         self.machines, self.choice = machines, Choice(machines)
@@ -130,7 +132,7 @@ class Proposals(Callers):
         self._rider: tuple[Completion, bytes] | None = None  # a record to piggyback on the next proposal
         self._names = map(f"{run_id} {{}}".format, itertools.count())
         self._validating = frozenset(id_ for id_, machine in machines.items() if validates(machine))
-        self.large = LargeValues(self, engine, state.node_id, run_id, budget, background)
+        self.large = LargeValues(self, engine, state.node_id, run_id, budget, background, are_requests=agreed.is_typed)
         #: The open batch of ``execute``, and the numbers of all batches; see :mod:`paxos.node.calls.execute`.
         self.collector, self.numbers = CallCollector(shared=not FREE_THREADED), Numbers()
         #: The open batch of calls with keys; see :mod:`paxos.node.calls.keyed`.
@@ -210,7 +212,7 @@ class Proposals(Callers):
             (value,) = self.validate((value,), machine)
         if (refusal := self._refusal(machine)) is not None:
             raise self.counted(refusal)
-        if len(value) > self.large.above:
+        if self.large.splits(value):
             self.large.add(completion, bytes(value), engine.now() + nanoseconds(timeout), machine)
         else:
             self.hand_over(completion, (value,), engine.now() + nanoseconds(timeout), machine)
@@ -268,7 +270,7 @@ class Proposals(Callers):
                     self._add_held(self._held, _Proposal(entry, list(map(bytes, values)), deadline, into, begun))
                     return
                 if self._rider is None:
-                    seq = self._engine.submit(into, values, deadline)
+                    seq = self._submit(into, values, deadline)
                 else:
                     seq = self._submit_with_rider(into, values, deadline)
             except PaxosError as error:
@@ -281,7 +283,7 @@ class Proposals(Callers):
         completion, record = self._rider
         self.gather(True)
         try:
-            seq = self._engine.submit(into, values, deadline)
+            seq = self._submit(into, values, deadline)
             with contextlib.suppress(PaxosError):  # the record then waits for another proposal
                 self.waiting[self._engine.submit(SYSTEM_ID, (record,), deadline)] = completion, deadline, None
                 self._rider = None
@@ -350,7 +352,7 @@ class Proposals(Callers):
             held, self._held = self._held, None
             for entry, values, deadline, into, begun in held.proposals.values():
                 try:
-                    self.waiting[self._engine.submit(into, values, deadline)] = entry, deadline, begun
+                    self.waiting[self._submit(into, values, deadline)] = entry, deadline, begun
                 except PaxosError as error:
                     refused.append((entry, error))
         self.follow_state()
@@ -387,7 +389,7 @@ class Proposals(Callers):
         if (refusal := self._refusal(machine)) is not None:
             raise self.counted(refusal)
         deadline = self._engine.now() + nanoseconds(timeout)
-        if machine is not None and len(record) > self.large.above:
+        if machine is not None and self.large.splits(record):
             self.large.add(completion, record, deadline, SYSTEM_ID)
         else:
             self.hand_over(completion, (record,), deadline, SYSTEM_ID)
@@ -437,6 +439,18 @@ class Proposals(Callers):
         with self.lock:
             seq = self._engine.submit(into, (record,), deadline)
             self.waiting[seq] = completion, deadline, None
+
+    def request_commit(self, completion: Completion, timeout: float) -> None:
+        """Asks the leader of a typed group for a commit, even while proposals are held. It brings the time and due work."""
+        if (refusal := self._refusal(None)) is not None:
+            raise refusal
+        deadline = self._engine.now() + nanoseconds(timeout)
+        with self.lock:
+            self.waiting[self._engine.submit_request(SYSTEM_ID, (ASK_TIME,), deadline)] = completion, deadline, None
+
+    def await_record(self, entry: Completion | ChunkCompletion, seq: int, deadline: int) -> None:
+        """Gives ``entry`` the answer to a record that the applying thread has just submitted."""
+        self.waiting[seq] = entry, deadline, None
 
     def begins_search(self, now: int) -> bool:
         """Returns whether it is time for :meth:`end_late`. If so, schedules the next scan."""
@@ -513,6 +527,12 @@ class Proposals(Callers):
     def call_failed(self, kind: str, called: int) -> None:
         """Notes that a "write" or a "read" has ended without a result."""
         self.slow.failed(self._state.name, kind, called, apart=self._own_thread())
+
+
+def _submit_typed(engine: GroupEngine, into: int, values: Sequence[bytes], deadline: int) -> int:
+    """The calls of a typed group go to the Python of its leader. The other records go straight into the log."""
+    is_request = into != SYSTEM_ID or values[0].startswith(REQUESTS)
+    return (engine.submit_request if is_request else engine.submit)(into, values, deadline)
 
 
 def _is_call(caller: object) -> bool:

@@ -1,10 +1,12 @@
 """Decides whether a batch is applied, and keeps its results (rule 39). :mod:`paxos.group.system.callers` explains the table."""
 
+from collections.abc import Sequence
 from typing import Any, Final, final
 
 from typing_extensions import disjoint_base
 
-from paxos.group.system.answers import Answer
+from paxos.group.system.answers import Answer, AnswerCode
+from paxos.group.system.records import Calls
 
 __test__: dict[str, str]
 
@@ -60,6 +62,10 @@ class CallerStore:
 
         Otherwise returns the answer, or ``given`` of the first copy.
         """
+    def refusal(self, record: Calls, time: int, pending: int) -> AnswerCode | None:
+        """Tells the leader of a typed group why it must not run a batch. ``pending`` batches need room, too. Changes nothing."""
+    def take_outcomes(self, record: Calls, time: int, outcomes: Sequence[bytes | int]) -> Answer:
+        """Keeps the outcomes of a batch in a commit, and returns the answer."""
     def keep(self, batch: CallerBatch, results: list[object]) -> None:
         """Keeps copies of the results of a batch."""
     def add_caller(self, name: bytes, until: int, due: int, watermark: int) -> Caller: ...

@@ -121,9 +121,21 @@ cdef class CallerStore:
         self.budget, self.most_callers, self.most_batches = budget, most_callers, most_batches
 
     cpdef admit(self, bytes name, uint64_t number, uint64_t watermark, uint64_t expiry, Py_ssize_t count, uint64_t time):
-        cdef CallerBatch batch
         if number < watermark or number - watermark >= WINDOW_NUMBERS:
             return answers.MALFORMED
+        earlier = self.earlier(name, number, watermark, count, time)
+        if earlier is not None:
+            return earlier
+        if time > expiry:
+            return answers.EXPIRED
+        if not self.has_room(name, self.last, 0):
+            return answers.FULL
+        return self.add(name, number, watermark, expiry)
+
+    @cython.final
+    cdef inline object earlier(self, bytes name, uint64_t number, uint64_t watermark, Py_ssize_t count, uint64_t time):
+        """Takes a watermark, and sets `last`. Returns the answer if the batch is not new."""
+        cdef CallerBatch batch
         if self.first_due < time:
             self.forget(time)
         if self.last is None or self.last.name != name:
@@ -136,21 +148,46 @@ cdef class CallerStore:
             batch = caller.batches.get(number)
             if batch is not None:
                 return self.repeat(batch.stored, count) if batch.given is None else batch.given
-        if time > expiry:
-            return answers.EXPIRED
-        if not self.has_room(name, caller):
-            return answers.FULL
+        return None
+
+    @cython.final
+    cdef inline CallerBatch add(self, bytes name, uint64_t number, uint64_t watermark, uint64_t expiry):
+        """Adds a batch for which `earlier` has just returned None."""
+        cdef Caller caller = self.last
         if caller is None:
             caller = self.add_caller(name, expiry, expiry, watermark)
         caller.until = max(caller.until, expiry)
         return self.add_batch(caller, number)
 
-    cdef bint has_room(self, bytes name, Caller caller) except -1:
+    cdef bint has_room(self, bytes name, Caller caller, Py_ssize_t pending) except -1:
         """Returns whether the table has room for a new batch. The slot of a caller includes one batch."""
         if caller is not None:
-            return not caller.batches or _has_room(caller.share.batches, self.batches, self.most_batches, name[0])
+            return not caller.batches or _has_room(caller.share.batches, self.batches + pending, self.most_batches, name[0])
         cdef _Share share = self.shares.get(name[:PREFIX_BYTES])
-        return _has_room(0 if share is None else share.callers, len(self.callers), self.most_callers, name[0])
+        return _has_room(0 if share is None else share.callers, len(self.callers) + pending, self.most_callers, name[0])
+
+    def refusal(self, record, uint64_t time, Py_ssize_t pending):
+        cdef Caller caller = self.callers.get(_id_in(record.caller))
+        if not 0 <= record.number - record.watermark < WINDOW_NUMBERS:
+            return answers.AnswerCode.MALFORMED
+        if caller is not None and (record.number < caller.watermark or record.number in caller.batches):
+            return answers.AnswerCode.REPEATED
+        if time > record.expiry:
+            return answers.AnswerCode.EXPIRED
+        if caller is not None and record.watermark > caller.watermark and caller.watermark in caller.batches:
+            return None             # it frees a slot
+        return None if self.has_room(record.caller, caller, pending) else answers.AnswerCode.FULL
+
+    def take_outcomes(self, record, uint64_t time, list outcomes not None):
+        if not outcomes or (type(outcomes[0]) is int and outcomes[0] == answers.AnswerCode.MALFORMED):
+            return answers.MALFORMED
+        earlier = self.earlier(record.caller, record.number, record.watermark, len(outcomes), time)
+        if type(outcomes[0]) is int:        # the table may have forgotten a repeated batch, which has then expired
+            return earlier or (answers.FULL if outcomes[0] == answers.AnswerCode.FULL else answers.EXPIRED)
+        if earlier is not None:
+            raise ValueError(f"a commit runs batch {record.number} of a caller for the second time")
+        self.keep(self.add(record.caller, record.number, record.watermark, record.expiry), outcomes)
+        return Answer(DONE, outcomes)
 
     cpdef Caller add_caller(self, bytes name, uint64_t until, uint64_t due, uint64_t watermark):
         cdef Caller caller = Caller.__new__(Caller)

@@ -21,6 +21,7 @@ from paxos.group.system.keys import KeyTable
 from paxos.group.system.records import (
     SYSTEM_ID,
     Bind,
+    Commit,
     Incarnation,
     KeyedCalls,
     KeyLimit,
@@ -34,10 +35,11 @@ from paxos.group.system.records import (
     Rollback,
     Stamp,
     Switch,
+    TimerPauses,
     sized,
     take_sized,
 )
-from paxos.group.system.timers import NEVER_SECONDS, Pauses, Timers
+from paxos.group.system.timers import NEVER_SECONDS, checked_wake_at, due_ns, has_timers, upkeep_bases
 from paxos.machine.context import Context, GroupContext
 from paxos.machine.inspection import NEWEST_VERSION, known_versions, of_library, span_text
 from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
@@ -64,7 +66,7 @@ class _Saved(msgspec.Struct, omit_defaults=True):
     ancestors: tuple[str, ...] = ()
     position: Position | None = None
     due: int | None = None
-    pauses: Pauses = {}
+    pauses: dict[int, TimerPauses] = {}
     quota: int = 0
     paused: bool = False
     cluster: str = ""
@@ -94,10 +96,6 @@ def wall_of(runs: Runs) -> int:
     return int(Stamp.LAYOUT.unpack(stamp)[2])
 
 
-def _has_timers(machine: StateMachine) -> bool:
-    return type(machine).wake_at is not StateMachine.wake_at
-
-
 class Agreed:
     """The agreed state of one group. It keeps the context of the ``machines`` up to date, and calls their ``wake``.
 
@@ -115,8 +113,10 @@ class Agreed:
         self.code = code_of(bare)
         self._context = GroupContext()
         self._machines = bare
-        self._with_timers = {id_: machine for id_, machine in bare.items() if _has_timers(machine)}
-        self._timers = Timers(self._context, self.check_values, {})
+        # Only the leader runs the timers of typed classes.
+        self._with_timers = {id_: each for id_, each in bare.items() if has_timers(type(each)) and not each.commands_of}
+        #: The timers of typed state machines that pause after an exception.
+        self.pauses: dict[int, TimerPauses] = {}
         self._last = last
         self._instance = -1
         #: Whether the state has changed since the last call of :meth:`clear_news`.
@@ -131,8 +131,6 @@ class Agreed:
         self.in_force = self.goal = 1
         #: The last instance at which this process has applied a switch, or -1.
         self.switched_at = -1
-        self.times = Timeline(self._context)
-        self._context.share(bare, self.times.last_stamp)
         self._resets_time = False
         self.keys = KeyTable()
         self.versions = VersionTable(lambda: self.in_force)
@@ -143,6 +141,8 @@ class Agreed:
         self.typed = CodeInForce(bare, self.code, self.versions if first else None)
         #: Whether the log has commits. It also holds in a tool that applies them without the user's code.
         self.is_typed = bool(self.typed.machines)
+        self.times = Timeline(self._context, self.is_typed)
+        self._context.share(bare, self.times.last_stamp)
         self._without_code = self.is_typed and not self.code.name
         if self._without_code:
             self.known = 1, NEWEST_VERSION
@@ -156,7 +156,9 @@ class Agreed:
 
     @property
     def has_timers(self) -> bool:
-        """Whether a state machine has ``wake_at``."""
+        """Whether a class in force has ``wake_at``."""
+        if self.is_typed:
+            return any(map(has_timers, self.typed.taking.classes.values()))
         return bool(self._with_timers)
 
     @property
@@ -212,7 +214,10 @@ class Agreed:
         self._instance = self._context.instance = instance
         if not runs or runs[-1][0] != SYSTEM_ID or not is_stamp(stamp := runs[-1][1][-1]):
             return
-        if (version := self.times.take(instance, stamp)) and not self.is_typed:
+        version = self.times.take(instance, stamp)
+        if self.is_typed:
+            return  # only a commit lets its time pass
+        if version:
             self.goal = max(self.goal, version)
             self._put_in_force()
         self.pass_time(self.times.steady)
@@ -222,10 +227,30 @@ class Agreed:
         self._instance = self._context.instance  # the fast path does not call `begin`
         self.keys.forget(steady)
         for id_, machine in self._with_timers.items():
-            if self._applies(id_) and not self.unbound:
+            if self._applies(id_):
                 self.typed.running.begin(TIMER, id_)
-                self._timers.run(id_, machine)
+                if self._wake_at(machine) <= self._context.steady:
+                    self.check_values([id_])
+                    machine.wake()
                 self.typed.running.end()
+
+    def _wake_at(self, machine: StateMachine) -> float:
+        if self._context.paused:
+            times = [checked_wake_at(machine, base.wake_at(machine)) for base in upkeep_bases(machine)]
+            return min(times, default=NEVER_SECONDS)
+        return checked_wake_at(machine, machine.wake_at())
+
+    def take_commit(self, commit: Commit) -> None:
+        """Applies the times, the timers and the switch of a valid commit. Raises UnknownVersion."""
+        self.times.set(commit.steady, commit.time)
+        self.keys.forget(commit.steady)
+        if commit.switch is None or not commit.switch.refused:
+            self.pauses = commit.pauses
+            if commit.due != self.due:
+                self.due, self.news = commit.due, True
+        if commit.switch is not None:
+            self.take_switch(commit.switch)
+            self.typed.show()
 
     def _put_in_force(self) -> None:
         """Raises the version of state machines of bytes to ``goal``."""
@@ -241,8 +266,6 @@ class Agreed:
         """Applies the switch of a valid commit. Raises UnknownVersion if this release lacks its version of the recipes."""
         self._move_to(self.typed.position.after(switch))
         self.switched_at = self._context.instance
-        if not switch.refused:
-            self._timers.pauses.clear()  # retry paused timers: the new code may have fixed them
         self._check_rules()
 
     def _move_to(self, position: Position) -> None:
@@ -297,7 +320,7 @@ class Agreed:
 
     def take_keyed(self, record: KeyedCalls, step: Step, values: list[bytes] | None = None) -> Answer | GivenMany:
         """Gives the values of a batch to their state machine, except for those whose keys have an outcome already."""
-        return self.keys.take(record, self.times.steady, self.in_force, step, self.applies, values)
+        return self.keys.take(record, self.times.steady, step, self.applies, values)
 
     def change(self, change: Knows | Raise | Rollback | Lifetime | KeyLimit | Quota | ResetTime | Resume) -> None:
         """Applies a record. Raises UnknownVersion if the record names a format that this build does not know."""
@@ -312,6 +335,8 @@ class Agreed:
         elif isinstance(change, ResetTime):
             self._resets_time = True  # deferred to `end`, so that all values of an instance see the same time
         elif isinstance(change, Resume):
+            if self.is_typed and self._context.paused:
+                self.due = 0  # only the leader's class can tell whether a timer is due
             self._context.paused = False
         elif isinstance(change, Quota):
             self._context.quota = change.size
@@ -360,11 +385,10 @@ class Agreed:
         first = NEVER_SECONDS
         for id_, machine in self._with_timers.items():
             self.typed.running.begin(NEXT_WAKE, id_)
-            if (at := self._timers.due(id_, machine)) < first:
+            if (at := self._wake_at(machine)) < first:
                 first = at
             self.typed.running.end()
-        due = int(max(first, 0) * 1e9) if first < NEVER_SECONDS else None
-        if due != self.due:
+        if (due := due_ns(first)) != self.due:
             self.due, self.news = due, True
 
     # -- the schemas in the first group
@@ -418,7 +442,7 @@ class Agreed:
             self._descent[1],
             self.typed.position if self.is_typed else None,
             self.due if self.is_typed else None,
-            self._timers.pauses,
+            self.pauses,
             self._context.quota,
             self._context.paused,
             self._descent[0],
@@ -444,7 +468,7 @@ class Agreed:
         self._context.quota = saved.quota
         self._context.paused = saved.paused
         self._descent = saved.cluster, saved.ancestors
-        self._timers = Timers(self._context, self.check_values, saved.pauses)
+        self.pauses = saved.pauses
         self._context.instance = saved.instance
         self._context.rewind()
         self._resets_time = False

@@ -57,6 +57,8 @@ class AnswerCode(enum.IntEnum):
     """The key was already used for a different value. Nothing was applied."""
     OTHER_VERSION = 13
     """The value with a key was not checked for the version of the rules that is in force. Nothing was applied."""
+    REPEATED = 14
+    """Only in a commit: the leader has not run the call, because its batch or its key has an outcome already."""
     ABANDONED = 20
     """The key was abandoned. No value with this key was applied, and none will be."""
 

@@ -48,6 +48,9 @@ NO_FINGERPRINT: Final = bytes(16)
 # The states of a key. In the first three, its value was applied. The store sets the state 0 when it drops a result.
 _STATES: Final = range(5)
 _NO_RESULT, _BYTES, _MSGPACK, _SKIPPED, _ABANDONED = _STATES
+_CODES: Final = {_NO_RESULT: AnswerCode.NOT_KEPT, _SKIPPED: AnswerCode.FENCED, _ABANDONED: AnswerCode.ABANDONED}
+#: The leader of a typed group has checked the real limit.
+_UNLIMITED_KEYS: Final = 1 << 40
 
 #: Results for keys that an instance looked up before they had a result. The same instance may still apply their values.
 _Asked = dict[bytes, object]
@@ -55,6 +58,12 @@ _Asked = dict[bytes, object]
 
 def _key_at(digests: bytes, index: int) -> bytes:
     return digests[_CALL_BYTES * index : _CALL_BYTES * index + 16]
+
+
+def _kept(state: int, result: bytes) -> object:
+    if state in (_BYTES, _MSGPACK):
+        return result if state == _BYTES else msgspec.msgpack.decode(result)
+    return _CODES[state]
 
 
 class KeyTable:
@@ -92,7 +101,6 @@ class KeyTable:
         self,
         record: KeyedCalls,
         time: int,
-        version: int,
         step: Step,
         applies: Callable[[int], bool],
         values: list[bytes] | None = None,
@@ -107,28 +115,19 @@ class KeyTable:
         count = record.count or 1
         if values is None or len(digests) != _CALL_BYTES * count or record.machine >= FIRST_RESERVED_ID:
             return MALFORMED
-        if (until := self._end(time, record.lifetime_start)) < record.expiry:
-            until = record.expiry
-        refusal = None
-        if time > record.expiry:
-            refusal = AnswerCode.EXPIRED
-        elif record.version not in (0, version):
-            refusal = AnswerCode.OTHER_VERSION
-        # In a usual batch, the value of each new key is applied, as long as the table has room for the key.
-        usual = refusal is None and (not record.version or all(values))
+        until = self.until_after_call(record, time)
+        is_expired = time > record.expiry
         others: dict[int, object] = {}  # the outcomes of the values that are not applied now, by their indexes
         at = 0
-        while (at := self._store.add_new(digests, at, until, self.limit, record.user) if usual else at) < count:
+        while (at := at if is_expired else self._store.add_new(digests, at, until, self.limit, record.user)) < count:
             key, fingerprint = _key_at(digests, at), digests[_CALL_BYTES * at + 16 : _CALL_BYTES * (at + 1)]
             entry = self._store.get(key)
             if entry is not None and time <= entry[1]:
                 self._store.extend(key, record.expiry)
                 reused = entry[0] != fingerprint and entry[2] != _ABANDONED
                 others[at] = AnswerCode.OTHER_VALUE if reused else self._outcome(key, *entry[2:])
-            elif refusal is not None:
-                others[at] = refusal
-            elif record.version and not values[at]:
-                others[at] = AnswerCode.OTHER_VERSION
+            elif is_expired:
+                others[at] = AnswerCode.EXPIRED
             elif entry is None and not self._store.room(self.limit, record.user):
                 others[at] = AnswerCode.FULL
             else:
@@ -143,8 +142,7 @@ class KeyTable:
 
     def abandon(self, record: AbandonKey, time: int, step: Step) -> Answer | GivenMany:
         """Abandons a key without an outcome, so that no value with it is applied from now on. Answers like a one-call batch."""
-        # A call expires at most one lifetime after the latest time that its node has seen. So the key outlives all earlier calls.
-        key, until = record.key, max(self._end(time, record.lifetime_start), self._old_expiry)
+        key, until = record.key, self.until_after_abandon(record, time)
         entry = self._store.get(key)
         if entry is not None and time <= entry[1]:
             self._store.extend(key, until)
@@ -157,6 +155,15 @@ class KeyTable:
         self._store.add(key, NO_FINGERPRINT, until, _ABANDONED, record.user)
         return answer_of([AnswerCode.ABANDONED])
 
+    def until_after_call(self, record: KeyedCalls, time: int) -> int:
+        """Returns the time until which a new key of a batch is kept."""
+        until = self._end(time, record.lifetime_start)
+        return until if until > record.expiry else record.expiry
+
+    def until_after_abandon(self, record: AbandonKey, time: int) -> int:
+        """A call expires at most one lifetime after the latest time that its node has seen. The key outlives all such calls."""
+        return max(self._end(time, record.lifetime_start), self._old_expiry)
+
     def _end(self, time: int, lifetime_start: int) -> int:
         # Use conditional expressions, because `max` and `min` would slow down each unbatched call.
         end = (time if time > lifetime_start else lifetime_start) + self.lifetime
@@ -166,9 +173,7 @@ class KeyTable:
         """Returns the result of a key, or an answer code."""
         if state == _NO_RESULT:
             return self._asked.setdefault(key, AnswerCode.NOT_KEPT)
-        if state in (_BYTES, _MSGPACK):
-            return result if state == _BYTES else msgspec.msgpack.decode(result)
-        return AnswerCode.FENCED if state == _SKIPPED else AnswerCode.ABANDONED
+        return _kept(state, result)
 
     def _keep(
         self,
@@ -198,6 +203,61 @@ class KeyTable:
         for at, outcome in others.items():
             outcomes[at] = asked[_key_at(digests, at)] if outcome is AnswerCode.NOT_KEPT else outcome
         return answer_of([outcomes[at] for at in range(len(outcomes))])
+
+    # -- in a typed group, the leader decides: see paxos.group.commits.admission
+
+    def kept_until(self, key: bytes) -> int:
+        """Returns the time until which a key is kept, or -1."""
+        entry = self._store.get(key)
+        return -1 if entry is None else entry[1]
+
+    def room(self, user: int) -> int:
+        """Returns how many more keys a user may add."""
+        return self._store.room(self.limit, user)
+
+    def take_outcomes(self, record: KeyedCalls, time: int, outcomes: Sequence[bytes | int]) -> Answer:
+        """Keeps the outcomes of a batch in a commit, and returns the answer."""
+        store, digests, until = self._store, record.rest, self.until_after_call(record, time)
+        results: list[object] = list(outcomes)
+        if len(digests) != _CALL_BYTES * len(results):
+            raise ValueError(f"a commit has {len(results)} outcomes for keys of {len(digests)} bytes")
+        all_ran = int not in map(type, results)
+        if all_ran and store.add_new(digests, 0, until, _UNLIMITED_KEYS, record.user) == len(results):
+            store.keep_bytes(digests, _BYTES, results)
+            return Answer(AnswerCode.DONE, results)
+        ran: dict[bytes, bytes] = {}  # a duplicate in the same batch gets the result, even if it is too long to keep
+        for at, outcome in enumerate(outcomes):
+            pair = digests[_CALL_BYTES * at : _CALL_BYTES * (at + 1)]
+            key, fingerprint = pair[:16], pair[16:]
+            if isinstance(outcome, bytes):
+                store.add(key, fingerprint, until, _NO_RESULT, record.user)
+                store.keep_bytes(pair, _BYTES, [outcome])
+                ran[key] = outcome
+            elif outcome == AnswerCode.REPEATED:
+                first, kept = self._repeat(key, record.expiry)
+                results[at] = ran.get(key, kept) if first in (fingerprint, NO_FINGERPRINT) else AnswerCode.OTHER_VALUE
+            else:
+                results[at] = AnswerCode(outcome)
+        return answer_of(results)
+
+    def take_abandoned(self, record: AbandonKey, time: int, outcome: bytes | int) -> Answer:
+        """Applies the leader's decision on ``abandon``, and returns the answer."""
+        until = self.until_after_abandon(record, time)
+        if outcome == AnswerCode.REPEATED:
+            return answer_of([self._repeat(record.key, until)[1]])
+        if outcome == AnswerCode.ABANDONED:
+            self._store.add(record.key, NO_FINGERPRINT, until, _ABANDONED, record.user)
+            return answer_of([AnswerCode.ABANDONED])
+        return FULL if outcome == AnswerCode.FULL else EXPIRED
+
+    def _repeat(self, key: bytes, until: int) -> tuple[bytes, object]:
+        """Keeps a key at least ``until``. Returns its fingerprint, and its result or code."""
+        if (entry := self._store.get(key)) is None:
+            raise ValueError("a commit repeats the outcome of a key that this node does not have")
+        self._store.extend(key, until)
+        return entry[0], _kept(*entry[2:])
+
+    # -- checkpoints
 
     def snapshot(self, write: Callable[[bytes], object]) -> None:
         """Writes the table to a checkpoint."""

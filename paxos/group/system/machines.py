@@ -11,8 +11,9 @@ from functools import partial
 from paxos.errors import ConfigError, StateMachineFailed, StorageError
 from paxos.group.system.agreed import is_stamp
 from paxos.group.system.answers import DONE, AnswerCode, Runs, Step
+from paxos.group.system.commits import CommitChain
 from paxos.group.system.group_table import GroupTable
-from paxos.group.system.records import CALLS_ID, SKIPS_ID, SYSTEM_ID, Check, Checksums, Scope, decode
+from paxos.group.system.records import CALLS_ID, COMMITS_ID, SKIPS_ID, SYSTEM_ID, Check, Checksums, Scope, decode
 from paxos.group.system.results import Results
 from paxos.group.system.skip_list import SkipList, ValueId, record_in, value_of
 from paxos.group.system.storage import Storage
@@ -55,12 +56,15 @@ class Machines(Storage):
         first_epoch: int = 0,
     ) -> None:
         self._machines = machines
-        #: The id of the state machine, if there is only one.
-        self._only = next(iter(machines)) if len(machines) == 1 else None
         self._last = last
-        #: Whether the group has typed classes. Then each start builds its whole state from a checkpoint and the log.
-        self.is_typed = any([each.commands_of for each in machines.values()])
         self.system = SystemMachine(machines, last, table, results)
+        #: Whether the log of the group has commits in place of values.
+        self.is_typed = self.system.agreed.is_typed
+        self._takers: Mapping[int, StateMachine | CommitChain] = (
+            {COMMITS_ID: self.system.commits} if self.is_typed else machines
+        )
+        #: The id of all values, if there is only one.
+        self._only = next(iter(self._takers)) if len(self._takers) == 1 else None
         #: The checksums of the results and of the state.
         self.results = self.system.results
         self.agreed = self.system.agreed
@@ -205,7 +209,7 @@ class Machines(Storage):
         self, instance: int, runs: Runs, apply: Callable[[int, int, list[bytes]], Sequence[object]]
     ) -> list[Sequence[object]]:
         """Calls ``apply`` for each state machine. Returns the results for each entry of ``runs``."""
-        values: dict[int, list[bytes]] = {id_: [] for id_ in sorted(self._machines)}  # events are emitted in id order
+        values: dict[int, list[bytes]] = {id_: [] for id_ in sorted(self._takers)}  # events are emitted in id order
         spans = []
         for id_, run in runs:
             if id_ not in values and id_ != SKIPS_ID:
@@ -240,13 +244,13 @@ class Machines(Storage):
         return [AnswerCode.FENCED if at in skipped else next(results) for at in range(len(values))]
 
     def _apply_one(self, id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
-        if instance <= self._last[id_]:
+        if not self.is_typed and instance <= self._last[id_]:
             if values:
                 self.results.void()
             return [None] * len(values)  # this state machine has applied the instance already
         batch = self.running.track(id_, values)
         try:
-            results = self._machines[id_].apply_batch(instance, batch)
+            results = self._takers[id_].apply_batch(instance, batch)
         except BaseException:
             if (index := batch.last_taken() if isinstance(batch, TrackedValues) else 0) is not None:
                 self._failed_at = id_, index
@@ -259,5 +263,6 @@ class Machines(Storage):
         # Copy other sequence types into a list here, because a faulty type could raise exceptions in later code.
         results = results if type(results) is list else list(results)
         self.running.end()
-        self.results.tally.add(instance, id_, results, self._machines[id_].commands_of is not None)
+        if not self.is_typed:
+            self.results.tally.add(instance, id_, results, False)
         return results

@@ -3,9 +3,10 @@
 The records are values for the reserved id ``SYSTEM_ID``; :mod:`paxos.group.system.system_machine` applies them. Only
 :class:`Skip` and :class:`Tombstone` have their own id, because a failed node must read them without applying anything.
 
-Each record begins with four bytes: 1, its kind, and two zeros. The rest has one of two encodings:
+Each record begins with four bytes: 1, its kind, and two zeros. The rest has one of three encodings:
 
 - A frequent record has a fixed layout of little-endian numbers. The bytes of a value follow the numbers.
+- A commit is a MessagePack array.
 - A rare record is a JSON object. The field ``type`` names its class.
 
 A new record or a new field needs a new format of the cluster; see :mod:`paxos.native.engine.formats`.
@@ -14,7 +15,7 @@ A new record or a new field needs a new format of the cluster; see :mod:`paxos.n
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Annotated, Any, ClassVar, Final, NamedTuple
 
 import msgspec
@@ -30,6 +31,9 @@ SKIPS_ID: Final = 0xFFFF_FFFE
 #: The id for a batch with several values: a :class:`Calls` or :class:`KeyedCalls` record, and then the values as they are.
 #: native/engine/_receiver.pyx repeats this number.
 CALLS_ID: Final = 0xFFFF_FFFB
+#: The id for all that the leader of a typed group proposes for calls: a :class:`Commit`, its parts, or :class:`GiveBack`.
+#: The receipts of the requests follow their record. native/protocol/_types.pxd repeats this number.
+COMMITS_ID: Final = 0xFFFF_FFF1
 
 #: The lowest and the highest limit for the bytes of events in a group. The lowest limit fits three of the largest events.
 #: A subscription with an old cursor searches all kept events at once, and the highest limit bounds the resulting pause.
@@ -179,6 +183,12 @@ class AbandonKey(_Fixed):
     """Always empty."""
 
 
+#: Like ``EMPTY``, for a caller that needs the present time. The leader of a typed group answers it with a commit.
+ASK_TIME: Final = Stamp(learned=1).encode()
+#: In a typed group, the records that begin like this are requests.
+REQUESTS: Final = Calls.PREFIX, KeyedCalls.PREFIX, AbandonKey.PREFIX, ASK_TIME
+
+
 class ValuePart(_Fixed):
     """A part of the large value ``number`` of a node; see :mod:`paxos.group.system.parts`."""
 
@@ -203,6 +213,71 @@ class JoinParts(_Fixed):
     machine: int
     beginning: bytes | memoryview
     """The bytes of the value that come before the first part."""
+
+
+# -- commits
+
+COMMIT_ID_BYTES: Final = 16
+#: The beginning of a receipt. Only the engine reads the rest, and the head of its chunk (rule 87).
+RECEIPT: Final = _prefix(27)
+#: The end and the length of each pause in seconds of steady time, by the name of the timer.
+TimerPauses = dict[str, tuple[float, float]]
+
+_CommitId = Annotated[bytes, msgspec.Meta(min_length=COMMIT_ID_BYTES, max_length=COMMIT_ID_BYTES)]
+_Time = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
+
+
+class Switch(msgspec.Struct, frozen=True, array_like=True):
+    """The part of a commit that gives the state to the code of another version (rule 38)."""
+
+    version: Annotated[int, msgspec.Meta(ge=1, lt=1 << 32)]
+    number: _Unsigned32
+    """The version of the recipes (rule 84)."""
+    refused: bool
+    """Whether the stored data do not fit. The group then keeps its code."""
+
+
+class Answered(msgspec.Struct, array_like=True, gc=False):
+    """One request in a commit."""
+
+    machine: int
+    record: bytes
+    """Its :class:`Calls`, :class:`KeyedCalls` or :class:`AbandonKey`, without any call. Empty for ``propose``."""
+    outcomes: Sequence[bytes | int]
+    """For each call: its outcome, or the ``AnswerCode`` that says why it has not run."""
+
+
+class Commit(msgspec.Struct, array_like=True, gc=False):
+    """What the leader has computed from the state ``base``; see :mod:`paxos.group.system.commits`. Times are in ns."""
+
+    PREFIX: ClassVar[bytes] = _prefix(25)
+
+    base: _CommitId
+    id: _CommitId
+    steady: _Time
+    time: _Time
+    due: _Time | None
+    """The steady time of the next timer."""
+    requests: list[Answered]
+    changes: dict[int, bytes]
+    """By the id of the state machine."""
+    pauses: dict[int, TimerPauses] = {}
+    switch: Switch | None = None
+
+    def encode(self) -> bytes:
+        """Returns the bytes of the record."""
+        return self.PREFIX + msgspec.msgpack.encode(self)
+
+
+class GiveBack(_Fixed):
+    """Ends requests without a commit. The leader has not run the first ``not_run`` of them."""
+
+    PREFIX = _prefix(26)
+    LAYOUT = struct.Struct("<4sI")
+
+    not_run: int
+    rest: bytes = b""
+    """Always empty."""
 
 
 # -- rare records
@@ -267,16 +342,6 @@ class Rollback(_Tagged, frozen=True):
 
     versions: dict[str, int]
     """The present versions of all typed kinds. If the actual versions differ, the record has no effect."""
-
-
-class Switch(msgspec.Struct, frozen=True, array_like=True):
-    """The part of a commit that gives the state to the code of another version (rule 38)."""
-
-    version: Annotated[int, msgspec.Meta(ge=1, lt=1 << 32)]
-    number: _Unsigned32
-    """The version of the recipes (rule 84)."""
-    refused: bool
-    """Whether the stored data do not fit. The group then keeps its code."""
 
 
 class SwitchAgain(_Tagged, frozen=True):
@@ -491,14 +556,15 @@ _Rare = (
     | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Resume | CheckAgain | Rollback | SwitchAgain
     | SetReplicas
 )  # fmt: skip
-Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | _Rare
+Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | Commit | GiveBack | _Rare
 
 _decode_json: Final = msgspec.json.Decoder(_Rare).decode
 #: By prefix: the class, the function that reads the fields after the prefix, and the size of the layout.
 _FIXED: Final[dict[bytes, tuple[Callable[..., Record], Callable[[bytes], tuple[Any, ...]], int]]] = {
     kind.PREFIX: (kind, struct.Struct(kind.LAYOUT.format.replace("4s", "4x", 1)).unpack_from, kind.LAYOUT.size)
-    for kind in (Stamp, KeyedCalls, Calls, ValuePart, JoinParts, AbandonKey)
+    for kind in (Stamp, KeyedCalls, Calls, ValuePart, JoinParts, AbandonKey, GiveBack)
 }
+_decode_commit: Final = msgspec.msgpack.Decoder(Commit).decode
 
 
 def decode(data: bytes) -> Record | None:
@@ -515,6 +581,11 @@ def decode(data: bytes) -> Record | None:
         # A part is copied only once, into the whole value.
         rest = memoryview(data)[size:] if kind is ValuePart else data[size:]
         return kind(*unpack(data), rest)
+    if prefix == Commit.PREFIX:
+        try:
+            return _decode_commit(memoryview(data)[4:])
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            return None
     if prefix == RARE:
         try:
             rare: Record = _decode_json(data[4:])
@@ -523,7 +594,7 @@ def decode(data: bytes) -> Record | None:
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return None
         return rare
-    if len(prefix) == 4 and prefix == _prefix(prefix[1]):
+    if len(prefix) == 4 and prefix == _prefix(prefix[1]) and prefix != RECEIPT:
         raise _unknown(f"kind {prefix[1]}")
     return None
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import struct
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 from typing import Final
 
 from paxos.errors import UnknownVersion
@@ -18,26 +17,26 @@ from paxos.group.system import records as r
 from paxos.group.system.agreed import Agreed, is_stamp, saved_position
 from paxos.group.system.answers import DONE, LOST, MALFORMED, TAKEN, Answer, Given, GivenMany, Runs, Step
 from paxos.group.system.callers import CallerTable
+from paxos.group.system.commits import CommitChain
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.parts import PartTable
 from paxos.group.system.results import Results
 from paxos.group.system.skip_list import ValueId
-from paxos.machine._checksums import Tally
-from paxos.machine.replicated import emit_into, report_writes_to
 from paxos.machine.statemachine import (
     FIRST_RESERVED_ID,
     SnapshotReader,
     SnapshotWriter,
     StateMachine,
     read_exactly,
-    unwrapped,
 )
 
 #: The version of the snapshot.
-VERSION: Final = 13
+VERSION: Final = 14
 _VERSION: Final = struct.Struct("<I")
 _COUNT: Final = struct.Struct("<I")
 _SKIPPED: Final = struct.Struct("<QIIQ")  # instance, index, checksum, instance of the record
+#: These records change what the leader of a typed group reads when it makes a commit (rule 86).
+_READ_BY_LEADERS: Final = r.NewEpoch, r.Lifetime, r.KeyLimit, r.Quota, r.Resume, r.ResetTime
 
 
 def _opened(reader: SnapshotReader) -> Callable[[int], bytes]:
@@ -57,10 +56,6 @@ def position_in(reader: SnapshotReader) -> tuple[int, int]:
     return saved_position(_opened(reader))
 
 
-def _add_writes(tally: Tally, machine: int, instance: int, checksum: int) -> None:
-    tally.add(instance, machine, [checksum >> 1], False)  # 63-bit numbers are the fastest to checksum
-
-
 class SystemMachine(StateMachine):
     """The system state of one group. Use it on the applying thread only.
 
@@ -78,11 +73,9 @@ class SystemMachine(StateMachine):
         self.agreed = Agreed(machines, last, first=table is not None)
         self.results = results or Results(machines)
         self.events = EventLog(self.agreed.context, self.results.tally)
-        for id_, machine in machines.items():
-            emit_into(unwrapped(machine), partial(self.events.add, id_))
-            report_writes_to(unwrapped(machine), partial(_add_writes, self.results.tally, id_))
         self.callers = CallerTable()
         self.parts = PartTable()
+        self.commits = CommitChain(self.agreed.typed.machines, self)
         self.table = table
         #: The values that this state lacks because they were skipped, each with the instance of its first record (rule 34).
         self.skipped: dict[ValueId, int] = {}
@@ -171,6 +164,8 @@ class SystemMachine(StateMachine):
             return self.callers.take(record, self.agreed.times.steady, step, self.agreed.applies)
         if type(record) is r.Stamp:
             return DONE  # Agreed.begin has applied the timestamp, because it holds for the whole instance
+        if isinstance(record, _READ_BY_LEADERS):
+            self.commits.change_base(record.encode())
         match record:
             case r.AbandonKey():
                 return self.agreed.keys.abandon(record, self.agreed.times.steady, step)
@@ -233,6 +228,7 @@ class SystemMachine(StateMachine):
         self.callers.snapshot(writer.write)
         self.parts.snapshot(writer.write)
         self.results.snapshot(writer.write)
+        writer.write(self.commits.base)
         self.events.snapshot(writer.write)
 
     def restore(self, reader: SnapshotReader) -> None:
@@ -246,5 +242,6 @@ class SystemMachine(StateMachine):
         self.callers = CallerTable.restored(take)
         self.parts = PartTable.restored(take)
         self.results.restore(take)
+        self.commits.restore(take)
         self.events.restore(take)
         self.torn = False

@@ -6,7 +6,6 @@ from paxos.native.engine._running cimport RunningCall
 from paxos.native.engine._timeline cimport Timeline
 from paxos.native.engine._wakeups cimport Wakeups
 from paxos.machine._checksums cimport Tally
-from paxos.machine._command_timer cimport CommandTimer
 
 # The stub _receiver.pyi explains the fields of both classes.
 cdef class Callers:
@@ -21,8 +20,9 @@ cdef class Callers:
     cdef uint64_t read_moment       # packed timestamps of the newest read index; see `Meter.unpack`
     cdef int64_t read_taken         # time when Python took that read index from the engine
 
-    cdef int applied(self, int64_t begun, int64_t now, Py_ssize_t values, CommandTimer command_timer) except -1
+    cdef int applied(self, int64_t begun, int64_t now, Py_ssize_t values) except -1
     cdef Wakeups answer(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count)
+    cdef Wakeups answer_any(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count)
 
 cdef class Receiver:
     cdef public bint fast_path
@@ -41,7 +41,8 @@ cdef class Receiver:
     cdef public object after_values
     cdef Timeline timeline
     cdef Tally tally
-    cdef bint typed
+    cdef object commits             # of a typed group, or None
+    cdef object inbox, run_requests
     cdef int64_t begun, ended       # start and end time of applying the newest instance on the general path
 
     cdef bint takes(self, const Event *e) noexcept

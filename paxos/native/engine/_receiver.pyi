@@ -1,5 +1,6 @@
 """The fast path: from the caller of a proposal to the engine, and from the engine to the state machine."""
 
+from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, TypeAlias, TypeVar
 
@@ -9,7 +10,7 @@ from paxos.machine._checksums import Tally
 from paxos.native.engine._meter import Meter
 from paxos.native.engine._running import RunningCall
 from paxos.native.engine._timeline import Timeline
-from paxos.native.engine.engine_events import Settled
+from paxos.native.engine.engine_events import Request, Settled
 
 __test__: dict[str, str]
 _E = TypeVar("_E", bound=BaseException)
@@ -63,10 +64,10 @@ class Receiver:
     """
 
     def __init__(
-        self, callers: Callers, timeline: Timeline, tally: Tally, typed: bool, after_values: _AfterValues | None,
+        self, callers: Callers, timeline: Timeline, tally: Tally, commits: object | None, after_values: _AfterValues | None,
         running: RunningCall,
     ) -> None:  # fmt: skip
-        """``tally`` gets all results. ``typed`` says whether the first state machine takes commands."""
+        """``tally`` gets all results. ``commits`` is the ``CommitChain`` of a typed group."""
     #: Whether the next chosen instance may take the fast path. False while something else has to happen first.
     fast_path: bool
     #: True while a method of the state machines is running.
@@ -94,6 +95,10 @@ class Receiver:
     after_values: _AfterValues | None
     def timed(self, apply: Callable[[int, _R], _T], instance: int, runs: _R, apart: bool = False) -> _T:
         """Returns ``apply(instance, runs)``, and tells the meter how long it took. ``apart``: on another thread."""
+    def give_requests_to(self, inbox: deque[Request], run: Callable[[int], object]) -> None:
+        """Lets the fast path append requests to ``inbox``, and call ``run`` with the end of the turn while some wait."""
+    def timed_calls(self, work: Callable[[_R], _T], argument: _R) -> _T:
+        """Returns ``work(argument)``, which runs calls at the leader. Tells the meter of slow commands."""
     def raised(
         self, instance: int, values: list[bytes], position: int | None, error: BaseException, settled: Settled
     ) -> None:

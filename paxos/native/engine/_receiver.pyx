@@ -30,13 +30,15 @@ from paxos.native.log._values cimport chunk_head, chunk_values
 from paxos.machine._checksums cimport Tally
 from paxos.machine._command_timer cimport CommandTimer, command_timer_use
 from paxos.native.protocol._batch_timestamps cimport STAMP_KIND, stamp_at, stamp_read
-from paxos.native.protocol._types cimport VALUE_BATCH, ChunkHead, Stamp, value_unref
+from paxos.native.protocol._types cimport COMMITS_ID, VALUE_BATCH, ChunkHead, Stamp, value_unref
 
 from paxos.errors import PaxosError
 from paxos.machine import statemachine
+from paxos.native.engine import engine_events
 
 cdef uint32_t FIRST_RESERVED_ID = statemachine.FIRST_RESERVED_ID
 cdef uint32_t JSON_KIND = 0x1101    # the first bytes of a JSON-encoded record; see group/system/records.py
+cdef object Request = engine_events.Request, RequestEnd = engine_events.RequestEnd
 cdef Meter UNUSED = Meter()         # a placeholder, so that compiled code need not check for None
 cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
 
@@ -54,7 +56,7 @@ def json_records(runs):
     cdef uint32_t machine
     cdef list found = []
     for machine, values in runs:
-        for data in values if machine >= FIRST_RESERVED_ID and machine != CALLS else ():
+        for data in values if machine >= FIRST_RESERVED_ID and machine not in (CALLS, COMMITS_ID) else ():
             if machine != SYSTEM or (len(<bytes?>data) >= 4 and memcmp(<const char *>data, &JSON_KIND, 4) == 0):
                 found.append((machine, data))
     return found
@@ -101,7 +103,7 @@ cdef bint _only_for(const Event *e, uint32_t machine, bint batches) noexcept nog
 
 
 cdef bint _has_records(const Event *e) noexcept nogil:
-    """Returns whether an event is an instance with records of the library. Ignores the timestamp and batches."""
+    """Returns whether an event is an instance with records of the library. Ignores the timestamp, batches and commits."""
     cdef CallHead record
     cdef ChunkHead head
     cdef size_t at = 0
@@ -109,8 +111,8 @@ cdef bint _has_records(const Event *e) noexcept nogil:
         return False
     while at + sizeof(ChunkHead) <= e.value.size:
         memcpy(&head, e.value.data + at, sizeof(ChunkHead))
-        if head.machine >= FIRST_RESERVED_ID and not (head.size <= e.value.size - at - sizeof(ChunkHead)
-                                             and _is_batch(&head, e.value.data + at + sizeof(ChunkHead), &record)):
+        if head.machine >= FIRST_RESERVED_ID and head.machine != COMMITS_ID and not (
+                head.size <= e.value.size - at - sizeof(ChunkHead) and _is_batch(&head, e.value.data + at + sizeof(ChunkHead), &record)):
             return not stamp_at(e.value, at)
         at += sizeof(ChunkHead) + <size_t>head.size
     return False
@@ -148,14 +150,13 @@ cdef class Callers:
             self.meter.errors[type(error)] = self.meter.errors.get(type(error), 0) + 1
         return error
 
-    cdef int applied(self, int64_t begun, int64_t now, Py_ssize_t values, CommandTimer command_timer) except -1:
+    cdef int applied(self, int64_t begun, int64_t now, Py_ssize_t values) except -1:
         """Records the metrics for an applied instance with `values` values, and reports it if it was slow."""
         if self.meter.counts:
             self.meter.values += <uint64_t>values
             histogram_add(&self.meter.apply, now - begun)
         if now - begun >= self.meter.notable:
-            run = command_timer.name, command_timer.calls, command_timer.longest, command_timer.row
-            self.slow_apply(begun, now, *(run if command_timer.longest else ()))
+            self.slow_apply(begun, now)
         return 0
 
     # Check bounds: the results come from Python code, and a mismatch with `settled` must raise instead of crashing.
@@ -166,7 +167,18 @@ cdef class Callers:
         meter.now, meter.moment = clock_now(&meter.clock), 0
         meter.begun, meter.ended = (meter.now, meter.now) if receiver is None else (receiver.begun, receiver.ended)
         for seq, run, start, count in settled:
-            wakeups = self.answer(wakeups, seq, results[run], start, count)
+            wakeups = self.answer_any(wakeups, seq, results[run], start, count)
+
+    @cython.boundscheck(True)
+    cdef Wakeups answer_any(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count):
+        """Like `answer`, but the chunk may be a receipt."""
+        end = results[start]
+        if type(end) is not RequestEnd:
+            return self.answer(wakeups, seq, results, start, count)
+        if end.code:
+            self.settle(seq, end.code)
+            return None
+        return self.answer(wakeups, seq, end.results, 0, len(end.results))
 
     @cython.boundscheck(True)
     cdef Wakeups answer(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count):
@@ -201,15 +213,15 @@ cdef class Callers:
 cdef class Receiver:
     """See the stub _receiver.pyi."""
 
-    def __init__(self, Callers callers not None, Timeline timeline not None, Tally tally not None, bint typed, after_values,
+    def __init__(self, Callers callers not None, Timeline timeline not None, Tally tally not None, commits, after_values,
                  RunningCall running not None):
         self.running = running
         self.after_values = after_values
         self.tally = tally
-        self.typed = typed
+        self.commits = commits
         self.timeline = timeline
         self.callers = callers
-        self.machine = callers.machine
+        self.machine = callers.machine if commits is None else COMMITS_ID
         self.applied = self.since = -1
 
     def raised(self, instance, values, position, error, settled):
@@ -217,26 +229,43 @@ cdef class Receiver:
 
     def timed(self, apply, instance, runs, bint apart=False):
         cdef Meter meter = self.callers.meter
-        cdef CommandTimer command_timer = meter.new_command_timer() if apart else meter.command_timer
         cdef Py_ssize_t count = 0
         for machine, values in runs if meter.counts else ():
             if machine == CALLS:
                 count += _calls_in(values)
-                continue
-            count += len(values) - (machine >= FIRST_RESERVED_ID and values[len(values) - 1].startswith(STAMP_PREFIX))
+            elif machine != COMMITS_ID:
+                count += len(values) - (machine >= FIRST_RESERVED_ID and values[len(values) - 1].startswith(STAMP_PREFIX))
         self.begun = clock_now(&meter.clock)
-        command_timer.longest = 0
-        command_timer_use(command_timer)
-        try:
-            results = self.running.run(instance, apply, (instance, runs), apart)
-        finally:
-            command_timer_use(None)
+        results = self.running.run(instance, apply, (instance, runs), apart)
+        if self.commits is not None:
+            count += self.commits.calls
         self.ended = clock_now(&meter.clock)
         self.busy += self.ended - self.begun
         if not apart:
             meter.ran(self.begun, self.ended)
-        self.callers.applied(self.begun, self.ended, count, command_timer)
+        self.callers.applied(self.begun, self.ended, count)
         return results
+
+    def give_requests_to(self, inbox, run):
+        self.inbox, self.run_requests = inbox, run
+
+    def timed_calls(self, work, argument):
+        cdef Meter meter = self.callers.meter
+        cdef CommandTimer timer = meter.command_timer
+        cdef int64_t begun = clock_now(&meter.clock), ended
+        cdef int outer = self.running.enter(-1, False)
+        timer.longest = 0
+        command_timer_use(timer)
+        try:
+            result = work(argument)
+        finally:
+            command_timer_use(None)
+            self.running.leave(outer)
+        ended = clock_now(&meter.clock)
+        meter.ran(begun, ended)
+        if ended - begun >= meter.notable:
+            self.callers.slow_apply(begun, ended, timer.name, timer.calls, timer.longest, timer.row)
+        return result
 
     cdef bint takes(self, const Event *e) noexcept:
         return (self.fast_path and <int64_t>e.instance == self.applied + 1 and <int64_t>e.instance > self.since
@@ -276,7 +305,6 @@ cdef class Receiver:
         self.timeline.context.instance = e.instance
         position = None
         cdef int64_t begun = clock_now(&d.clock), now
-        meter.command_timer.longest = 0
         self.applying = True
         cdef int outer = self.running.enter(<int64_t>e.instance, False)
         try:
@@ -284,23 +312,19 @@ cdef class Receiver:
                 self.after_stamp(self.timeline.steady)
             values = entries if starts is None else self.unwrap(e.value.data, end, entries, starts)
             batch = self.running.track(self.machine, values)        # the state machine may change this list
-            if self.typed:
-                command_timer_use(meter.command_timer)
             try:
                 found = self.apply_batch(e.instance, batch)
             except BaseException:
                 position = 0 if len(values) == 1 else batch.last_taken()
                 raise
-            finally:
-                if self.typed:
-                    command_timer_use(None)
             results = found if type(found) is list else list(found)
             self.running.end()
             if len(results) != len(values):
                 name = type(self.apply_batch.__self__).__name__
                 raise TypeError(f"{name}.apply_batch returned {len(results)} results for {len(values)} values of "
                                 f"instance {e.instance}")
-            self.tally.add(e.instance, self.machine, results, self.typed)
+            if self.commits is None:
+                self.tally.add(e.instance, self.machine, results, False)
             if self.after_values is not None:
                 self.after_values(e.instance, e.a, entries, results)
             if starts is not None:
@@ -321,7 +345,7 @@ cdef class Receiver:
         self.busy += now - begun
         meter.ran(begun, now)
         if meter.counts or now - begun >= meter.notable:
-            self.callers.applied(begun, now, len(values), meter.command_timer)
+            self.callers.applied(begun, now, len(values) if self.commits is None else self.commits.calls)
         if own:
             meter.moment = e.b if e.b > 1 else 0
             meter.taken, meter.begun, meter.ended, meter.now = begun, begun, now, now
@@ -330,7 +354,9 @@ cdef class Receiver:
             memcpy(&head, p, sizeof(ChunkHead))
             p += sizeof(ChunkHead) + head.size
             if head.machine == self.machine:
-                if own_chunk(d, &head):
+                if self.commits is not None and own_chunk(d, &head):
+                    wakeups = self.callers.answer_any(wakeups, head.seq, results, start, 1)
+                elif own_chunk(d, &head):
                     start = start if starts is None else starts[chunk][0]
                     wakeups = self.callers.answer(wakeups, head.seq, results, start, head.count)
                 start += head.count
@@ -417,12 +443,25 @@ cdef int _note_moment(Queues *d, const Event *e, item, Receiver receiver) except
     return 0
 
 
+cdef int _run_requests(Queues *d, dict leaders, dict parts, int64_t until) except -1:
+    """Lets leaders make their commits. The general path does so if a group has other events, or if the turn is over."""
+    cdef list waiting = [group for group in leaders if group not in parts]
+    for group in waiting:
+        parts[group] = []
+    for group in waiting:
+        if clock_now(&d.clock) < until:
+            (<Receiver>leaders[group]).run_requests(until)
+            del parts[group]
+    return 0
+
+
 cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict receivers, dict applied, int64_t until) except -1:
     cdef Event *events
     cdef Event *e
     cdef size_t count, i
     cdef Receiver receiver
     cdef list part
+    cdef dict leaders = None        # the receivers with waiting requests, by their groups
     cdef bint has_time = True
     problem = None
     if max_values < 1:
@@ -447,11 +486,21 @@ cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict recei
                         receiver.take(d, e)
                     except BaseException as error:
                         problem = error     # for example Ctrl-C: the next call handles the other events
+                    if receiver.inbox is not None and receiver.inbox:
+                        leaders = leaders or {}
+                        leaders[group] = receiver
                     has_time = i + 1 < count and clock_now(&d.clock) < until
                     continue
             item = to_python(d, e)
             if item is None:
                 continue
+            if part is None and type(item) is Request:
+                receiver = receivers.get(group)
+                if receiver is not None and receiver.fast_path and receiver.inbox is not None:
+                    receiver.inbox.append(item)
+                    leaders = leaders or {}
+                    leaders[group] = receiver
+                    continue
             if (e.type == EVENT_CHOSEN or e.type == EVENT_READ_INDEX) and e.b > 1:
                 _note_moment(d, e, item, receivers.get(group))
             if part is None:
@@ -463,6 +512,8 @@ cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict recei
             value_unref(events[i].value)
             free(events[i].text)
         free(events)
+    if leaders is not None:
+        _run_requests(d, leaders, parts, until if problem is None else 0)
     if problem is not None:
         raise problem
     return 0

@@ -7,11 +7,16 @@ from paxos.machine.context import Context
 #: The size of the result of ``Timeline.save``.
 SAVED_BYTES: Final[int]
 
+def times_after(steady: int, time: int, measured: int, wall: int) -> tuple[int, int]:
+    """Returns the steady time and the agreed time, after one clock has ``measured`` so many ns since they were valid."""
+
 @disjoint_base
 class Timeline:
     """The times of one group, in ns. The timeline also writes them to ``context``. Other threads may read the times."""
 
-    def __init__(self, context: Context) -> None: ...
+    def __init__(self, context: Context, by_commits: bool = False) -> None:
+        """With ``by_commits``, only :meth:`set` moves the steady time and the agreed time (rule 88)."""
+    def set(self, steady: int, time: int) -> None: ...
     @property
     def time(self) -> int:
         """The agreed time of the last applied instance, since 1970."""

@@ -19,11 +19,24 @@ cdef object _SAVED = struct.Struct("<qqqQq?QQ")
 SAVED_BYTES = _SAVED.size
 
 
+cdef inline int64_t _surely_passed(int64_t measured) noexcept:
+    return measured - (measured + DRIFT_DIVISOR - 1) // DRIFT_DIVISOR
+
+
+cdef inline int64_t _agreed_time(int64_t before, int64_t passed, int64_t wall) noexcept:
+    return max(wall, before + passed - passed // BRAKE_DIVISOR)
+
+
+def times_after(int64_t steady, int64_t time, int64_t measured, int64_t wall):
+    cdef int64_t passed = _surely_passed(max(measured, 0))
+    return steady + passed, _agreed_time(time, passed, wall)
+
+
 cdef class Timeline:
     """See the stub _timeline.pyi."""
 
-    def __init__(self, context):
-        self.context = context
+    def __init__(self, context, bint by_commits=False):
+        self.context, self.by_commits = context, by_commits
 
     cdef int advance(self, uint64_t instance, const Stamp *stamp) except -1:
         cdef int64_t passed = 0
@@ -38,14 +51,19 @@ cdef class Timeline:
             self.last_reading = max(self.last_reading, stamp.learned_at)
             self.ordered = True
         if self.ordered and stamp.reading > self.last_reading:
-            passed = stamp.reading - self.last_reading
-            passed -= (passed + DRIFT_DIVISOR - 1) // DRIFT_DIVISOR
+            passed = _surely_passed(stamp.reading - self.last_reading)
         self.last_reading = max(self.last_reading, stamp.reading)
         self.end = instance + 1
-        self.steady += passed
         self.wall = stamp.time
-        self.time = max(stamp.time, self.time + passed - passed // BRAKE_DIVISOR)
+        if self.by_commits:
+            return 0
+        self.steady += passed
+        self.time = _agreed_time(self.time, passed, stamp.time)
         return self.publish()
+
+    def set(self, int64_t steady, int64_t time):
+        self.steady, self.time = steady, time
+        self.publish()
 
     cdef int publish(self) except -1:
         self.context.now = self.time / 1e9

@@ -10,7 +10,14 @@ from msgspec import Struct
 #: One tuple (number, run, start, count) for each chunk that this process has submitted. ``number`` is the result of
 #: ``submit``. The values of the chunk are ``runs[run][1][start : start + count]``.
 Settled = Sequence[tuple[int, int, int, int]]
-UNKNOWN_CODE = 3  # a code of ChunkFailed
+NOT_AVAILABLE_CODE, UNKNOWN_CODE = 1, 3  # codes of ChunkFailed
+
+
+class RequestEnd(Struct, frozen=True):
+    """The result of a receipt whose request has several ``results``, or has failed with a ``code`` of ChunkFailed."""
+
+    code: int = 0
+    results: Sequence[object] = ()
 
 
 class EngineEvent(Struct, gc=False):

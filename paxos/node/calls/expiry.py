@@ -8,7 +8,7 @@ from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError
 from paxos.group.calls.caller_numbers import MARGIN_NS
 from paxos.group.group import GroupRuntime
 from paxos.group.system.answers import Answer
-from paxos.group.system.records import EMPTY
+from paxos.group.system.records import ASK_TIME
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future
 from paxos.node.runtime import NodeRuntime
@@ -62,7 +62,7 @@ class Proposing:
             now = versions.timestamps.steady_bound(group)
             if now is not None and (has_time or now <= seen + lifetime // 2):
                 break
-            has_time = await self.answer(self.propose([EMPTY]), empty=True) is not None
+            has_time = await self.answer(self.propose([ASK_TIME]), empty=True) is not None
         now = max(now, seen)  # the clock of this node may be slow
         # Cap the expiry, so that the record of a later abandon() outlives this call.
         return Expiry(max(now, 1), min(now + max(length, 0) + MARGIN_NS, seen + lifetime))

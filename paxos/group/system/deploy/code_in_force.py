@@ -158,6 +158,10 @@ class CodeInForce:
         """Whether this is a restored group that has yet to reach its version."""
         return any(map(self._plan_for, self.position.route))
 
+    def note_misfit(self, error: TypeError) -> None:
+        """Sets ``misfit``, without the traceback, which holds half-built indexes."""
+        self.misfit = TypeError(*error.args)
+
     # -- each node
 
     def move_to(self, position: Position) -> None:

@@ -1,0 +1,75 @@
+"""Hands the commits of a leader to the engine: a small one at once, and a large one in parts (rule 36)."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from paxos.errors import NodeClosed, PaxosError
+from paxos.group.calls.large_values import LargeValues
+from paxos.group.calls.proposals import Proposals
+from paxos.group.system.records import COMMITS_ID, GiveBack, JoinParts
+from paxos.group.tasks.completion import FOREVER_NS, NOBODY, ChunkCompletion, Completion
+from paxos.group.tasks.runner import Future, run_call
+from paxos.native.engine._node_engine import GroupEngine
+
+#: A commit waits as long as its node leads. If one gave up, all later ones would be void.
+_NO_DEADLINE_NS: Final = 10 * FOREVER_NS
+
+
+def give_back(engine: GroupEngine, receipts: list[bytes], *, has_run: bool) -> None:
+    """Ends requests without a commit."""
+    if receipts:
+        with contextlib.suppress(NodeClosed):  # the next leader ends them
+            engine.submit_commit(GiveBack(0 if has_run else len(receipts)).encode(), receipts, _NO_DEADLINE_NS)
+
+
+class Sender:
+    """The commits of one group on their way into the log. Use it on the applying thread only."""
+
+    def __init__(self, engine: GroupEngine, proposals: Proposals, node_id: int) -> None:
+        self._engine, self._proposals = engine, proposals
+        self._receipts: list[bytes] = []  # of the large commit, until its last part takes them along
+        #: Whether a commit travels in parts. The next one must wait, or it would overtake its base.
+        self.is_busy = False
+        self.now = engine.now
+        budget = proposals.large.budget.for_commits()
+        self.large = LargeValues(self, self, node_id, proposals.unique(), budget, proposals.background)
+
+    def send(self, commit: bytes, receipts: list[bytes], lost: Callable[[], object]) -> None:
+        """Proposes a commit. Calls ``lost`` if its parts did not reach the log."""
+        if len(commit) <= self.large.above:
+            self._engine.submit_commit(commit, receipts, _NO_DEADLINE_NS)
+        else:
+            self.is_busy, self._receipts = True, receipts
+            run_call(self._send_parts(commit, lost), NOBODY)
+
+    async def _send_parts(self, commit: bytes, lost: Callable[[], object]) -> None:
+        joined: Future[object] = Future()
+        try:
+            self.large.add(joined, commit, _NO_DEADLINE_NS, COMMITS_ID)
+            await joined
+        except PaxosError:
+            lost()
+            give_back(self._engine, self._receipts, has_run=True)
+        finally:
+            self.is_busy, self._receipts = False, []
+            self._engine.poke()
+
+    # -- for LargeValues
+
+    def admit(self) -> None:
+        """Limits refuse calls, and never commits."""
+
+    def counted(self, error: PaxosError) -> PaxosError:
+        return error
+
+    def hand_over(self, entry: Completion | ChunkCompletion, values: Sequence[bytes], deadline: int, into: int) -> None:
+        (record,) = values
+        is_last = record.startswith(JoinParts.PREFIX)
+        self._proposals.await_record(
+            entry, self._engine.submit_commit(record, self._receipts if is_last else [], deadline), deadline
+        )
+        if is_last:
+            self._receipts = []
