@@ -30,12 +30,13 @@ from paxos.group.group import GroupRuntime
 from paxos.group.members.known_leader import Leader
 from paxos.group.members.member_table import MembershipTable
 from paxos.group.system.group_table import GroupRow
+from paxos.group.system.records import Commit
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import Completion
 from paxos.machine._call_limit import CallClock
-from paxos.machine.outcomes import compared
-from paxos.machine.replicated import begin_snapshot, serving
+from paxos.machine.replicated import Replicated, applied_state
 from paxos.machine.statemachine import (
+    FIRST_RESERVED_ID,
     Consistency,
     NoMachine,
     SnapshotReader,
@@ -99,7 +100,7 @@ RESTORE_STRIDE_INSTANCES: Final = 2000
 
 
 class Watched(StateMachine):
-    """Wraps a state machine. Checks the values that the state machine gets, and the results that it gives.
+    """Wraps a state machine of bytes. Checks the values that the state machine gets, and the results that it gives.
 
     The node detects optional methods on the class. So :func:`watched` mixes in one subclass per method that is implemented.
     """
@@ -112,7 +113,6 @@ class Watched(StateMachine):
         self.applied = -1
         self.directory: Path | None = None  # the folder of the state machine, while it is open
         self.pins = 0  # functions returned by `snapshot` that the node has not called yet
-        self.commands_of = inner.commands_of  # type: ignore[misc]
         self.own_thread = inner.own_thread  # type: ignore[misc]
 
     def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
@@ -128,7 +128,6 @@ class Watched(StateMachine):
     def restored(self, instance: int) -> None:
         """Notes that the state machine has restored a checkpoint that ends with this instance."""
         self.applied = instance
-        self.replica.restored += 1
 
     def _changed(self) -> None:
         """Lets a loss of power revert the files to this moment before the commit. That exposes data that was committed early."""
@@ -178,11 +177,11 @@ class Watched(StateMachine):
 class _WithStream(Watched):
     def snapshot(self, writer: SnapshotWriter) -> Any:
         self._check_snapshot()
-        return self._pinned(begin_snapshot(self.inner, writer))
+        return self._pinned(self.inner.snapshot(writer))
 
     def restore(self, reader: SnapshotReader) -> None:
         self._check_pins()
-        serving(self.inner).restore(reader)  # _Manager then calls ``restored``
+        self.inner.restore(reader)  # _Manager then calls ``restored``
         self._changed()
 
 
@@ -231,6 +230,8 @@ def _class_with(bases: tuple[type[Watched], ...]) -> type[Watched]:
 
 def watched(replica: SimReplica, key: tuple[int, int], machine: StateMachine) -> StateMachine:
     """Returns a :class:`Watched` with the same optional methods as ``machine``."""
+    if isinstance(machine, Replicated):
+        return machine  # it applies no values; see `Cluster.compare_commit`
     has_snapshot(machine)  # raises if only one of `snapshot` and `restore` is defined
     own = [name for name in _OPTIONAL if getattr(type(machine), name) is not getattr(StateMachine, name)]
     return _class_with(tuple(_OPTIONAL[name] for name in own))(replica, key, machine)
@@ -238,12 +239,20 @@ def watched(replica: SimReplica, key: tuple[int, int], machine: StateMachine) ->
 
 class _Manager(CheckpointManager):
     """A checkpoint manager for watched state machines. If a checkpoint fails with a Violation, the manager raises this
-    error, so that the run fails. It also judges rule 80."""
+    error, so that the run fails. It also judges rule 80, and shows the commits of its group to the cluster."""
 
-    def __init__(self, verified: dict[int, dict[int, int]], engine: GroupEngine, *others: Any) -> None:
-        self._verified = verified.setdefault(engine.id, {})
+    def __init__(self, replica: SimReplica, engine: GroupEngine, *others: Any) -> None:
+        self._replica = replica
+        self._verified = replica.cluster.verified.setdefault(engine.id, {})
         self._returned_at: int | None = None  # the watermark of a freed group, until it has a checkpoint again
         super().__init__(engine, *others)
+        if self._state.machines.is_typed and not replica.copy:
+            self._state.machines.system.commits.watchers.append(self._on_commit)
+
+    def _on_commit(self, instance: int, commit: Commit, is_valid: bool) -> None:
+        machines = {id_: each for id_, each in self._state.by_id.items() if isinstance(each, Replicated)}
+        checksums = {id_: applied_state(each).checksum() for id_, each in machines.items()} if is_valid else None
+        self._replica.cluster.compare_commit(self._replica.id, self._engine.id, instance, commit, checksums)
 
     def _note_verified(self) -> None:
         node = self._engine.node.node_id
@@ -276,6 +285,7 @@ class _Manager(CheckpointManager):
 
     def restore(self, manifest: Manifest, machines: list[int]) -> None:
         super().restore(manifest, machines)
+        self._replica.restored += sum(id_ < FIRST_RESERVED_ID for id_ in machines)
         for machine in map(self._state.by_id.__getitem__, machines):
             if isinstance(machine, Watched):
                 machine.restored(manifest.instance - 1)
@@ -436,7 +446,7 @@ class SimReplica:
             engine=handle, background=threads, workers=SimWorkers(threads),
             wall_clock=lambda: EPOCH_NS + cluster.now + self.skew, new_maker=new_maker, policy=cluster.policy,
             directory=self.folder.path, addresses={}, simulated=True, strict=not self.copy,
-            manager=partial(_Manager, cluster.verified),
+            manager=partial(_Manager, self),
             scrub_pause=SCRUB_PAUSE_SECONDS, parts=cluster.parts, free_space=lambda: cluster.free_bytes,
             whole_after=WHOLE_AFTER_BYTES[cluster.seed % len(WHOLE_AFTER_BYTES)],
             restore_stride=RESTORE_STRIDE_INSTANCES, call_clock=self.call_clock, call_slots=self.call_slots,
@@ -549,8 +559,11 @@ class Cluster:
         self.world.on_ended = self._on_ended
         self.on_ended: Callable[[SimReplica], None] | None = None
         #: for each group and state machine: (values, results) of each applied instance. The results come from the replica
-        #: that was the first to apply the instance.
+        #: that was the first to apply the instance. A typed class has the changes and the outcomes of the valid commits.
         self.histories: dict[tuple[int, int], list[tuple[Sequence[bytes], Sequence[object]]]] = {}
+        #: by group, instance and id of a commit: the checksum of each state after it, or None if the commit is void
+        self.commits: dict[tuple[int, int, bytes], Mapping[int, int] | None] = {}
+        self._used_bases: set[tuple[int, bytes]] = set()  # (group, base) of each valid commit
         #: for each group and version of its leadership: the id of the leader
         self.leaders: dict[tuple[int, int], int] = {}
         #: for each group and node: the instance of the newest checkpoint that the node has ever verified
@@ -652,10 +665,32 @@ class Cluster:
         first_values, first_results = history[instance]
         if values != first_values:
             raise Diverged(name, instance, f"values {values!r} on node {machine.node}, {first_values!r} before")
-        if results != first_results and (
-            machine.commands_of is None or [*map(compared, results)] != [*map(compared, first_results)]
-        ):
+        if results != first_results:
             raise Diverged(name, instance, f"results {results!r} on node {machine.node}, {first_results!r} before")
+
+    def compare_commit(
+        self, node: int, group: int, instance: int, commit: Commit, checksums: Mapping[int, int] | None
+    ) -> None:
+        """Checks that all replicas apply one chain of commits, and get equal states. A void commit has no ``checksums``."""
+        key = group, instance, commit.id
+        if key not in self.commits and checksums is not None:
+            if (group, commit.base) in self._used_bases:
+                raise Violation(f"node {node} applied a second commit on one base, at instance {instance} (rule 86)")
+            self._used_bases.add((group, commit.base))
+            for machine in checksums:
+                self._record(group, machine, instance, commit)
+        first = self.commits.setdefault(key, checksums)
+        if checksums != first:
+            here, before = (f"the checksums {each}" if each else "a void commit" for each in (checksums, first))
+            raise Diverged(f"group {group}", instance, f"{here} on node {node}, {before} before")
+
+    def _record(self, group: int, machine: int, instance: int, commit: Commit) -> None:
+        history = self.histories.setdefault((group, machine), [])
+        history += [((), ())] * (instance + 1 - len(history))
+        changes = [commit.changes[machine]] if machine in commit.changes else []
+        outcomes = [each for request in commit.requests if request.machine == machine for each in request.outcomes]
+        values, results = history[instance]
+        history[instance] = [*values, *changes], [*results, *(each for each in outcomes if isinstance(each, bytes))]
 
     @property
     def history(self) -> list[tuple[Sequence[bytes], Sequence[object]]]:

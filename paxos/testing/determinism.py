@@ -1,4 +1,4 @@
-"""Checks that a state machine gives the same results for the same values in every process.
+"""Checks that a state machine of bytes gives the same results for the same values in every process.
 
 Several new replicas apply the same instances. Two of them run in this process. If the state machine has snapshots, a third
 one is restored from its own snapshots again and again. The other replicas run in new processes,
@@ -24,8 +24,6 @@ from typing import Any, Final
 
 from paxos.errors import ConfigError, StateMachineFailed, error_parts
 from paxos.group.tasks.children import RUN_MODULE, environment
-from paxos.machine.commands import Command
-from paxos.machine.outcomes import compared
 from paxos.machine.statemachine import StateMachine, has_marks, has_snapshot, restore_whole
 from paxos.testing.simfolders import TemporaryFolder, put_image
 
@@ -114,7 +112,7 @@ def _replay(
             except Exception as error:
                 yield [f"raised {type(error).__name__}: {error}"], ""
                 return
-            yield [canonical(compared(result) if machine.commands_of else result) for result in results], state
+            yield [canonical(result) for result in results], state
 
 
 class _Replica:
@@ -179,20 +177,16 @@ class _Replica:
         self._files.remove()
 
 
-def _encoded(value: bytes | Command[Any]) -> bytes:
-    return value.data if isinstance(value, Command) else bytes(value)
-
-
 def check_determinism(
     machine: Factory,
-    history: Iterable[bytes | Command[Any] | Sequence[bytes | Command[Any]]],
+    history: Iterable[bytes | Sequence[bytes]],
     *,
     hash_seeds: Sequence[int] = (0, 1, 42),
 ) -> None:
     """Replays ``history`` on new replicas, and compares their results and digests after each instance.
 
-    :param machine: a state machine class or factory that other processes can import. So it must be defined at the top
-        level of a module or script.
+    :param machine: the class or factory of a state machine of bytes. Other processes import it, so it must be defined at the
+        top level of a module or script.
     :param history: one item per instance, either a value or a list of values. ``cluster.history`` of a simulation has
         this form.
     :param hash_seeds: values for PYTHONHASHSEED. One process is started for each value. With ``()``, no process is
@@ -201,20 +195,12 @@ def check_determinism(
         difference.
     :raises StateMachineFailed: all replicas raise the same exception.
     :raises UnsupportedResult: a result or digest cannot be compared.
-    :raises ConfigError: other processes cannot import the factory, or a parameter is invalid.
+    :raises ConfigError: the class is typed, other processes cannot import the factory, or a parameter is invalid.
     """
     if os.environ.get(CHILD):
         raise ConfigError(
             "check_determinism() was called while its own script was imported; "
             'put the call below `if __name__ == "__main__":`'
-        )
-    instances = [
-        [_encoded(item)] if isinstance(item, bytes | Command) else [_encoded(value) for value in item]
-        for item in history
-    ]
-    if not instances:
-        raise ConfigError(
-            "history is empty, so there is nothing to compare; give it values, or cluster.history of a simulation"
         )
     for seed in hash_seeds:
         if isinstance(seed, bool) or not isinstance(seed, int) or not 0 <= seed <= 4294967295:
@@ -224,10 +210,20 @@ def check_determinism(
     for made in replicas:
         if not isinstance(made, StateMachine):
             raise ConfigError(f"the factory made a {type(made).__name__}; it must be a paxos.StateMachine")
+        if made.commands_of is not None:
+            raise ConfigError(
+                f"{type(made).__name__} need not be deterministic, because only the leader runs its commands. Remove this "
+                "check: check_determinism() is for state machines of bytes"
+            )
         if made.last_applied() != -1:
             raise ConfigError(
                 f"the factory must make a state machine that has applied nothing, not {made.last_applied()}"
             )
+    instances = [[item] if isinstance(item, bytes) else [bytes(value) for value in item] for item in history]
+    if not instances:
+        raise ConfigError(
+            "history is empty, so there is nothing to compare; give it values, or cluster.history of a simulation"
+        )
     name = type(replicas[0]).__name__
     first, second = [list(_replay(each, instances)) for each in replicas]
     _compare(name, first, second, "a replica in this process", "another one in this process")

@@ -4,7 +4,7 @@
         cluster.run(body(cluster))
 
 Time, the network, the disks and process exits are simulated. All other code is the same as in production. Two runs with
-the same seed are equal, unless the test itself uses real clocks, threads or sockets, or depends on the order of a set.
+the same seed are equal, unless the test or a command uses real clocks, real chance or threads, or depends on the order of a set.
 """
 
 from __future__ import annotations
@@ -52,6 +52,7 @@ from paxos.testing.simarchive import SimStore
 from paxos.testing.simlinks import Link, Links, each_direction
 
 if TYPE_CHECKING:
+    from paxos.group.system.records import Commit
     from paxos.testing._sim import SimEngine
     from paxos.testing.cluster import Watched
 
@@ -212,6 +213,15 @@ class _Cluster(Cluster):
         super().compare(machine, instance, values, results)
         self.owner._check(machine.node)
 
+    def compare_commit(
+        self, node: int, group: int, instance: int, commit: Commit, checksums: Mapping[int, int] | None
+    ) -> None:
+        super().compare_commit(node, group, instance, commit, checksums)
+        machines = _by_id(self.replicas[node - 1].machines[group]).values()
+        has_code = all(isinstance(serving(each), Replicated) for each in machines)
+        if checksums is not None and has_code:
+            self.owner._check(node)
+
 
 class SimCluster:
     """A cluster of ``nodes`` simulated nodes, with ids from 1 on. The nodes and the test share one event loop.
@@ -225,8 +235,8 @@ class SimCluster:
     :param seed: decides the faults, the delays and the order of events.
     :param faults: "all", "none", or names of groups and kinds of faults, such as "crash,loss"; see
         docs/how-to/testing.md. Faults occur during the first ``seconds`` simulated seconds.
-    :param invariant: a function that is called after each instance that a node has applied, and for all nodes after
-        :meth:`settle`.
+    :param invariant: a function that is called after each commit or each instance of bytes that a node has applied, and
+        for all nodes after :meth:`settle`.
     :param limit: the maximum number of simulated seconds for one :meth:`run`.
     :param schedule: faults that replace the faults of the seed.
     :param links: a :class:`Link` for all pairs of nodes, or links by pairs of ids, such as ``{(1, 3): Link(rate=250_000)}``.
@@ -330,7 +340,7 @@ class SimCluster:
         direct = [below.pop("direct")] * nodes
         below |= {
             "policy": CheckpointPolicy.of(checked), "node_options": checked,
-            "on_alarm": None if checked.on_alarm is None else partial(self._alarmed, checked.on_alarm),
+            "on_alarm": self._fail_at_bugs if checked.on_alarm is None else partial(self._alarmed, checked.on_alarm),
         }  # fmt: skip
         return direct, drifts, below
 
@@ -427,6 +437,12 @@ class SimCluster:
 
     # -- the judges
 
+    def _fail_at_bugs(self, alarm: Alarm) -> None:
+        """A group survives these bugs, and only raises an alarm. A test without ``on_alarm`` would miss them."""
+        if alarm.cause in ("command-failed", "bug"):
+            self._fail(self._replica(alarm.node_id), alarm.error or Violation(alarm.text))
+            self.loop.wake()
+
     def _check(self, node: int) -> None:
         if self._invariant is not None and self._invariant(self, node) is False:
             raise AssertionError(f"the invariant does not hold on node {node}")
@@ -469,8 +485,8 @@ class SimCluster:
         for replica in holders:
             side = replica.groups.running[group]
             for number, machine in _by_id(replica.machines[group]).items():
-                digest = getattr(serving(machine), "digest", None)
-                if digest is None or side.agreed.typed.waits:  # this object does not run the code in force
+                digest = getattr(machine, "digest", None)
+                if digest is None:
                     continue
                 state = digest()
                 node, other = first.setdefault(number, (replica.id, state))
@@ -499,7 +515,8 @@ class SimCluster:
     def history(self) -> list[list[bytes]]:
         """The values of each instance so far, for :func:`check_determinism`.
 
-        If there are several state machines, these are the values of the first one.
+        If there are several state machines, these are the values of the first one. The values of a typed class are the
+        encoded changes of its commits.
         """
         return [list(values) for values, _ in self.cluster.history]
 
@@ -519,9 +536,9 @@ class SimCluster:
 
     @property
     def values(self) -> int:
-        """The number of values applied so far, in all state machines together. Each value counts once, not once for
+        """The number of values and calls applied so far, in all state machines together. Each counts once, not once for
         each node."""
-        return sum(len(values) for history in self.cluster.histories.values() for values, _ in history)
+        return sum(len(results) for history in self.cluster.histories.values() for _, results in history)
 
     def _up(self) -> list[SimReplica]:
         return [replica for replica in self.cluster.replicas if replica.id in self._nodes]

@@ -193,9 +193,12 @@ class _Plan:
 
         earlier = [number for number in run.keep if whole[number].at <= run.at * SECOND]
         best = fails(earlier)
-        if best is None:
-            return _Run(run.error, run.at, earlier, run.cluster, again=False)
-        return fewest(earlier, fails) or best
+        if best is not None:
+            best = fewest(earlier, fails) or best
+            repeated = fails(best.keep)
+            if repeated is not None and repeated.at == best.at:  # with real chance, a run may fail again by luck
+                return best
+        return _Run(run.error, run.at, earlier, run.cluster, again=False)
 
     def text(self, run: _Run, before: int, whole: list[Fault], settings: Settings) -> str:
         """Returns the error message for a seed that failed."""
@@ -210,9 +213,9 @@ class _Plan:
         ]
         if not run.again:
             lines += [
-                "A second run with the same seed did not fail in this way. So the test depends on something "
-                "besides the seed, such",
-                "as a clock, the order of a set, or what an earlier run left in a global variable.",
+                "A second run with the same seed did not fail in this way. So the test depends on something besides the seed:",
+                "a real clock, real chance, the order of a set, or what an earlier run left in a global variable.",
+                "In a command, self.paxos.now and self.paxos.random repeat. datetime.now(), uuid4() and secrets do not.",
                 "",
             ]
         if run.keep:
@@ -226,7 +229,7 @@ class _Plan:
             command = settings.command(run.cluster.seed, keep)
         else:
             command = f"{self.name}.run({run.cluster.seed}, keep={run.keep})"
-        lines += ["", f"To repeat it:  {command}"]
+        lines += ["", f"To {'repeat it' if run.again else 'try it again'}:  {command}"]
         return "\n".join(lines)
 
     def play(self, settings: Settings, args: Any, kwargs: Any) -> Report:
