@@ -9,6 +9,7 @@ from typing import Any, Final
 from paxos.alarm import ends_process
 from paxos.group.system.records import TimerPauses
 from paxos.group.system.timers import NEVER_SECONDS, checked_wake_at, upkeep_bases
+from paxos.machine._calls import NotUndone
 from paxos.machine.codec.classes import type_name
 from paxos.machine.context import Context
 from paxos.machine.tentative import Tentative
@@ -76,7 +77,7 @@ class Timers:
         return not self._is_paused(name)
 
     def _pause(self, name: str, method: str, error: BaseException) -> None:
-        if ends_process(error):
+        if ends_process(error) or isinstance(error, NotUndone):
             raise error
         self._failed(f"{type(self._state.machine).__name__}.{method} has raised {type_name(type(error))}", error)
         length = min(2 * self.pauses.get(name, _NO_PAUSE)[1] or FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
