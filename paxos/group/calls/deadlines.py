@@ -1,12 +1,13 @@
 """Lets calls with different timeouts share a batch, at a node or at a client (rule 39).
 
 Such a *mixed* batch lasts until its last deadline, so no call fails another one. This module ends the other calls on time.
+Retries leave these calls out, or one that ends the leader's process would go on doing so (rule 89).
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from paxos.errors import OutcomeUnknown, PaxosError
@@ -19,6 +20,12 @@ POLL_SECONDS: Final = 0.02
 def under_way() -> PaxosError:
     """Returns the error of a write whose batch goes on without it."""
     return OutcomeUnknown("the time limit passed during the call; it may have been applied, or may be applied later")
+
+
+def still_wanted(deadlines: Sequence[float], now: float) -> list[int]:
+    """Returns the indexes of the calls that a retry of their batch must have."""
+    since = min(now, max(deadlines, default=now))
+    return [index for index, deadline in enumerate(deadlines) if deadline >= since]
 
 
 class Deadlines:

@@ -24,7 +24,7 @@ from paxos.errors import (
 from paxos.group.calls._batches import FastSender, Together
 from paxos.group.calls._caller import deliver
 from paxos.group.calls.caller_numbers import MARGIN_NS, MAX_EXPIRY_NS, MOST_BYTES, MOST_VALUES, Ticket
-from paxos.group.calls.deadlines import Deadlines
+from paxos.group.calls.deadlines import Deadlines, still_wanted, under_way
 from paxos.group.group import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.callers import NODES
@@ -96,20 +96,29 @@ async def send_batch(
     name: Callable[[], tuple[bytes, int, int]],
     expires: int,
     first: Future[Answer] | None = None,
+    batch: Together | None = None,
 ) -> list[object]:
     """Proposes a batch until its outcome is known, and returns the results. Raises PartialOutcome if any result is missing.
 
     ``name`` returns the caller id, the batch number and the current watermark. ``first`` is an attempt that has already begun.
+    Retries leave out the overdue calls of a mixed ``batch``. The number of results then shows which attempt was applied.
     """
     answer = None if first is None else await call.answer(first)
+    sent, shorter = values, {}  # the indexes of the calls in shorter attempts, by their lengths
     while answer is None:
-        if len(values) == 1:
-            chunk = [Calls(0, machine, 0, *name(), expires, values[0]).encode()]
+        if batch is not None:
+            indexes = still_wanted(batch.deadlines, call.group.engine.now() / 1e9)
+            sent, shorter[len(indexes)] = [values[index] for index in indexes], indexes
+        if len(sent) == 1:
+            chunk = [Calls(0, machine, 0, *name(), expires, sent[0]).encode()]
         else:
-            chunk = [Calls(0, machine, len(values), *name(), expires, b"").encode(), *values]
+            chunk = [Calls(0, machine, len(sent), *name(), expires, b"").encode(), *sent]
         answer = await call.answer(call.propose(chunk, machine))
     results = outcomes_of(call, answer)
-    if answer.code is not AnswerCode.DONE:
+    if is_short := len(results) < len(values) and len(results) in shorter:
+        found = dict(zip(shorter[len(results)], results, strict=True))
+        results = [found.get(index, under_way()) for index in range(len(values))]
+    if answer.code is not AnswerCode.DONE or is_short:
         outcomes = [_MISSING[each][0](_MISSING[each][1]) if type(each) is AnswerCode else each for each in results]
         raise PartialOutcome("some values have no result; see .outcomes", outcomes)
     return results
@@ -137,10 +146,11 @@ async def _send_numbered(
     ticket: Ticket,
     expires: int,
     first: Future[Answer] | None = None,
+    batch: Together | None = None,
 ) -> list[object]:
     numbers = call.group.proposals.numbers
     try:
-        return await send_batch(call, values, machine, partial(numbers.name, ticket), expires, first)
+        return await send_batch(call, values, machine, partial(numbers.name, ticket), expires, first, batch)
     finally:
         numbers.close(ticket)
 
@@ -175,7 +185,7 @@ class Sender(FastSender):
         self, call: Proposing, batch: Together, ticket: Ticket | None, expiry: Expiry, first: Future[Answer]
     ) -> list[object]:
         assert ticket is not None
-        return await _send_numbered(call, batch.values, batch.machine, ticket, expiry.expiry, first)
+        return await _send_numbered(call, batch.values, batch.machine, ticket, expiry.expiry, first, batch)
 
     def fail(self, batch: Together, error: BaseException) -> None:
         outcomes = error.outcomes if isinstance(error, PartialOutcome) else None

@@ -29,7 +29,7 @@ class Proposing:
     The coroutines raise the error for the caller if the call has failed. ``proposed_at`` is the time of a first attempt that
     compiled code has made. If the group has a leader, the call may take ``more`` seconds after the deadline. Without this
     extension, the client would resend a value that is merely delayed by a slow link. A ``mixed`` batch gets no
-    extension to wait for room, because its client can then still refuse the calls that are due first.
+    extension for retries, because only its client knows which calls are due first.
     """
 
     __slots__ = ("_mixed", "_more", "_proposed_at", "group", "node", "retry")
@@ -97,7 +97,7 @@ class Proposing:
             error = self.group.state.refusal(None) or NotAvailable(_NO_MAJORITY)
         group, tasks = self.group, self.node.tasks
         # Only these errors extend the deadline. After any other error, the client should try another node.
-        extends = isinstance(error, OutcomeUnknown) or (isinstance(error, Overloaded) and not self._mixed)
+        extends = isinstance(error, OutcomeUnknown | Overloaded) and not self._mixed
         more = self._extension() if extends else 0
         pause = self.retry.after(error, group.engine.now() / 1e9 - more, final=group.state.refusal(None) is not None)
         over: Future[None] = Future()

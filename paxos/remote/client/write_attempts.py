@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 import struct
-from collections.abc import Container, Sequence
+from collections.abc import Collection, Container, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -50,11 +50,14 @@ class Attempts:
         self._renewed = False  # whether the write has discarded its first expiry for a new one
         self._length = FIRST_ATTEMPT_SECONDS
         self._begun = 0.0
+        self._earlier: list[float] = []  # the deadlines of calls that end before this write
+        self._cut_short = False  # whether the last attempt had to end with one of them
         self._made: tuple[Call, Sent] | None = None
 
-    def span(self, first: float, last: float) -> None:
-        """Sets the first and the last deadline of the calls that share this write. Call this before ``send``."""
-        self.retry, self.mixed = Retry(last), first < last
+    def span(self, deadlines: Collection[float]) -> None:
+        """Sets the deadlines of the calls that share this write. Call this before ``send``."""
+        *self._earlier, last = sorted(set(deadlines))
+        self.retry, self.mixed = Retry(last), bool(self._earlier)
 
     def for_part(self) -> Attempts:
         """Returns the attempts for one part of this write, which was split just after its expiry was chosen."""
@@ -135,7 +138,10 @@ class Attempts:
     def call(self, reply: Completion, name: str, args: tuple[Arg, ...], changes: bool) -> Call:
         """Returns the call of an attempt that begins now."""
         self._begun = self.link.loop.time()
-        left = max(self.retry.until - self._begun, 0)
+        until = self.retry.until
+        if self.retry.doubt:  # the node must not repeat a call whose caller has given up (rule 89)
+            until = next((each for each in self._earlier if each > self._begun), until)
+        left, self._cut_short = max(until - self._begun, 0), until < self.retry.until
         timeout = min(left, self._length)
         more, mixed = left - timeout, self.mixed and changes
         return Call(reply, self.group, name, timeout, args, changes, moves=self.moves, more=more, mixed=mixed)
@@ -176,7 +182,7 @@ class Attempts:
         unexpected = type(error.__cause__) is PaxosError  # the next attempt would meet the same fault
         broken = isinstance(error.__cause__, ConnectionError)  # no node has refused the call
         # The node retries internally. So an early refusal means that waiting does not help.
-        early = not (late or broken or isinstance(error, OutcomeUnknown | NotHere))
+        early = not (late or self._cut_short or broken or isinstance(error, OutcomeUnknown | NotHere))
         outdated = isinstance(error, ValueTooLarge) or (early and isinstance(error, NotAvailable))
         if outdated and not (moved or unexpected) and self._may_renew(now):
             self.close()

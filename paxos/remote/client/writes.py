@@ -20,7 +20,7 @@ from typing import Any, Final
 from paxos.errors import NotAvailable, OutcomeUnknown, PartialOutcome, Refused, UnknownGroup, ValueTooLarge
 from paxos.group.calls._caller import deliver
 from paxos.group.calls.caller_numbers import MOST_BYTES
-from paxos.group.calls.deadlines import under_way
+from paxos.group.calls.deadlines import still_wanted, under_way
 from paxos.group.system.outcome import Outcome
 from paxos.group.tasks.completion import (
     BatchRefused,
@@ -132,6 +132,11 @@ class _Callers:
         self.keep(others)
         return others
 
+    def fail_overdue(self, attempts: Attempts) -> list[int]:
+        """Like ``fail``, for the calls that a retry must leave out."""
+        wanted = set(still_wanted(self.deadlines, attempts.link.loop.time()))
+        return self.fail([None if at in wanted else under_way() for at in range(len(self.values))], attempts.retry)
+
     def done(self) -> bool:
         return all(map(_IS_DONE, self.completions))
 
@@ -193,7 +198,7 @@ def _send_batch(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) ->
     """Begins calls of ``execute``. ``args`` name the state machine and the class."""
     call = (_execute_keyed if callers.keys else _execute)(attempts, callers, args)
     first, last = min(callers.deadlines), max(callers.deadlines)
-    attempts.span(first, last)
+    attempts.span(callers.deadlines)
     if attempts.mixed:
         # Without an expiry nothing is under way, and `_prepare` will leave out the calls that have ended.
         attempts.link.deadlines.watch(callers, first, last, lambda: under_way() if attempts.expiry else _unanswered())
@@ -255,11 +260,11 @@ async def _execute(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...])
 
     A node proposes a whole batch or nothing. If it refuses some values, the others are resent under the same name, because an
     earlier attempt may have been applied. The attempts differ in length, so the number of results shows which one was applied.
+    Overdue calls of a mixed batch are left out in the same way.
     """
     earlier: dict[int, list[int]] = {}  # the indexes of the calls in earlier attempts, by the length of the attempt
-    outcomes = None
     try:
-        while outcomes is None:
+        while True:
             if attempts.expiry is None:
                 await _prepare(attempts, callers, args)
             if not (values := callers.values):
@@ -270,9 +275,13 @@ async def _execute(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...])
                 others = callers.fail(refusal.args, attempts.retry)
                 if callers.done():
                     return []
-                if attempts.retry.doubt:
-                    earlier = {length: [old[index] for index in others] for length, old in earlier.items()}
-                    earlier[len(values)] = others
+            else:
+                if outcomes is not None:
+                    break
+                others = callers.fail_overdue(attempts)
+            if attempts.retry.doubt and len(others) < len(values):
+                earlier = {length: [old[index] for index in others] for length, old in earlier.items()}
+                earlier[len(values)] = others
     finally:
         attempts.close()
     if (indexes := earlier.get(len(outcomes))) is not None:
@@ -295,6 +304,7 @@ async def _execute_keyed(attempts: Attempts, callers: _Callers, args: tuple[Arg,
                 return outcomes
             if (error := _settle(callers, outcomes, attempts)) is not None:
                 await attempts.failed(error)
+        callers.fail_overdue(attempts)
         callers.forget_cancelled()  # the callers of cancelled calls may have abandoned their keys
 
 

@@ -402,9 +402,22 @@ def test_a_mixed_batch_in_doubt_stays_whole(net: Net, group: RemoteGroup, keys: 
     assert second.args == first.args
     second.answer(paxos.Overloaded("full"))
     (third,) = net.requests(0.1)
-    assert values_in(third) == [b"9"] if keys else third.args == first.args
+    assert values_in(third) == [b"9"], "nobody waits for the other call (rule 89)"
+    assert keys or third.args[:-1] == first.args[:-2]
     echo(third)
     assert [*map(outcome, calls)] == [OutcomeUnknown, b"9"]
+
+
+def test_a_retry_without_an_overdue_call_takes_the_results_of_the_whole_batch(net: Net, group: RemoteGroup) -> None:
+    calls = [execute(group, b"%d" % time, keys=False, timeout=time)[0] for time in (1, 9)]
+    tell_limits(net)
+    net.request().socket.abort()
+    (second,) = net.requests(1.1)
+    assert second.timeout <= 1
+    second.answer(NotAvailable("no leader"))
+    (third,) = net.requests(0.1)
+    third.answer([limits(), "first", "second"])
+    assert [*map(outcome, calls)] == [OutcomeUnknown, "second"]
 
 
 def test_keys_of_a_mixed_batch_wait_for_room_beside_a_bad_value(net: Net, group: RemoteGroup) -> None:
