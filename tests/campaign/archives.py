@@ -121,7 +121,8 @@ class Archives:
     def _note_past(self) -> None:
         cluster = self._cluster
         self._ever |= cluster.archived
-        lengths = {id_: len(history) for (id_, _), history in cluster.histories.items()}
+        before = self._past[-1][1] if self._past else {}
+        lengths = {id_: max(length_of(cluster, id_), before.get(id_, 0)) for id_, _ in cluster.histories}
         if (newest := cluster.newest()) is not None:
             self._dropped.update(filter(newest.groups.table.was_dropped, lengths))
         self._past.append((cluster.now, lengths, lengths.keys() - self._dropped))

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 
 from campaign.all_faults import AllFaults
 from campaign.many_groups import Majorities
+from campaign.upset_leaders import upset_leaders
 from paxos import Tuning
 from paxos.alarm import Alarm
 from paxos.api.client import Client
@@ -80,6 +81,8 @@ class CallersCluster(SimCluster):
 
     def _reopen_if_asked(self, alarm: Alarm) -> None:
         """Opens a node again if its alarm asks for it, as ``paxos run`` does."""
+        if alarm.cause == "bug":
+            raise Violation(f"node {alarm.node_id} has an alarm: {alarm.text}") from alarm.error
         if alarm.cause == "place-taken":
             self.faults.reopen(self.cluster.replicas[alarm.node_id - 1])
 
@@ -129,6 +132,9 @@ class Callers:
         """Ends the faults when their time is over."""
         await asyncio.sleep(self.sim.seconds)
         self.sim.faults.stop()
+
+    async def upset_leaders(self) -> None:
+        await upset_leaders(self.sim, self.groups, self.hits)
 
     async def repeat(self, what: str, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeats a call until it succeeds."""

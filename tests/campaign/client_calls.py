@@ -77,10 +77,6 @@ class Journal(Replicated):
         return [len(self.entries), *self.entries.values(start=place)]
 
 
-class ThreadJournal(Journal):
-    own_thread = True
-
-
 class PlainJournal(StateMachine):
     """Like ``Journal``, for bytes."""
 
@@ -99,6 +95,10 @@ class PlainJournal(StateMachine):
 
     def restore(self, reader: SnapshotReader) -> None:
         self.entries = msgspec.msgpack.decode(b"".join(iter(lambda: reader.read(1 << 16), b"")))
+
+
+class ThreadJournal(PlainJournal):
+    own_thread = True
 
 
 class PickyJournal(PlainJournal):
@@ -232,7 +232,7 @@ class ClientsCluster(CallersCluster):
         dice = random.Random(f"clients options {seed}")
         super().__init__(
             KINDS,
-            dice.choice(["typed", "typed", "bytes", "validate", "own_thread"]),
+            dice.choice(["typed", "typed", "typed", "bytes", "validate", "own_thread"]),
             first,
             nodes=nodes,
             seed=seed,
@@ -276,7 +276,7 @@ class ClientCalls:
         """Runs the workload until the faults end, and judges all groups. Raises Violation."""
         sim, callers = self._sim, self._callers
         await asyncio.gather(
-            callers.end_faults(), self._make_groups(), *map(self._make_calls, callers.all),
+            callers.end_faults(), callers.upset_leaders(), self._make_groups(), *map(self._make_calls, callers.all),
             *(callers.live(client, self._take_up_keys, 2) for client in callers.clients),
         )  # fmt: skip
         await callers.finish()

@@ -14,8 +14,8 @@ from zlib import crc32
 from msgspec import msgpack
 
 from campaign.as_bytes import TOO_EARLY, BytesMethods
-from campaign.ledgers import EMITS, POISON, TIMER_SECONDS, TOPIC, Code, Entry, Release
-from campaign.poisoned_values import Poisoned
+from campaign.ledgers import EMITS, TIMER_SECONDS, TOPIC, Code, Entry, Release
+from campaign.poisoned_values import POISON, Poisoned
 from paxos.errors import DamagedState
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
 from paxos.testing.cluster import Violation
@@ -99,7 +99,7 @@ class DiskLedger(BytesMethods):
             raise Violation(f"a ledger with the versions {self.versions} runs in version {self.paxos.version}")
         ((place,),) = self.db.execute("select coalesce(max(place) + 1, 0) from entries")
         entry = Entry(place, request, crc32(payload), self.paxos.version, self.paxos.now, self.paxos.steady)
-        self.db.execute("insert into entries values (?, ?, ?, ?, ?, ?)", entry)
+        self.db.execute("insert into entries values (?, ?, ?, ?, ?, ?)", entry[:6])
         return entry
 
     def entries(self) -> list[Entry]:

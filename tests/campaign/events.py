@@ -40,10 +40,6 @@ CUT_OFF_SHARE: Final = 0.12
 LEFT_BEHIND_SHARE: Final = 0.3
 
 
-class ThreadHerald(Herald):
-    own_thread = True
-
-
 class ThreadBytesHerald(BytesHerald):
     own_thread = True
 
@@ -76,12 +72,10 @@ class EventsCluster(CallersCluster):
     ) -> None:
         dice = random.Random(f"events options {seed}")
         machines = {id_: machine for id_, (scene, machine) in enumerate(SCENES.items()) if scene in scenes_of(seed)}
-        if 0 in machines and dice.random() < 0.2:
-            machines[0] = ThreadHerald
         # The recipes are typed, so they cannot share a group with bytes.
         self._takes_bytes = [*machines] == [0] and seed % 3 == 1
         if self._takes_bytes:
-            machines[0] = ThreadBytesHerald if machines[0].own_thread else BytesHerald
+            machines[0] = ThreadBytesHerald if dice.random() < 0.3 else BytesHerald
         super().__init__(
             {KIND: machines},
             KIND,
@@ -123,7 +117,7 @@ class Events:
         """Runs the workload until the faults end, and judges all groups. Raises Violation."""
         sim, callers = self._sim, self._callers
         await asyncio.gather(
-            callers.end_faults(), self._make_scenes(), self._operate(), self._leave_a_node_behind(),
+            callers.end_faults(), callers.upset_leaders(), self._make_scenes(), self._operate(), self._leave_a_node_behind(),
             *(callers.live(client, self._begin, 3) for client in callers.clients),
         )  # fmt: skip
         await self._calm_down()

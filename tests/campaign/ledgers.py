@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import secrets
+import struct
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
+from uuid import UUID, uuid4
 from zlib import crc32
 
-from campaign.poisoned_values import Poisoned
-from campaign.stumbling_calls import Stumble
-from paxos import stored_as
+from campaign.poisoned_values import POISON
+from campaign.undone_calls import meet_host
+from paxos import Table, stored_as
 from paxos.machine.commands import command, query
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.machine.replicated import Replicated
@@ -16,9 +21,9 @@ from paxos.testing.cluster import Violation
 
 __all__ = [
     "EMITS",
-    "IN_ATTRIBUTES",
     "KIND",
-    "POISON",
+    "LUCKY",
+    "SIMPLE",
     "THREAD_KIND",
     "TOPIC",
     "AnyLedger",
@@ -26,19 +31,42 @@ __all__ = [
     "Code",
     "Entry",
     "Release",
+    "Stumble",
     "expect",
     "releases",
 ]
 
 KIND: Final = "ledger"
+#: Only the ledgers on disk have that thread. For typed ones, this is just a second kind.
 THREAD_KIND: Final = "ledger with own_thread"
 #: A ledger emits the entries of the requests whose names begin so.
 EMITS: Final = "e"
 TOPIC: Final = "entries"
-#: The request of the command that no node can apply.
-POISON: Final = "poison"
+#: A ledger draws a ticket for each request whose name ends so.
+LUCKY: Final = "~"
 #: Seconds from a command until its timer is due.
 TIMER_SECONDS: Final = 0.3
+
+
+class Stumble(Exception):
+    """An ordinary bug."""
+
+
+@dataclass(frozen=True)
+class Seal:
+    id: UUID = field(default_factory=uuid4)
+    secret: bytes = field(default_factory=lambda: secrets.token_bytes(4))
+
+
+@dataclass(frozen=True)
+class Ticket:
+    """Differs in each run of a command. Its size is fixed, so a seed still decides the order of all events."""
+
+    drawn_at: bytes
+    seal: Seal = field(default_factory=Seal)
+
+    def mark(self) -> bytes:
+        return crc32(self.drawn_at + self.seal.id.bytes + self.seal.secret).to_bytes(4)
 
 
 class Entry(NamedTuple):
@@ -53,6 +81,8 @@ class Entry(NamedTuple):
     """The number of the release whose code has made the entry."""
     time: float
     steady: float = 0.0
+    mark: bytes = b""
+    """That of its ticket, if it has one. So an answer fits only the run of the command that counts."""
 
 
 def expect(what: str, found: object, model: object) -> None:
@@ -61,17 +91,33 @@ def expect(what: str, found: object, model: object) -> None:
 
 
 class AnyLedger(Replicated):
-    """The commands and queries of all releases. Each subclass has its own layout of the state."""
+    """The commands and queries of all releases. Each subclass adds to the state."""
 
+    RELEASE = 0
     emits = Entry
+    listed: Table[int, Entry]
     due: tuple[float, ...] = ()
+    payload: bytes = b""  # of the last entry. A large one makes its commit travel in parts
+    ticket: Ticket | None = None
+    strained: str = ""  # the last request that has met its host. The timers meet it, too
 
     def note(self, request: str, payload: bytes) -> Entry:
         """Adds an entry."""
-        raise NotImplementedError
+        self.payload = payload
+        self.ticket = Ticket(struct.pack("d", datetime.now(UTC).timestamp())) if request.endswith(LUCKY) else None
+        place, times = len(self.listed), (self.paxos.now, self.paxos.steady)
+        entry = self.listed[place] = Entry(place, request, crc32(payload), self.RELEASE, *times, self.mark())
+        return entry
+
+    def mark(self) -> bytes:
+        return b"" if self.ticket is None else self.ticket.mark()
 
     def entries(self) -> list[Entry]:
-        raise NotImplementedError
+        entries = list(self.listed.values())
+        expect("entries", [entry.place for entry in entries], list(range(len(entries))))
+        for last in entries[-1:]:
+            expect("payload and ticket", (crc32(self.payload), self.mark()), (last.checksum, last.mark))
+        return entries
 
     def announce(self, entry: Entry) -> Entry:
         if entry.request.startswith(EMITS):
@@ -86,13 +132,18 @@ class AnyLedger(Replicated):
 
     @command
     def poison(self) -> None:
-        """Fails on every node, after it has changed the state. ``judge`` finds the entry if a node keeps this state."""
+        """No node can apply its commit. ``judge`` finds the entry if a node keeps a part of it."""
         self.emit(TOPIC, self.note(POISON, b""))
-        raise Poisoned
+
+    @command
+    def strain(self, request: str, payload: bytes) -> Entry:
+        entry, self.strained = self.enter(request, payload, True), request
+        meet_host(request)
+        return entry
 
     @command
     def stumble(self, request: str, payload: bytes) -> None:
-        """Fails its call on every node, after it has made an entry."""
+        """Fails its call, after it has made an entry."""
         raise Stumble(self.announce(self.note(request, payload)))
 
     @command(raises=Stumble)
@@ -103,6 +154,10 @@ class AnyLedger(Replicated):
     @query
     def length(self) -> int:
         return len(self.entries())
+
+    @query
+    def newest(self) -> Entry | None:
+        return self.listed.get(len(self.listed) - 1)
 
     @query
     def epoch(self) -> int:
@@ -118,6 +173,7 @@ class AnyLedger(Replicated):
     def wake(self) -> None:
         self.due = tuple(at for at in self.due if at > self.paxos.steady)
         self.note("", b"")
+        meet_host(f"timer of {self.strained}")
 
 
 class AnyNewLedger(AnyLedger):
@@ -129,18 +185,9 @@ class AnyNewLedger(AnyLedger):
 
 
 class Ledger(AnyLedger):
-    """Release 1 of a ledger without tables."""
+    """Release 1 of a simple ledger."""
 
     RELEASE = 1
-    listed: tuple[Entry, ...] = ()
-
-    def note(self, request: str, payload: bytes) -> Entry:
-        entry = Entry(len(self.listed), request, crc32(payload), self.RELEASE, self.paxos.now, self.paxos.steady)
-        self.listed += (entry,)
-        return entry
-
-    def entries(self) -> list[Entry]:
-        return list(self.listed)
 
 
 class NewLedger(Ledger, AnyNewLedger):
@@ -154,7 +201,7 @@ class NewLedger(Ledger, AnyNewLedger):
         return super().note(request, payload)
 
     def entries(self) -> list[Entry]:
-        expect("count", self.newer, sum(entry.release > 1 for entry in self.listed))
+        expect("count", self.newer, sum(entry.release > 1 for entry in self.listed.values()))
         return super().entries()
 
 
@@ -186,13 +233,8 @@ def _release(ledger: Any, *copies: Code) -> Code:
     class Plain(ledger):  # type: ignore[misc]
         pass
 
-    @stored_as("Ledger")
-    class WithThread(Plain):
-        own_thread = True
-
     EARLIER_CLASSES[Plain] = tuple(each.plain for each in copies)
-    EARLIER_CLASSES[WithThread] = tuple(each.with_thread for each in copies)
-    return Code(Plain, WithThread)
+    return Code(Plain, Plain)
 
 
 def releases(*ledgers: type[AnyLedger]) -> dict[Release, Code]:
@@ -202,4 +244,4 @@ def releases(*ledgers: type[AnyLedger]) -> dict[Release, Code]:
     return bare | later | {Release(1): bare[Release(1, copies=False)]}
 
 
-IN_ATTRIBUTES: Final = releases(Ledger, NewLedger, CorrectedLedger)
+SIMPLE: Final = releases(Ledger, NewLedger, CorrectedLedger)

@@ -10,17 +10,37 @@ import asyncio
 import random
 from collections import Counter
 from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any, Final
+from unittest.mock import patch
+
+from paxos.machine.tables.applied import AppliedState
 
 from paxos.alarm import Alarm
 from paxos.api.group import Group
-from paxos.errors import ConfigError, PaxosError, Refused, UnknownGroup
+from paxos.errors import ConfigError, PaxosError, UnknownGroup
 from paxos.testing.simcluster import SimCluster
 
-__all__ = ["Poisoned", "SkippingOperator"]
+__all__ = ["POISON", "Poisoned", "SkippingOperator", "poisoning_commits"]
+
+#: The request of the value that no node can apply.
+POISON: Final = "poisoned request"
 
 
-class Poisoned(SystemError):
-    """The bug of a state machine that fails at a value on every node. Its base class stops the node (rule 64)."""
+class Poisoned(Exception):
+    """A bug that makes every node fail at a value or a commit."""
+
+
+def poisoning_commits() -> AbstractContextManager[object]:
+    """Makes each node fail after the changes of a poisoned request. No command can cause this, only a bug of the library."""
+    apply_changes = AppliedState.apply_changes
+
+    def apply(state: AppliedState, changes: bytes, emit: Any) -> None:
+        apply_changes(state, changes, emit)
+        if POISON.encode() in changes:
+            raise Poisoned
+
+    return patch.object(AppliedState, "apply_changes", apply)
 
 
 class SkippingOperator:
@@ -31,8 +51,6 @@ class SkippingOperator:
         self._dice = random.Random(f"skipping operator {sim.seed}")
         self._failures: list[Alarm] = []  # the alarms apply-failed that no skip has answered yet
         self._to_restart: list[int] = []  # the nodes that have raised the alarm restart-needed
-        #: Whether no undone call can succeed any more.
-        self.only_skips = False
 
     def hear(self, alarm: Alarm) -> None:
         if alarm.cause == "apply-failed":
@@ -61,22 +79,13 @@ class SkippingOperator:
         assert alarm.instance is not None
         assert alarm.index is not None
         assert alarm.checksum is not None
-        # A skip may overrule a node that has acknowledged the call. So only a call that cannot succeed is skipped.
-        is_hopeless = ".overload has" in alarm.text or self.only_skips
-        may_retry = "--retry" in alarm.text and "agreed to skip" not in alarm.text
-        retry = may_retry and (not is_hopeless or self._dice.random() < 0.2)
-        if retry and is_hopeless:
-            self._failures.append(alarm)
         try:
             group = handle(alarm.node_id, alarm.group or "")
-            await group.admin.skip(
-                alarm.instance, alarm.index, alarm.checksum, retry=retry, timeout=self._dice.choice([0.2, 3])
-            )
+            await group.admin.skip(alarm.instance, alarm.index, alarm.checksum, timeout=self._dice.choice([0.2, 3]))
         except (ConfigError, UnknownGroup):
             hits["old alarms"] += 1  # the node has restarted or recovered, or the group is gone
-        except PaxosError as error:
-            if not (retry and (is_hopeless or type(error) is Refused)):  # Refused: the call is left out
-                self._failures.append(alarm)
+        except PaxosError:
+            self._failures.append(alarm)
             hits["skips repeated"] += 1
         else:
-            hits["calls run again" if retry else "skips"] += 1
+            hits["skips"] += 1

@@ -12,16 +12,13 @@ from typing import Any, cast
 from msgspec import ValidationError, msgpack
 
 from campaign.disk_ledgers import DiskLedger
-from campaign.ledgers import POISON, AnyLedger, Entry
-from campaign.poisoned_values import Poisoned
+from campaign.ledgers import AnyLedger, Entry, Stumble
+from campaign.poisoned_values import POISON, Poisoned
 from campaign.sql_writers import SimDatabase
-from campaign.stumbling_calls import Stumble
-from campaign.undone_calls import HostError
 from campaign.workload import Registers
 from paxos.errors import PaxosError, StateMachineFailed
 from paxos.group.system.machines import Machines, ValueHeld
-from paxos.machine.failed_calls import CallUndone
-from paxos.machine.outcomes import compared
+from paxos.group.system.records import Commit
 from paxos.machine.statemachine import StateMachine
 from paxos.offline.backups.archive_reader import ArchiveSource
 from paxos.offline.replay import replica
@@ -40,7 +37,10 @@ class RestoredRegisters(Registers):
 
 def length_of(cluster: Cluster, group: int) -> int:
     """Returns the number of instances of a group that some node has applied."""
-    return min((len(history) for (id_, _), history in cluster.histories.items() if id_ == group), default=0)
+    recorded = min((len(history) for (id_, _), history in cluster.histories.items() if id_ == group), default=0)
+    # The history of a typed group ends with its last commit.
+    sides = [side for each in cluster.replicas if (side := each.side(group)) and side.applier.machines.is_typed]
+    return max([recorded, *(side.applied + 1 for side in sides)])
 
 
 def entries_in(results: Sequence[Any], *, on_disk: bool) -> Iterator[Entry]:
@@ -61,34 +61,42 @@ def judge_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: boo
         if instance < len(history):  # a group may be dropped before any node has applied its last values
             hits["instances compared"] += 1
             old_values, old = history[instance]
-            if [*values] != [*old_values] or (results != old and [*map(compared, results)] != [*map(compared, old)]):
+            if [*values] != [*old_values] or results != old:
                 raise Violation(f"instance {instance} gives {results!r}, but the nodes had {old!r}")
         return results
+
+    def compare_commit(instance: int, commit: Commit, is_valid: bool) -> None:
+        states = copy.state.system.commits.states
+        checksums = {id_: state.checksum() for id_, state in states.items()} if is_valid else None
+        hits["commits compared"] += 1
+        if (old := cluster.commits.get((source.id, instance, commit.id), checksums)) != checksums:
+            raise Violation(f"a commit of instance {instance} gives {checksums}, but the nodes had {old}")
 
     # With a revision, the replay also compares the checksums of results and states that the nodes have put into the log.
     with replica(code, source.row, source.schemas, source.skips, revision=0) as copy:
         histories = {id_: cluster.histories.get((source.id, id_), []) for id_ in copy.machines}
         for manifest in source.checkpoints:
             copy.restore(source.store, manifest)
-        copy.state._apply_one = apply_one  # type: ignore[method-assign]
+        if copy.state.is_typed:
+            copy.state.system.commits.watchers.append(compare_commit)
+        else:
+            copy.state._apply_one = apply_one  # type: ignore[method-assign]
         try:
             for instance, runs in source.instances(copy.next):
                 copy.apply(instance, runs)
         except StateMachineFailed as error:
-            if settled or not isinstance(error.__cause__, Poisoned | CallUndone | HostError | ValueHeld):
+            if settled or not isinstance(error.__cause__, Poisoned | ValueHeld):
                 raise Violation(str(error)) from error
             return hits
         if copy.next != source.end:
             raise Violation(f"the values end before instance {copy.next}, and not {source.end}")
         for machine, history in zip(copy.serving(), histories.values(), strict=True):
-            if 0 < source.end <= len(history) and not _has_state(machine, history, source.end):
+            if 0 < source.end <= length_of(cluster, source.id) and not _has_state(machine, history, source.end):
                 raise Violation(f"{type(machine).__name__} has a wrong state before instance {source.end}")
     hits["restores"] += 1
     hits["restores from a checkpoint"] += len(source.checkpoints)
     hits["restores across an upgrade"] += len(source.versions) > 1
     hits["restores across a skip"] += any(source.first <= each < source.end for each in source.skips.instances)
-    failed = [value.instance for value, ruling in source.skips.rulings.items() if ruling.failed_at]
-    hits["restores across an undone call"] += any(source.first <= each < source.end for each in failed)
     return hits
 
 

@@ -161,7 +161,6 @@ def _restore(
         disks,
         on_disk=old.on_disk,
         release=release,
-        fee=service.settings.fee,
         zones=old.zones and {node: zone for node, zone in old.zones.items() if node <= nodes},
     ) as sim:
         sim.connections.follow(old.connections)  # the backup has the results for the ids of the old clients
@@ -194,19 +193,13 @@ class _RestoredService(Service):
     async def run(self) -> None:
         """Checks the restored states. Then the cluster grows to three voters, while clients and faults continue."""
         old_states = [self.state_faults.run(self._old.state_faults.seen)] if self._sim.on_disk else []
-        # A backup may end between an undone call and its decision.
-        self._sim.skipping.only_skips = True
-        operators = [asyncio.create_task(self._sim.skipping.run(self._handle, self.hits))] if self._sim.strained else []
         await asyncio.gather(self._end_faults(), self._grow(), self._continue(), *old_states)
         self._calm_since = self._sim.now
         if not 2 <= (version := await self.deployments.upgrade()) <= len(self.deployments.versions):
             raise Violation(f"all nodes have the last release, but upgrade() has returned version {version}")
         await self._judge_all()
-        for operator in operators:
-            operator.cancel()
 
     async def _grow(self) -> None:
-        await self.settings.follow(self._old.settings)
         hits: Counter[str] = Counter()
         operator = SlowOperator(self._sim, range(1, self._count + 1), hits)
         for node in range(self._count + 1, 5):

@@ -44,6 +44,7 @@ from campaign.leases import Leases, lease_of
 from campaign.long_logs import TRIMMED_WITHIN_SECONDS, logs_over_budget
 from campaign.many_groups import KIND, ManyGroups, groups_of, least_window
 from campaign.member_changes import Moves, Operator
+from campaign.poisoned_values import poisoning_commits
 from campaign.restored_states import RestoredRegisters
 from campaign.restores import restore_archive, run_with_restore
 from campaign.service import Service, ServiceCluster
@@ -164,6 +165,7 @@ class Outcome:
         self.world = Counter(cluster.world.counts())
         self.seconds = (cluster.now - start) / SECOND
         self.world["lives with links"] = int(bool(cluster.links))
+        self.world["void commits"] = sum(checksums is None for checksums in cluster.commits.values())
         self.events = self.world["events"]
         self.chosen = cluster.world.chosen
         self.elections = cluster.world.ballots
@@ -362,7 +364,7 @@ def run(
     try:
         with (
             quiet(),
-            straining_hosts(),
+            poisoning_commits(),
             archiving(seed) if archived else nullcontext() as archives,
         ):
             runs = {
@@ -446,7 +448,7 @@ def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
                 moves.begin(plan.seconds)
             await service.run()
 
-        with _recorded(outcome, sim.cluster, sim.faults, inspect):
+        with _recorded(outcome, sim.cluster, sim.faults, inspect), straining_hosts(sim.cluster):
             run_with_restore(sim, service, live())
             if archives is not None:
                 archives.judge(sim.replaying_code(), lambda seconds: sim.run(asyncio.sleep(seconds)))

@@ -29,18 +29,18 @@ from campaign.brought_back import bring_back
 from campaign.deployments import Deployments, judge_releases
 from campaign.disk_ledgers import ON_DISK, damage_ledger, with_companion
 from campaign.ledger_readers import LedgerReader
-from campaign.ledgers import EMITS, IN_ATTRIBUTES, KIND, POISON, THREAD_KIND, AnyLedger, AnyNewLedger, Entry, Release
+from campaign.ledgers import EMITS, KIND, LUCKY, SIMPLE, THREAD_KIND, AnyLedger, AnyNewLedger, Entry, Release, Stumble
 from campaign.long_logs import TALLY, THREAD_TALLY, Tally, ThreadTally, TroubledTenant, Troubles, judge_logs
 from campaign.many_groups import Majorities
 from campaign.member_changes import REQUEST_SECONDS
-from campaign.poisoned_values import Poisoned, SkippingOperator
+from campaign.poisoned_values import POISON, Poisoned, SkippingOperator
 from campaign.procedures import SlowOperator
 from campaign.reused_names import WITNESS, ReusedNames, Witness
-from campaign.settings import TILL, TenantWithSettings, till_of
+from campaign.settings import TILL, TenantWithSettings, Till, till_of
 from campaign.state_faults import StateFaults
-from campaign.stumbling_calls import DIARY, Stumble, StumblingTenant, diary_of
-from campaign.table_ledgers import WITH_TABLES, AnyNewTableLedger, account_of
-from campaign.undone_calls import STRAINS, HostError, Strain
+from campaign.table_ledgers import WITH_TABLES, account_of
+from campaign.undone_calls import FATES, STRAINED, STRAINS, HostError, Strain
+from campaign.upset_leaders import upset_leaders
 from paxos import Tuning
 from paxos.alarm import Alarm
 from paxos.api.client import Client
@@ -56,7 +56,6 @@ from paxos.errors import (
     PartialOutcome,
     PaxosError,
     Refused,
-    SchemaDiffers,
     StateMachineFailed,
     UnknownVersion,
     VersionRefused,
@@ -85,6 +84,8 @@ TIME_ERROR_SECONDS: Final = 2 * 3600
 YEAR_SECONDS: Final = 365 * 86400
 #: All calls at a node must end within this many simulated seconds after the node has closed.
 ENDED_WITHIN_SECONDS: Final = 0.01
+#: The causes with which strained calls may fail.
+HOST_ERRORS: Final = HostError, MemoryError, RecursionError, TimeoutError
 
 
 @dataclass(slots=True)
@@ -171,7 +172,6 @@ class ServiceCluster(SimCluster):
         *,
         on_disk: bool = False,
         release: int = 1,
-        fee: int | None = 0,
         links: Links | None = None,
         archive: str | None = None,
         zones: Mapping[int, str] | None = None,
@@ -182,21 +182,20 @@ class ServiceCluster(SimCluster):
         self.on_disk, self.zones = on_disk, zones
         #: Whether a node may get an older state of its disk.
         self.disks_go_back = any(fault.kind == "rollback" for fault in schedule)
-        #: Whether the ledgers have tables.
+        #: Whether the ledgers are those of :mod:`campaign.table_ledgers`.
         self.tables = not on_disk and seed % 11 in (2, 3, 6, 9)
         #: Whether some calls meet errors of the hosts, or the time limit.
-        self.strained = self.tables and random.Random(f"strained {seed}").random() < 0.5
-        self.releases = ON_DISK if on_disk else WITH_TABLES if self.tables else IN_ATTRIBUTES
+        self.strained = not on_disk and random.Random(f"strained {seed}").random() < 0.5
+        #: Whether commands use the real clock and chance. The hash of a run then differs each time, but its events do not.
+        self.lucky = seed % 4 != 1
+        self.releases = ON_DISK if on_disk else WITH_TABLES if self.tables else SIMPLE
         self._companions = on_disk and random.Random(f"companions {seed}").random() < 0.3
         plain, with_thread = self._machines_of(code)
         self._disks = disks
         self._first = first
         self.troubles = Troubles()
-        #: The nodes on which some calls of the diary raise.
-        self.odd: set[int] = set()
         #: The argument that the till gets at the next start of each node.
-        self.fees = dict.fromkeys(self.code, fee or 0)
-        self._refusals = [SchemaDiffers] if fee is None else []  # a restored till may need another argument
+        self.fees = dict.fromkeys(self.code, 0)
         self.alarms: Counter[str] = Counter()
         self._first_has_thread = dice.random() < 0.25
         #: The operator follows this procedure after the last fault, if the state of the cluster allows it.
@@ -224,7 +223,6 @@ class ServiceCluster(SimCluster):
             max_value=1 << 15,
         )
         self.skipping = SkippingOperator(self)
-        self.cluster.may_raise += (HostError, TimeoutError) * self.strained
 
     def _machines_of(self, code: Release) -> list[StateMachineFactory]:
         """Returns the state machines of a release: without their own thread, and with it."""
@@ -236,15 +234,15 @@ class ServiceCluster(SimCluster):
         return as_bytes(handle) if self.on_disk else handle
 
     def replaying_code(self) -> dict[str, StateMachineFactory]:
-        """Returns code for all versions, by kind. The diary and the till are missing: their nodes differ on purpose."""
+        """Returns code for all versions, by kind."""
         (plain, with_thread), tally = self._machines_of(Release(3)), partial(Tally, Troubles(), 0)
         ledgers = {FIRST: with_thread if self._first_has_thread else plain, KIND: plain, THREAD_KIND: with_thread}
-        return ledgers | {WITNESS: Witness, TALLY: tally, THREAD_TALLY: tally}
+        return ledgers | {WITNESS: Witness, TILL: partial(Till, 0), TALLY: tally, THREAD_TALLY: tally}
 
     def install(self, node: int, code: Release) -> None:
         """Gives a node other code, for its next start."""
         self.code[node] = code
-        if not code.copies:
+        if self.on_disk and not code.copies:
             # The node stops at old values, until it has a checkpoint or the copies.
             self.cluster.may_raise += (UnknownVersion,)
         plain, with_thread = self._machines_of(code)
@@ -253,10 +251,10 @@ class ServiceCluster(SimCluster):
 
     def _reopen_if_asked(self, alarm: Alarm) -> None:
         """Opens a node again if its alarm asks for it, as ``paxos run`` does."""
-        if alarm.group == DIARY and alarm.kind in ("apply-failed", "diverged"):
-            return  # its tenant judges these
-        if alarm.cause == "diverged" or (alarm.cause == "apply-failed" and isinstance(alarm.error, Stumble)):
-            raise Violation(f"node {alarm.node_id} has stopped: {alarm.text}")
+        has_stopped = alarm.cause == "apply-failed" and not isinstance(alarm.error, Poisoned | StateMachineFailed)
+        has_bug = alarm.cause == "command-failed" and not isinstance(alarm.error, (Stumble, *HOST_ERRORS))
+        if alarm.cause in ("diverged", "bug") or has_stopped or has_bug:
+            raise Violation(f"node {alarm.node_id} has an alarm: {alarm.text} ({alarm.error!r})") from alarm.error
         self.skipping.hear(alarm)
         self.alarms[alarm.cause] += 1
         if alarm.cause == "place-taken":
@@ -264,13 +262,12 @@ class ServiceCluster(SimCluster):
 
     def _below(self, nodes: int, options: NodeOptions) -> tuple[list[bool], list[int], dict[str, Any]]:
         for node, kinds in self._kinds.items():
-            kinds[DIARY] = partial(diary_of, self.seed, self.odd, node)
-            kinds[TILL] = partial(till_of, self.seed, self.fees, node)
+            kinds[TILL] = partial(till_of, self.fees, node)
             kinds[TALLY] = partial(Tally, self.troubles, node)
             kinds[THREAD_TALLY] = partial(ThreadTally, self.troubles, node)
         direct, drifts, below = super()._below(nodes, options)
         below |= {"parts": (600, 300), "first": self._first, "disks": self._disks}
-        return direct, drifts, below | {"may_raise": (Poisoned, StateMachineFailed, *self._refusals)}
+        return direct, drifts, below | {"may_raise": (Poisoned, StateMachineFailed)}
 
 
 class Service:
@@ -302,7 +299,6 @@ class Service:
         self.subscribers: dict[str, LedgerReader] | None = (
             {} if sim.on_disk or sim.tables or sim.seed % 8 in (4, 5, 6) else None
         )
-        self.settings = TenantWithSettings(sim, sim.fees, self.hits)
         self.state_faults = StateFaults(sim, self.hits, damage_ledger)
         self.deployments = Deployments(sim, partial(self._repeat, FIRST), self.real_time, self.hits, changing=changing)
         self._connected: Client | None = None
@@ -318,7 +314,7 @@ class Service:
         for operator in (skipping, copying):
             operator.add_done_callback(lambda task: task.cancelled() or task.result())  # an error ends the run at once
         troubled = TroubledTenant(self._sim, self._sim.troubles, self._voters_for_tenant, self.hits)
-        stumbling = StumblingTenant(self._sim, self._sim.odd, self.real_time, self.hits)
+        settings = TenantWithSettings(self._sim, self._sim.fees, self.hits)
         await asyncio.gather(
             self._end_faults(), self._change_tenants(), self._roll_out(), self._set_clocks(), self._reuse_names(),
             self._move_tenants(), self._set_one_clock(), self._close_a_node(), *([troubled.run()] if self._tenants else []),
@@ -327,9 +323,8 @@ class Service:
             *([self._call_across_releases()] if self._sim.tables else []),
             *([self._bring_back()] if self._tenants else []),
             *([self.state_faults.run()] if self._sim.on_disk else [self._stumble()]),
-            *([stumbling.run(self._changing)] if self._tenants and not self._sim.on_disk else []),
-            # A node that refuses its settings would hold up the changes of the members.
-            *([self.settings.run()] if self._tenants and not (self._sim.on_disk or self._changing) else []),
+            *([settings.run()] if self._tenants and not self._sim.on_disk else []),
+            *([] if self._sim.on_disk else [upset_leaders(self._sim, self.groups, self.hits), self._peek()]),
         )  # fmt: skip
         if self._changing:
             await asyncio.sleep(REQUEST_SECONDS + 1)  # until then, the last requests may still change the members
@@ -340,8 +335,6 @@ class Service:
             self._calm_since = self._sim.now
             await self._judge_all()
         skipping.cancel()
-        for request, strain in STRAINS.items():
-            strain.judge(request)
         for subscriber in (self.subscribers or {}).values():
             subscriber.stop()
 
@@ -411,6 +404,7 @@ class Service:
         answers.answered.setdefault(entry.place, self.real_time())
         answers.saw(entry.place + 1)
         self.hits["answered"] += 1
+        self.hits["answered with real chance"] += bool(entry.mark)
         self.hits[f"answered by release {entry.release}"] += 1
 
     # -- the clients
@@ -435,7 +429,8 @@ class Service:
         """Returns the name and the payload of a new request. The larger payloads travel in parts."""
         size = self._dice.choice([0, 0, 20, 20, 700, 2000])
         self.hits["values in parts"] += size > 600
-        return f"{'r' if self.subscribers is None else EMITS}{next(self._requests)}", self._dice.randbytes(size)
+        name = f"{'r' if self.subscribers is None else EMITS}{next(self._requests)}"
+        return name + LUCKY * self._sim.lucky, self._dice.randbytes(size)
 
     async def _with_key(self, group: str) -> None:
         """Repeats a request until it has a result. Some requests run at two nodes at once, or are sent again later."""
@@ -529,7 +524,7 @@ class Service:
                 self.hits["answered in batches"] += 1
 
     async def _stumble(self) -> None:
-        """With tables, and in a third of the other runs, makes calls that raise on all nodes after their changes."""
+        """With tables, and in a third of the other runs, makes calls that raise after their changes."""
         sim, dice = self._sim, random.Random(f"stumble {self._sim.seed}")
         if dice.random() >= 1 / 3 and not sim.tables:
             return
@@ -561,32 +556,46 @@ class Service:
             raise Violation(f"request {request} in group {group!r} has raised, but its caller got a result")
 
     async def _strain_hosts(self) -> None:
-        """Makes calls that are undone on some nodes, or on all. Each may stop its group for long, so few overlap."""
+        """Makes calls whose runs meet errors of the host, or take about the time limit."""
         sim, dice = self._sim, random.Random(f"strain {self._sim.seed}")
-        while sim.now < sim.seconds or (not self.deployments.done and sim.now < sim.seconds + 10):
+        while sim.now < sim.seconds:
             await asyncio.sleep(dice.expovariate(20 / sim.seconds))
             group, node = dice.choice(self.groups), dice.choice([*sim.code])
-            if sim.code[node].number > 1:
-                await asyncio.gather(*[self._strain(group, node, dice) for _ in range(dice.choice([1, 1, 2]))])
+            await asyncio.gather(*[self._strain(group, node, dice) for _ in range(dice.choice([1, 1, 2]))])
 
     async def _strain(self, group: str, node: int, dice: random.Random) -> None:
-        request, payload = f"{EMITS}-strain{len(STRAINS)}", dice.randbytes(dice.choice([0, 20, 700]))
-        share = dice.choice([0.6, 1])
-        nodes = {each for each in self._sim.code if dice.random() < share}
-        strain = STRAINS[request] = Strain(self._sim.cluster, nodes, dice.random() < 0.5)
-        call = (AnyNewTableLedger.overload if dice.random() < 0.3 else AnyNewTableLedger.strain)(request, payload)
-        try:
-            entry = await self._handle(node, group).execute(call, key=dice.choice([None, request]), timeout=10)
-        except (CommandFailed, Refused) as error:
-            self.answers[group].refused.append(request)
-            if isinstance(error, CommandFailed):
-                strain.failed = True
+        """Makes one such call. With a key it is made twice, and ``judge`` finds it if only one of both fails."""
+        name, payload = self._new_request()
+        request = f"{EMITS}{STRAINED} {name}"
+        strain = STRAINS[request] = Strain([dice.choice(FATES) for _ in range(dice.choice([1, 1, 3]))])
+        STRAINS[f"timer of {request}"] = Strain([HostError] if dice.random() < 0.2 else [])
+        key = dice.choice([None, request])
+        for _ in range(1 if key is None else 2):
+            try:
+                entry = await self._handle(node, group).execute(AnyLedger.strain(request, payload), key=key, timeout=2)
+            except CommandFailed as error:
+                self.answers[group].refused.append(request)
                 self.hits[f"undone calls failed with {type(error.__cause__).__name__}"] += 1
-        except OutcomeUnknown:
-            self.hits["undone calls without an answer"] += 1
-        else:
-            self._note(group, request, payload, entry)
-            self.hits["undone calls answered"] += 1
+                self.hits["calls failed while a node is down"] += len(self._sim.nodes) < len(self._sim.code)
+            except (Refused, OutcomeUnknown) as error:
+                if key is None and isinstance(error, Refused):
+                    self.answers[group].refused.append(request)
+            else:
+                self._note(group, request, payload, entry)
+        self.hits["calls that have run again"] += strain.runs > 1
+
+    async def _peek(self) -> None:
+        """Makes stale reads at all nodes. ``judge`` finds it if one shows an entry of a commit that turns out void."""
+        sim, dice = self._sim, random.Random(f"peek {self._sim.seed}")
+        while sim.now < sim.seconds:
+            await asyncio.sleep(dice.expovariate(5))
+            group = dice.choice(self.groups)
+            for node in sim.nodes:
+                with suppress(Refused):
+                    if entry := await sim.ledger(node, group).read(
+                        AnyLedger.newest(), consistency="stale", timeout=0.01
+                    ):
+                        self.answers[group].results.append(entry)
 
     async def _call_across_releases(self) -> None:
         """Sends an object of any release to the code in force. Its names and defaults must survive both ways."""
@@ -742,8 +751,6 @@ class Service:
             await asyncio.gather(
                 sim.skipping.run(self._handle, self.hits), *(poison() for _ in range(dice.randint(1, 2)))
             )
-        elif sim.strained:
-            await sim.skipping.run(self._handle, self.hits)
 
     async def _reuse_names(self) -> None:
         """In half of the runs with tenants, drops a group and makes it again."""

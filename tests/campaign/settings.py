@@ -1,6 +1,6 @@
 """A part of the workload ``service``: a tenant whose class gets other arguments on some nodes, and after restarts (rule 38).
 
-A node may refuse its arguments. But all answers must show the same fee, and the group must serve when all nodes have this fee.
+The first commit has the fee of its leader. All answers must show this fee, whichever node leads later.
 """
 
 from __future__ import annotations
@@ -10,11 +10,10 @@ import random
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from paxos.api.node import Node
-from paxos.errors import OutcomeUnknown, Refused, SchemaDiffers, UnknownGroup
+from paxos.errors import OutcomeUnknown, Refused, UnknownGroup
 from paxos.machine.commands import command
 from paxos.machine.replicated import Replicated
 from paxos.testing.cluster import Violation
@@ -39,12 +38,8 @@ class Till(Replicated):
         return self.fee
 
 
-class ThreadTill(Till):
-    own_thread = True
-
-
-def till_of(seed: int, fees: dict[int, int], node: int) -> Till:
-    return (Till if seed % 3 else ThreadTill)(fees[node])
+def till_of(fees: dict[int, int], node: int) -> Till:
+    return Till(fees[node])
 
 
 class TenantWithSettings:
@@ -54,15 +49,12 @@ class TenantWithSettings:
         self._sim, self._fees, self._hits = sim, fees, hits
         self._dice = random.Random(f"settings {sim.seed}")
         self._charged: set[int] = set()
-        #: The argument that a restored till needs. None: no call has shown it.
-        self.fee: int | None = 0
 
     async def run(self) -> None:
         """Works in a third of the runs, and drops the group at the end."""
         sim, dice = self._sim, self._dice
         if dice.random() >= 1 / 3:
             return
-        self._allow_differences()
         made = False
         while sim.now < sim.seconds:
             self._fees.update({node: dice.choice([0, 0, 2, 5]) for node in self._fees})
@@ -70,25 +62,10 @@ class TenantWithSettings:
                 made = made or bool(await self._any_node().create_group(TILL, kind=TILL, timeout=1))
                 await self._charge()
             await asyncio.sleep(dice.expovariate(20 / sim.seconds))
-        self.fee = min(self._charged, default=None)
-        if self.fee is not None:
-            self._fees.update(dict.fromkeys(self._fees, self.fee))
-            await self._surely(self._follow_advice)
+        if made:
+            await self._surely(self._charge)
+            self._hits["tills with other arguments"] += 1
         await self._surely(self._drop)
-
-    async def follow(self, old: TenantWithSettings) -> None:
-        """After a restore, drops a till whose argument nobody knows. It would hold up the changes of the members."""
-        if old.fee is None:
-            self._allow_differences()
-            await self._surely(self._drop)
-
-    def _allow_differences(self) -> None:
-        """A node may apply values before it hears the verdict. Only its answers count."""
-        cluster: Any = self._sim.cluster
-        cluster.may_raise += (SchemaDiffers,)
-        cluster.compare = partial(
-            lambda compare, machine, *more: isinstance(machine.inner, Till) or compare(machine, *more), cluster.compare
-        )
 
     def _any_node(self) -> Node:
         return self._sim.node(self._dice.choice(list(self._fees)))
@@ -97,14 +74,6 @@ class TenantWithSettings:
         self._charged.add(await self._any_node().group(TILL).execute(Till.charge(), timeout=2))
         if len(self._charged) > 1:
             raise Violation(f"the arguments of a node have changed the fee of the till: {sorted(self._charged)}")
-
-    async def _follow_advice(self) -> None:
-        for replica in self._sim.cluster.replicas:
-            groups = replica.groups.running.values() if replica.up and replica.group is not None else ()
-            if any("self.fee" in str(group.error) for group in groups):
-                self._sim.faults.reopen(replica)
-                self._hits["settings corrected"] += 1
-        await self._charge()
 
     async def _drop(self) -> None:
         node = self._any_node()

@@ -1,4 +1,4 @@
-"""A part of the workload ``service``: in some runs the ledgers have tables, and their schema changes (rules 38, 77 and 79).
+"""A part of the workload ``service``: in some runs the ledgers have more tables, and their schema changes (rules 38, 77 and 79).
 
 The judge of the service compares the entries with the answers. All other rows, the attributes and the effects follow from these
 entries, and each read checks that. So any trace of a command that was undone ends the run. So does a value that an upgrade or a
@@ -10,14 +10,12 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 from typing import Any, Final
-from zlib import crc32
 
 from campaign.ledgers import AnyLedger, AnyNewLedger, Entry, expect, releases
-from campaign.undone_calls import meet_host
 from paxos import Index, Table, command, retired, stored_as
 from paxos.recipes import Outbox
 
-__all__ = ["WITH_TABLES", "AnyNewTableLedger", "AnyTableLedger", "account_of"]
+__all__ = ["WITH_TABLES", "AnyTableLedger", "account_of"]
 
 #: The entries go to so many accounts in turn. After ``ERA_ENTRIES``, a new account replaces one of them.
 ACCOUNTS: Final = 5
@@ -50,9 +48,7 @@ class Label:
 class AnyTableLedger(AnyLedger):
     """The parts that no release changes."""
 
-    RELEASE = 0
     first_release: int
-    listed: Table[int, Entry]
     recent: Table[tuple[str, int], None]
     labels: Table[int, Label]
 
@@ -61,16 +57,14 @@ class AnyTableLedger(AnyLedger):
         self.first_release = self.RELEASE
 
     def note(self, request: str, payload: bytes) -> Entry:
-        entry = Entry(len(self.listed), request, crc32(payload), self.RELEASE, self.paxos.now, self.paxos.steady)
-        self.listed[entry.place] = entry
+        entry = super().note(request, payload)
         self.recent[request, entry.place] = None
         if old := self.listed.get(entry.place - RECENT_ENTRIES):
             del self.recent[old.request, old.place]
         return entry
 
     def entries(self) -> list[Entry]:
-        entries = list(self.listed.values())
-        expect("entries", _places(entries), list(range(len(entries))))
+        entries = super().entries()
         expect("index", sorted(self.recent), sorted((each.request, each.place) for each in entries[-RECENT_ENTRIES:]))
         return entries
 
@@ -159,25 +153,9 @@ class Book:
     opened_by: int = 2
 
 
-class AnyNewTableLedger(AnyTableLedger, AnyNewLedger):
-    """The commands that meet their host. An operator tells them apart by their names in an alarm."""
-
-    @command
-    def strain(self, request: str, payload: bytes) -> Entry:
-        entry = self.enter(request, payload, True)
-        meet_host(request, always=False)
-        return entry
-
-    @command
-    def overload(self, request: str, payload: bytes) -> Entry:
-        entry = self.enter(request, payload, True)
-        meet_host(request, always=True)
-        return entry
-
-
 @stored_as(total="count", books="accounts")
 @retired("early_count", "early_places")
-class RenamedLedger(AnyNewTableLedger, Outbox[Entry]):
+class RenamedLedger(AnyTableLedger, AnyNewLedger, Outbox[Entry]):
     """Renames and retires names, changes defaults and types, and adds an index and the outbox."""
 
     RELEASE = 2

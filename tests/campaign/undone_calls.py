@@ -1,78 +1,74 @@
-"""A part of the workload ``service``: calls that meet an error of the host or the time limit (rule 78)."""
+"""A part of the workload ``service``: commands and timers that meet an error of the host, or the time limit (rule 89)."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 from unittest.mock import patch
 
-from paxos.testing.cluster import Cluster, Violation, Watched
+from paxos.machine.tentative import Tentative
 
-__all__ = ["STRAINS", "HostError", "Strain", "meet_host", "straining_hosts"]
+from paxos.testing.cluster import Cluster
+
+__all__ = ["FATES", "STRAINED", "STRAINS", "HostError", "Strain", "meet_host", "straining_hosts"]
 
 
 class HostError(OSError):
-    """An error that another node might not have."""
+    """An error that the next leader might not have."""
+
+
+#: The name of each strained request has this text.
+STRAINED: Final = "-strain"
+#: What one run of a call may meet: an error, or a loop of so many rounds. About 5,200 rounds reach the time limit.
+FATES: Final = HostError, MemoryError, RecursionError, 0, 4000, 5200, 15_000
+LINE_SECONDS: Final = 1e-3
 
 
 @dataclass(slots=True)
 class Strain:
     """The behaviour of the hosts for one request."""
 
-    cluster: Cluster
-    nodes: set[int]
-    """The nodes at which the next attempt fails. Later ones succeed, so each wrong repetition changes the state."""
-    is_slow: bool
-    """Whether it exceeds the time limit there."""
-    finished: bool = False
-    failed: bool = False
-    """Whether its caller has got CommandFailed."""
-
-    def judge(self, request: str) -> None:
-        if self.finished and self.failed:
-            raise Violation(f"request {request} has failed for its caller, but a node has finished it")
+    fates: list[type[Exception] | int] = field(default_factory=list)
+    """One for each of the next runs. Later ones succeed, so each wrong repetition changes the state."""
+    runs: int = 0
 
 
 #: By request. The service fills it.
 STRAINS: Final[dict[str, Strain]] = {}
-_applying: Final[list[Watched]] = []
 
 
-def meet_host(request: str, *, always: bool) -> None:
-    """The last step of a command. With ``always``, each attempt fails."""
-    strain, replica = STRAINS[request], _applying[-1].replica if _applying else None  # paxos: allow
-    if replica is None or replica.cluster is not strain.cluster or replica.copy:
-        if not strain.finished:  # a restore may lack the decision. It must not invent an entry then
-            raise HostError(request)
-        return
-    is_hit = always or replica.id in strain.nodes
-    strain.nodes.discard(replica.id)
-    for _ in range(15_000 * (is_hit and strain.is_slow)):
+def meet_host(request: str) -> None:
+    """The last step of a command or a timer."""
+    strain = STRAINS.get(request, Strain())  # paxos: allow
+    strain.runs += 1
+    fate = strain.fates.pop() if strain.fates else 0
+    if not isinstance(fate, int):
+        raise fate(request)
+    for _ in range(fate):
         pass
-    if always or (is_hit and not strain.is_slow):
-        raise HostError(request)
-    strain.finished = True
 
 
 @contextmanager
-def straining_hosts() -> Iterator[None]:
-    """Tells :func:`meet_host` on which node it runs."""
-    apply_batch = Watched.apply_batch
+def straining_hosts(cluster: Cluster) -> Iterator[None]:
+    """Makes each line of a strained request slow."""
+    run = Tentative.run
+    usual = cluster.replicas[0].call_clock.line_seconds
 
-    def apply(machine: Watched, instance: int, values: Sequence[bytes]) -> Sequence[object]:
-        clock = machine.replica.call_clock
-        usual, clock.line_seconds = clock.line_seconds, 1e-3 if STRAINS else clock.line_seconds
-        _applying.append(machine)
+    def set_speed(line_seconds: float) -> None:
+        for replica in cluster.replicas:
+            replica.call_clock.line_seconds = line_seconds
+
+    def run_slowly(state: Tentative, calls: Sequence[bytes]) -> list[bytes]:
+        set_speed(LINE_SECONDS if any(STRAINED.encode() in call for call in calls[:]) else usual)
         try:
-            return apply_batch(machine, instance, values)
+            return run(state, calls)
         finally:
-            _applying.pop()
-            clock.line_seconds = usual
+            set_speed(usual)
 
     try:
-        with patch.object(Watched, "apply_batch", apply):
+        with patch.object(Tentative, "run", run_slowly):
             yield
     finally:
         STRAINS.clear()

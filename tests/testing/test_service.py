@@ -6,6 +6,7 @@ import pytest
 
 from campaign.deployments import Version, judge_releases
 from campaign.ledgers import Entry, Ledger
+from campaign.poisoned_values import POISON
 from campaign.restored_states import entries_in
 from campaign.runner import Outcome, Plan, run, workload_of
 from campaign.service import Answers, judge
@@ -31,7 +32,9 @@ RARE_FEATURES = (
     "ways back", "deployments replaced", "further upgrades", "upgrades to earlier code", "upgrades without copies",
     "copies added", "rollbacks", "rollbacks to release 1", "declined calls undone", "failed calls undone",
     "upgrades refused by a trial", "upgrades refused by a group", "rollbacks refused by a group", "upgrades given up",
-    "rollbacks given up", "calls of an older release", "calls of a newer release",
+    "rollbacks given up", "calls of an older release", "calls of a newer release", "answered with real chance", "bases changed",
+    "leaders blocked", "calls that have run again", "calls failed while a node is down", "undone calls failed with MemoryError",
+    "undone calls failed with TimeoutError", "tills with other arguments",
 )  # fmt: skip
 
 
@@ -113,6 +116,9 @@ def test_the_operator_follows_a_procedure_slowly(seed: int, feature: str) -> Non
 def test_a_seed_of_the_service_gives_the_same_run_twice() -> None:
     plan = Plan(seconds=2, groups=2, workload="service")
     assert run(plan, 1).hash == run(plan, 1).hash != run(plan, 2).hash
+    first, second = run(plan, 3), run(plan, 3)
+    assert first.operations["answered with real chance"]
+    assert (first.world, first.operations, first.seconds) == (second.world, second.operations, second.seconds)
 
 
 def test_the_judge_of_an_archive_finds_the_entries_among_the_results() -> None:
@@ -140,7 +146,7 @@ SECOND_ENTRY = Entry(1, "b", 8, 2, NOW + 1)
     ("answers", "last", "words"),
     [
         (Answers(), SECOND_ENTRY._replace(request="a"), "twice"),
-        (Answers(), SECOND_ENTRY._replace(request="poison"), "effects of a skipped value"),
+        (Answers(), SECOND_ENTRY._replace(request=POISON), "effects of a skipped value"),
         (Answers(), SECOND_ENTRY._replace(time=NOW - 0.001), "goes back"),
         (Answers(), SECOND_ENTRY._replace(time=NOW + 86400), "far from all wall clocks"),
         (Answers(results=[SECOND_ENTRY._replace(place=2)]), SECOND_ENTRY, "no such entry"),
