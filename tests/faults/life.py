@@ -103,10 +103,9 @@ class Life:
         """No call and no fault may stop a typed group at a node, or make its rows differ (rule 89)."""
         for machine, statuses in found.items():
             for name in statuses.keys() & TYPED:
-                status = statuses[name]
-                assert not status.state_machine_error and "diverged" not in status.alarms, (
-                    f"node {machine.id} has stopped in the group {name!r}: {status.alarms}, {status.state_machine_error}"
-                )
+                status, place = statuses[name], f"node {machine.id} in the group {name!r}"
+                assert not status.state_machine_error, f"{place} has stopped: {status.state_machine_error}"
+                assert not status.alarms.keys() & {"diverged", "bug"}, f"{place} has the alarms {status.alarms}"
 
     def without_write(self, machines: Collection[Machine], only: Iterable[str] = ()) -> set[tuple[str, str]]:
         wanted = {
