@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Final
 from unittest.mock import patch
 
-from paxos.machine.tentative import Tentative
+from paxos.group.commits.branch import Branch
 
 from paxos.testing.cluster import Cluster
 
@@ -53,22 +53,22 @@ def meet_host(request: str) -> None:
 @contextmanager
 def straining_hosts(cluster: Cluster) -> Iterator[None]:
     """Makes each line of a strained request slow."""
-    run = Tentative.run
+    run = Branch.run
     usual = cluster.replicas[0].call_clock.line_seconds
 
     def set_speed(line_seconds: float) -> None:
         for replica in cluster.replicas:
             replica.call_clock.line_seconds = line_seconds
 
-    def run_slowly(state: Tentative, calls: Sequence[bytes]) -> list[bytes]:
-        set_speed(LINE_SECONDS if any(STRAINED.encode() in call for call in calls[:]) else usual)
+    def run_slowly(branch: Branch, into: int, values: list[bytes]) -> None:
+        set_speed(LINE_SECONDS if any(STRAINED.encode() in value for value in values) else usual)
         try:
-            return run(state, calls)
+            run(branch, into, values)
         finally:
             set_speed(usual)
 
     try:
-        with patch.object(Tentative, "run", run_slowly):
+        with patch.object(Branch, "run", run_slowly):
             yield
     finally:
         STRAINS.clear()
