@@ -439,7 +439,7 @@ class SimCluster:
 
     def _fail_at_bugs(self, alarm: Alarm) -> None:
         """A group survives these bugs, and only raises an alarm. A test without ``on_alarm`` would miss them."""
-        if alarm.cause in ("command-failed", "bug"):
+        if alarm.kind in ("command-failed", "bug"):
             self._fail(self._replica(alarm.node_id), alarm.error or Violation(alarm.text))
             self.loop.wake()
 

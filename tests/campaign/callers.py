@@ -81,7 +81,7 @@ class CallersCluster(SimCluster):
 
     def _reopen_if_asked(self, alarm: Alarm) -> None:
         """Opens a node again if its alarm asks for it, as ``paxos run`` does."""
-        if alarm.cause == "bug":
+        if alarm.kind == "bug":
             raise Violation(f"node {alarm.node_id} has an alarm: {alarm.text}") from alarm.error
         if alarm.cause == "place-taken":
             self.faults.reopen(self.cluster.replicas[alarm.node_id - 1])

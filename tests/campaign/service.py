@@ -253,7 +253,7 @@ class ServiceCluster(SimCluster):
         """Opens a node again if its alarm asks for it, as ``paxos run`` does."""
         has_stopped = alarm.cause == "apply-failed" and not isinstance(alarm.error, Poisoned | StateMachineFailed)
         has_bug = alarm.cause == "command-failed" and not isinstance(alarm.error, (Stumble, *HOST_ERRORS))
-        if alarm.cause in ("diverged", "bug") or has_stopped or has_bug:
+        if alarm.cause == "diverged" or alarm.kind == "bug" or has_stopped or has_bug:
             raise Violation(f"node {alarm.node_id} has an alarm: {alarm.text} ({alarm.error!r})") from alarm.error
         self.skipping.hear(alarm)
         self.alarms[alarm.cause] += 1
