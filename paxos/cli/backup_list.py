@@ -166,31 +166,38 @@ async def _uploaded(
 
 
 def try_restore(locations: Sequence[str], cluster_id: str | None) -> None:
-    """Restores the newest state to a temporary folder, and builds each group with the code in the settings. No node starts."""
+    """Restores the newest state to a temporary folder, and builds each group. No node starts."""
+    with exit_on_sigterm(), tempfile.TemporaryDirectory(prefix="paxos-trial-") as folder:
+        with showing_progress() as progress:
+            made = restore(
+                *locations, to=Path(folder, "new"), nodes=[1], copy=True, cluster_id=cluster_id, progress=progress
+            )
+        build_states(Path(made.directories[1]), "restore")
+
+
+def build_states(directory: Path, what: str) -> None:
+    """Replays each group of a stopped node, and compares its checksums. Only state machines of bytes come from the settings."""
     with (
         exit_on_sigterm(),
         redirect_stdout(sys.stderr),  # the user's code may print
         showing_progress() as progress,
-        tempfile.TemporaryDirectory(prefix="paxos-trial-") as folder,
+        StoppedNode(directory) as node,
     ):
-        code = partial(app_of, required=False)
-        made = restore(
-            *locations,
-            to=Path(folder, "new"),
-            nodes=[1],
-            copy=True,
-            cluster_id=cluster_id,
-            progress=progress,
-        )
-        with StoppedNode(made.directories[1]) as node:
-            first = StoredGroup(node, "", progress)
-            for name in [""] * (code("") is not None or "" in first.schemas.bound or not first.kinds) + [*first.kinds]:
-                source = StoredGroup(node, name, progress, first) if name else first
-                if (app := code(source.kind)) is None:
-                    raise ConfigError(f"the trial needs the code of {group_title(name)}: give -c FILE with its class")
-                try:
-                    with replayed(source, app, revision_of(None), None, Rehearsal(name)) as copy:
-                        copy.require_code()
-                except PaxosError as error:
-                    raise PaxosError(f"the trial restore of {group_title(name)} has failed: {error}") from error
-                click.echo(f"{group_title(name)}: the trial restore has succeeded", err=True)
+        first = StoredGroup(node, "", progress)
+        if first.is_typed or not first.kinds or settings("state_machine").state_machine:
+            _build_state(first, what)
+        for name in first.kinds:
+            if name in first.held:
+                _build_state(StoredGroup(node, name, progress, first), what)
+
+
+def _build_state(source: StoredGroup, what: str) -> None:
+    title, report = group_title(source.name), Rehearsal(source.name)
+    if (app := source.without_code() if source.is_typed else app_of(source.kind, required=False)) is None:
+        raise ConfigError(f"the trial needs the code of {title}: give -c FILE with its class")
+    try:
+        with replayed(source, app, revision_of(None), None, report):
+            counts = f"checksums confirm {report.compared:,} of {report.replayed:,} replayed instances"
+    except PaxosError as error:
+        raise PaxosError(f"the trial {what} of {title} has failed: {error}") from error
+    click.echo(f"{title}: the trial {what} has succeeded; {counts}", err=True)

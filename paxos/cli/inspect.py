@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 import re
 import sys
+from collections.abc import Iterator
 from contextlib import nullcontext, redirect_stdout
 from dataclasses import asdict, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import click
 import msgspec
@@ -18,7 +19,7 @@ from paxos import ConfigError, StateMachine, StateMachineFailed
 from paxos.cli import inspect_log, inspect_rehearse
 from paxos.cli.app_option import app_option, revision_option
 from paxos.cli.backup import print_backup
-from paxos.cli.backup_list import try_restore, verify_archive
+from paxos.cli.backup_list import build_states, try_restore, verify_archive
 from paxos.cli.config_option import app_of, config_options, data_directory, revision_of, setting
 from paxos.cli.files import refusing, showing_progress
 from paxos.cli.inspect_sources import (
@@ -35,11 +36,12 @@ from paxos.kv import KvStateMachine
 from paxos.kv.values import MalformedValue, described
 from paxos.offline import Finding, Report, verify, verify_backup
 from paxos.offline.backups.archive_catalog import is_archive
+from paxos.offline.commit_history import RowChange, committed_calls
 from paxos.offline.history import HistoryEntry, history
 from paxos.offline.json_data import MOST_LEVELS, part_of, state_of, to_json
 from paxos.offline.moments import Moment, position_text, time_text
 from paxos.offline.rehearsal import OtherResults, Rehearsal, replayed
-from paxos.offline.replay import machines_of
+from paxos.offline.replay import GroupSource, machines_of
 
 #: Without ``--json``, a line has at most this many characters of a command.
 CHARS_SHOWN: Final = 300
@@ -56,8 +58,11 @@ _group_option = click.option(
 
 
 def _json_text(data: object, indent: int | None = None) -> str:
-    """Returns JSON without control characters, which a terminal would interpret."""
-    text = json.dumps(data, indent=indent, ensure_ascii=False)
+    return _printable(json.dumps(data, indent=indent, ensure_ascii=False))
+
+
+def _printable(text: str) -> str:
+    """Escapes control characters, which a terminal would interpret."""
     return re.sub(r"[^\n -~]", lambda found: found[0] if found[0].isprintable() else json.dumps(found[0])[1:-1], text)
 
 
@@ -103,7 +108,7 @@ def state(
     report, results_revision = Rehearsal(group), revision_of(results_revision)
     try:
         with redirect_stdout(sys.stderr):  # the user's code may print
-            shown, position = _read(app, results_revision, report, locations, before, part, depth, rows)
+            shown, position, is_typed = _read(app, results_revision, report, locations, before, part, depth, rows)
     except OtherResults as error:
         raise ConfigError(
             f"with this code, {error.what} differ from those at the nodes. Use the code that the nodes run. If they "
@@ -112,7 +117,7 @@ def state(
     except StateMachineFailed as error:
         raise StateMachineFailed(f"{error}. For the state before a failure, give its instance to --before") from error
     line = f"{group_title(group)} {position}"
-    if unsure := report.replayed - report.compared:
+    if not is_typed and (unsure := report.replayed - report.compared):
         line += f", if the nodes run this code (instances whose results no checksum confirms: {unsure:,})"
     click.echo(f"{line}. {report.problem}" if report.problem else line, err=True)
     click.echo(_json_text(shown, indent=2))
@@ -136,8 +141,8 @@ def _read(
     part: tuple[str, ...],
     depth: int,
     rows: int | None,
-) -> tuple[object, str]:
-    """Returns the requested part of the state, and a text that names the state's instance and time."""
+) -> tuple[object, str, bool]:
+    """Returns the requested part of the state, a text with its instance and time, and whether it is typed."""
     if app is not None:
         _refuse_files(app)  # fail early, before fetching a large state
     group = report.group
@@ -156,7 +161,7 @@ def _read(
             }
             position = position_text(copy.next, copy.state.agreed.times.wall)
             whole = states if len(states) > 1 else next(iter(states.values()))
-            return to_json(part_of(whole, part), depth, rows), position
+            return to_json(part_of(whole, part), depth, rows), position, source.is_typed
 
 
 # -- history
@@ -176,15 +181,55 @@ def _call(entry: HistoryEntry) -> str:
     return f"{entry.command}({arguments})"
 
 
-def _line(entry: HistoryEntry, call: str, as_json: bool) -> str:
-    time = None if entry.time is None else datetime.fromtimestamp(entry.time, UTC).isoformat(timespec="milliseconds")
-    if as_json:
-        fields = {name: to_json(getattr(entry, name)) for name in HistoryEntry.__slots__ if name != "value"}
-        return _json_text(fields | {"time": time, "hex": entry.value.hex() if entry.arguments is None else None})
-    machine = f"machine {entry.machine}: " if entry.machine else ""
-    shown = call if len(call) <= CHARS_SHOWN else f"{call[:CHARS_SHOWN]}… ({len(entry.value):,} bytes)"
-    notes = "".join(f"  [{note}]" for note in entry.notes)
-    return f"{entry.instance}.{entry.index}  {time.replace('+00:00', 'Z') if time else '-'}  {machine}{shown}{notes}"
+class _Line(NamedTuple):
+    """One line of the history. ``--text`` searches ``text``, and ``--json`` prints ``fields`` in its place."""
+
+    instance: int
+    position: int
+    time: float | None
+    machine: int
+    command: str | None
+    text: str
+    fields: dict[str, object]
+    size: str
+    notes: list[str]
+
+    def shown(self, as_json: bool) -> str:
+        time = None if self.time is None else datetime.fromtimestamp(self.time, UTC).isoformat(timespec="milliseconds")
+        if as_json:
+            place = {"instance": self.instance, "index": self.position, "time": time, "machine": self.machine}
+            return _json_text(place | {"command": self.command} | self.fields)
+        machine = f"machine {self.machine}: " if self.machine else ""
+        text = self.text if len(self.text) <= CHARS_SHOWN else f"{self.text[:CHARS_SHOWN]}… ({self.size})"
+        notes = "".join(f"  [{note}]" for note in self.notes)
+        return (
+            f"{self.instance}.{self.position}  {time.replace('+00:00', 'Z') if time else '-'}  {machine}{text}{notes}"
+        )
+
+
+def _lines_of_values(source: GroupSource, since: Moment, before: Moment, app: Any) -> Iterator[_Line]:
+    for each in map(_as_sql, history(source, since, before, app, _describe, _gap)):
+        fields = {"checksum": each.checksum, "arguments": to_json(each.arguments), "notes": each.notes}
+        fields["hex"] = each.value.hex() if each.arguments is None else None
+        place = each.instance, each.index, each.time, each.machine
+        yield _Line(*place, each.command, _call(each), fields, f"{len(each.value):,} bytes", each.notes)
+
+
+def _lines_of_commits(source: GroupSource, since: Moment, before: Moment) -> Iterator[_Line]:
+    for instance, index, time, call in committed_calls(source, since, before, _gap):
+        result = to_json(call.result)
+        changes = [each._replace(key=to_json(each.key), row=to_json(each.row)) for each in call.changes]
+        outcome = call.error or f"-> {_json_text(result)}"
+        text = _printable("; ".join([f"{call.command} {outcome}", *map(_change_text, changes)]).replace("\n", " "))
+        fields = {"result": result, "error": call.error, "changes": [each._asdict() for each in changes]}
+        yield _Line(instance, index, time, call.machine, call.command, text, fields, f"changes: {len(changes):,}", [])
+
+
+def _change_text(change: RowChange) -> str:
+    if change.kind == "clear":
+        return f"{change.table}.clear()"
+    target = f"{change.table}[{_json_text(change.key)}]" if change.table else change.key
+    return f"del {target}" if change.kind == "delete" else f"{target} = {_json_text(change.row)}"
 
 
 def _gap(first: int, last: int, wall: int) -> None:
@@ -222,8 +267,8 @@ def _as_sql(entry: HistoryEntry) -> HistoryEntry:
     epilog="""\b
 Examples:
   paxos inspect history -c node.toml
-  paxos inspect history --app bank:Bank --at 10.0.0.1:7201 --group europe --command transfer --text alice
-  paxos inspect history --app bank:Bank --path /var/lib/paxos --from 1003 --to 1003 --json
+  paxos inspect history --at 10.0.0.1:7201 --group europe --command transfer --text alice
+  paxos inspect history --path /var/lib/paxos --from 1003 --to 1003 --json
   paxos inspect history -c node.toml --group redis --command set
   paxos inspect history -c node.toml --group shop --text 'DELETE orders' --from '2h ago'   # in a database
 """,
@@ -236,7 +281,7 @@ Examples:
               help="The first instance, or a time such as 2026-12-27T09:14:03Z or '90m ago'.")  # fmt: skip
 @click.option("--to", "last", metavar="MOMENT", callback=parsed(parse_moment), help="The last instance, or a time.")
 @click.option("--limit", type=click.IntRange(min=1), help="Stop after this many commands.")
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object in each line, with whole arguments.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object in each line, with whole rows and values.")
 @archive_options
 @_group_option
 @node_options
@@ -246,8 +291,8 @@ def history_(
 ) -> None:  # fmt: skip
     """Print the commands in the log of a group, oldest first.
 
-    Each line has the instance and the position in it, the time, and the command. Without --app, only arguments of built-in types
-    are decoded. A command may have raised an exception, or may have been refused: the log does not say so. This command changes
+    Each line has the instance and the position in it, the time, and the command. For a typed class, its outcome and the rows that
+    it has changed follow. That needs no --app. For bytes, the log has only the value, and not its result. This command changes
     nothing. At a running node, the user needs the right +backup. See docs/how-to/inspect.md.
     """
     first, count, unknown = first or 0, 0, 0
@@ -257,24 +302,27 @@ def history_(
     seen: set[str | None] = set()
     # Output on the same terminal would garble a progress bar.
     bar = nullcontext(lambda what, done, of: None) if sys.stdout.isatty() else showing_progress()
-    out, undecoded = sys.stdout, False  # save the real stdout: the redirect below and the progress bar both replace it
+    out = sys.stdout  # save the real stdout: the redirect below and the progress bar both replace it
     with (
         redirect_stdout(sys.stderr),
         bar as progress,
         advising_on_code(group),
         group_before(locations, group, end, progress, since=first) as source,
     ):
-        app = app or app_of(source.kind, required=False)
-        for entry in map(_as_sql, history(source, first, end or BEYOND_ALL_INSTANCES, app, _describe, _gap)):
-            seen.add(entry.command)
-            if wanted and (entry.command or "").lower() not in wanted:
+        if source.is_typed:
+            lines = _lines_of_commits(source, first, end or BEYOND_ALL_INSTANCES)
+        else:
+            app = app or app_of(source.kind, required=False)
+            lines = _lines_of_values(source, first, end or BEYOND_ALL_INSTANCES, app)
+        for line in lines:
+            seen.add(line.command)
+            if wanted and (line.command or "").lower() not in wanted:
                 continue
-            undecoded |= entry.command is not None and entry.arguments is None
-            if text.lower() in (call := _call(entry)).lower():
-                click.echo(_line(entry, call, as_json), out)
+            if text.lower() in line.text.lower():
+                click.echo(line.shown(as_json), out)
                 if (count := count + 1) == limit:
                     break
-            elif call.startswith("write(statements=[") and '"unknown"]' in call:
+            elif line.text.startswith("write(statements=[") and '"unknown"]' in line.text:
                 unknown += 1
     if unknown:
         click.echo(f"--text may have missed commits with unknown statements: {unknown:,}. See --text unknown", err=True)
@@ -286,8 +334,6 @@ def history_(
             "each value is shown whole. If it is a Redis command, give --app paxos.kv:KvStateMachine",
             err=True,
         )
-    if app is None and undecoded and text:
-        click.echo("--text may have missed commands whose arguments need --app", err=True)
 
 
 # -- verify
@@ -329,7 +375,9 @@ Examples:
 """,
 )
 @click.argument("locations", metavar="[DIR | ARCHIVE | FILE...]", nargs=-1)
-@click.option("--trial", is_flag=True, help="Also restore the backup or the archive in $TMPDIR, and build each state.")
+@click.option(
+    "--trial", is_flag=True, help="Also build each state, and compare its checksums. This needs room in $TMPDIR."
+)
 @cluster_id_option
 @config_options
 @json_option
@@ -338,7 +386,7 @@ def verify_(locations: tuple[str, ...], trial: bool, cluster_id: str | None, as_
 
     The default is the data directory in the settings, or with --trial their archive. The command changes nothing.
     For each problem the command prints the location, the effect at the next start, and what to do. With --trial, it also
-    checks that several partial backups have all groups between them.
+    checks that several partial backups have all groups between them. Only the trial of a state machine of bytes needs your code.
 
     \b
     Exit status:
@@ -359,7 +407,7 @@ def verify_(locations: tuple[str, ...], trial: bool, cluster_id: str | None, as_
         return
     if not (path := Path(location)).exists():
         raise click.UsageError(f"{location} does not exist")
-    if trial or not path.is_dir():
+    if not path.is_dir():
         with refusing(), showing_progress() as progress:
             info = verify_backup(path, progress)
         print_backup(location, info, as_json)
@@ -374,3 +422,5 @@ def verify_(locations: tuple[str, ...], trial: bool, cluster_id: str | None, as_
         _print(report)
     if not report.good:
         raise SystemExit(1)
+    if trial:
+        build_states(path, "replay")

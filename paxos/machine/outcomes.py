@@ -190,6 +190,23 @@ def decoded(
         raise (why.for_reader if declared is None else Applied)(f"{what} has run, but {why}") from None
 
 
+def for_people(data: bytes, codec: ClassCodec) -> tuple[object, str | None]:
+    """Returns the result of a command and None, or None and the text of its failure. It needs no class of an exception."""
+    letter = data[_HEAD_BYTES - 1 : _HEAD_BYTES] if data[:1] == SUMMED else b""
+    if letter in (_REFUSED, _UNSENDABLE):
+        return None, data[_HEAD_BYTES:].decode("utf-8", "replace")
+    try:
+        value = codec.decode_result(data, _HEAD_BYTES if letter else 0)
+    except (Malformed, MissingResource) as error:
+        value = f"<{len(data)} bytes that this process cannot read: {error}>"
+    if letter not in (_RAISED, _FAILED):
+        return value, None
+    if not _are_parts(value, _GROUP_LEVELS, set()):
+        return None, "raised an exception that this process cannot read"
+    (_, name), text = value[0][0], value[1]
+    return None, f"raised {name}{text and ': '}{text}"
+
+
 def of_event(data: bytes, codecs: Sequence[ClassCodec]) -> Any:
     """Returns the value of an event, which is encoded like a result. Raises VersionRefused or TypeError."""
     try:

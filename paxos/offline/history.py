@@ -1,13 +1,11 @@
-"""Finds the commands in the log of a group, and decodes them. It applies nothing."""
+"""Finds the values for state machines of bytes in the log of a group. It applies nothing."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from paxos.errors import InvalidValue
-from paxos.group.system.agreed import wall_of
 from paxos.group.system.answers import Runs
 from paxos.group.system.callers import NODES, WINDOW_BATCHES
 from paxos.group.system.deploy.schemas import code_of
@@ -25,13 +23,9 @@ from paxos.group.system.records import (
     decode,
 )
 from paxos.group.system.skip_list import ValueId
-from paxos.machine.codec.class_codec import ClassCodec
-from paxos.machine.codec.errors import Malformed, MissingResource
-from paxos.machine.commands import command_in
-from paxos.machine.methods import parsed_head
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachine, StateMachineFactory
 from paxos.offline.log_records import value_checksum
-from paxos.offline.moments import Moment, has_reached
+from paxos.offline.moments import Gap, Moment, between
 from paxos.offline.replay import GroupSource, machines_of
 
 ONLY_THE_BEGINNING: Final = "only the beginning of a large value: its parts are missing, or in earlier instances"
@@ -56,7 +50,7 @@ class HistoryEntry:
     value: bytes
     """The bytes for the state machine with the id ``machine``."""
     notes: list[str]
-    """The known reasons why the command may have had no effect, or why it is not decoded."""
+    """The known reasons why the command may have had no effect."""
 
 
 def history(
@@ -65,11 +59,9 @@ def history(
     before: Moment,
     factory: StateMachineFactory | None,
     describe: Describe,
-    gap: Callable[[int, int, int], object],
+    gap: Gap,
 ) -> Iterator[HistoryEntry]:
-    """Yields the commands from one moment up to another.
-
-    Calls ``gap(first, last, wall)`` for each range of missing instances. ``wall`` is the next instance's time in ns, or 0.
+    """Yields the values from one moment up to another.
 
     :raises SchemaDiffers: the state machines of ``factory`` are not those of the group.
     """
@@ -77,28 +69,14 @@ def history(
     kind, schemas = source.kind, source.schemas
     if machines and (refusal := schemas.refusal(kind, code_of(machines), used=True)) is not None:
         raise refusal
-    typed = set(schemas.schema(kind, schemas.newest(kind)))
-    values, decoder = _Values(), _Decoder(machines, typed, describe)
-    first, begun = since if isinstance(since, int) else 0, False
-    end = before if isinstance(before, int) else source.end
-    for instance, runs in source.instances(max(first, source.first)):
-        if instance >= end:
-            break
-        wall = wall_of(runs)
-        begun = begun or has_reached(since, instance, wall)
-        if instance > first and (begun or not wall):
-            gap(first, instance - 1, wall)
-        if has_reached(before, instance, wall):
-            return
-        first = instance + 1
-        time = wall // 1000 / 1e6 or None  # never rounded up, because users give it to --before
-        for index, logged, machine, value, notes in values.of(instance, runs) if begun else ():
+    values, first = _Values(), max(since if isinstance(since, int) else 0, source.first)
+    for instance, time, runs in between(source.instances(first), since, before, source, gap):
+        for index, logged, machine, value, notes in values.of(instance, runs):
             id_ = ValueId(instance, index, value_checksum(logged))
             if source.skips.decided(id_) is not None:
                 notes.append("skipped" if source.skips.undecided(instance) != id_ else "to be skipped")
-            yield HistoryEntry(*id_, time, machine, *decoder.decode(machine, value, notes), value, notes)
-    if first < min(end, source.end):
-        gap(first, min(end, source.end) - 1, 0)
+            described = describe(machines[machine], value) if machine in machines else None
+            yield HistoryEntry(*id_, time, machine, *(described or (None, None)), value, notes)
 
 
 @dataclass(slots=True)
@@ -173,33 +151,3 @@ class _Values:
             first = caller.batches.setdefault(batch.number, (instance, index - in_batch))
             note, earlier = "repeats the call of", [first[0], first[1] + in_batch]
         return [] if earlier == [instance, index] else [f"{note} {earlier[0]}.{earlier[1]}"]
-
-
-class _Decoder:
-    """Decodes the values of a group. ``typed`` holds the ids of the state machines whose values are commands."""
-
-    def __init__(self, machines: Mapping[int, StateMachine], typed: set[int], describe: Describe) -> None:
-        self._machines, self._typed, self._describe = machines, typed, describe
-        self._untyped = ClassCodec({}, {})
-
-    def decode(self, id_: int, value: bytes, notes: list[str]) -> tuple[str | None, dict[str, object] | None]:
-        machine = self._machines.get(id_)
-        if machine is not None and machine.commands_of is None:
-            return self._describe(machine, value) or (None, None)
-        if id_ not in self._typed:
-            return None, None
-        if machine is not None:
-            try:
-                command = command_in(type(machine), value, logged=True)
-                return command.name, command.arguments
-            except InvalidValue:
-                notes.append("does not fit this code")  # for example, a later version has removed the command
-        head, name = value[: value.find(b")") + 1], None
-        try:
-            name, names = parsed_head(head)
-            arguments = self._untyped.decode_arguments(value, len(head), (None,) * len(names))
-        except (Malformed, MissingResource):
-            if machine is None:
-                notes.append("its arguments need --app")
-            return name, None
-        return name, dict(zip(names, arguments, strict=True))

@@ -1,4 +1,4 @@
-"""Turns a state, or the arguments of a command, into data for JSON. The result is for people: it cannot be decoded."""
+"""Turns a state, a row or a result, into data for JSON. The result is for people: it cannot be decoded."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from typing import Any, TypeAlias
 
 from paxos.errors import ConfigError, listed
 from paxos.machine.codec._objects import attributes
+from paxos.machine.codec.class_codec import stands_for
 from paxos.machine.codec.classes import describe
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.leaves import leaf_of
@@ -42,7 +43,7 @@ def state_of(machine: StateMachine) -> object:
 def _level(value: object) -> object:
     """Converts one level: returns a dict or a list of the value's unconverted parts, or a scalar."""
     if isinstance(value, enum.Enum):
-        return value.name or value.value
+        return stands_for(value) or value.name or value.value
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value).decode("utf-8", "backslashreplace")
     if isinstance(value, float) and not math.isfinite(value):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from os import PathLike
 from typing import Final
@@ -9,6 +10,7 @@ from typing import Final
 from paxos.errors import ConfigError, StorageError, group_title
 from paxos.group.checkpoints.snapshot import position_of
 from paxos.group.system.agreed import wall_of
+from paxos.group.system.answers import Runs
 from paxos.group.system.epochs import epoch_at
 from paxos.offline.replay import GroupSource
 
@@ -17,6 +19,8 @@ from paxos.offline.replay import GroupSource
 Moment = int | datetime
 #: A timestamp within this many ns of the given time is never ignored: the user probably copied it from the history.
 PRECISION_NS: Final = 10**6
+#: Gets the first and the last of some missing instances, and the time of the next instance in ns, or 0.
+Gap = Callable[[int, int, int], object]
 
 _1970: Final = datetime.fromtimestamp(0, UTC)
 
@@ -45,6 +49,28 @@ def has_reached(moment: Moment, instance: int, wall: int) -> bool:
     return instance >= moment if isinstance(moment, int) else wall >= wall_at(moment)
 
 
+def between(
+    instances: Iterable[tuple[int, Runs]], since: Moment, before: Moment, source: GroupSource, gap: Gap
+) -> Iterator[tuple[int, float | None, Runs]]:
+    """Yields the instances from one moment up to another, with their times in seconds."""
+    first, begun = since if isinstance(since, int) else 0, False
+    end = before if isinstance(before, int) else source.end
+    for instance, runs in instances:
+        if instance >= end:
+            break
+        wall = wall_of(runs)
+        begun = begun or has_reached(since, instance, wall)
+        if instance > first and (begun or not wall):
+            gap(first, instance - 1, wall)
+        if has_reached(before, instance, wall):
+            return
+        first = max(first, instance + 1)
+        if begun:
+            yield instance, wall // 1000 / 1e6 or None, runs  # never rounded up, because users give it to --before
+    if first < min(end, source.end):  # a tombstone may have lowered the end of the source
+        gap(first, min(end, source.end) - 1, 0)
+
+
 def require_past(moment: Moment | None, location: object = "") -> None:
     """Raises ConfigError for a future time. The state before it would still contain the mistake that the user wants to undo."""
     is_real = isinstance(location, str | PathLike)  # a simulated archive has its own clock
@@ -63,7 +89,10 @@ def require_group(source: GroupSource, time: datetime) -> None:
 
 def require_values(source: GroupSource, since: Moment) -> None:
     """Raises TooEarly unless a source certainly has all instances from a moment on."""
-    if (earliest := source.earliest()) is None or has_reached(since, source.first - 1, earliest[1]):
+    if (earliest := source.earliest()) is None:
+        raise _gone(source)
+    first = earliest[0] if source.is_typed else source.first  # a commit cannot be read without its state
+    if has_reached(since, first - 1, earliest[1]):
         raise _gone(source)
 
 

@@ -17,7 +17,7 @@ from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import has_checkpoints
 from paxos.group.system.answers import Runs
 from paxos.group.system.deploy.schemas import code_of
-from paxos.group.system.records import BATCHES, CALLS_ID, SYSTEM_ID, Check, JoinParts, decode
+from paxos.group.system.records import BATCHES, CALLS_ID, COMMITS_ID, SYSTEM_ID, Check, JoinParts, decode
 from paxos.group.system.results import OtherResults
 from paxos.machine.deploy.variables import refusal_of
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachineFactory
@@ -91,7 +91,7 @@ class _Replay:
                         self._compare(record)
                 copy.apply(instance, runs)
                 wrapped = any(isinstance(record, (*BATCHES, JoinParts)) for record in records)
-                if wrapped or any(id_ < FIRST_RESERVED_ID or id_ in (CALLS_ID, 0xFFFF_FFF1) for id_, _ in runs):
+                if wrapped or any(id_ < FIRST_RESERVED_ID or id_ in (CALLS_ID, COMMITS_ID) for id_, _ in runs):
                     self._replayed += 1
                     self._open.append(instance)
                 self._compare_tail(tail)
@@ -162,7 +162,15 @@ def _replay(
                 if copy.next == end:
                     return
 
-        _Replay(copy, report, start).run(instances(), source.tail)
+        try:
+            _Replay(copy, report, start).run(instances(), source.tail)
+        except OtherResults as error:
+            if not copy.state.is_typed:
+                raise
+            raise StorageError(
+                f"{error.what} differ from those at the nodes. None of your code has run, so the checkpoint probably comes "
+                "from a node with wrong rows. Use another node, or another backup"
+            ) from error
         if copy.next < (source.end if end is None else min(end, source.end)):
             raise StorageError(
                 f"the node has deleted instance {copy.next} from its log meanwhile. Try again, or read a backup"

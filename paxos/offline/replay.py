@@ -44,6 +44,7 @@ from paxos.machine.statemachine import (
     has_marks,
     make_machines,
 )
+from paxos.machine.tables.applied import AppliedState
 from paxos.native.log._data_dir import DataDir
 from paxos.native.log._python_files import Files
 from paxos.node.backups.excerpt import earliest_state
@@ -154,7 +155,8 @@ class OfflineReplica:
 
     def _blaming(self, what: str) -> AbstractContextManager[None]:
         names = " and ".join(type(machine).__name__ for machine in self.machines.values())
-        return _users_code(StateMachineFailed, f"{names} cannot {what}")
+        who = "this process" if AppliedState in map(type, self.machines.values()) else names
+        return _users_code(StateMachineFailed, f"{who} cannot {what}")
 
 
 @contextmanager
@@ -176,7 +178,8 @@ def replica(
     table, epoch = (GroupTable(), 0) if row is None else (None, row.first_epoch)
     state = Machines(machines, {}, skips or SkipList(), Results(machines, revision), table, epoch)
     # The first group has its schemas in its own state, and checks them there.
-    if row is not None and (refusal := schemas.refusal(row.kind, state.agreed.code, used=True)) is not None:
+    has_code = not all(isinstance(each, AppliedState) for each in machines.values())
+    if has_code and row is not None and (refusal := schemas.refusal(row.kind, state.agreed.code, used=True)):
         raise refusal
     state.agreed.typed.follow(FIRST if row is None else row.kind, lambda: schemas)
     with tempfile.TemporaryDirectory(prefix="paxos-replay-") as work, ExitStack() as opened:
@@ -268,6 +271,19 @@ class GroupSource(ABC):
     def kind(self) -> str:
         """Empty for the first group."""
         return "" if self.row is None else self.row.kind
+
+    @property
+    def is_typed(self) -> bool:
+        """Whether the log has commits."""
+        return self.kind in self.schemas.bound
+
+    def without_code(self) -> StateMachineFactory:
+        """Returns state machines that can apply the commits of a typed group."""
+        return dict.fromkeys(self.schemas.schema(self.kind, self.schemas.newest(self.kind)), AppliedState)
+
+    def checkpoint_at(self, instance: int) -> Manifest | None:
+        """Returns the checkpoint in ``store`` with the state before this instance, if there is one."""
+        return next((each for each in self.checkpoints if each.instance == instance), None)
 
     def earliest(self) -> tuple[int, int] | None:
         """Returns the instance and the wall time in ns of the earliest state that this source can build, or None."""

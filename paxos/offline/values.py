@@ -44,6 +44,7 @@ def chosen_values(
     :param group: the name of a group. The default is the first group.
     :raises StorageError: some of the values are gone, because a checkpoint has replaced them. Or the log is damaged.
     :raises NotAvailable: the source does not know all of the instances yet, or its node does not hold the group.
+    :raises ConfigError: the group has typed classes.
     :raises UnknownGroup: there is no such group.
     """
     end = BEYOND_ALL_INSTANCES if stop is None else stop
@@ -59,6 +60,11 @@ def chosen_values(
 
     for first in start, 0:  # the parts of a large value may come before `start`
         with _opened(source, group, first, end) as log:
+            if log.is_typed:
+                raise ConfigError(
+                    f"{title} has a typed class, so its log has changed rows and no calls. `paxos inspect history --json` "
+                    "prints them. To follow the changes in a program, emit events"
+                )
             if stop is not None and stop > log.end:
                 raise NotAvailable(f"stop={stop}, but the source knows only the instances below {log.end} of {title}")
             found = [each for each in history(log, first, end, None, lambda *_: None, gone) if each.instance >= start]

@@ -106,8 +106,9 @@ class CommitChain:
         self.base = commit.id
         system.agreed.take_commit(commit)
         if commit.changes:
-            system.results.tally.add(instance, 0, [commit.id], False)  # so the nodes compare their rows soon
-            for state in self.states.values():
+            for id_, state in self.states.items():
+                # Nodes compare results sooner than digests (rule 19). 63-bit numbers are the fastest to checksum.
+                system.results.tally.add(instance, id_, [state.checksum() >> 1], False)
                 if not state.is_shown:
                     system.agreed.typed.show()
         return [self._answer(request, commit.steady) for request in commit.requests]

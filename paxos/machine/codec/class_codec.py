@@ -312,9 +312,27 @@ class TolerantCodec(ClassCodec):
         try:
             return self._codec._layout(text, self._tolerant)
         except Unknown as error:
-            _, theirs, names, base = read_layout(text)
-            kind, names = stand_in(str(error), base), (*theirs,) if names is None else names
-            return Layout(kind, describe(kind).container, text, names, (True,) * len(names), None, ())
+            return _layout_of_stand_in(str(error), text)
+
+
+class BareResults(ClassCodec):
+    """Reads results without any class of the user. An object becomes a stand-in, and a member of an enum becomes a text."""
+
+    def __init__(self) -> None:
+        super().__init__((), {})
+
+    def member_named(self, name: bytes, member: bytes) -> Any:
+        return f"{name.decode()}.{member.decode()}"
+
+    def layout_to_read(self, text: bytes) -> Layout:
+        name = read_layout(text).name
+        return super().layout_to_read(text) if name in self.by_name else _layout_of_stand_in(name, text)
+
+
+def _layout_of_stand_in(title: str, text: bytes) -> Layout:
+    _, theirs, names, base = read_layout(text)
+    kind, names = stand_in(title, base), (*theirs,) if names is None else names
+    return Layout(kind, describe(kind).container, text, names, (True,) * len(names), None, ())
 
 
 @cached

@@ -114,6 +114,10 @@ def _records(
         earliest = earliest_state(store, checkpoints, oldest)
         if end is None:
             starts = checkpoints[:1] + [each for each in checkpoints[1:] if each.instance >= engine.first_instance()]
+        elif first is not None and group.applier.machines.is_typed:
+            # Commits can only be read with their state. Go back to a checkpoint, or else forward to the earliest state.
+            latest = max(first, earliest[0] if earliest else 0)
+            starts, first = [each for each in checkpoints if oldest <= each.instance <= latest][:1], None
         else:
             fit = [each for each in checkpoints if first is None and min(oldest, end) <= each.instance <= end]
             starts = list(islice((each for each in fit if wall is None or position_of(store, each)[1] < wall), 1))

@@ -38,7 +38,7 @@ class ArchivedCluster:
         first = self._sources.get(0) or self._fetch_needed(0, limit)
         self._table, self._schemas, self._table_in_log = _cluster_after(first)
         rows = [row for row in self._table.rows.values() if row.id not in self._table.dropping and not row.restoring]
-        # Limit the version: a group that is ahead of the first group's upgrades would wait for its schema for ever.
+        # Limit the version: a group that is ahead of the first group's upgrades would take no calls.
         self._fetch({
             row.id: limit._replace(version=(self._schemas.newest(row.kind) or math.inf) + 1)
             for row in rows if row.id in catalog.rows and row.id not in self._sources

@@ -13,10 +13,11 @@ from datetime import datetime
 from typing import IO, Final, NamedTuple
 
 from paxos.errors import DamagedBackup
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.system.answers import Runs
 from paxos.group.system.group_table import GroupRow
-from paxos.group.system.records import SKIPS_ID, Tombstone, decode
+from paxos.group.system.parts import PartTable
+from paxos.group.system.records import COMMITS_ID, SKIPS_ID, Commit, JoinParts, Tombstone, ValuePart, decode
 from paxos.group.system.skip_list import record_in
 from paxos.native.log._log_tail import values_of_run
 from paxos.native.log._python_files import Files
@@ -55,6 +56,18 @@ def runs_of(value: Value) -> Runs:
     return [(machine, [data for _, _, data in run]) for machine, run in by_machine]
 
 
+def _switch_in(instance: int, value: Value, parts: PartTable) -> int:
+    """Returns the highest version that the commits of an instance name, or 0. Keeps the ``parts`` of large commits."""
+    version = 0
+    for record in [decode(data) for _, machine, data in value.values() if machine == COMMITS_ID]:
+        if isinstance(record, ValuePart):
+            parts.add(instance, record)
+        whole = decode(parts.join(record) or b"") if isinstance(record, JoinParts) else record
+        if isinstance(whole, Commit) and whole.switch is not None:
+            version = max(version, whole.switch.version)
+    return version
+
+
 class ArchiveSource(GroupSource):
     """One group of an archive, up to ``limit``. Call one of the ``begin`` methods, and then :func:`fetch_values`."""
 
@@ -81,22 +94,34 @@ class ArchiveSource(GroupSource):
         """Fetches the newest intact checkpoint before the limit. Returns False if no replay can begin."""
         for saved in filter(self._limit.allows, reversed(self._catalog.starts(self.id))):
             if saved is not None:
-                try:
-                    for section in self._catalog.archive.checkpoint(saved, self.progress).sections():
-                        manifest = section.unpack(self.store)
-                except DamagedBackup as error:
-                    self._catalog.damage.append(str(error))
+                if (manifest := self._fetch_checkpoint(saved)) is None:
                     continue
                 self.checkpoints = [manifest]
                 self.first, self._chain, self.time = manifest.instance, manifest.chain, saved.time
             return True
         return False
 
+    def _fetch_checkpoint(self, saved: Saved) -> Manifest | None:
+        try:
+            for section in self._catalog.archive.checkpoint(saved, self.progress).sections():
+                manifest = section.unpack(self.store)
+        except DamagedBackup as error:
+            self._catalog.damage.append(str(error))
+            return None
+        return manifest
+
+    def checkpoint_at(self, instance: int) -> Manifest | None:
+        there = [each for each in self._catalog.starts(self.id) if each and each.instance == instance]
+        return super().checkpoint_at(instance) or next(filter(None, map(self._fetch_checkpoint, there)), None)
+
     def begin_with_values(self, since: HistoryLimit) -> None:
-        """Begins at ``since`` or a little earlier, without a state."""
+        """Begins at ``since`` or earlier, without a state. A typed group begins where the archive has one."""
         spans = [each.span for each in self._catalog.spans[self.id]]
         later = [span.first for span in spans if span.end > since.instance or span.latest >= since.time]
         self.first, self._chain = min(later, default=self._catalog.end_of(self.id)), None
+        if self.is_typed:
+            starts = filter(None, self._catalog.starts(self.id))
+            self.first = max([each.instance for each in starts if since.allows(each)], default=0)
 
     def packs(self) -> Iterator[str]:
         """Yields the names of the packs that may be needed."""
@@ -140,7 +165,9 @@ class ArchiveSource(GroupSource):
 
     def find_end(self) -> None:
         limit, self.end, early = self._limit, self.first, self._last_early()
-        for instance, (kind, count, data, chain, time, version) in self._linked():
+        parts, has_later_version = PartTable(), limit.version <= self.schemas.newest(self.kind)
+        for instance, (kind, count, data, chain, time, _) in self._linked():
+            version = _switch_in(instance, Value(kind, count, data), parts) if has_later_version else 0
             is_late = time >= limit.time and (instance >= early or time < limit.time + PRECISION_NS)
             if instance >= limit.instance or is_late or limit.version <= version:
                 self.complete, self.next_time = True, time
