@@ -201,7 +201,7 @@ class Proposals(Callers):
         """
         engine = self._engine
         try:
-            if engine.submit_one(self, completion, value, timeout, machine):
+            if self.submit_one is not None and engine.submit_one(self, completion, value, timeout, machine):
                 return
         except PaxosError as error:
             self.counted(error)
