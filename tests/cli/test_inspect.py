@@ -153,6 +153,11 @@ class Tool:
     async def calls(self, *words: object) -> list[tuple[str, Any]]:
         return [(each["command"], each["arguments"]) for each in await self.history(*words)]
 
+    async def rows(self, *words: object) -> list[tuple[str, Any]]:
+        """Returns each call of a typed group, with the rows that it has written."""
+        found = await self.history(*words)
+        return [(each["command"], {change["key"]: change["row"] for change in each["changes"]}) for each in found]
+
 
 @pytest.fixture
 def tool(capsys: pytest.CaptureFixture[str]) -> Tool:
@@ -167,29 +172,26 @@ def files(path: Path) -> dict[Path, tuple[int, int]]:
 def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog: pytest.LogCaptureFixture) -> None:
     at, shop, data = book(1)[1], [*app("OldShop"), "--group", name], tmp_path / "1"
     state = {"stock": {"a": 3, "b\x1b\x9b": 5, "ä": 7}, "items": [{"name": "hat", "price": "1.50"}]}
-    calls = [("add", {"name": key, "count": count}) for key, count in [("a", 1), ("a", 2), ("b\x1b\x9b", 5), ("ä", 7)]]
-    offer = ("offer", {"item": {"name": "hat", "price": "1.50"}})
+    calls = [("add", {key: count}) for key, count in [("a", 1), ("a", 3), ("b\x1b\x9b", 5), ("ä", 7)]]
+    offer = ("offer", {"items": state["items"]})
 
     async def look(*place: object) -> None:
         assert await tool.state(*shop, *place) == state
-        found = await tool.history(*shop, *place)
-        assert [(each["command"], each["arguments"]) for each in found] == [*calls[:2], calls[1], *calls[2:], offer]
-        repeats = "repeats the key of {instance}.{index}".format(**found[1])
-        assert [each["notes"] for each in found if each["notes"]] == [[repeats]]
+        bare = "--group", name, *place
+        assert await tool.rows(*bare) == [("(start)", {}), *calls, offer], "the repeated key has not run"
+        found = await tool.history(*bare, "--command", "add")
         assert datetime.datetime.fromisoformat(found[0]["time"]).year >= 2024
         assert await tool.state(*shop, *place, "--before", found[0]["instance"] + 1, "stock") == {"a": 1}
-        assert await tool.calls(*shop, *place, "--command", "ADD", "--text", "ä") == calls[3:]
-        assert await tool.calls(*shop, *place, "--command", "Shop.offer") == [offer]
-        assert await tool.calls("--group", name, *place, "--command", "ofer") == []
-        assert tool.err == 'found no such command. These instances have "add", "offer"\n'
-        assert await tool.calls("--group", name, *place, "--text", '"hat"') == []
-        assert "may have missed" in tool.err
-        later = await tool.calls("--group", name, *place, "--from", found[3]["instance"])
-        assert later == [*calls[2:], ("offer", None)]
-        text = await tool("history", *shop, *place, "--to", found[3]["instance"], "--text", "b", "--limit", 1)
-        assert text.endswith('Z  add(name="b\\u001b\\u009b", count=5)\n')
-        for command in "state", "history":
-            assert "Use the code" in await tool(command, *app("Words"), "--group", name, *place, status=1)
+        assert await tool.rows(*bare, "--command", "ADD", "--text", "ä") == calls[3:]
+        assert await tool.rows(*bare, "--command", "Shop.offer") == await tool.rows(*bare, "--text", '"hat"') == [offer]
+        assert await tool.rows(*bare, "--command", "ofer") == []
+        assert tool.err == 'found no such command. These instances have "(start)", "add", "offer"\n'
+        for at in 1, 2:  # before the checkpoint, and after it
+            assert await tool.rows(*bare, "--from", found[at]["instance"]) == [*calls[at:], offer]
+            assert not tool.err
+        text = await tool("history", *bare, "--to", found[2]["instance"], "--text", "b", "--limit", 1)
+        assert text.endswith('Z  add -> null; stock["b\\u001b\\u009b"] = 5\n')
+        assert "Use the code" in await tool("state", *app("Words"), *bare, status=1)
         assert "no group 'europa'" in await tool("state", *app("OldShop"), "--group", "europa", *place, status=1)
 
     async def story() -> None:
@@ -245,16 +247,15 @@ def test_commands_and_states_of_an_older_version(tmp_path: Path, tool: Tool, mon
             await nodes[1].admin.upgrade(timeout=DEADLINE)
             await nodes[1].execute(Shop.deliver(1))
         assert await tool.state(*shop) == before | {"total": 1}
-        assert await tool.calls(*shop) == [("add", {"name": "a", "count": 4}), ("deliver", {"count": 1})]
+        calls = [("(start)", {}), ("add", {"a": 4}), ("(upgrade)", {}), ("deliver", {"total": 1})]
+        assert await tool.rows(*shop) == calls
         assert await tool.state(*shop, "--before", closed_at + 1) == before
         monkeypatch.setitem(EARLIER_CLASSES, Shop, ())  # the frozen copy is pruned
         assert "the state needs the code of version 1" in await tool(
             "state", *shop, "--before", closed_at + 1, status=1
         )
         assert await tool.state(*shop) == before | {"total": 1}
-        old, new = await tool.history(*shop)
-        assert old["arguments"] == {"name": "a", "count": 4}
-        assert (old["notes"], new["notes"]) == (["does not fit this code"], [])
+        new = (await tool.history(*shop))[-1]
         assert await tool.state(*shop, "--before", new["instance"]) == before | {"total": 0}
         assert "version 2" in await tool("state", *app("OldShop"), *shop[2:], status=1)
 
@@ -273,8 +274,9 @@ def test_recipes_bytes_large_values_and_a_failed_group(tmp_path: Path, tool: Too
             await asyncio.gather(*(nodes[1].execute(Dict.set(key, 1), key=key) for key in "abc"))
             await nodes[1].execute(Counter.add("visits", 2))
             assert await tool.state(*recipes, 1) == {"_totals": {"visits": 2}}
-            assert [each["key"] for _, each in await tool.calls(*recipes, "--command", "set")] == ["a", "b", "c"]
-            assert 'machine 1: add(name="visits", amount=2)' in await tool("history", *recipes)
+            found = await tool.rows(*recipes, "--command", "set")
+            assert [key for _, rows in found for key in rows if key in ("a", "b", "c")] == ["a", "b", "c"]
+            assert 'machine 1: add -> 2; _totals["visits"] = 2' in await tool("history", *recipes)
 
             group, large = await nodes[1].create_group("w", kind="words"), b"x" * 400_000 + b"end"
             await group.propose(b"a\xff")
@@ -356,7 +358,7 @@ def test_a_log_whose_beginning_is_gone(tmp_path: Path, tool: Tool, monkeypatch: 
 
             kept = await shorten()
             found = await tool.history("--at", at)
-            assert found[-1]["arguments"] == {"name": "last", "count": count}
+            assert found[-1]["changes"] == [{"kind": "put", "table": "stock", "key": "last", "row": count}]
             assert found[0]["instance"] >= kept
             assert "the log no longer has the instances 0 to " in tool.err
 
@@ -371,7 +373,7 @@ def test_a_log_whose_beginning_is_gone(tmp_path: Path, tool: Tool, monkeypatch: 
             monkeypatch.setattr(ChosenLog, "since", late)
             assert all(each["instance"] > kept for each in await tool.history("--at", at))
             assert "the log no longer has" in tool.err
-        assert (await tool.calls("--path", tmp_path / "1"))[-1] == ("add", {"name": "last", "count": count})
+        assert "last" in (await tool.rows("--path", tmp_path / "1"))[-1][1]
         # A reader without a checkpoint has no chain checksum to begin with.
         with StoppedNode(tmp_path / "1") as stopped:
             group = StoredGroup(stopped)
@@ -445,7 +447,6 @@ def test_a_default_that_no_command_has_replaced_is_in_the_state() -> None:
         row: int = 1
 
     class Venue(paxos.Replicated):
-        own_thread: bool = True
         LIMIT: ClassVar[int] = 9
         sold: int = 0
         name: str | None = None

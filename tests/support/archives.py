@@ -19,11 +19,13 @@ from paxos.testing.cluster import EPOCH_NS
 
 class Notes(paxos.Replicated):
     items: paxos.Table[int, int]
+    ballast: paxos.Table[int, bytes]
 
     @paxos.command
-    def add(self, item: int, ballast: bytes = b"") -> int:
+    def add(self, item: int, ballast: bytes = b"") -> None:
         self.items[len(self.items)] = item
-        return self.paxos.instance
+        if ballast:  # only rows get into the log
+            self.ballast[0] = ballast + b"%d" % len(self.items)
 
     @paxos.query
     def all(self) -> list[int]:
@@ -76,7 +78,9 @@ class Archiving(SimCluster):
         """Returns the instance of the last item. Bytes are values for a state machine of bytes."""
         for item in items:
             handle = self.nodes[0].group(group) if group else self.nodes[0]
-            instance = await handle.execute(item if isinstance(item, bytes) else Notes.add(item, bytes(ballast)))
+            await handle.execute(item if isinstance(item, bytes) else Notes.add(item, bytes(ballast)))
+            sides = [side for each in self._up() for side in each.groups.running.values() if side.name == group]
+            instance = max(side.applied for side in sides)
             await asyncio.sleep(pause)
         return instance
 

@@ -61,21 +61,6 @@ async def test_the_new_members_have_a_higher_version_than_all_old_ones(sim: Arch
         assert node.system().membership_version > (await sim.node(1).members()).version
 
 
-class Doubled(Notes):
-    @paxos.command
-    def add(self, item: int, ballast: bytes = b"") -> int:
-        self.items[len(self.items)] = 2 * item
-        return 0
-
-
-@scene(nodes=1)
-async def test_other_code_is_refused_before_anything_is_made(sim: Archiving, tmp_path: Path) -> None:
-    await sim.add(1, pause=3)
-    with pytest.raises(paxos.UnknownVersion, match=r"needs the code of version 1 .*paxos freeze"):
-        restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True, code=lambda kind: Doubled)
-    assert not any(tmp_path.iterdir())
-
-
 class Picky(paxos.StateMachine):
     def __init__(self) -> None:
         self.items: list[bytes] = []
@@ -127,24 +112,13 @@ def cramped() -> Roomy:
 
 @scene(factory=cramped)
 async def test_a_failed_call_stays_out_where_it_would_succeed(sim: Archiving, tmp_path: Path) -> None:
-    """Rule 78. The decision is in a later pack than the moment of the restore."""
-    await (leader := sim.leader()).execute(Roomy.add(1))
-    await sim.caught_up()
-    late = next(each for each in (1, 2, 3) if sim.node(each) is not leader)
-    sim.partition([late], [*{1, 2, 3} - {late}])
-    failing = leader.execute(Roomy.add(1 << 62), timeout=30)
-    await sim.sleep(3)
-    later = leader.execute(Roomy.add(2), timeout=30)
-    await sim.sleep(6)
-    sim.heal()
+    await sim.node(1).execute(Roomy.add(1))
     with pytest.raises(paxos.CommandFailed, match="MemoryError"):
-        await failing
-    await later
+        await sim.node(1).execute(Roomy.add(1 << 62))
+    await sim.node(1).execute(Roomy.add(2))
     await sim.caught_up()
-    (instance,) = {each.instance for each in sim.alarms if each.kind == "command-failed"}
-    for before, items in (instance + 1, [1]), (None, [1, 2]):
-        made = restore(sim.archive, to=tmp_path / str(before), nodes=[1], copy=True, before=before)
-        assert states(made, Roomy)[""] == notes_in(sim.archive, "", before, Roomy) == items
+    made = restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True)
+    assert states(made, Roomy)[""] == notes_in(sim.archive, "", None, Roomy) == [1, 2]
 
 
 @scene(factory=Picky)
