@@ -126,7 +126,7 @@ HELP: Final[dict[str, Help]] = {
         "Correct the clocks. If the agreed time is ahead, then run `paxos admin reset-time`",
     ),
     "command-failed": Help(
-        "A command or a timer has raised an exception that it does not declare. The nodes go on",
+        "A command or a timer has failed at the leader, and not with a declared exception. The nodes go on",
         "The call has changed nothing. Deploy a correction; see docs/how-to/repair.md",
     ),
     "data-damaged": Help(

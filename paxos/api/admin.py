@@ -183,8 +183,9 @@ class Admin(_Admin):
     async def resume(self, *, timeout: float = 5.0) -> None:
         """Resumes a paused group: its timers run, and its outbox and its queues hand out their jobs.
 
-        A group that is restored as a copy is paused, because the original may have done this work already. The call does nothing
-        in a group that is not paused. The errors are those of :meth:`Group.propose`. You may repeat the call.
+        A group that is restored as a copy is paused, because the original may have done this work already. The call also ends
+        the pause of a timer that has failed, or has ended a process twice. Otherwise it does nothing.
+        The errors are those of :meth:`Group.propose`. You may repeat the call.
         """
         await self._ask(self._group.verbs.resume, timeout)
 

@@ -451,6 +451,8 @@ def resume(group: str | None, every: bool, at: Target) -> None:
 
     A copy is paused, because the original may have done this work already. After this command, the copy does all work that
     is due. For example, it sends the mails in its outbox. Ask a node that holds the group.
+
+    The command also ends the pause of a timer that has failed, or has ended a process twice.
     """
     if every == (group is not None):
         raise click.UsageError("give exactly one of --group, --all")

@@ -1,6 +1,6 @@
 """Counts how often the process has died in a call, and keeps the node from running this call a third time (rule 17).
 
-A restart by the operator allows one more attempt.
+A restart by the operator allows one more attempt. Typed commands are not counted, because no log has them (rule 89).
 The counts are only hints. Their loss costs more attempts, and they never count as a vote.
 """
 
@@ -18,7 +18,7 @@ import msgspec
 from paxos.errors import group_title
 from paxos.group.system.machines import Machines, ValueHeld
 from paxos.logger import logger
-from paxos.native.engine._running import SIZE, SWITCH, VALUE, CallSlots
+from paxos.native.engine._running import SIZE, SWITCH, UNLOGGED, VALUE, CallSlots, RunningCall
 from paxos.native.log import quarantine_mark
 from paxos.native.log._python_files import Files
 
@@ -77,6 +77,8 @@ class Deaths:
         """Counts the calls that the last process has left in ``memory``. The calls of this process then use it."""
         self.slots, newest = CallSlots(memory), None
         for _, group, call in (calls := self.slots.calls()):
+            if call[:2] == (UNLOGGED, VALUE):
+                continue
             if group in self.suspects and self.suspects[group].call == call:
                 newest = self.suspects[group]  # an older suspect has run alone, and the process has survived that
             else:
@@ -99,7 +101,7 @@ class Deaths:
         running.attach(self.slots, group, group_title(name).encode(), bool(typed), limit)
         running.prove(machines.results.tail_end)
         if (suspect := self.suspects.get(group)) is not None:
-            running.suspect, running.inquiry = suspect.call[0], _Inquiry(self, group, suspect)
+            running.suspect, running.inquiry = suspect.call[0], _Inquiry(self, group, suspect, running)
 
 
 class _Inquiry(msgspec.Struct):
@@ -108,20 +110,25 @@ class _Inquiry(msgspec.Struct):
     deaths: Deaths
     group: int
     suspect: _Suspect
+    running: RunningCall
+    is_met: bool = False
+    """Whether the present work has come to the suspect. A leader makes many commits in which no timer is due."""
 
     def run_alone(self, work: Callable[..., object], *arguments: object) -> object:
         """Suspects take turns, so that a second death does not count against a call that has only run beside the culprit."""
-        has_turn = self.deaths.turn.acquire(timeout=self.deaths.patience)
+        is_logged, self.is_met = self.suspect.call[0] != UNLOGGED, False
+        has_turn = is_logged and self.deaths.turn.acquire(timeout=self.deaths.patience)  # no commit must wait
         try:
             result = work(*arguments)
         finally:
             if has_turn:
                 self.deaths.turn.release()
-        self._acquit()
+        if is_logged or self.is_met:
+            self._acquit()
         return result
 
     def _acquit(self) -> None:
-        self.suspect.twice = False
+        self.running.suspect, self.running.inquiry = -1, None
         if self.deaths.suspects.pop(self.group, None) is not None:
             self.deaths.save()
 
@@ -139,5 +146,8 @@ class _Inquiry(msgspec.Struct):
 
     def check(self, phase: int, part: int) -> None:
         """Raises ValueHeld before a call that must not run."""
-        if self.suspect.twice and self.suspect.call[1:3] == (phase, part):
+        if self.suspect.call[1:3] != (phase, part):
+            return
+        self.is_met = True
+        if self.suspect.twice:
             raise ValueHeld(_WHY % {VALUE: "this call", SWITCH: "a switch to other code"}.get(phase, "a timer"))

@@ -15,7 +15,6 @@ from paxos.group.system.system_machine import SystemMachine
 from paxos.group.system.timers import NEVER_SECONDS, due_ns, has_timers
 from paxos.machine.context import CommitContext
 from paxos.machine.tentative import Tentative
-from paxos.native.engine._running import NEXT_WAKE, TIMER
 from paxos.native.engine._timeline import times_after
 
 #: The tentative state shares its blocks anew when so many bytes of them, and 1/DIVERGED_DIVISOR of all, exist twice.
@@ -73,7 +72,7 @@ class Branch:
         }
         pauses = agreed.pauses if switch is None else {}  # new code may have mended a timer
         self._timers = {
-            id_: Timers(state, self._context, pauses.get(id_, {}), failed)
+            id_: Timers(id_, state, self._context, self._running, pauses.get(id_, {}), failed)
             for id_, state in self.states.items()
             if has_timers(classes[id_])
         }
@@ -105,8 +104,7 @@ class Branch:
         self._steady, self._time = times_after(self._steady, self._time, now - self._made_at, wall)
         self._made_at = now
         self._context.begin(id_, self._time / 1e9, self._steady / 1e9)
-        for machine, timers in self._timers.items() if self.switch is None else ():
-            self._running.begin(TIMER, machine)
+        for timers in self._timers.values() if self.switch is None else ():
             timers.run()
 
     def run(self, into: int, values: list[bytes]) -> None:
@@ -146,7 +144,6 @@ class Branch:
         """Returns the commit, and adds it to ``pending``."""
         first, pauses, changes, checksums = NEVER_SECONDS, {}, {}, []
         for machine, timers in self._timers.items():
-            self._running.begin(NEXT_WAKE, machine)
             first = min(first, timers.due())
             if timers.pauses:
                 pauses[machine] = dict(timers.pauses)

@@ -21,7 +21,9 @@ from paxos.alarm import Alarms, ends_process
 from paxos.group.applying.applier import Applier
 from paxos.group.commits.branch import Branch
 from paxos.group.commits.sender import Sender, give_back
+from paxos.group.commits.timers import how_to_resume
 from paxos.group.system.deploy.code_in_force import Plan
+from paxos.group.system.machines import ValueHeld
 from paxos.group.system.records import COMMIT_ID_BYTES, Commit, Switch
 from paxos.group.tasks.background import Background
 from paxos.native.engine._node_engine import GroupEngine
@@ -146,7 +148,6 @@ class Committer:
                 return None
         del branch  # so its blocks are free before the next branch needs memory
         self.drop_branch()
-        agreed.typed.running.begin(SWITCH, plan.version)
         self._branch = self._switching(plan) if must_switch else Branch(self._system, plan.classes, self._since)
         agreed.typed.running.end()
         if not self._watches_idle:
@@ -157,8 +158,9 @@ class Committer:
     def _switching(self, plan: Plan) -> Branch:
         """Returns the branch for the first state of the group, or for a switch to other code."""
         try:
+            self._agreed.typed.running.begin(SWITCH, plan.version)
             return Branch(self._system, plan.classes, self._since, Switch(plan.version, plan.number, False))
-        except TypeError as error:
+        except (TypeError, ValueHeld) as error:
             self._agreed.typed.note_misfit(error)
             return Branch(self._system, {}, self._since, Switch(plan.version, plan.number, True))
 
@@ -221,6 +223,8 @@ class Committer:
         self._alarmed[what] = now
         if instance is None:
             text = f"{what}: {error}. Nothing was changed, and the callers try again"
+        elif isinstance(error, ValueHeld):
+            text = f"{what}: {error}. Commands go on. {how_to_resume(self._applier.state.name)}"
         else:
             text = (
                 f"{what} at instance {instance}. The nodes go on. The call has changed nothing. Deploy a correction, or declare "

@@ -1,18 +1,25 @@
-"""Runs the timers of a typed state machine at the leader. A timer that has raised an exception pauses (rule 89)."""
+"""Runs the timers of a typed state machine at the leader.
+
+A timer that has raised an exception pauses for a while. One that has ended the process twice pauses until ``Resume`` (rule 89).
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import shlex
+import zlib
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
 from paxos.alarm import ends_process
+from paxos.group.system.machines import ValueHeld
 from paxos.group.system.records import TimerPauses
 from paxos.group.system.timers import NEVER_SECONDS, checked_wake_at, upkeep_bases
 from paxos.machine._calls import NotUndone
 from paxos.machine.codec.classes import type_name
 from paxos.machine.context import Context
 from paxos.machine.tentative import Tentative
+from paxos.native.engine._running import NEXT_WAKE, TIMER, RunningCall
 
 #: The pause after a timer's first exception, in seconds of steady time. Each later pause doubles, up to the longest.
 FIRST_PAUSE_SECONDS: Final = 1.0
@@ -20,17 +27,35 @@ LONGEST_PAUSE_SECONDS: Final = 300.0
 #: The name of the timer of the whole class. While it pauses, each recipe among the bases runs its own, under its own name.
 WHOLE: Final = ""
 _NO_PAUSE: Final = 0.0, 0.0
+_UNTIL_RESUMED: Final = NEVER_SECONDS, 0.0
+
+
+def awaits_resume(pauses: Mapping[int, TimerPauses]) -> bool:
+    """Whether a timer of a group pauses until an operator resumes it."""
+    return any(_UNTIL_RESUMED in each.values() for each in pauses.values())
+
+
+def how_to_resume(group: str) -> str:
+    return f"Deploy a correction. Or remove the cause, and run `paxos admin resume --group {shlex.quote(group)}`"
 
 
 class Timers:
     """The timers of one tentative state. ``failed`` gets a text such as "Bank.wake has raised KeyError", and the exception."""
 
-    __slots__ = ("_context", "_failed", "_state", "pauses")
+    __slots__ = ("_context", "_failed", "_id", "_phase", "_running", "_state", "pauses")
 
     def __init__(
-        self, state: Tentative, context: Context, pauses: TimerPauses, failed: Callable[[str, BaseException], object]
+        self,
+        id_: int,
+        state: Tentative,
+        context: Context,
+        running: RunningCall,
+        pauses: TimerPauses,
+        failed: Callable[[str, BaseException], object],
     ) -> None:
         self._state, self._context, self._failed = state, context, failed
+        self._id, self._running = id_, running
+        self._phase = NEXT_WAKE  # TIMER after a wake() in this commit, because its changes may make wake_at() deadly
         self.pauses = dict(pauses)
 
     def _parts(self) -> list[Any]:
@@ -42,6 +67,7 @@ class Timers:
 
     def run(self) -> None:
         """Runs the timers whose time has come. Call this at the beginning of each commit."""
+        self._phase = NEXT_WAKE
         if not self._context.paused and self._run(WHOLE, type(self._state.machine)):
             self.pauses.clear()
         for base in self._parts():
@@ -58,10 +84,15 @@ class Timers:
     def _is_paused(self, name: str) -> bool:
         return name in self.pauses and self._context.steady < self.pauses[name][0]
 
+    def _begin(self, name: str) -> None:
+        """Notes the timer for the next process. Raises ValueHeld if two processes have died in it."""
+        self._running.begin(self._phase, zlib.crc32(name.encode(), self._id))
+
     def _due(self, name: str, owner: Any) -> float:
         if not self._is_paused(name):  # else each commit could wait for the time limit of an endless wake_at()
             machine = self._state.machine
             try:
+                self._begin(name)
                 return checked_wake_at(machine, self._state.ask(partial(owner.wake_at, machine)))
             except BaseException as error:
                 self._pause(name, "wake_at", error)
@@ -70,7 +101,9 @@ class Timers:
     def _run(self, name: str, owner: Any) -> bool:
         """Runs one timer if it is due. Returns False if it pauses."""
         if self._due(name, owner) <= self._context.steady:
+            self._phase = TIMER
             try:
+                self._begin(name)
                 self._state.wake("wake", partial(owner.wake, self._state.machine))
             except BaseException as error:
                 self._pause(name, "wake", error)
@@ -79,6 +112,10 @@ class Timers:
     def _pause(self, name: str, method: str, error: BaseException) -> None:
         if ends_process(error) or isinstance(error, NotUndone):
             raise error
+        if isinstance(error, ValueHeld):
+            self._failed(f"the timer of {name or type(self._state.machine).__name__} pauses", error)
+            self.pauses[name] = _UNTIL_RESUMED
+            return
         self._failed(f"{type(self._state.machine).__name__}.{method} has raised {type_name(type(error))}", error)
         length = min(2 * self.pauses.get(name, _NO_PAUSE)[1] or FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         self.pauses[name] = self._context.steady + length, length

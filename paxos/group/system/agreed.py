@@ -335,9 +335,9 @@ class Agreed:
         elif isinstance(change, ResetTime):
             self._resets_time = True  # deferred to `end`, so that all values of an instance see the same time
         elif isinstance(change, Resume):
-            if self.is_typed and self._context.paused:
+            if self.is_typed and (self._context.paused or self.pauses):
                 self.due = 0  # only the leader's class can tell whether a timer is due
-            self._context.paused = False
+            self._context.paused, self.pauses = False, {}
         elif isinstance(change, Quota):
             self._context.quota = change.size
         elif isinstance(change, KeyLimit):

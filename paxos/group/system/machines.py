@@ -13,7 +13,17 @@ from paxos.group.system.agreed import is_stamp
 from paxos.group.system.answers import DONE, AnswerCode, Runs, Step
 from paxos.group.system.commits import CommitChain
 from paxos.group.system.group_table import GroupTable
-from paxos.group.system.records import CALLS_ID, COMMITS_ID, SKIPS_ID, SYSTEM_ID, Check, Checksums, Scope, decode
+from paxos.group.system.records import (
+    CALLS_ID,
+    COMMITS_ID,
+    RECEIPT,
+    SKIPS_ID,
+    SYSTEM_ID,
+    Check,
+    Checksums,
+    Scope,
+    decode,
+)
 from paxos.group.system.results import Results
 from paxos.group.system.skip_list import SkipList, ValueId, record_in, value_of
 from paxos.group.system.storage import Storage
@@ -231,6 +241,8 @@ class Machines(Storage):
         """Like ``_apply_one``, but follows ``skips``, and names a deadly value. The result of a skipped value is FENCED."""
         indexes = {value.index for value in self.skips.instances.get(instance, ())}
         skipped = {at for at in range(len(values)) if indexes and step.position(id_, at) in indexes}
+        if self.is_typed:  # without one receipt, the later ones would get the answers of other callers
+            skipped = {at for at in skipped if not values[at].startswith(RECEIPT)}
         kept = [at for at in range(len(values)) if at not in skipped]
         deadly = self.running.inquiry.identify(id_, kept) if instance == self.running.suspect else None
         try:

@@ -34,11 +34,12 @@ from paxos.native.protocol._types cimport COMMITS_ID, VALUE_BATCH, ChunkHead, St
 
 from paxos.errors import PaxosError
 from paxos.machine import statemachine
-from paxos.native.engine import engine_events
+from paxos.native.engine import _running, engine_events
 
 cdef uint32_t FIRST_RESERVED_ID = statemachine.FIRST_RESERVED_ID
 cdef uint32_t JSON_KIND = 0x1101    # the first bytes of a JSON-encoded record; see group/system/records.py
 cdef object Request = engine_events.Request, RequestEnd = engine_events.RequestEnd
+cdef int64_t UNLOGGED = _running.UNLOGGED
 cdef Meter UNUSED = Meter()         # a placeholder, so that compiled code need not check for None
 cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
 
@@ -253,14 +254,12 @@ cdef class Receiver:
         cdef Meter meter = self.callers.meter
         cdef CommandTimer timer = meter.command_timer
         cdef int64_t begun = clock_now(&meter.clock), ended
-        cdef int outer = self.running.enter(-1, False)
         timer.longest = 0
         command_timer_use(timer)
         try:
-            result = work(argument)
+            result = self.running.run(UNLOGGED, work, (argument,))
         finally:
             command_timer_use(None)
-            self.running.leave(outer)
         ended = clock_now(&meter.clock)
         meter.ran(begun, ended)
         if ended - begun >= meter.notable:

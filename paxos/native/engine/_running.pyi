@@ -8,6 +8,8 @@ from typing_extensions import Buffer
 __test__: dict[str, str]
 _T = TypeVar("_T")
 SIZE: Final[int]
+#: Stands for the instance of the calls, timers and switches of a typed class. They run before they are in any log.
+UNLOGGED: Final[int]
 VALUE: Final[int]
 TIMER: Final[int]
 NEXT_WAKE: Final[int]

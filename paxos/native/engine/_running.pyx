@@ -23,6 +23,7 @@ cdef enum:
     EXIT_BLOCKED = 75
 
 SIZE = (CALL_SLOTS + 1) * sizeof(Slot)
+UNLOGGED = -2
 cdef double exit_after = INFINITY
 cdef CallSlots UNREAD = CallSlots(bytearray(SIZE))
 
@@ -58,7 +59,7 @@ cdef inline void _note(RunningCall running, int64_t index, object call) noexcept
     cdef Slot *s = &running.slots.watch.slots[running.at]
     running.slots.serial += 1
     s.serial, s.index, s.call[0] = running.slots.serial, index, 0
-    if running.typed and call is not None and isinstance(call, bytes):
+    if running.typed and s.instance < 0 and call is not None and isinstance(call, bytes):
         memcpy(s.call, PyBytes_AS_STRING(call), min(<size_t>PyBytes_GET_SIZE(call) + 1, sizeof(s.call) - 1))
 
 

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from paxos.alarm import HELP, Help, Limit, kind_of
 from paxos.errors import IF_MAJORITY_LOST, NodeClosed, group_title, listed, no_cluster_advice
 from paxos.group.calls.slow import CAUSES
+from paxos.group.commits.timers import how_to_resume
 from paxos.group.members.group_members import ENOUGH_VOTERS, staying_voters
 from paxos.group.members.member_table import Member, node_names
 from paxos.group.members.placement import Placement
@@ -27,7 +28,7 @@ from paxos.native.network.obstacles import explain
 from paxos.native.protocol.signatures import age_of, id_of
 from paxos.node.cluster.groups import Groups
 from paxos.node.runtime import NodeRuntime
-from paxos.node.status.survey import FAILED, HANGS, MAX_LAG_INSTANCES, NO_VOTE, printable
+from paxos.node.status.survey import DEADLY_TIMER, FAILED, HANGS, MAX_LAG_INSTANCES, NO_VOTE, printable
 from paxos.status import GroupInfo
 
 #: Seconds to wait for the members that have a connection.
@@ -164,6 +165,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
     problems = outages + list(_problems(own, views, facts, native, python))
     problems += _unarchived(runtime.groups.table.rows.copy().values(), views)
     problems += _fatal_zones(runtime.groups, facts)
+    problems += _deadly_timers(runtime.groups.table.rows.copy(), facts)
     alarms = sorted(_alarms(facts), key=lambda alarm: (not alarm.active, alarm.age))
     # Ignore the alarm `insecure`: only an option causes it, so the operator has accepted the risk.
     degraded = problems or any(g.problems for g in groups) or any(a.active and a.kind != "insecure" for a in alarms)
@@ -188,6 +190,15 @@ def _paused(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterator[str]
         several = "--all" if "" in names else "--group NAME"  # resuming a restored copy would repeat side effects
         option = several if len(names) > 1 else f"--group {shlex.quote(names[0])}"
         yield f"timers, outbox and queues are paused in {titles}. To allow them: paxos admin resume {option}"
+
+
+def _deadly_timers(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterator[Problem]:
+    ids = {id_ for told in facts.values() for id_, trouble in told.troubles.items() if trouble == DEADLY_TIMER}
+    for id_ in sorted(ids & {0, *rows}):
+        name = printable(rows[id_].name) if id_ else ""
+        yield Problem(
+            f"a timer of {group_title(name)} pauses, because it has ended a process twice", how_to_resume(name)
+        )
 
 
 def _slow(facts: dict[int, Facts]) -> list[Problem]:

@@ -15,6 +15,7 @@ from paxos.alarm import LIMITS, LastAlarm, text_of_peer
 from paxos.errors import NodeClosed
 from paxos.group.calls.slow import SWITCH
 from paxos.group.checkpoints.policy import CheckpointPolicy
+from paxos.group.commits.timers import awaits_resume
 from paxos.group.group import GroupRuntime
 from paxos.group.members.member_table import node_names
 from paxos.group.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts, LinkFact
@@ -39,6 +40,7 @@ MINUTE_NS: Final = 60 * 10**9
 EVENT_LASTS_NS, ALARM_SHOWN_NS = 10 * MINUTE_NS, 60 * MINUTE_NS
 
 FAILED, HANGS, NO_VOTE = "has failed", "hangs", "has no leader and no vote"
+DEADLY_TIMER: Final = "has paused a deadly timer"
 #: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
 _UNTIL_ENDED: Final = {
     "certificate", "clock-wrong", "insecure", "log-too-long", "newer-members", "old-copy", "state-warning", "switch-refused",
@@ -174,6 +176,8 @@ class Survey:
                 troubles[id_] = "has no leader" if id_ or group.engine.status().votes else NO_VOTE
             elif lag > MAX_LAG_INSTANCES or state.needs_checkpoint:
                 troubles[id_] = "is catching up"
+            elif group.agreed.pauses and awaits_resume(group.agreed.pauses):
+                troubles[id_] = DEADLY_TIMER
         worst = sorted(troubles, key=lambda id_: (troubles[id_] not in (FAILED, HANGS), id_))[:MOST_FACTS]
         links = sorted(engine.links().items())
         return Facts(

@@ -10,20 +10,21 @@ import itertools
 import traceback
 import weakref
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
-from paxos.group.system.commits import CommitChain
 from typing_extensions import override
 
 import paxos
 from failing import Bug, Failing
-from hosts import host_of, set_host
+from paxos.group.system.commits import CommitChain
 from paxos.group.system.records import Commit
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.recipes import Dict
 from paxos.testing import SimCluster, Violation
+
+lacking = Mock(return_value="")
 
 
 class SoldOut(Exception):
@@ -31,22 +32,19 @@ class SoldOut(Exception):
 
 
 class Bank(paxos.Replicated):
-    """``lacks`` stands for a difference between the hosts. It names the exception that a transfer raises."""
+    """A transfer raises the exception that ``lacking()`` names. It stands for a property of the hosts."""
 
     emits = int
     ada: int = 100
     bob: int = 0
     note: str = ""
 
-    def __init__(self, lacks: str = "") -> None:
-        set_host(self, lacks)
-
     @paxos.command
     def transfer(self, amount: int) -> int:
         self.ada -= amount
         self.emit("moved", amount)
-        if host_of(self):
-            raise getattr(builtins, host_of(self))("zone")
+        if lacking():
+            raise getattr(builtins, lacking())("zone")
         self.bob += amount
         return self.bob
 
@@ -83,16 +81,11 @@ class Bank(paxos.Replicated):
 
 
 class Banks(Failing):
-    """Each node ``lacks`` something."""
-
-    def __init__(self, *lacks: str, code: Any = Bank, name: str = "", first: int = 0, **options: Any) -> None:
-        self.lacks, self.code, self.name = dict(enumerate(lacks, 1)), code, name
-        super().__init__(code, nodes=len(lacks), first=first or len(lacks), **options)
-
-    def _below(self, nodes: int, options: Any) -> Any:
-        for node in self.lacks:
-            self._factories[node] = self._kinds[node]["shop"] = partial(lambda at: self.code(self.lacks[at]), node)
-        return super()._below(nodes, options)
+    def __init__(
+        self, lacks: str = "", nodes: int = 3, code: Any = Bank, name: str = "", first: int = 0, **options: Any
+    ) -> None:
+        self.ids, self.name, lacking.return_value = range(1, nodes + 1), name, lacks
+        super().__init__(code, nodes=nodes, first=first or nodes, **options)
 
     def play(self, story: Callable[[], Awaitable[None]]) -> None:
         async def main() -> None:
@@ -116,10 +109,9 @@ class Banks(Failing):
         return [each.id for each in self.cluster.replicas if each.up and self.failed(each.id, self.name)]
 
     async def views(self, *nodes: int) -> set[tuple[int, int]]:
-        return {await self[node].read(Bank.view(), timeout=20) for node in nodes or self.lacks}
+        return {await self[node].read(Bank.view(), timeout=20) for node in nodes or self.ids}
 
 
-ALL = ("KeyError",) * 3
 KINDS = pytest.mark.parametrize(
     "options", [{}, {"name": "shop"}, {"check_results": False}], ids=lambda each: "".join(each)
 )
@@ -128,11 +120,11 @@ KINDS = pytest.mark.parametrize(
 @KINDS
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_the_call_fails_and_the_group_goes_on(options: dict[str, Any], nodes: int) -> None:
-    sim = Banks(*ALL[:nodes], **options)
+    sim = Banks("KeyError", nodes, **options)
 
     async def story() -> None:
         client = await sim.connect()
-        for handle in [*map(sim.__getitem__, sim.lacks), client.group(sim.name) if sim.name else client]:
+        for handle in [*map(sim.__getitem__, sim.ids), client.group(sim.name) if sim.name else client]:
             begun = sim.now
             with pytest.raises(paxos.CommandFailed, match=r"Bank\.transfer has raised KeyError: 'zone'") as failed:
                 await handle.execute(Bank.transfer(30), key="once")
@@ -143,7 +135,7 @@ def test_the_call_fails_and_the_group_goes_on(options: dict[str, Any], nodes: in
         first, second, third = await asyncio.gather(*calls, return_exceptions=True)
         assert ({first, third}, type(second)) == ({1, 2}, paxos.CommandFailed)
         assert await sim.stopped() == []
-        await sim.restart(*sim.lacks)
+        await sim.restart(*sim.ids)
         assert await sim.views() == {(100, 2)}
         assert [alarm.kind for alarm in sim.alarms] == ["command-failed"]
         alarm = sim.alarms[0]
@@ -154,7 +146,7 @@ def test_the_call_fails_and_the_group_goes_on(options: dict[str, Any], nodes: in
 
 
 def test_a_failed_call_leaves_no_cycle_and_no_slow_path() -> None:
-    sim = Banks(*ALL)
+    sim = Banks("KeyError")
 
     async def story() -> None:
         for _ in range(2):  # the first call of a node takes another path
@@ -187,20 +179,20 @@ def test_the_error_of_a_nested_command_fails_the_call_and_is_kept_however_large(
 
 @KINDS
 def test_a_stream_of_failing_calls_starves_nothing(options: dict[str, Any]) -> None:
-    sim = Banks(*ALL, **options)
+    sim = Banks("KeyError", **options)
 
     async def story() -> None:
         calls = []
 
         async def stream() -> None:
-            for node in itertools.cycle(sim.lacks):
+            for node in itertools.cycle(sim.ids):
                 calls.append(asyncio.ensure_future(sim[node].execute(Bank.transfer(1))))
                 await sim.sleep(0.0005)
 
         streaming = asyncio.create_task(stream())
         await sim.sleep(0.02)
         async with asyncio.timeout(0.5):
-            await asyncio.gather(sim.views(), *[sim[node].admin.checkpoint() for node in sim.lacks])
+            await asyncio.gather(sim.views(), *[sim[node].admin.checkpoint() for node in sim.ids])
         streaming.cancel()
         assert {*map(type, await asyncio.gather(*calls, return_exceptions=True))} == {paxos.CommandFailed}
         assert len(sim.alarms) == 1
@@ -224,7 +216,7 @@ def test_a_stream_of_failing_calls_starves_nothing(options: dict[str, Any]) -> N
     ],
 )
 def test_no_exception_stops_a_group_while_a_node_is_down(lacks: str, call: Any, error: type[Exception]) -> None:
-    sim = Banks(lacks, lacks, lacks)
+    sim = Banks(lacks)
 
     async def story() -> None:
         await sim.crash(3)
@@ -241,7 +233,7 @@ def test_no_exception_stops_a_group_while_a_node_is_down(lacks: str, call: Any, 
 @KINDS
 @pytest.mark.parametrize(("before", "after"), [("OSError", ""), ("", "OSError")])
 def test_an_outcome_stays_when_the_hosts_change(options: dict[str, Any], before: str, after: str) -> None:
-    sim = Banks(before, before, after, first=2, **options)
+    sim = Banks(before, first=2, **options)
 
     async def transfer(node: int) -> None:
         with pytest.raises(paxos.CommandFailed) if before else contextlib.nullcontext():
@@ -251,7 +243,7 @@ def test_an_outcome_stays_when_the_hosts_change(options: dict[str, Any], before:
         await transfer(1)
         await sim.sleep(1)
         sim.alarms.clear()
-        sim.lacks = dict.fromkeys(sim.lacks, after)
+        lacking.return_value = after
         await sim.restart(1, 2)
         await sim.node(1).admin.add(3, "node3:7000", timeout=30)
         assert await sim.stopped() == []
@@ -263,7 +255,7 @@ def test_an_outcome_stays_when_the_hosts_change(options: dict[str, Any], before:
 
 
 def test_a_failed_call_publishes_no_event() -> None:
-    sim = Banks(*ALL)
+    sim = Banks("KeyError")
 
     async def story() -> None:
         event = asyncio.ensure_future(anext(sim[2].events("", timeout=60)))
@@ -279,7 +271,7 @@ def test_a_failed_call_publishes_no_event() -> None:
 @KINDS
 @pytest.mark.parametrize("size", [1, 200_000], ids=["small", "in parts"])
 def test_a_skipped_commit_is_void(options: dict[str, Any], size: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    sim, apply = Banks("", "", "", **options), CommitChain._apply_commit
+    sim, apply = Banks(**options), CommitChain._apply_commit
 
     def apply_and_fail(chain: CommitChain, instance: int, commit: Commit) -> object:
         answers = apply(chain, instance, commit)
@@ -315,9 +307,6 @@ WOKEN: set[float] = set()  # the times of all nodes; a `wake` that raises leaves
 class Sleeper(Dict[int]):
     bug: str = ""
 
-    def __init__(self, lacks: str = "") -> None:
-        pass
-
     @paxos.command
     def plant(self, bug: str) -> None:
         self.bug = bug
@@ -328,19 +317,19 @@ class Sleeper(Dict[int]):
 
     @override
     def wake(self) -> None:
-        WOKEN.add(self.paxos.steady)  # paxos: allow
+        WOKEN.add(self.paxos.steady)
         raise KeyError
 
 
 @pytest.mark.parametrize("bug", ["wake", "wake_at"])
 def test_a_timer_that_raises_pauses_and_those_of_recipes_go_on(bug: str) -> None:
-    sim = Banks("", "", "", code=Sleeper)
+    sim = Banks(code=Sleeper)
     WOKEN.clear()
 
     async def story() -> None:
         await sim[1].execute(Sleeper.plant(bug))
         await sim.sleep(8)
-        follower = next(node for node in sim.lacks if sim[node] is not sim.leader)
+        follower = next(node for node in sim.ids if sim[node] is not sim.leader)
         await sim[follower].admin.checkpoint()
         await sim.restart(follower)
         await Sleeper.on(sim[1]).set("key", 1, ttl=1)
@@ -364,10 +353,10 @@ class Corrected(Bank):
 
 def test_a_correction_begins_with_its_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(EARLIER_CLASSES, Corrected, (Bank,))
-    sim = Banks("", "", "")
+    sim = Banks()
 
     async def story() -> None:
-        for node in sim.lacks:
+        for node in sim.ids:
             await sim.deploy(node, Corrected)
             with pytest.raises(paxos.CommandFailed):
                 await sim[node].execute(Corrected.order("tea"), timeout=20)

@@ -416,8 +416,8 @@ def test_a_retry_without_an_overdue_call_takes_the_results_of_the_whole_batch(ne
     assert second.timeout <= 1
     second.answer(NotAvailable("no leader"))
     (third,) = net.requests(0.1)
-    third.answer([limits(), "first", "second"])
-    assert [*map(outcome, calls)] == [OutcomeUnknown, "second"]
+    third.answer([limits(), b"first", b"second"])
+    assert [*map(outcome, calls)] == [OutcomeUnknown, b"second"]
 
 
 def test_keys_of_a_mixed_batch_wait_for_room_beside_a_bad_value(net: Net, group: RemoteGroup) -> None:

@@ -10,7 +10,7 @@ The leader refuses a switch if the stored data do not fit, and its commit says s
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -25,11 +25,8 @@ from paxos.machine.replicated import applied_state, reads_rows, serve_with
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables.applied import AppliedState
 from paxos.machine.tentative import Tentative
-from paxos.native.engine._running import SWITCH, RunningCall
+from paxos.native.engine._running import SWITCH, UNLOGGED, RunningCall
 from paxos.native.protocol._codec import checksum
-
-#: A trial belongs to no instance. Its deaths are counted under this number.
-_TRIAL_INSTANCE: Final = -2
 
 
 class Plan(NamedTuple):
@@ -158,7 +155,7 @@ class CodeInForce:
         """Whether this is a restored group that has yet to reach its version."""
         return any(map(self._plan_for, self.position.route))
 
-    def note_misfit(self, error: TypeError) -> None:
+    def note_misfit(self, error: Exception) -> None:
         """Sets ``misfit``, without the traceback, which holds half-built indexes."""
         self.misfit = TypeError(*error.args)
 
@@ -206,7 +203,7 @@ class CodeInForce:
 
     def try_switch(self, goal: GroupSchema) -> None:
         """Raises TypeError if the stored data do not fit the code with this schema. Changes nothing."""
-        self.running.run(_TRIAL_INSTANCE, self._try_switch, (goal,))
+        self.running.run(UNLOGGED, self._try_switch, (goal,))
 
     def _try_switch(self, goal: GroupSchema) -> None:
         self.running.begin(SWITCH, checksum(self._code.name.encode()))  # corrected code gets a new trial

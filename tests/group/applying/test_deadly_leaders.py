@@ -1,0 +1,221 @@
+"""A typed command, timer or switch ends the process of one leader after the other, but the group comes back (rule 89)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+from typing_extensions import override
+
+import paxos
+from failing import Failing
+from marks import proofs
+from paxos.machine.tentative import Tentative
+from paxos.node.cluster.deploy.trials import Trials
+from paxos.recipes import Dict
+from releases import follows
+
+#: The classes call this with the name of each place that they pass.
+meet = Mock()
+
+
+class Timed(Dict[int]):
+    count: int = 0
+    due: float | None = None
+
+    @paxos.command
+    def bump(self, place: str = "") -> int:
+        meet(place)
+        self.count += 1
+        return self.count
+
+    @paxos.command
+    def remind(self) -> None:
+        self.due = self.paxos.steady + 5
+
+    @override
+    def wake_at(self) -> float | None:
+        meet("wake_at after wake" if self.count >= 100 else "wake_at")
+        return self.due
+
+    @override
+    def wake(self) -> None:
+        meet("wake")
+        self.count, self.due = self.count + 100, None
+
+
+@follows(Timed)
+class Mended(Timed):
+    @override
+    def wake(self) -> None:
+        self.count, self.due = self.count + 50, None
+
+
+class Supervised(Failing):
+    """A node dies at the place ``deadly``, and starts again. Node 4 may join as an observer, for callers that survive."""
+
+    def __init__(self, name: str = "") -> None:
+        super().__init__(Timed, nodes=4)
+        self.name, self.deadly, self.most_deaths = name, "nowhere", 100
+        self.deaths: list[float] = []
+        self._restarts: list[asyncio.Task[None]] = []
+        meet.side_effect = self._meet
+
+    def _meet(self, place: str) -> None:
+        if place != self.deadly or len(self.deaths) >= self.most_deaths:
+            return
+        for replica in self.cluster.replicas:
+            if replica.up and replica.runtime.hangs.slots.calls():
+                self.deaths.append(self.now)
+                replica.runtime.hangs.slots.close()
+                for group in replica.groups.running.values():
+                    group.committer._sender = Mock(is_busy=True)  # nothing leaves a dead process
+                self._restarts.append(self.loop.create_task(self.restart(replica.id)))
+
+    def __getitem__(self, node: int) -> Any:
+        return self.at(node, self.name)
+
+    def play(self, story: Callable[[], Awaitable[None]]) -> None:
+        async def main() -> None:
+            await self.node(1).admin.add(4, "node4:7000", observer=True)
+            if self.name:
+                await self.node(1).create_group(self.name, kind="shop")
+            await self.sleep(5)
+            assert await self[4].execute(Timed.bump()) == 1
+            await story()
+            await asyncio.gather(*self._restarts)
+
+        try:
+            with self:
+                self.run(main(), limit=900)
+        finally:
+            meet.reset_mock(side_effect=True)
+        assert not {"apply-failed", "bug"} & {each.kind for each in self.alarms}
+
+    async def count_after_a_while(self) -> int:
+        await self.sleep(60)
+        return int(await self[4].execute(Timed.bump()))
+
+    async def problems(self) -> str:
+        return " ".join(f"{each.text}. {each.advice}" for each in (await self.node(1).overview()).problems)
+
+    async def install_all(self, code: Any) -> None:
+        for node in range(1, 5):
+            await self.install(node, code)
+        await self.sleep(10)
+
+
+@pytest.mark.parametrize("keys", [False, True])
+@pytest.mark.parametrize("remote", [False, True])
+def test_a_deadly_command_ends_with_its_timeout_and_its_neighbour_succeeds(remote: bool, keys: bool) -> None:
+    sim = Supervised()
+
+    async def story() -> None:
+        handle = await sim.connect() if remote else sim[4]
+
+        def call(place: str, timeout: float) -> Any:
+            return handle.execute(Timed.bump(place), key=place if keys else None, timeout=timeout)
+
+        await asyncio.gather(call("a", 5), call("b", 5), call("c", 5))  # so the next calls share a batch
+        sim.deadly, until = "bad", sim.now + 20
+        bad, good = await asyncio.gather(call("bad", 20), call("good", 300), return_exceptions=True)
+        assert (type(bad), good) == (paxos.OutcomeUnknown, 5)
+        await sim.restart(1, 2, 3)
+        assert await sim.count_after_a_while() == 6
+        assert len(sim.deaths) > 6, "no node holds a command against its class"
+        assert sim.deaths[-2] < until, "only the attempt that was under way goes on"
+        assert not sim.alarms
+
+    sim.play(story)
+
+
+@pytest.mark.parametrize("name", ["", *proofs("shop")])
+@pytest.mark.parametrize("place", ["wake", "wake_at", "wake_at after wake"])
+def test_a_deadly_timer_pauses_until_it_is_resumed(place: str, name: str) -> None:
+    sim = Supervised(name)
+
+    async def story() -> None:
+        await sim[4].execute(Timed.remind())
+        sim.deadly = place
+        assert await sim.count_after_a_while() == 2
+        assert 2 <= (deaths := len(sim.deaths)) <= 6
+        advice = f"paxos admin resume --group {name or repr('')}"
+        assert any(each.kind == "command-failed" and advice in each.text for each in sim.alarms)
+        await Timed.on(sim[4]).set("key", 1, ttl=1)
+        await sim[1].admin.checkpoint()
+        await sim.restart(1, 2, 3, 4)
+        assert await sim.count_after_a_while() == 3
+        assert sim[4]._calls.group.agreed.due is None, "the timer of the recipe has run"
+        assert len(sim.deaths) == deaths
+        assert advice in await sim.problems()
+        sim.deadly = "nowhere"
+        await sim[2].admin.resume()
+        meet.reset_mock()
+        await sim.sleep(10)
+        meet.assert_any_call("wake")
+        assert await sim.count_after_a_while() == 104
+        assert not await sim.problems()
+
+    sim.play(story)
+
+
+def test_new_code_ends_the_pause_of_a_deadly_timer() -> None:
+    sim = Supervised()
+
+    async def story() -> None:
+        await sim[4].execute(Timed.remind())
+        sim.deadly = "wake"
+        assert await sim.count_after_a_while() == 2
+        await sim.install_all(Mended)
+        await sim.node(1).admin.upgrade()
+        assert await sim.count_after_a_while() == 53
+
+    sim.play(story)
+
+
+def test_a_timer_that_has_run_meanwhile_is_not_blamed_for_a_second_death() -> None:
+    sim = Supervised()
+
+    async def story() -> None:
+        for node in 2, 3:
+            await sim.node(1).admin.remove(node)
+        sim.deadly = "wake"
+        for sim.most_deaths in 1, 2, 3:
+            await sim[4].execute(Timed.remind(), timeout=30)
+            assert await sim.count_after_a_while() == 1 + 101 * sim.most_deaths
+        assert len(sim.deaths) == 3
+
+    sim.play(story)
+
+
+@pytest.mark.parametrize("in_trial", [False, True])
+def test_a_deadly_switch_is_refused(in_trial: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    sim, build = Supervised(), Tentative.__init__
+
+    def build_or_die(state: Tentative, root: Any, kind: type, *rest: Any) -> None:
+        meet(kind.__name__)  # as an index would that does not fit into the memory
+        build(state, root, kind, *rest)
+
+    async def story() -> None:
+        sim.deadly = "Mended"
+        await sim.install_all(Mended)
+        said = ""
+        for _ in range(10):
+            client = await sim.connect()
+            said += str(await asyncio.gather(client.admin.upgrade(timeout=20), return_exceptions=True))
+            await sim.sleep(30)
+            said += str([each.error for each in sim.alarms])
+            if "has ended twice in a switch" in said:
+                break
+        assert "has ended twice in a switch" in said
+        await sim[4].execute(Timed.remind())
+        assert await sim.count_after_a_while() == 102
+        assert len(sim.deaths) <= 8
+
+    monkeypatch.setattr(Tentative, "__init__", build_or_die)
+    if not in_trial:
+        monkeypatch.setattr(Trials, "run", AsyncMock(return_value=(0, [])))
+    sim.play(story)
