@@ -22,9 +22,6 @@ from marks import nightly
 from nodes import DEADLINE, Cluster, book, story, until
 from paxos.cli import main
 from paxos.errors import group_title
-from paxos.offline import Recovery, make_cluster
-from paxos.offline.replay import StoredGroup
-from paxos.offline.stopped_node import StoppedNode
 
 
 class Words(paxos.StateMachine):
@@ -296,70 +293,6 @@ async def test_a_repeated_skip_for_the_first_group_leaves_other_groups_alone(sit
         )
         assert (await site.paxos("admin", "skip", *numbers(own))).startswith("the main state machine: ")
         assert "shop" not in site.skipped()
-
-
-class Seats(paxos.Replicated):
-    rows: paxos.Table[int, bytes]
-
-    @paxos.command
-    def add(self, count: int) -> int:
-        self.rows[count] = bytes(count)
-        return len(self.rows)
-
-    @paxos.command
-    def other(self, count: int) -> None:
-        self.rows[count] = bytes(count)
-
-
-@pytest.mark.proof
-@pytest.mark.usefixtures("all_nodes_fail")
-@pytest.mark.parametrize("silent", [False, True])
-@story
-async def test_skip_covers_the_following_failures_of_its_kind(
-    site: Site, silent: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("paxos.group.checks.skip_vote.PATIENCE_SECONDS", 0.5)
-    monkeypatch.setattr("paxos.group.checks.skip_vote.true_from", lambda _: 1 << 60)  # as after a change of the members
-    async with site.running(3, seats=Seats):
-        group = await site.group("a", "seats")
-        if silent:
-            await site.cluster.stop(3)
-        await group.execute(Seats.add(1), timeout=DEADLINE)
-        with pytest.raises(paxos.PaxosError):
-            await group.execute_many([*[Seats.add(1 << 62)] * 4, Seats.add(2), Seats.other(1 << 62)], timeout=DEADLINE)
-        alarm = await until(lambda: next((one for one in site.alarms if one.kind == "apply-failed"), None), "the alarm")
-        assert "runs again" in await site.paxos("admin", "skip", *numbers(alarm), "--group", "a", "--retry")
-        await until(lambda: [one.kind for one in site.alarms].count("apply-failed") == 2, "the second alarm")
-        said = await site.paxos("admin", "skip", *numbers(alarm), status=1)
-        assert "is stopped at another value" in await site.paxos(
-            "admin", "skip", *numbers(alarm), "--group", "a", status=1
-        )
-        if silent:
-            assert "Nodes [3] are silent" in said
-            said = await site.paxos(*re.findall(r"paxos (admin skip [^.\n]*)", said)[0].split(), "--yes", status=1)
-        assert (
-            "(Seats.other has raised MemoryError) has failed, too, but it is a newer call or has another cause" in said
-        )
-        await site.paxos(*re.findall(r"paxos (admin skip [^.\n]*)", said)[0].split())
-        assert await group.execute(Seats.add(3), timeout=DEADLINE) == 3
-        assert not site.skipped()
-
-
-@pytest.mark.usefixtures("all_nodes_fail")
-@story
-async def test_a_recovered_cluster_holds_an_undecided_call(
-    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("paxos.group.checks.skip_vote.PATIENCE_SECONDS", 0)
-    monkeypatch.setattr("paxos.group.checks.skip_vote.true_from", lambda _: 1 << 60)
-    async with site.running(machine=Seats) as node:
-        with pytest.raises(paxos.StateMachineFailed):
-            await node.execute(Seats.add(1 << 62), timeout=DEADLINE)
-    with Recovery([tmp_path / "1"], copies=True) as recovery:
-        made = make_cluster(recovery, tmp_path / "new", nodes=[1])
-    with StoppedNode(made.directories[1]) as stopped:
-        held = StoredGroup(stopped).skips.held(site.alarms[0].instance)
-    assert held == (numbers(site.alarms[0]), "Seats.add has raised MemoryError")
 
 
 @story

@@ -40,6 +40,7 @@ class Supervised:
         settings = f"kinds=a=deadly:{kind},b=deadly:Apart", "stuck_limit=0.3", f"exit_after_stuck={exit_after}"
         self.nodes: list[Node] = [*make(size=size, arguments=[f"--set={each}" for each in settings])]
         self.ends: list[int] = []
+        self._is_typed = issubclass(getattr(deadly, kind), Risky)
         for name in "ab":
             self.until(lambda name=name: self.call(lambda client: client.create_group(name, kind=name)))
 
@@ -50,8 +51,11 @@ class Supervised:
         ):
             return work(client)
 
+    def value(self, group: str, how: str) -> Any:
+        return Risky.do(how) if self._is_typed and group == "a" else how.encode()
+
     def write(self, group: str, how: str, key: str) -> Any:
-        return self.call(lambda client: client.group(group).execute(Risky.do(how), key=key, timeout=2))
+        return self.call(lambda client: client.group(group).execute(self.value(group, how), key=key, timeout=2))
 
     def until(self, condition: Callable[..., Any]) -> Any:
         def supervise() -> Any:
@@ -73,10 +77,10 @@ class Supervised:
 @pytest.mark.parametrize(
     ("how", "kind", "status"),
     [
-        ("segfault", "Risky", -signal.SIGSEGV),
+        ("segfault", "Bytes", -signal.SIGSEGV),
         ("memory", "Apart", -signal.SIGKILL),
         ("regex", "Apart", 75),
-        ("gil", "Risky", 75),
+        ("gil", "Bytes", 75),
     ],
 )
 def test_other_groups_return_by_themselves_and_the_group_after_one_command(
@@ -92,16 +96,71 @@ def test_other_groups_return_by_themselves_and_the_group_after_one_command(
     printed(0, *command.split(), "--at", site.nodes[0].serve)
     assert site.until(lambda: site.write("a", "", "after")) == 2
     assert site.ends == [status] * 6
-    assert status < 0 or site.all_say(r"a call of do in group 'a' at instance \d+ .* may hold the GIL")
+    assert status < 0 or site.all_say(r"a call in group 'a' at instance \d+ .* may hold the GIL")
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("how", "status"), [("segfault", -signal.SIGSEGV), ("gil", 75)])
+def test_a_typed_group_returns_without_an_operator(make_cluster: MakeCluster, how: str, status: int) -> None:
+    site = Supervised(make_cluster, 3)
+    assert site.until(lambda: site.write("a", "", "before")) == 1
+    site.until(lambda: site.ends or site.write("a", how, "bad"))
+    assert site.until(lambda: site.write("a", "", "after")) == 2
+    assert site.until(lambda: site.write("b", "", "other")) == 1
+    assert set(site.ends) == {status}
+    site.ends.clear()
+    for node in site.nodes:
+        node.kill()
+    for node in site.nodes:
+        node.start()
+    for node in site.nodes:
+        site.until(lambda node=node: site.call(lambda client: client.group("a").read(Risky.ask("")), node) == 2)
+    assert not site.ends, "no replay meets the call"
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("how", "size"), [("segfault", 3), ("gil", 1)])
+def test_a_deadly_timer_pauses_and_status_names_the_way_out(make_cluster: MakeCluster, how: str, size: int) -> None:
+    site = Supervised(make_cluster, size)
+
+    def plan(what: str) -> None:
+        site.until(lambda: site.call(lambda client: client.group("a").execute(Risky.plan(what), timeout=2)))
+
+    plan(how)
+    assert site.until(lambda: site.write("a", "", "after")) == 1
+    assert 2 <= len(site.ends) <= 2 * size
+    site.until(lambda: site.call(lambda client: client.group("a").read(Risky.ask("")), site.nodes[0]))
+    assert "paxos admin resume --group a" in " ".join(printed(3, "status", "--at", site.nodes[0].serve).split())
+    plan("short")
+    printed(0, "admin", "resume", "--group", "a", "--at", site.nodes[0].serve)
+    site.until(lambda: site.call(lambda client: client.group("a").read(Risky.ask(""))) == 101)
 
 
 @pytest.mark.nightly
 def test_a_long_call_beside_a_deadly_one_is_not_held(make_cluster: MakeCluster) -> None:
-    site = Supervised(make_cluster, 1)
+    site = Supervised(make_cluster, 1, "Bytes")
     site.write("b", "6", "slow")
     site.until(lambda: site.write("a", "segfault", "bad") or site.all_say("--group a"))
     assert site.until(lambda: site.write("b", "6", "slow")) == 1
     assert not site.all_say("--group b")
+
+
+def test_skip_covers_the_following_failures_of_its_kind(make_cluster: MakeCluster) -> None:
+    site = Supervised(make_cluster, 1, "Bytes")
+    advice = r"paxos (admin skip \d+ \d+ \w+ --group a)"
+
+    def obey(text: str, status: int, *more: str) -> str:
+        return printed(status, *re.findall(advice, text)[0].split(), *more, "--at", site.nodes[0].serve)
+
+    assert site.until(lambda: site.write("a", "", "before")) == 1
+    site.call(lambda client: client.group("a").execute_many([*[b"bug"] * 3, b"", b"other bug"], timeout=DEADLINE))
+    alarm = site.until(lambda: site.all_say(advice))[0]
+    assert "Nodes [1] are silent or have restarted" in (said := obey(alarm, 1))
+    assert "is stopped at another value" in obey(alarm, 1)
+    said = obey(said, 1, "--yes")
+    assert "(Bytes.apply has raised ValueError) has failed, too, but it is a newer call or has another cause" in said
+    obey(said, 0)
+    assert site.until(lambda: site.write("a", "", "after")) == 3
 
 
 BLOCKS = """
@@ -157,7 +216,7 @@ def test_a_pause_of_the_process_does_not_count(make_cluster: MakeCluster) -> Non
 
 @pytest.mark.nightly
 def test_the_replay_of_a_call_that_has_succeeded_may_take_long(make_cluster: MakeCluster) -> None:
-    site = Supervised(make_cluster, 1, exit_after=0)
+    site = Supervised(make_cluster, 1, "Bytes", exit_after=0)
     assert site.until(lambda: site.write("a", "6", "slow")) == 1
     (node,) = site.nodes
     time.sleep(3)
@@ -176,7 +235,7 @@ def test_random_kills_under_short_calls_stop_no_group(make_cluster: MakeCluster)
     def load(name: str) -> None:
         def write(client: Any) -> None:
             while not done.wait(0.05):
-                client.group(name).execute_many([Risky.do("short")] * 20, timeout=2)
+                client.group(name).execute_many([site.value(name, "short")] * 20, timeout=2)
 
         while not done.is_set():
             site.call(write)
@@ -201,7 +260,9 @@ def test_random_kills_under_short_calls_stop_no_group(make_cluster: MakeCluster)
     for node in site.nodes:
         for name in "ab":
             site.until(
-                lambda node=node, name=name: site.call(lambda client: client.group(name).read(Risky.ask("")), node)
+                lambda node=node, name=name: site.call(
+                    lambda client: client.group(name).execute(site.value(name, "")), node
+                )
             )
     print(
         met, "kills have met a call;", sum(each.output.read_text().count("ended twice") for each in site.nodes), "holds"

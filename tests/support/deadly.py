@@ -26,6 +26,10 @@ def harm(how: str) -> None:
         time.sleep(0.6)  # paxos: allow
         os.kill(os.getpid(), signal.SIGSTOP)  # paxos: allow
         time.sleep(0.6)  # paxos: allow
+    elif how == "bug":
+        raise KeyError(how)
+    elif how == "other bug":
+        raise ValueError(how)
     elif how == "short":
         sum(range(20_000))
     elif how.isdecimal():
@@ -35,6 +39,7 @@ def harm(how: str) -> None:
 class Risky(paxos.Replicated):
     time_limit = 1.0
     count: int = 0
+    planned: str = ""
 
     @paxos.command
     def do(self, how: str) -> int:
@@ -47,8 +52,32 @@ class Risky(paxos.Replicated):
         harm(how)
         return self.count
 
+    @paxos.command
+    def plan(self, how: str) -> int:
+        self.planned = how
+        return 1
 
-class Apart(Risky):
+    def wake_at(self) -> float | None:
+        return 0 if self.planned else None
+
+    def wake(self) -> None:
+        harm(self.planned)
+        self.count, self.planned = self.count + 100, ""
+
+
+class Bytes(paxos.StateMachine):
+    count = 0
+
+    def apply(self, instance: int, value: bytes) -> int:
+        harm(value.decode())
+        self.count += 1
+        return self.count
+
+    def read(self, query: object) -> int:
+        return self.count
+
+
+class Apart(Bytes):
     own_thread = True
 
 

@@ -59,7 +59,7 @@ cdef inline void _note(RunningCall running, int64_t index, object call) noexcept
     cdef Slot *s = &running.slots.watch.slots[running.at]
     running.slots.serial += 1
     s.serial, s.index, s.call[0] = running.slots.serial, index, 0
-    if running.typed and s.instance < 0 and call is not None and isinstance(call, bytes):
+    if call is not None and running.typed and s.instance < 0 and isinstance(call, bytes):
         memcpy(s.call, PyBytes_AS_STRING(call), min(<size_t>PyBytes_GET_SIZE(call) + 1, sizeof(s.call) - 1))
 
 

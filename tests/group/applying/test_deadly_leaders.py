@@ -28,7 +28,7 @@ class Timed(Dict[int]):
 
     @paxos.command
     def bump(self, place: str = "") -> int:
-        meet(place)
+        meet(place)  # paxos: allow
         self.count += 1
         return self.count
 
@@ -38,12 +38,12 @@ class Timed(Dict[int]):
 
     @override
     def wake_at(self) -> float | None:
-        meet("wake_at after wake" if self.count >= 100 else "wake_at")
+        meet("wake_at after wake" if self.count >= 100 else "wake_at")  # paxos: allow
         return self.due
 
     @override
     def wake(self) -> None:
-        meet("wake")
+        meet("wake")  # paxos: allow
         self.count, self.due = self.count + 100, None
 
 
@@ -73,6 +73,8 @@ class Supervised(Failing):
                 replica.runtime.hangs.slots.close()
                 for group in replica.groups.running.values():
                     group.committer._sender = Mock(is_busy=True)  # nothing leaves a dead process
+                    if (inquiry := group.applier.running.inquiry) is not None:
+                        inquiry.deaths = Mock()
                 self._restarts.append(self.loop.create_task(self.restart(replica.id)))
 
     def __getitem__(self, node: int) -> Any:

@@ -43,8 +43,8 @@ class Bank(paxos.Replicated):
     def transfer(self, amount: int) -> int:
         self.ada -= amount
         self.emit("moved", amount)
-        if lacking():
-            raise getattr(builtins, lacking())("zone")
+        if lacking():  # paxos: allow
+            raise getattr(builtins, lacking())("zone")  # paxos: allow
         self.bob += amount
         return self.bob
 
@@ -317,7 +317,7 @@ class Sleeper(Dict[int]):
 
     @override
     def wake(self) -> None:
-        WOKEN.add(self.paxos.steady)
+        WOKEN.add(self.paxos.steady)  # paxos: allow
         raise KeyError
 
 
