@@ -155,7 +155,8 @@ def test_skip_covers_the_following_failures_of_its_kind(make_cluster: MakeCluste
     assert site.until(lambda: site.write("a", "", "before")) == 1
     site.call(lambda client: client.group("a").execute_many([*[b"bug"] * 3, b"", b"other bug"], timeout=DEADLINE))
     alarm = site.until(lambda: site.all_say(advice))[0]
-    assert "Nodes [1] are silent or have restarted" in (said := obey(alarm, 1))
+    said = obey(alarm, 1)
+    assert "Nodes [1] are silent or have restarted" in said
     assert "is stopped at another value" in obey(alarm, 1)
     said = obey(said, 1, "--yes")
     assert "(Bytes.apply has raised ValueError) has failed, too, but it is a newer call or has another cause" in said

@@ -10,6 +10,7 @@ __all__ = ["SKIPS"]
 
 FAILED: Final = "test group/life_cycle/test_failed_groups.py::"
 RESCUE: Final = "test group/applying/test_rescue.py::"
+DEADLY: Final = "test group/applying/test_deadly_leaders.py::"
 WITNESSES: Final = "test group/checks/test_witnesses.py::"
 
 SKIPS: Final[tuple[Mutant, ...]] = (
@@ -164,5 +165,45 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "self._acquit()",
         "pass",
         hunt="test group/applying/test_deaths.py::test_the_end_of_a_call_clears_its_count",
+    ),
+    Mutant(
+        "overdue-call-repeated",
+        "89: a retry has a call whose caller has given up",
+        "group/calls/deadlines.py:still_wanted",
+        " if deadline >= since",
+        "",
+        hunt=DEADLY + "test_a_deadly_command_ends_with_its_timeout_and_its_neighbour_succeeds",
+    ),
+    Mutant(
+        "node-repeats-an-overdue-call",
+        "89: a node repeats a client's mixed batch until its last deadline",
+        "remote/client/write_attempts.py:call",
+        "if self.retry.doubt:",
+        "if False:",
+        hunt=DEADLY + "test_a_deadly_command_ends_with_its_timeout_and_its_neighbour_succeeds",
+    ),
+    Mutant(
+        "deaths-of-commands-counted",
+        "89: a node that has died twice in a command runs no more commands",
+        "group/applying/deaths.py:count",
+        "call[:2] == (UNLOGGED, VALUE)",
+        "False",
+        hunt=DEADLY + "test_a_deadly_command_ends_with_its_timeout_and_its_neighbour_succeeds",
+    ),
+    Mutant(
+        "timer-acquitted-without-a-run",
+        "89: a commit in which the timer is not due clears its count",
+        "group/applying/deaths.py:run_alone",
+        "is_logged or self.is_met",
+        "True",
+        hunt=DEADLY + "test_a_deadly_timer_pauses_until_it_is_resumed",
+    ),
+    Mutant(
+        "deadly-timer-tries-again",
+        "89: a deadly timer pauses only as long as one that has raised",
+        "group/commits/timers.py:_pause",
+        "isinstance(error, ValueHeld)",
+        "False",
+        hunt=DEADLY + "test_a_deadly_timer_pauses_until_it_is_resumed",
     ),
 )

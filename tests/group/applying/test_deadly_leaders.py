@@ -68,14 +68,19 @@ class Supervised(Failing):
         if place != self.deadly or len(self.deaths) >= self.most_deaths:
             return
         for replica in self.cluster.replicas:
-            if replica.up and replica.runtime.hangs.slots.calls():
+            if replica.up and replica.runtime.hangs.slots.calls() and not self._is_dead(replica):
                 self.deaths.append(self.now)
                 replica.runtime.hangs.slots.close()
-                for group in replica.groups.running.values():
+                groups: Any = replica.groups.running.values()
+                for group in groups:
                     group.committer._sender = Mock(is_busy=True)  # nothing leaves a dead process
                     if (inquiry := group.applier.running.inquiry) is not None:
                         inquiry.deaths = Mock()
                 self._restarts.append(self.loop.create_task(self.restart(replica.id)))
+
+    @staticmethod
+    def _is_dead(replica: Any) -> bool:
+        return isinstance(replica.groups.first.committer._sender, Mock)
 
     def __getitem__(self, node: int) -> Any:
         return self.at(node, self.name)
@@ -102,7 +107,7 @@ class Supervised(Failing):
         return int(await self[4].execute(Timed.bump()))
 
     async def problems(self) -> str:
-        return " ".join(f"{each.text}. {each.advice}" for each in (await self.node(1).overview()).problems)
+        return " ".join(f"{each.text}. {each.advice}" for each in (await self.node(1).admin.overview()).problems)
 
     async def install_all(self, code: Any) -> None:
         for node in range(1, 5):

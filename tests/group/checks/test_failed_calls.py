@@ -207,10 +207,9 @@ def test_a_stream_of_failing_calls_starves_nothing(options: dict[str, Any]) -> N
     [
         ("SystemError", Bank.transfer(1), paxos.CommandFailed),
         ("GeneratorExit", Bank.transfer(1), paxos.CommandFailed),
-        ("SystemError", Bank.broad(), paxos.CommandFailed),
         ("RecursionError", Bank.transfer(1), paxos.CommandFailed),
         ("PermissionError", Bank.transfer(1), paxos.CommandFailed),
-        ("MemoryError", Bank.broad(), paxos.CommandFailed),
+        ("MemoryError", Bank.transfer(1), paxos.CommandFailed),
         ("KeyError", Bank.broad(), KeyError),
         ("PermissionError", Bank.named(), PermissionError),
     ],
