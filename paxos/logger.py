@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextvars import ContextVar
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 #: The node that the present thread or callback works for. 0: not known.
 _NODE: Final = ContextVar("paxos-node", default=0)
@@ -26,31 +23,6 @@ def logs_as(node_id: int) -> Iterator[None]:
         yield
     finally:
         _NODE.set(before)
-
-
-class _ReplayFilter(threading.local):
-    """Suppresses log records from user code while this thread replays a command, unless debug logging is enabled."""
-
-    active = False
-
-    def install(self) -> None:
-        """Adds this filter to every handler, because a filter on a logger would not see the records of child loggers."""
-        for each in logging.root, *logging.root.manager.loggerDict.copy().values():
-            for handler in filter(None, [*getattr(each, "handlers", ()), logging.lastResort]):
-                handler.addFilter(self)
-
-    def run(self, call: Callable[..., T], *arguments: object) -> T:
-        self.active = True
-        try:
-            return call(*arguments)
-        finally:
-            self.active = False
-
-    def filter(self, record: logging.LogRecord) -> bool:
-        return not self.active or record.name == logger.name or logger.isEnabledFor(logging.DEBUG)
-
-
-replay_filter: Final = _ReplayFilter()
 
 
 class _Records:

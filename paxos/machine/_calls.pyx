@@ -229,7 +229,7 @@ cdef class Runner:
                 limit.start()
                 result = PyObject_Vectorcall(plan.run, PySequence_Fast_ITEMS(values), <size_t>len(values), NULL)
                 try:
-                    outcome = self.encode(result, False)
+                    outcome = self.encode(result)
                 except Unstorable as unstorable:
                     outcome = _outcomes.of_command(result, unstorable, self.results)
             finally:
@@ -385,7 +385,7 @@ cdef class Answerer:
                 if method is not None and needs_no_copy(result):
                     return result
                 try:
-                    outcome = self.encode(result, False)
+                    outcome = self.encode(result)
                 except Unstorable as error:
                     outcome = _outcomes.of_query(result, error, self.results)
             finally:

@@ -37,7 +37,7 @@ def encoded(rules: ClassRules, topic: object, event: object) -> tuple[bytes, byt
             f"has a class that is not declared. Write `emits = {wanted}` into the body of {rules.owner.__name__}"
         )
     try:
-        data = rules.results.encode_result(event, True)
+        data = rules.results.encode_result(event)
     except Unstorable as error:
         raise Unfit(f"cannot be stored: event{path_to(error.value, event)} {error}") from None
     return name, checked_data(data)

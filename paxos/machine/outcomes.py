@@ -1,6 +1,6 @@
 """The outcome of a command in bytes: its result, its exception, or the reason why it did not run.
 
-A plain result is just an encoded value. Any other outcome begins with ``SUMMED``, a 4-byte checksum to compare, and a letter.
+A plain result is just an encoded value. Any other outcome begins with a mark and a letter.
 """
 
 from __future__ import annotations
@@ -9,13 +9,12 @@ import builtins
 import contextlib
 import itertools
 import sys
-import zlib
 from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Sequence, ValuesView
 from types import MappingProxyType
 from typing import Any, Final
 
 from paxos.errors import Applied, CommandFailed, VersionRefused, error_text
-from paxos.machine.codec._values import SUMMED, hashable
+from paxos.machine.codec._values import hashable
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.classes import slots_in, type_name
@@ -24,8 +23,9 @@ from paxos.machine.codec.texts import path_to
 from paxos.machine.deploy.imported import FROZEN, is_standard, original
 from paxos.machine.tables.table import SortedMapping
 
-_VALUE, _RAISED, _REFUSED, _UNSENDABLE, _FAILED = b"v", b"e", b"r", b"u", b"t"
-_HEAD_BYTES: Final = 6
+_MARK: Final = b"\xc1"  # no value begins with this byte
+_RAISED, _REFUSED, _UNSENDABLE, _FAILED = b"e", b"r", b"u", b"t"
+_HEAD_BYTES: Final = 2
 _GROUP_LEVELS: Final = 8  # levels of exception groups
 _LARGEST_ERROR_BYTES: Final = 1 << 20  # the exception of a query may have the whole state in it
 _LARGEST_FAILURE_BYTES: Final = 4000  # small, because the outcome is stored for retries of the call
@@ -43,18 +43,13 @@ _VIEWS: Final[dict[bytes, tuple[type, Callable[[Any], object], Callable[[Any], o
 }
 
 
-def _outcome(letter: bytes, counted: str, rest: bytes) -> bytes:
-    return SUMMED + zlib.crc32(letter + counted.encode()).to_bytes(4, "little") + letter + rest
-
-
-def compared(outcome: Any) -> Any:
-    """Returns the part of an outcome that is the same on all correct nodes. Messages and the order of sets may differ."""
-    return outcome[: _HEAD_BYTES - 1] if outcome[:1] == SUMMED else outcome
+def _outcome(letter: bytes, rest: bytes) -> bytes:
+    return _MARK + letter + rest
 
 
 def refused(why: str) -> bytes:
     """Returns the outcome of a command that does not fit the version in force."""
-    return _outcome(_REFUSED, "", why.encode("utf-8", "replace"))
+    return _outcome(_REFUSED, why.encode("utf-8", "replace"))
 
 
 def _of_view(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
@@ -85,14 +80,14 @@ def of_query(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
 
 def _of_content(letter: bytes, content: object, codec: ClassCodec) -> bytes:
     try:
-        data = codec.encode_result(content, True)
+        data = codec.encode_result(content)
     except Unstorable as error:
         return _unsendable(content, error)
-    return _outcome(letter, compared(data).hex(), data[_HEAD_BYTES:] if data[:1] == SUMMED else data)
+    return _outcome(letter, data)
 
 
 def _unsendable(result: object, error: Unstorable) -> bytes:
-    return _outcome(_UNSENDABLE, "", f"its result{path_to(error.value, result)} {error}".encode("utf-8", "replace"))
+    return _outcome(_UNSENDABLE, f"its result{path_to(error.value, result)} {error}".encode("utf-8", "replace"))
 
 
 def failed(error: BaseException, codec: ClassCodec) -> bytes:
@@ -106,7 +101,7 @@ def failed(error: BaseException, codec: ClassCodec) -> bytes:
 
 def raised(error: BaseException, codec: ClassCodec) -> bytes:
     """Returns the outcome of a command that has raised a declared exception."""
-    return _outcome(_RAISED, type_name(type(error)), codec.encode_result(_parts(error, codec, _GROUP_LEVELS), False))
+    return _outcome(_RAISED, codec.encode_result(_parts(error, codec, _GROUP_LEVELS)))
 
 
 def raised_by_query(error: BaseException, codec: ClassCodec) -> bytes:
@@ -117,11 +112,11 @@ def raised_by_query(error: BaseException, codec: ClassCodec) -> bytes:
 def _bounded(letter: bytes, error: BaseException, codec: ClassCodec, largest: int, characters: int) -> bytes:
     """Cuts an exception of more than ``largest`` bytes down to its classes and the first ``characters`` of its text."""
     parts = _parts(error, codec, _GROUP_LEVELS)
-    data = codec.encode_result(parts, False)
+    data = codec.encode_result(parts)
     if len(data) > largest:
         text = error_text(error)[:characters]
-        data = codec.encode_result((parts[0], text, [codec.encode_result(text, False)], {}, None), False)
-    return _outcome(letter, type_name(type(error)), data)
+        data = codec.encode_result((parts[0], text, [codec.encode_result(text)], {}, None))
+    return _outcome(letter, data)
 
 
 def _parts(error: BaseException, codec: ClassCodec, levels: int) -> tuple[object, ...]:
@@ -129,9 +124,9 @@ def _parts(error: BaseException, codec: ClassCodec, levels: int) -> tuple[object
 
     def sendable(value: object) -> bytes:
         try:
-            return codec.encode_result(value, False)
+            return codec.encode_result(value)
         except Unstorable:
-            return codec.encode_result(error_text(value) if isinstance(value, BaseException) else _shown(value), False)
+            return codec.encode_result(error_text(value) if isinstance(value, BaseException) else _shown(value))
 
     attributes = dict(vars(error))
     for name, slot in _slots(type(error)).items():
@@ -156,7 +151,7 @@ def _class_names(kind: type) -> list[tuple[str, str]]:
 def _shown(value: object) -> str:
     try:
         return repr(value)
-    except Exception:  # a bug in a __repr__ must not stop the nodes
+    except Exception:  # a bug in a __repr__ must not hide the exception
         return f"<{type(value).__name__}>"
 
 
@@ -210,7 +205,7 @@ def for_people(data: bytes, codec: ClassCodec) -> tuple[object, str | None]:
 def of_event(data: bytes, codecs: Sequence[ClassCodec]) -> Any:
     """Returns the value of an event, which is encoded like a result. Raises VersionRefused or TypeError."""
     try:
-        return _value(data, _HEAD_BYTES if data[:1] == SUMMED else 0, codecs, "the event")
+        return _value(data, 0, codecs, "the event")
     except _NoResult as why:
         raise why.for_reader(str(why)) from None
 
@@ -218,11 +213,9 @@ def of_event(data: bytes, codecs: Sequence[ClassCodec]) -> Any:
 def _decoded(
     data: bytes, what: str, codecs: Sequence[ClassCodec], declared: Sequence[type[BaseException]] | None
 ) -> Any:
-    if data[:1] != SUMMED:
+    if data[:1] != _MARK:
         return _value(data, 0, codecs)
     letter = data[_HEAD_BYTES - 1 : _HEAD_BYTES]
-    if letter == _VALUE:
-        return _value(data, _HEAD_BYTES, codecs)
     if letter == _ITERATOR or letter in _VIEWS:
         items = _value(data, _HEAD_BYTES, codecs)
         try:

@@ -165,15 +165,15 @@ def test_a_node_chooses_only_among_loaded_exceptions(module: str, name: str) -> 
     table = ClassCodec((), {})
     parts = ([(module, name), ("builtins", "ArithmeticError")], "text", [], {}, None)
     loaded = set(sys.modules)
-    error = Raised((data[:6] + table.encode_result(parts, False)).hex()).unpacked()
+    error = Raised((data[:2] + table.encode_result(parts)).hex()).unpacked()
     assert (type(error), error.args) == (ArithmeticError, ("text",))
     assert set(sys.modules) == loaded
 
 
 def test_the_script_of_a_node_may_be_a_module_of_its_client() -> None:
     table = ClassCodec((), {})
-    head = outcomes.raised_by_query(KeyError(), table)[:6]
-    data = head + table.encode_result(([("__main__", "Closed")], "", [], {}, None), False)
+    head = outcomes.raised_by_query(KeyError(), table)[:2]
+    data = head + table.encode_result(([("__main__", "Closed")], "", [], {}, None))
     assert type(Raised(data.hex()).unpacked()).__name__ == "Closed"
 
 

@@ -105,3 +105,23 @@ class Shop(paxos.Replicated):
     @paxos.command
     def place(self, number: int, row: Declared) -> None:
         self.orders[number] = row
+
+
+@dataclass
+class Visit:
+    at: datetime
+    text: str
+
+
+class Sorted(Shop):
+    emits = int
+    visits: paxos.Table[int, Visit]
+    by_time = paxos.Index[Visit]("visits", "at")
+
+    @paxos.command
+    def visit(self, number: int) -> None:
+        if number == 0:
+            self.visits.clear()
+        self.visits.pop(number - 1, None)
+        self.visits[number], self.last = Visit(datetime.min, str(len(self.visits)) * number), Key(number)
+        self.emit("visits", number)

@@ -25,16 +25,17 @@ import frames as f
 import paxos
 from drawn_values import LEAVES
 from fuzz import seeds
-from fuzz.app import CUT, Box, Color, Holder, Key, Model, Order, Packed, Pair, Rights, Shop, Text
+from fuzz.app import CUT, Box, Color, Holder, Key, Model, Order, Packed, Pair, Rights, Shop, Sorted, Text
 from fuzz.backups import FILE, GROUP, KINDS, sealed
 from fuzz.connections import OPTIONS, SECRETS, SPACE
+from lone_leader import LoneLeader
 from paxos.group.backups.backup_format import BackupHead, GroupHead
 from paxos.group.tasks import messages
 from paxos.kv.command_table import RIGHTS
 from paxos.kv.values import encode_append
 from paxos.machine.codec.row_codec import BareCodec
 from paxos.machine.declarations import rules_of
-from paxos.machine.tables.stored import Stored, _written, pinned
+from paxos.machine.tables.stored import Stored, _written, held_by
 from paxos.machine.tables.view import Recorded, view_of
 from paxos.offline.backups.backup_reader import groups_in_backup
 from paxos.remote.metrics.page import PATHS
@@ -79,7 +80,7 @@ def _large_values() -> list[Any]:
 
 def _calls(values: list[Any]) -> list[bytes]:
     """A result has the bytes of an argument, but its writer accepts more."""
-    return [b"put(value)" + rules_of(Box).results.encode_result(each, False) for each in values]
+    return [b"put(value)" + rules_of(Box).results.encode_result(each) for each in values]
 
 
 def arguments() -> list[bytes]:
@@ -93,7 +94,7 @@ def large_arguments() -> list[bytes]:
 def _unknown_fields() -> bytes:
     """Returns an object whose writer knows many more fields, all at their defaults."""
     names = {f"{number:x}": 0 for number in range(80_000)}
-    layout = rules_of(Box).results.encode_result(msgspec.msgpack.encode(("Order", names, None)), False)[1:]
+    layout = rules_of(Box).results.encode_result(msgspec.msgpack.encode(("Order", names, None)))[1:]
     return b"\x8b\0" + layout + b"\x91\1\0" * len(names)
 
 
@@ -102,8 +103,8 @@ def _rows(values: list[Any]) -> list[bytes]:
 
 
 def values() -> list[bytes]:
-    results = [rules_of(Box).results.encode_result(each, True) for each in [*_values(), {1, frozenset({(2,)})}]]
-    results += [b"\xc1\0\0\0\0%c\x89\1\x8f\x88\2\1\x90\0" % letter for letter in b"ikwpmd"]  # views
+    results = [rules_of(Box).results.encode_result(each) for each in [*_values(), {1, frozenset({(2,)})}]]
+    results += [b"\xc1%c\x89\1\x8f\x88\2\1\x90\0" % letter for letter in b"ikwpmd"]  # views
     return [*results, *Box().apply_batch(0, [Box.put("fail").data, b"lacking()"]), *_rows(_values())]
 
 
@@ -118,7 +119,7 @@ def _tables(rows: list[Any], hidden: str = "", **defaults: bytes) -> bytes:
     if not rows:
         first = "a\0", b"b", 1.5, date.min, datetime(2026, 1, 1, tzinfo=UTC), time(1), UUID(int=1), (-1, 1 << 70)
         shop.keys[*first, True, Decimal("-1.5"), Color.RED] = shop.keys[*first, False, Decimal(100), None] = 1
-    state = pinned(shop)
+    state = held_by(shop)
     recorded, orders = Recorded.decode(state.recorded), state.tables["orders"]
     if defaults:
         recorded.forms["Order"].fields.update(defaults)
@@ -126,8 +127,8 @@ def _tables(rows: list[Any], hidden: str = "", **defaults: bytes) -> bytes:
         parts["notes"] = msgspec.structs.replace(parts["notes"], allows="list[int | str] | Literal['a', 1]")
     if hidden:
         _hide(hidden, recorded, orders)
-    heads = {name: (_written(each.key_type), 0, []) for name, each in state.tables.items()}
-    first = map(msgspec.msgpack.encode, (recorded, ({"old": b"\1"}, state.defaults, heads)))
+    heads = {name: (_written(each.key_type), {}) for name, each in state.tables.items()}
+    first = map(msgspec.msgpack.encode, (recorded, ({"old": b"\1"}, state.defaults, heads, [(0, ())] * 2)))
     return CUT.join([*first, *(b"".join(each.rows.pieces()) for each in state.tables.values())])
 
 
@@ -140,6 +141,15 @@ def _hide(field: str, recorded: Recorded, table: Stored) -> None:
         for each in objects:
             setattr(each, field, (1, "a"))
         table.rows.swap(key, codec.encode_row(row))
+
+
+def changes() -> list[bytes]:
+    leader = LoneLeader(Sorted())
+    made = [leader.changes]
+    for numbers in [1], [2, 300, 300], [0, 1]:
+        leader.run(*map(Sorted.visit, numbers))
+        made.append(leader.changes)
+    return [*made, leader.lead(Shop)]
 
 
 def tables() -> list[bytes]:

@@ -97,6 +97,10 @@ TARGETS = {
         "typed", VALUES, app_seeds.values, 4096,
         ("machine/codec/_values.pyx:tagged", "self.need(8)", "pass"), large=app_seeds.large_values,
     ),
+    "changes": Target(
+        "typed", (*ROWS, "machine/tables/_journal", "machine/tables/applied"), app_seeds.changes, 8192,
+        ("machine/tables/_journal.pyx:_read_sized", " or size > end - at[0]", ""),
+    ),
     "tables": Target(
         "typed", (*VALUES, *ROWS, *SCHEMA), app_seeds.tables, 8192,
         ("machine/tables/_rows.pyx:_parse", "key_size + row_size > end - at", "key_size > end - at"),

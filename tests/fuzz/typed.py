@@ -1,4 +1,4 @@
-"""The targets ``arguments``, ``values`` and ``tables``."""
+"""The targets ``arguments``, ``values``, ``tables`` and ``changes``."""
 
 from __future__ import annotations
 
@@ -11,16 +11,19 @@ from typing import Any
 import msgspec
 
 import paxos
-from fuzz.app import CUT, Box, Holder, Key, Order, Refusal, Shop
+from fuzz.app import CUT, Box, Holder, Key, Order, Refusal, Shop, Sorted
+from lone_leader import LoneLeader
 from paxos.machine.codec.errors import MissingResource
 from paxos.machine.state import next_piece, write_pieces
 from paxos.machine.tables._rows import Rows
-from paxos.machine.tables.stored import pinned, read_state, stores_in
+from paxos.machine.tables.applied import AppliedState, read_changes
+from paxos.machine.tables.stored import held_by, read_state, stores_in
 
 PUT = Box.put(None).method
 Box().snapshot(_empty := io.BytesIO())
 FORMAT = _empty.getvalue()[:4]
-HOLDER = pinned(Holder()).recorded
+HOLDER = held_by(Holder()).layout()
+FIRST_COMMIT = LoneLeader(Sorted()).changes
 
 
 def _has_known_cost(data: bytes) -> bool:
@@ -63,7 +66,7 @@ def values(data: bytes) -> None:
         PUT.result(data)
     if not _may_multiply(data):
         with suppress(ValueError, MissingResource):
-            Holder().restore(_stream(FORMAT, msgspec.msgpack.encode((HOLDER, {"value": data}, {}, {}))))
+            Holder().restore(_stream(FORMAT, msgspec.msgpack.encode((HOLDER, {"value": data}, []))))
 
 
 def tables(data: bytes) -> None:
@@ -73,10 +76,10 @@ def tables(data: bytes) -> None:
     recorded, _, rest = data.partition(CUT)
     head, *pages = rest.split(CUT, 2)
     with suppress(ValueError, TypeError, LookupError, AttributeError, RecursionError):
-        *attributes, heads = msgspec.msgpack.decode(head)
-        for each, page in zip(heads.values(), pages, strict=False):
-            each[1] = each[1] or Rows([page]).checksum
-        head = msgspec.msgpack.encode([recorded, *attributes, heads])
+        assigned, defaults, heads, sums = msgspec.msgpack.decode(head)
+        for each, page in zip(sums, pages, strict=False):
+            each[0] = each[0] or Rows([page]).checksum
+        head = msgspec.msgpack.encode([msgspec.msgpack.encode([recorded, defaults, heads]), assigned, sums])
     try:
         stored = read_state(partial(next_piece, _stream(b"", head, *pages), "Shop"))
     except ValueError:
@@ -109,4 +112,20 @@ def _use(table: paxos.Table[Any, Any]) -> None:
         list(islice(table.items(), 100))
 
 
-TARGETS = {"arguments": arguments, "values": values, "tables": tables}
+def changes(data: bytes) -> None:
+    """The input has the changes of a commit. If a node applies them, it can save and restore its state, and list them."""
+    state, restored = AppliedState(), AppliedState()
+    state.apply_changes(FIRST_COMMIT, max)
+    try:
+        state.apply_changes(data, max)
+    except ValueError:
+        with suppress(ValueError):
+            list(read_changes(data))
+        return
+    list(read_changes(data))
+    state.snapshot(file := io.BytesIO())()
+    restored.restore(io.BytesIO(file.getvalue()))
+    assert (restored.checksum(), restored.size()) == (state.checksum(), state.size())
+
+
+TARGETS = {"changes": changes, "arguments": arguments, "values": values, "tables": tables}

@@ -24,7 +24,6 @@ from typing_extensions import TypeAliasType
 import paxos
 from nodes import DEADLINE, Cluster, run
 from paxos.machine.methods import label_of
-from paxos.machine.outcomes import compared
 from paxos.testing import SimCluster
 
 
@@ -510,7 +509,6 @@ def test_a_view_arrives_as_a_view_of_a_copy_and_its_content_is_compared(name: st
     view = applied(machine, Tags.view(name))
     machine.tags.clear()
     assert repr(view) == repr(Tags().view(name))
-    assert len({compared(Tags().apply_batch(0, [Tags.view(name, **{key: [key]}).data])[0]) for key in "xxy"}) == 2
 
 
 def test_an_iterator_of_a_query_is_run_at_once_and_must_end() -> None:

@@ -21,8 +21,7 @@ from typing_extensions import override
 import paxos
 from other_pythons import OTHERS, output_of
 from paxos.group.system.results import Results
-from paxos.machine.replicated import serve_with, serving
-from paxos.testing import check_determinism
+from paxos.machine.replicated import join_node, serve_with
 
 
 class Color(enum.Enum):
@@ -153,24 +152,16 @@ def test_a_table_or_an_attribute_counts_only_once_it_is_used() -> None:
 def test_the_digest_follows_the_class_in_force() -> None:
     old, new = holding(1), Renamed()
     old.rows[1] = 2
+    join_node(new)
+    new.restore(saved(old))
     serve_with(new, Holder)
-    serving(new).restore(saved(old))
     assert (compared(new), new.digest()) == (compared(old), old.digest())
 
 
-def test_an_own_digest_replaces_the_attributes_but_not_the_tables() -> None:
-    class Own(Holder):
-        @override
-        def digest(self) -> str:
-            return str(len(self.items))
+def test_an_own_digest_is_refused() -> None:
+    with pytest.raises(TypeError, match=r"Own defines digest\(\)"):
 
-    one, other = holding(1, kind=Own), holding(2, kind=Own)
-    assert compared(one) == compared(other) != compared(holding(kind=Own))
-    other.rows[1] = 1
-    assert compared(one) != compared(other)
-
-
-@pytest.mark.proof
-def test_check_determinism_finds_the_order_of_a_set_in_an_attribute() -> None:
-    with pytest.raises(AssertionError, match="digest"):
-        check_determinism(Holder, [Holder.split("a b c d e f g h i j k l")])
+        class Own(Holder):
+            @override
+            def digest(self) -> str:
+                return ""

@@ -34,10 +34,8 @@ class Shop(paxos.Replicated):
     def rest(self) -> None: ...
 
 
-@pytest.mark.parametrize(("level", "times"), [(logging.INFO, 1), (logging.DEBUG, 2)])
-def test_only_the_debug_log_has_the_lines_of_a_replay(caplog: pytest.LogCaptureFixture, level: int, times: int) -> None:
+def test_a_restart_repeats_no_line(caplog: pytest.LogCaptureFixture) -> None:
     async def story() -> None:
-        logging.getLogger("paxos").setLevel(level)  # `run` has set another level, and restores the first one
         await world.node(1).execute(Shop.place("tea"))
         await world.sleep(1)
         await world.node(1).execute(Shop.rest())
@@ -47,7 +45,7 @@ def test_only_the_debug_log_has_the_lines_of_a_replay(caplog: pytest.LogCaptureF
         log.warning("open")
         await world.node(1).execute(Shop.place("jam"))
         lines = [each.message for each in caplog.records if each.name == log.name]
-        assert lines == [*["tea", "sent"] * times, "open", "jam"]
+        assert lines == ["tea", "sent", "open", "jam"]
 
     with SimCluster(Shop, nodes=1) as world:
         world.run(story())

@@ -8,8 +8,7 @@ from itertools import product
 import pytest
 
 import paxos
-from paxos.machine.events import event_value
-from paxos.machine.replicated import emit_into, prepare_state, serve_with, serving, wake
+from lone_leader import LoneLeader
 
 
 class OldTrail(paxos.Replicated):
@@ -52,7 +51,7 @@ class Replica:
     """A state machine, and the steps that it must have seen."""
 
     def __init__(self) -> None:
-        self.steps, self.events = "", []
+        self.steps = ""
         self.start()
         self.checkpoint()
 
@@ -60,31 +59,31 @@ class Replica:
         self.machine = Trail()
         self.version = 0
         self.machine._paxos_check()
-        emit_into(self.machine, lambda _, data: self.events.append(event_value(Trail, data)))
-        serve_with(self.machine, OldTrail, new=True)
+        self.leader = LoneLeader(self.machine, OldTrail)
 
     def add(self) -> None:
-        self.machine.apply_batch(0, [Trail.add().data])
+        self.leader.execute(Trail.add())
         self.steps += "a"
 
     def wake(self) -> None:
-        wake(self.machine)
+        self.leader.tentative.wake("", self.leader.tentative.machine.wake)
+        self.leader.commit()
         self.steps += "w"
 
     def upgrade(self) -> None:
         if self.version < 2:
             self.version += 1
-            prepare_state(self.machine, RELEASES[self.version])()
+            self.leader.lead(RELEASES[self.version])
 
     def checkpoint(self) -> None:
-        serving(self.machine).snapshot(written := io.BytesIO())
+        self.machine.snapshot(written := io.BytesIO())()
         self.saved = self.version, self.steps, written.getvalue()
 
     def go_back(self) -> None:
         self.version, self.steps, data = self.saved
-        self.events = [*self.steps]
-        serve_with(self.machine, RELEASES[self.version])
-        serving(self.machine).restore(io.BytesIO(data))
+        self.leader.events = [*self.steps]
+        self.machine.restore(io.BytesIO(data))
+        self.leader.lead(RELEASES[self.version])
 
     def restart(self) -> None:
         self.checkpoint()
@@ -103,7 +102,7 @@ class Replica:
     def verify(self, story: object) -> None:
         query = Trail.seen()
         assert query.method.result(self.machine.read(query.data)) == (self.steps, len(self.steps)), story
-        assert self.events == [*self.steps], story
+        assert self.leader.events == [*self.steps], story
 
 
 @pytest.mark.parametrize("count", [2, pytest.param(4, marks=pytest.mark.proof)])

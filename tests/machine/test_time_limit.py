@@ -2,7 +2,6 @@
 
 import contextlib
 import dataclasses
-import io
 import itertools
 import sys
 from collections.abc import Iterator
@@ -12,11 +11,12 @@ from typing import Any, ClassVar
 import pytest
 
 import paxos
+from lone_leader import LoneLeader
 from paxos import Table, command, query
 from paxos.machine import _call_limit
 from paxos.machine._call_limit import CallClock
-from paxos.machine.failed_calls import REPORTS, CallUndone, Decided, Unlimited
-from paxos.machine.replicated import emit_into, expect_replay, limit_calls, report_writes_to, serve_with
+from paxos.machine._calls import NotUndone
+from paxos.machine.replicated import limit_calls
 from paxos.machine.tables._transaction import TRANSACTIONS, store_of
 from paxos.recipes import Outbox
 from paxos.testing import SimCluster
@@ -26,6 +26,7 @@ from tests.support.nodes import cluster, free_port, story
 @dataclasses.dataclass
 class Order:
     items: list[str]
+    number: int = 0
 
 
 def forever() -> None:
@@ -90,20 +91,17 @@ class Plain(paxos.Replicated):
         return sum(1 for _ in range(end))
 
 
-class Threaded(Plain):
-    own_thread = True
-
-
 class Shop(Outbox[Order]):
     emits = str
     orders: Table[int, Order]
+    by_number = paxos.Index[Order]("orders", "number")
     last: int = 0
 
     @command
     def order(self) -> None:
         self.last += 1
-        self.orders[self.last] = Order([])
-        self.note(str(self.paxos.uuid4()))
+        self.orders[self.last] = Order([], self.last)
+        self.note(str(self.last) * 300)
         self.add_effect(Order([]))
 
     @command
@@ -119,23 +117,18 @@ class Shop(Outbox[Order]):
         self.recurse()
 
 
-class Bench:
+class Bench(LoneLeader):
     """Stands for the node of a state machine."""
 
     def __init__(self, kind: Any, line_seconds: float = 1e-3, clock: CallClock | None = None) -> None:
-        self.machine, self.seen = kind(), []
-        self.report = REPORTS[id(self.machine)] = lambda *what: self.seen.append(what)
-        emit_into(self.machine, self.report)
-        report_writes_to(self.machine, self.report)
+        super().__init__(kind())
+        self.machine = self.root
         clock = clock or CallClock()
         clock.line_seconds = line_seconds
         limit_calls(self.machine, clock)
 
-    def run(self, *calls: Any) -> Any:
-        return self.machine.apply_batch(0, [getattr(call, "data", call) for call in calls])
-
     def traces(self) -> object:
-        return self.machine.digest(), self.seen
+        return self.machine.digest(), self.events
 
 
 def calling(code: Any, *bases: type, raises: Any = (), **options: Any) -> tuple[Bench, Any]:
@@ -162,11 +155,10 @@ def tracing(function: Any) -> Iterator[None]:
 def test_an_endless_call_ends_and_names_its_line(how: str) -> None:
     bench, call = Bench(Plain), Plain.spin(how)
     for _ in range(2):
-        with pytest.raises(CallUndone, match=r"Plain\.spin has raised TimeoutError") as undone:
-            bench.run(Plain.fill(2), call)
-        assert (len(undone.value.outcomes), dict(bench.machine.numbers)) == (1, {0: 0, 1: 1})
+        _, outcome = bench.run(Plain.fill(2), call)
+        assert (bench.failures.pop(), bench.machine.numbers) == ("Plain.spin has raised TimeoutError", {0: 0, 1: 1})
         with pytest.raises(paxos.CommandFailed, match=r"test_time_limit.py, line \d+.* 0.1 s. Nothing was") as failed:
-            call.method.result(undone.value.outcome)
+            call.method.result(outcome)
         assert type(failed.value.__cause__) is TimeoutError
         with pytest.raises(TimeoutError, match=r"test_time_limit\.py, line"):
             bench.machine.read(Plain.search(how))
@@ -194,16 +186,16 @@ def test_the_interruption_spares_cleanup_and_short_code() -> None:
 
     for lines in range(200, 230):
         bench, call = calling(code, line_seconds=1 / lines)
-        with pytest.raises(CallUndone):
-            bench.run(call)
+        with pytest.raises(paxos.CommandFailed, match="time_limit"):
+            bench.execute(call)
         assert sum(steps) == 0
 
 
 def test_a_debugger_keeps_its_events() -> None:
     bench, names = Bench(Plain), []
     with tracing(lambda frame, *_: names.append(frame.f_code.co_name)):
-        with pytest.raises(CallUndone):
-            bench.run(Plain.spin("loop"))
+        with pytest.raises(paxos.CommandFailed, match="time_limit"):
+            bench.execute(Plain.spin("loop"))
         tree(0)
     assert {"forever", "tree"} <= {*names}
 
@@ -212,16 +204,16 @@ def test_which_commands_have_a_limit() -> None:
     class Off(Plain):
         time_limit = None
 
-    long, bench = Plain.fill(1000).data, Bench(Plain)
-    Bench(Off).run(long)
-    expect_replay(bench.machine, 5)
-    bench.run(long)
-    bench.machine.paxos.instance = 5
+    Bench(Off).execute(Plain.fill(1000))
+    bench = Bench(Plain)
     for kind in Plain, Off:  # the second stands for a frozen copy
-        serve_with(bench.machine, kind)
-        with pytest.raises(CallUndone) as undone:
-            bench.run(Unlimited(long), long)
-        assert len(undone.value.outcomes) == 1
+        bench.lead(kind)
+        with pytest.raises(paxos.CommandFailed, match="time_limit"):
+            bench.execute(Plain.fill(1000))
+    with pytest.raises(TimeoutError, match="time_limit"):
+        bench.tentative.wake("", forever)
+    with pytest.raises(TimeoutError, match="time_limit"):
+        bench.tentative.ask(forever)
 
 
 @pytest.mark.parametrize(("work", "late"), [(0, False), (60, True)])
@@ -233,8 +225,8 @@ def test_a_pause_does_not_count(monkeypatch: pytest.MonkeyPatch, work: int, late
     clock = CallClock(lambda seconds, tick: ticks.append(tick))
     bench, call = calling(lambda machine: [ticks.pop()() for _ in range(10)], clock=clock)
     for _ in range(2):
-        with pytest.raises(CallUndone) if late else contextlib.nullcontext():
-            bench.run(call, call, call)
+        bench.run(call, call, call)
+        assert bool(bench.failures) == late
         ticks.pop()()
         ticks.pop()()
         assert not ticks  # an idle node has no timer
@@ -249,36 +241,33 @@ def test_an_error_at_any_bytecode_leaves_no_trace(releases: bool, stride: int) -
     def trace(frame: Any, event: str, _: object) -> Any:
         nonlocal left
         frame.f_trace_opcodes = True
-        if event == "opcode" and bench.machine.last == 2 and (left := left - 1) == 0:
+        if event == "opcode" and bench.tentative.machine.last == 2 and (left := left - 1) == 0:
             raise MemoryError
         return trace
 
-    for position, middle in ((at, each) for at in itertools.count(1, stride) for each in (Decided(call, b""), call)):
-        bench, twin, left = Bench(Shop, 0), Bench(Shop, 0), position
+    (twin := Bench(Shop, 0)).run(call, call)
+    for position in itertools.count(1, stride):
+        bench, left = Bench(Shop, 0), position
         if releases:
-            TRANSACTIONS[id(bench.machine)].least_room = -1
-        twin.run(call, middle, call)
-        try:
-            with tracing(trace):
-                bench.run(call, call)
-        except CallUndone as stop:
-            undone += 1
-            bench.run(Decided(call, *stop.outcomes), middle, call)
-            assert bench.traces() == twin.traces(), position
-        except MemoryError:  # in the commit
-            pass
-        if left > 0:
+            TRANSACTIONS[id(bench.tentative.machine)].least_room = -1
+        with tracing(trace):
+            bench.tentative.run([call, call])
+            is_past_the_end, left = left > 0, 0
+        undone += len(bench.failures)
+        bench.run(*[call] * len(bench.failures))
+        assert bench.traces() == twin.traces(), position
+        if is_past_the_end:
             break
     assert undone > 1000 / stride
 
 
 def test_a_recursion_leaves_no_trace_wherever_the_stack_ends() -> None:
     def below(depth: int) -> None:
-        return below(depth - 1) if depth else bench.run(Shop.recurse())
+        return below(depth - 1) if depth else bench.execute(Shop.recurse())
 
     bench, twin = Bench(Shop, 0), Bench(Shop, 0)
     for depth in range(12):
-        with pytest.raises(CallUndone, match="RecursionError"):
+        with pytest.raises(paxos.CommandFailed, match="RecursionError"):
             below(sys.getrecursionlimit() - 200 + depth)
         assert bench.run(Shop.order()) == twin.run(Shop.order())
         assert bench.traces() == twin.traces()
@@ -291,32 +280,29 @@ def fail(kind: type[Exception] = OSError) -> None:
 @pytest.mark.parametrize(
     ("code", "raises", "error"),
     [
-        (lambda machine: fail(), Exception, CallUndone),
-        (lambda machine: fail(), OSError, None),
-        (lambda machine: fail(ImportError), (), ImportError),
-        (lambda machine: (machine._became_ready(), forever()), (), CallUndone),
-        (lambda machine: (machine.delete_job("a", 1), fail()), (), CallUndone),
-        (lambda machine: (machine.wake(), fail()), (), CallUndone),
-        (lambda machine: TRANSACTIONS[id(machine)].defer(fail), OSError, OSError),
-        (lambda machine: (store_of(machine.numbers).rows.swap(b"a", b"b"), fail()), OSError, SystemError),
+        (lambda machine: fail(), Exception, OSError),
+        (lambda machine: fail(), OSError, OSError),
+        (lambda machine: fail(ImportError), (), paxos.CommandFailed),
+        (lambda machine: (machine._became_ready(), forever()), (), paxos.CommandFailed),
+        (lambda machine: (machine.delete_job("a", 1), fail()), (), paxos.CommandFailed),
+        (lambda machine: (machine.wake(), fail()), (), paxos.CommandFailed),
+        (lambda machine: TRANSACTIONS[id(machine)].defer(fail), OSError, NotUndone),
+        (lambda machine: (store_of(machine.numbers).rows.swap(b"a", b"b"), fail()), OSError, NotUndone),
     ],
 )
 def test_only_a_call_without_a_trace_counts_as_undone(code: Any, raises: Any, error: Any) -> None:
     bench, call = calling(code, Outbox, raises=raises)
-    with pytest.raises(error) if error else contextlib.nullcontext():
-        bench.run(call)
-    with pytest.raises(CallUndone):
-        bench.run(Plain.spin("loop"))
+    with pytest.raises(error):
+        bench.execute(call)
+    assert bench.traces() == Bench(type(bench.root)).traces()
 
 
-def test_a_restore_forgets_the_writes_of_half_an_instance() -> None:
-    bench = Bench(Plain)
-    bench.machine.snapshot(stored := io.BytesIO())
-    with pytest.raises(CallUndone):
-        bench.run(Plain.fill(1), Plain.spin("loop"))
-    bench.machine.restore(io.BytesIO(stored.getvalue()))
-    bench.run(Plain.fill(0))
-    assert not bench.seen
+def test_an_own_thread_is_refused() -> None:
+    class Threaded(Plain):
+        own_thread = True
+
+    with pytest.raises(paxos.ConfigError, match="Threaded sets own_thread"):
+        Threaded()._paxos_check()
 
 
 @pytest.mark.parametrize("seconds", [0, -1, float("nan"), True, "10"])
@@ -357,15 +343,14 @@ def test_a_simulated_node_has_its_own_speed() -> None:
 
 
 @pytest.mark.proof
-@pytest.mark.parametrize("kind", [Plain, Threaded])
 @story
-async def test_a_real_node_interrupts_queries(tmp_path: Path, kind: type[Plain]) -> None:
+async def test_a_real_node_interrupts_queries(tmp_path: Path) -> None:
     address = f"127.0.0.1:{free_port()}"
-    async with cluster(tmp_path, 1, machine=kind, serve=address) as nodes, paxos.connect(address) as client:
+    async with cluster(tmp_path, 1, machine=Plain, serve=address) as nodes, paxos.connect(address) as client:
         for caller, how in (nodes[1], "loop"), (client, "stubborn"):
-            await caller.execute(kind.fill(1))
+            await caller.execute(Plain.fill(1))
             with pytest.raises(TimeoutError, match=r"test_time_limit\.py, line"):
-                await caller.read(kind.search(how), timeout=60)
+                await caller.read(Plain.search(how), timeout=60)
 
 
 def test_the_interruption_of_a_recursion_spares_the_cleanup_of_its_helpers() -> None:
@@ -384,23 +369,6 @@ def test_the_interruption_of_a_recursion_spares_the_cleanup_of_its_helpers() -> 
 
     for step in range(10, 30):
         bench, call = calling(lambda _: ways(99), line_seconds=step * 1e-4)
-        with pytest.raises(CallUndone):
-            bench.run(call)
+        with pytest.raises(paxos.CommandFailed, match="time_limit"):
+            bench.execute(call)
         assert not held
-
-
-def test_each_attempt_may_recurse_equally_deep() -> None:
-    def descend(depth: int) -> None:
-        reached[-1] = depth
-        descend(depth + 1)
-
-    (bench, call), reached = calling(lambda _: descend(0), line_seconds=0), []
-
-    def run(each: Any, below: int) -> None:
-        return run(each, below - 1) if below else bench.run(each)
-
-    for each, below in (call, 0), (Unlimited(call.data), 200), (call, 400), (call, 0):
-        reached.append(0)
-        with pytest.raises(CallUndone):
-            run(each, below)
-    assert max(reached) - min(reached) <= 3  # the simulator's tracing takes a few levels

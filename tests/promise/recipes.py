@@ -20,8 +20,7 @@ import msgspec
 import paxos
 from paxos.machine.declarations import rules_of
 from paxos.machine.deploy.schema import identity, schema_of
-from paxos.machine.outcomes import compared
-from paxos.machine.replicated import emit_into, state_in, wake
+from paxos.machine.replicated import state_in
 from paxos.recipes import Counter, Dict, Lock, Outbox, Queue
 from paxos.recipes.base import Recipe
 
@@ -87,8 +86,6 @@ class Player:
         self.machine = kind()
         self.machine.paxos.version = version
         self._rules = rules_of(kind)
-        self._events: list[object] = []
-        emit_into(self.machine, lambda topic, data: self._events.append((topic, data)))
 
     def play(self, step: Step) -> int:
         """Returns a checksum of the outcome, the events, the state and the timer."""
@@ -96,7 +93,7 @@ class Player:
         context.instance += 1
         context.steady, context.now, context.epoch, context.paused = step.steady, step.steady + 1e9, *step[1:3]
         if step.call == b"wake":
-            wake(machine)
+            machine.wake()
         elif step.name in self._rules.queries.methods:
             outcome = machine.read(step.call)
         else:
@@ -104,8 +101,14 @@ class Player:
                 (outcome,) = machine.apply_batch(context.instance, [step.call])
             except TypeError:  # an effect of an undeclared class; only a node turns this into an outcome
                 outcome = b"failed"
-        seen = repr((compared(outcome), self._events, machine.digest(), machine.wake_at()))
-        self._events.clear()
+        events = [(topic, self._rules.results.encode_result(event)) for topic, event in context.emitted]
+        # A release may change the text of an error, but not its class.
+        if outcome.startswith(b"\xc1e"):
+            outcome = self._rules.results.decode_result(outcome, 2)[0][0][1].encode()
+        elif outcome.startswith(b"\xc1r"):
+            outcome = b"refused"
+        seen = repr((outcome, events, machine.digest(), machine.wake_at()))
+        context.emitted.clear()
         return zlib.crc32(seen.encode())
 
 

@@ -26,8 +26,8 @@ import pytest
 
 import paxos
 from marks import nightly
-from paxos.machine.replicated import _FORMAT, _HEAD
 from paxos.machine.state import write_pieces
+from paxos.machine.tables.applied import _FORMAT, _HEAD
 from paxos.machine.tables.stored import StoredState, write_state
 
 PARIS = ZoneInfo("Europe/Paris")

@@ -9,7 +9,8 @@ import sys
 import types
 from typing import Any
 
-from paxos.machine.replicated import prepare_state, serve_with, serving
+from lone_leader import LoneLeader
+from paxos.machine.replicated import _empty_object, join_node
 from paxos.machine.tables._transaction import TRANSACTIONS
 from paxos.machine.tables.changes import Changes
 from paxos.machine.tables.names import names_of
@@ -70,24 +71,21 @@ def releases(text: str) -> list[Any]:
     return [each["M"] for each in modules(text)]
 
 
-def tried(machine: Any, kind: Any) -> None:
-    prepare_state(machine, kind)
-
-
 def moved(machine: Any, kind: Any) -> Any:
-    """Switches the object after a trial, and also its snapshot on a node that lacks its code."""
-    lacking = kind()
-    serving(machine).snapshot(stream := io.BytesIO())
-    tried(machine, kind)
-    prepare_state(machine, kind)()
-    serve_with(lacking, None)
-    serving(lacking).restore(io.BytesIO(stream.getvalue()))
-    prepare_state(lacking, kind)()
-    assert lacking.digest() == machine.digest()
-    return serving(machine)
+    """Returns a new object of ``kind`` with the state of ``machine``. The state passes a node that lacks its code."""
+    root, new = _empty_object(kind), _empty_object(kind)
+    machine.snapshot(before := io.BytesIO())
+    join_node(root)
+    root.restore(io.BytesIO(before.getvalue()))
+    leader = LoneLeader(root)
+    assert leader.lead(kind) == b"", "the next leader has nothing left to change"
+    leader.applied.snapshot(after := io.BytesIO())()
+    new.restore(io.BytesIO(after.getvalue()))
+    assert new.digest() == root.digest()
+    return new
 
 
 def upgraded(machine: Any, kind: Any) -> Any:
     """Like :func:`moved`, but with the rules for a new release. A rollback needs none of them."""
-    Changes(names_of(type(serving(machine))), kind).check_release()
+    Changes(names_of(type(machine)), kind).check_release()
     return moved(machine, kind)

@@ -6,9 +6,6 @@ from typing_extensions import disjoint_base
 from paxos.machine.codec._shapes import Shape
 from paxos.machine.codec.containers import Container
 
-SUMMED: Final[bytes]
-"""The first byte of a result that has its own checksum. Nodes compare only its first five bytes. No value begins with it."""
-
 FIELD_TAG: Final[bytes]
 """In a row, the first byte of the tag of a field."""
 
@@ -86,9 +83,7 @@ class Codec:
     ) -> list[Any]:
         """The reverse of :meth:`encode_call`. It builds no container or object whose class the shapes rule out."""
 
-    def encode_result(self, value: object, compared: bool) -> bytes:
-        """``compared``: nodes compare this result. It may then begin with :data:`SUMMED`, a checksum, and ``v``."""
-
+    def encode_result(self, value: object) -> bytes: ...
     def decode_result(self, data: bytes, start: int = 0) -> Any: ...
     def encode_row(self, row: object) -> bytes: ...
     def decode_row(self, data: bytes, objects: list[Any] | None = None) -> Any:

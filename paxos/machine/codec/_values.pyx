@@ -29,7 +29,6 @@ from fractions import Fraction
 import msgspec
 
 from paxos.machine.codec import _shapes, classes, containers, leaves
-from paxos.machine.codec._checksum import Checksum
 from paxos.machine.codec.errors import Malformed, MissingResource, Unknown, Unstorable
 from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet, in_order
 
@@ -61,7 +60,6 @@ cdef enum:
     LONGEST_CACHED_BYTES = 0x4000  # bytes of a layout
     KEY_LEVELS = 1000           # of tuples in a key
     OBJECT_LEVELS = 5           # the nesting levels charged for one object in a key, because hashing it needs Python frames
-    RESULT_STEPS = 0x4000       # for the checksum of a result
     LARGEST_CALL_BYTES = 0x40000000  # bytes of arguments or of a result
     INNER_DEFAULTS_BYTES = 0x10000  # bytes of the defaults that the objects within one default leave out
 
@@ -70,7 +68,6 @@ cdef enum Mode:
     ARGUMENTS       # those of a call in the log, and defaults
     RESULT, ROW
 
-SUMMED = b"\xc1"
 FIELD_TAG = bytes([FIELD])
 NO_VALUE = bytes([NOTHING])
 
@@ -178,7 +175,7 @@ cdef class Codec:
                     tuple shapes not None):
         return new_reader(self, CALL, data, start).arguments(wanted, names, shapes)
 
-    def encode_result(self, value, bint compared):
+    def encode_result(self, value):
         cdef int byte = _only_byte(value)
         if byte >= 0:
             return ONE_BYTE[byte]
@@ -187,12 +184,7 @@ cdef class Codec:
         if writer.repeated is not None:
             writer.again()
             writer.whole(value)
-        if not compared or (writer.mutables < 2 and not writer.has_nan):
-            return writer.taken()
-        # The bytes may differ between correct nodes. For example, a module constant is no longer shared after a restore.
-        checksum = Checksum(RESULT_STEPS)
-        checksum.add(value)
-        return b"".join((SUMMED, (checksum.value & 0xFFFFFFFF).to_bytes(4, "little"), b"v", writer.taken()))
+        return writer.taken()
 
     def decode_result(self, bytes data not None, Py_ssize_t start=0):
         if start == 0 and len(data) == 1 and <uint8_t>data[0] <= TRUE:
@@ -328,9 +320,8 @@ cdef class Writer:
     cdef dict numbers           # by address
     cdef list kept              # the objects in `numbers`, so that no other object gets their address
     cdef set repeated           # addresses
-    cdef bint second_pass, has_nan
+    cdef bint second_pass
     cdef bint at_once           # true while writing the items of an immutable container
-    cdef Py_ssize_t mutables    # the number of visits to values that could be shared
     cdef Py_ssize_t copies      # in arguments: the number of visits to values that were written before
     cdef tuple around           # in a row: the frozen objects that enclose the current value, as a linked list
     cdef dict layouts
@@ -479,11 +470,9 @@ cdef class Writer:
             return self.put_sized(<bytes>value)
         if kind is float:
             real = value
-            self.has_nan |= real != real
             self.put_byte(FLOAT)
             return self.put_all(ONE_NAN) if real != real and self.mode == ROW else self.put(&real, 8)
         if kind is tuple or kind is list or kind is dict:
-            self.mutables += kind is not tuple
             if shared and kind is not tuple and self.refers(value):
                 return 0
             self.put_byte(TUPLE if kind is tuple else LIST if kind is list else DICT)
@@ -504,7 +493,6 @@ cdef class Writer:
         if self.mode == CALL and (access.leaf >= 0 or access.is_enum):
             _small(value)
         if access.leaf >= 0:
-            self.has_nan |= type(value) is complex and <bint>(value != value)
             self.put_byte(LEAF)
             self.put_byte(access.leaf)
             data = encode_leaf(access.leaf, value)
@@ -520,7 +508,6 @@ cdef class Writer:
             self.put_byte(MEMBER)
             self.put_sized((<tuple>names)[0])
             return self.put_sized((<tuple>names)[1])
-        self.mutables += 1
         if may_repeat and access.is_value and self.mode == ROW:
             return self.repeated_value(value, access, depth)
         if may_repeat and self.refers(value):

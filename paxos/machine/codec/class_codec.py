@@ -289,7 +289,7 @@ class TolerantCodec(ClassCodec):
     def decode_result(self, data: bytes, start: int = 0) -> Any:
         value = super().decode_result(data, start)
         try:
-            self.encode_result(value, False)  # raises Undeclared if a stand-in would reach the caller
+            self.encode_result(value)  # raises Undeclared if a stand-in would reach the caller
         except Undeclared as error:
             raise Unknown(stands_for(error.kind)) from None
         except Unstorable as error:

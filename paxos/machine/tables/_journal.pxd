@@ -2,7 +2,7 @@ cimport cython
 from libc.stdint cimport uint8_t, uint64_t
 from paxos.machine.tables._rows cimport Rows
 
-# The kinds of changes, as the log has them. docs/internals/formats.md explains them.
+# The kinds of changes, as the log has them. docs/internals/value-format.md explains them.
 cdef enum:
     CALL = 1
     TIMER = 2

@@ -93,13 +93,15 @@ cdef class Sections:
                 continue
             if kind == SELECT:
                 rows, are_attributes = self.sections.get(key), not key
+                if rows is None:
+                    raise ValueError(f"a commit changes the table {key[:100]!r}, which the state lacks")
             elif kind == EVENT:
                 events.append((key, value))
             elif kind == LAYOUT:
                 self._lay_out(value)
                 rows = None
             elif rows is None:
-                raise ValueError("a commit changes a table that the state lacks")
+                raise ValueError(f"a commit has a change of the kind {kind} outside of a table")
             elif kind == PUT or kind == DELETE:
                 if are_attributes:
                     assigned[key.decode()] = None

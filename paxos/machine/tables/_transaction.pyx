@@ -33,7 +33,7 @@ from functools import partial
 from weakref import getweakrefcount
 
 from paxos.machine.codec.classes import describe
-from paxos.machine.codec.errors import Malformed, Unstorable
+from paxos.machine.codec.errors import Malformed, MissingResource, Unstorable
 from paxos.machine.codec.row_codec import comes_back_alike
 from paxos.machine.codec.texts import brief, path_text, path_to, with_class
 from paxos.machine.tables._keys import check_zones, encode_bound, has_datetimes
@@ -815,7 +815,7 @@ cdef class TableTransaction:
 
     cdef bytes encoded_arguments(self, tuple args, dict kwargs):
         try:
-            return self.codec.encode_result([each for each in (*args, *kwargs.values()) if not is_scalar(each)], False)
+            return self.codec.encode_result([each for each in (*args, *kwargs.values()) if not is_scalar(each)])
         except Unstorable:
             return None
 
@@ -951,7 +951,7 @@ cdef bytes _attribute_bytes(TableTransaction transaction, machine, name, value):
     try:
         data = transaction.kept.get(name) or transaction.codec.encode_row(value)
         transaction.codec.read_row(data)        # each later leader must read it, before it can run any command
-    except (Unstorable, Malformed) as error:
+    except (Unstorable, Malformed, MissingResource) as error:
         raise TypeError(f"{type(machine).__name__}.{name} could not be read back: {error}. Store another value") from None
     return data
 

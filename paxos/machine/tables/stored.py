@@ -7,7 +7,6 @@ from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 
-from paxos.machine._checksums import checksum_of
 from paxos.machine.codec.classes import describe
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.stored_names import stored_name
@@ -152,21 +151,6 @@ def copy_for(table: Table[Any, Any], item: object) -> Any:
         return codec.decode_row(codec.encode_row(item))
     except Unstorable as error:
         raise TypeError(f"the item {type(item).__name__}{path_to(error.value, item)} {error}") from None
-
-
-def checksums_in(machine: object) -> dict[str, int]:
-    """Returns the checksums of the attributes and the tables, by stored names. It reads no row.
-
-    An attribute counts by its bytes, because a restore keeps only these. Empty tables and unassigned attributes are left out,
-    because a release of the library may add them to a recipe (rule 84).
-    """
-    owner: type = type(machine)
-    transaction = TRANSACTIONS[id(machine)]
-    found = {name: table.rows.checksum for name, table in stores_in(machine).items() if table.rows.count}
-    for name, value in vars(machine).items():
-        if name in rules_of(owner).hints and name not in transaction.tables:
-            found[name] = checksum_of(transaction.codec.encode_row(value))
-    return {stored_name(owner, name): each for name, each in found.items()}
 
 
 def held_by(machine: object) -> StoredState:

@@ -17,7 +17,6 @@ from hypothesis import strategies as st
 import paxos
 from drawn_values import LEAVES, STYLES, Arguments, Drawn, Values, restored, rounds, snapshot_of
 from other_pythons import OTHERS, output_of
-from paxos.machine import outcomes
 from paxos.machine.codec._checksum import Checksum
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.row_codec import BareCodec, RowCodec
@@ -53,7 +52,7 @@ def expect_none(found: str | None) -> None:
 
 
 def as_result(kind: Any, value: object) -> Any:
-    return kind.put(None).method.result(rules_of(kind).results.encode_result(value, True))
+    return kind.put(None).method.result(rules_of(kind).results.encode_result(value))
 
 
 def without_nan(leaves: list[object]) -> list[object]:
@@ -268,7 +267,7 @@ def summaries() -> list[object]:
     for seed in range(60):
         value = Arguments(drawn, Random(seed)).value(4), {f"tag {each}" for each in range(seed)}
         call = drawn.module.Box.put(value)
-        outcome = outcomes.compared(box.apply_batch(0, [call.data])[0])
+        outcome = call.method.result(*box.apply_batch(0, [call.data]))
         found.append((checksum(value), checksum(value, 50), checksum(call.data), checksum(outcome)))
     return [*found, box.digest()]
 

@@ -31,7 +31,7 @@ from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.classes import type_name
 from paxos.machine.codec.texts import exact
 from paxos.machine.tables._rows import Rows
-from paxos.machine.tables.stored import pinned
+from paxos.machine.tables.stored import held_by
 from same_values import difference
 
 
@@ -126,7 +126,7 @@ VALUES: list[tuple[object, bytes]] = [
 @pytest.mark.parametrize(("value", "data"), VALUES, ids=range(len(VALUES)))
 def test_values(value: object, data: bytes) -> None:
     method = Shop.put(0).method
-    assert method.codec.logged.encode_result(value, False) == data
+    assert method.codec.logged.encode_result(value) == data
     assert difference(value, method.result(data)) is None
     if type(value) not in (dict, partial) and value != [SHARED, SHARED]:  # a new call has no classes and no references
         assert Shop.put(value).data == b"put(value)" + data
@@ -162,7 +162,7 @@ def test_calls_and_outcomes() -> None:
 
 def test_the_checksum_of_a_result() -> None:
     """Logs have these checksums, and a replay compares them."""
-    data = Shop.put(0).method.codec.logged.encode_result([value for value, _ in VALUES], False)
+    data = Shop.put(0).method.codec.logged.encode_result([value for value, _ in VALUES])
     assert outcome(b"put(value)" + data)[:6] == bytes.fromhex("c1dad2380276")
 
 
@@ -178,14 +178,15 @@ def test_a_snapshot_with_deep_content() -> None:
     shop.value, shop.rows[1] = (deep, 8), Order(5)
     value = b"\x88\x02" + b"\x88\x01" * 100 + b"\x08" + b"\x07"
     entry = b"\x02\x08\x81\x01\x8b\x04" + zlib.crc32(b"Order").to_bytes(4, "little") + b"\x05\x93"
-    first = [pinned(shop).recorded, {"value": value}, {"limit": b"\x09"}, {"rows": [2, Rows([entry]).checksum, []]}]
-    snapshot = b"\x04\0\0\0" + stream(msgspec.msgpack.encode(first)) + stream(entry)
+    layout = [held_by(shop).recorded, {"limit": b"\x09", "value": b"\x80"}, {"rows": [2, {}]}]
+    first = [msgspec.msgpack.encode(layout), {"value": value}, [[Rows([entry]).checksum, []]]]
+    snapshot = b"\x05\0\0\0" + stream(msgspec.msgpack.encode(first)) + stream(entry)
     assert snapshot_of(shop) == snapshot
     assert restored(Shop, snapshot).value == shop.value
 
 
 def test_the_recorded_schema() -> None:
-    forms, names, earlier, has_changed = msgspec.msgpack.decode(pinned(Shop()).recorded)
+    forms, names, earlier, has_changed = msgspec.msgpack.decode(held_by(Shop()).recorded)
     assert (forms["Order"], forms["collections.Counter"]) == (
         ["", {"count": None, "note": b"\x86\0"}, {}],
         ["dict", {}, {}],
@@ -213,7 +214,7 @@ def test_the_recorded_schema() -> None:
 )
 def test_ipv6_has_the_same_bytes_on_every_python(value: object, text: bytes) -> None:
     table = ClassCodec((), {})
-    data = table.encode_result(value, True)
+    data = table.encode_result(value)
     assert data.endswith(text)
     assert repr(table.decode_result(data)) == repr(value)
 
@@ -221,9 +222,9 @@ def test_ipv6_has_the_same_bytes_on_every_python(value: object, text: bytes) -> 
 def test_what_python_has_renamed_keeps_its_name() -> None:
     statuses = [*map(http.HTTPStatus, (413, 414, 416, 422))]
     table, checksum = ClassCodec([http.HTTPStatus], {}), Checksum(1000)
-    data = table.encode_result(statuses, True)
+    data = table.encode_result(statuses)
     checksum.add(statuses)
-    assert table.decode_result(data, 6 if data[0] == 0xC1 else 0) == statuses
+    assert table.decode_result(data) == statuses
     assert data.endswith(sized(b"UNPROCESSABLE_ENTITY"))
     assert exact(statuses[0]) == "http.HTTPStatus.REQUEST_ENTITY_TOO_LARGE"
     assert type_name(re.error) == "re.error"

@@ -23,7 +23,7 @@ from paxos.machine.codec.row_codec import BareCodec, class_id
 from paxos.machine.declarations import rules_of
 from paxos.machine.outcomes import refused
 from paxos.machine.tables._transaction import store_of
-from paxos.machine.tables.stored import pinned
+from paxos.machine.tables.stored import held_by
 
 INT, STR, BYTES, TUPLE, LIST, DICT, OBJECT, LEAF, CLASS, SHARED, AGAIN = (
     bytes([tag]) for tag in (0x83, 0x86, 0x87, 0x88, 0x89, 0x8A, 0x8B, 0x8C, 0x8E, 0x8F, 0x90)
@@ -129,7 +129,7 @@ class InRow:
 
 def as_state(value: bytes) -> bytes:
     """Returns the snapshot of a Target whose attribute has these bytes."""
-    return snapshot_with(pinned(Target())._replace(assigned={"value": value}, defaults={}))
+    return snapshot_with(held_by(Target())._replace(assigned={"value": value}, defaults={}))
 
 
 def call(machine: Any, data: bytes) -> bytes:
@@ -352,7 +352,7 @@ def attack(seed: int, inputs: int) -> None:
     raised = [call(Target(), failing.data)]
 
     def restore(recorded: bytes) -> None:
-        restored(kind, snapshot_with(pinned(box)._replace(recorded=recorded))).rows.get(0)
+        restored(kind, snapshot_with(held_by(box)._replace(recorded=recorded))).rows.get(0)
 
     def propose(data: bytes) -> None:
         fresh = kind()
@@ -372,7 +372,7 @@ def attack(seed: int, inputs: int) -> None:
             (failing.method.result, mutated(dice, raised, 6), outcomes),
             (codec.decode_row, mutated(dice, rows, 0), (Malformed, MissingResource)),
             (bare.decode_row, mutated(dice, rows, 0), (Malformed, MissingResource)),
-            (restore, mutated(dice, [pinned(box).recorded], 0), (ValueError, MissingResource)),
+            (restore, mutated(dice, [held_by(box).recorded], 0), (ValueError, MissingResource)),
         ):
             try:
                 use(data)

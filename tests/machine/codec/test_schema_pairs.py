@@ -15,10 +15,11 @@ from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
 
 import paxos
-from drawn_values import module_of, rounds, snapshot_of
-from paxos.machine import outcomes
+from drawn_values import module_of, rounds
+from paxos.machine.context import Context
 from paxos.machine.deploy.schema import check_release, differences, schema_of
-from paxos.machine.replicated import prepare_state, serve_with, serving, state_in
+from paxos.machine.replicated import applied_state, join_node, serve_with, serving, state_in
+from paxos.machine.tentative import Tentative
 from paxos.testing import SimCluster
 
 #: The values of each plain type. The first two may be defaults.
@@ -231,59 +232,59 @@ def without(names: Collection[str], value: Any) -> Any:
 
 
 class Nodes:
-    """Three state machines that apply the same calls, without a cluster."""
+    """Three state machines that lead in turn, without a cluster."""
 
     def __init__(self, code: Code, dice: Random) -> None:
-        self.dice, self.codes, self.in_force = dice, [code], code.plan
-        self.machines = [code.shop() for _ in range(3)]
-        self.log: list[tuple[int, bytes, bytes]] = []
-        self.snapshots = [(0, 0, snapshot_of(self.machines[0]))]
+        self.dice, self.in_force, self.frozen = dice, code.plan, code.shop
+        self.machines, self.kinds = [code.shop() for _ in range(3)], [code.shop] * 3
+        self.log: list[bytes] = []
+        self.outcomes: list[bytes] = []
+        self.snapshots: list[tuple[int, bytes]] = []
+        for machine in self.machines:
+            join_node(machine)
+        self.commit()
+
+    def commit(self, *calls: bytes) -> None:
+        index = self.dice.randrange(3)
+        tentative = Tentative(self.machines[index], self.kinds[index], Context(), pytest.fail)
+        self.outcomes += tentative.run(calls)
+        self.log.append(tentative.take())
+        for machine, kind in zip(self.machines, self.kinds, strict=True):
+            applied_state(machine).apply_changes(self.log[-1], print)
+            serve_with(machine, kind)
+        self.machines[index].snapshot(stream := io.BytesIO())()
+        self.snapshots.append((len(self.log), stream.getvalue()))
 
     def restart(self, index: int, code: Code, *, frozen: bool = True) -> None:
         """The node starts from any checkpoint of any node, and applies the rest of the log."""
-        start, version, snapshot = self.dice.choice(self.snapshots)
-        machine = self.machines[index] = code.shop()
-        serve_with(machine, (self.codes[version] if frozen else code).shop)
-        serving(machine).restore(io.BytesIO(snapshot))
-        for in_force, data, outcome in self.log[start:]:
-            if in_force > version:
-                self.switch(machine)
-                version = in_force
-            assert outcomes.compared(machine.apply_batch(0, [data])[0]) == outcome
-
-    def switch(self, machine: Any) -> None:
-        prepare_state(machine, self.codes[-1].shop)()
+        start, snapshot = self.dice.choice(self.snapshots)
+        join_node(machine := code.shop())
+        self.machines[index], self.kinds[index] = machine, self.frozen if frozen else code.shop
+        machine.restore(io.BytesIO(snapshot))
+        for changes in self.log[start:]:
+            applied_state(machine).apply_changes(changes, print)
+        serve_with(machine, self.kinds[index])
 
     def upgrade(self, code: Code) -> None:
-        """The first node has only the bytes of a checkpoint."""
-        self.codes.append(code)
-        self.in_force = code.plan
-        serve_with(self.machines[0], None)
-        serving(self.machines[0]).restore(io.BytesIO(self.snapshots[-1][2]))
-        for machine in self.machines:
-            self.switch(machine)
+        self.in_force, self.frozen, self.kinds = code.plan, code.shop, [code.shop] * 3
+        self.commit()
 
     def work(self, *callers: Code) -> None:
         for code in callers * 3:
             call, entries, given = code.call(self.dice)
             before = plain(serving(self.machines[0]))
-            results = [machine.apply_batch(0, [call.data])[0] for machine in self.machines]
-            (outcome,) = {*map(outcomes.compared, results)}
-            self.log.append((len(self.codes) - 1, call.data, outcome))
+            self.commit(call.data)
             state, *others = (plain(serving(machine)) for machine in self.machines)
             assert others == [state, state]
             assert len({serving(machine).digest() for machine in self.machines}) == 1
-            if results[0][5:6] == b"r" and outcome != results[0]:
+            if self.outcomes[-1].startswith(b"\xc1r"):
                 assert code.plan is not self.in_force
                 assert state == before
             else:
                 retired = self.in_force.retired.get("fields", ())
                 assert_arrived(without(retired, plain(given)), state["log"][-1], entries, code.plan)
                 if code.plan is self.in_force:
-                    assert plain(call.method.result(results[0])) == state["orders"][-1]
-        self.snapshots.append(
-            (len(self.log), len(self.codes) - 1, snapshot_of(serving(self.dice.choice(self.machines))))
-        )
+                    assert plain(call.method.result(self.outcomes[-1])) == state["orders"][-1]
 
 
 def for_each_change(examples: int, test: Any) -> None:
@@ -316,7 +317,7 @@ def test_under_one_version_a_change_is_refused_or_harmless(examples: int) -> Non
             nodes.work(old, new)
             nodes.restart(index, code, frozen=False)
         nodes.work(old, new)
-        assert all(outcome[:1] != b"\xc1" for _, _, outcome in nodes.log), "a call was refused"
+        assert all(outcome[:1] != b"\xc1" for outcome in nodes.outcomes), "a call was refused"
 
     for_each_change(examples, test)
 
@@ -335,7 +336,7 @@ def test_with_a_new_version_all_nodes_stay_equal(examples: int) -> None:
             nodes.restart(index, code)
         before = plain(serving(nodes.machines[0]))
         try:
-            prepare_state(nodes.machines[0], new.shop)
+            Tentative(nodes.machines[0], new.shop, Context(), print)
         except TypeError as error:  # some stored values do not fit
             if name not in str(error):
                 raise

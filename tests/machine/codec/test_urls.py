@@ -51,7 +51,7 @@ copy.restore(io.BytesIO(stream.getvalue()))
 assert (copy.last, [*copy.rows.values()]) == (hook.site, [hook, Plain(hook.site), hook.site])
 print(pydantic.VERSION, *sorted(schema_of(state_in(hooks)).items()), sep="\\n")
 print(copy.rows[0].model_dump_json(), hooks.digest(), stream.getvalue(), sep="\\n")
-print(state_in(hooks).rules.results.encode_result([hook, hook.site], True))
+print(state_in(hooks).rules.results.encode_result([hook, hook.site]))
 """
 OLD = str(Path(sys.prefix, "programs", "pydantic"))
 
@@ -81,7 +81,7 @@ def test_an_old_pydantic_needs_classes_with_different_schemes(tmp_path: Path) ->
 @pytest.mark.parametrize("kind", [pydantic.AnyUrl, pydantic.HttpUrl])
 def test_a_url_keeps_its_class(kind: type) -> None:
     codec, url = ClassCodec([kind], {}), kind("http://a.b/")
-    data = codec.encode_result(url, False)
+    data = codec.encode_result(url)
     assert data.endswith(f"{kind.__name__} http://a.b/".encode())
     assert repr(codec.decode_result(data)) == repr(url)
 
@@ -90,7 +90,7 @@ def test_a_url_keeps_its_class(kind: type) -> None:
 def test_the_bytes_of_a_url_name_no_other_class(name: bytes, error: type[Exception]) -> None:
     codec = ClassCodec([], {})
     with pytest.raises(error, match=name.decode()):
-        codec.decode_result(codec.encode_result(pydantic.HttpUrl("http://a.b/"), False).replace(b"HttpUrl", name))
+        codec.decode_result(codec.encode_result(pydantic.HttpUrl("http://a.b/")).replace(b"HttpUrl", name))
 
 
 class Sites(paxos.Replicated):

@@ -15,9 +15,8 @@ from typing import Any
 import pytest
 
 from paxos.machine.codec.row_codec import BareCodec
-from paxos.machine.replicated import serving
 from paxos.machine.tables._transaction import TRANSACTIONS
-from paxos.machine.tables.stored import pinned
+from paxos.machine.tables.stored import held_by
 from paxos.machine.tables.view import Recorded
 from tests.support.two_releases import module, moved, upgraded
 
@@ -131,7 +130,7 @@ class Story:
         return given
 
     def write(self, key: int, *, with_part: bool = False) -> None:
-        machine, classes = serving(self.root), self.release.classes
+        machine, classes = self.root, self.release.classes
         table = getattr(machine, self.release.table)
 
         def command() -> None:
@@ -147,15 +146,15 @@ class Story:
 
     def check(self) -> None:
         """The class shows the values of the model, and a reader without classes also finds the hidden ones."""
-        machine = serving(self.root)
-        state, rows = pinned(machine), [*getattr(machine, self.release.table).values()]
+        machine = self.root
+        state, rows = held_by(machine), [*getattr(machine, self.release.table).values()]
         for stored, objects in {"M": [machine], "Row": rows, "Part": [each.part for each in rows]}.items():
             for found, values in zip(objects, self.model[stored].values(), strict=True):
                 for name, each in self.release.classes[stored].fields.items():
                     assert getattr(found, each.name) == eval(self.release.literal(each.type, values[name]), self.code)
         read = BareCodec(Recorded.decode(state.recorded).forms).decode_row
         bare = [vars(read(data)) for _, data in state.tables["rows"].encoded()]
-        attributes = {name: read(data) for name, data in (state.assigned | state.defaults).items()}
+        attributes = {name: read(data) for name, data in (state.defaults | state.assigned).items()}
         for stored, dicts in {"M": [attributes], "Row": bare, "Part": [vars(each["part"]) for each in bare]}.items():
             for found, values in zip(dicts, self.model[stored].values(), strict=True):
                 plain = {
@@ -237,9 +236,9 @@ class Story:
                     return f'retired\\("{kind.retired.pop(0)}"\\) again'
 
     def switch(self, release: Release, code: dict[str, Any], move: Any) -> None:
-        before = [*pinned(serving(self.root)).tables["rows"].encoded()]
-        move(self.root, code["M"])
-        assert [*pinned(serving(self.root)).tables["rows"].encoded()] == before
+        before = [*held_by(self.root).tables["rows"].encoded()]
+        self.root = move(self.root, code["M"])
+        assert [*held_by(self.root).tables["rows"].encoded()] == before
         self.release, self.code = release, code
         for stored, kind in release.classes.items():
             for values in self.model[stored].values():

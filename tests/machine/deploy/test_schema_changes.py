@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from paxos.machine.replicated import reads_rows, serving
-from paxos.machine.tables.stored import pinned
+from paxos.machine.tables.stored import held_by
 from tests.support.two_releases import FROZEN, MUTABLE, machine_text, module, moved, releases, upgraded
 
 TYPES = """
@@ -210,10 +210,10 @@ def test_a_new_default_affects_only_new_objects(style: str) -> None:
     body = "t: paxos.Table[int, Order]; fee: int = «1→2»"
     machine, new = pair(f"{style}\n    tax: int = «7→19»", body, "self.t[0] = Order()")
     assert not reads_rows(machine, new)
-    rows = [*pinned(machine).tables["t"].encoded()]
+    rows = [*held_by(machine).tables["t"].encoded()]
     (after := upgraded(machine, new)).run("self.t[0]; self.t[1] = Order()")
     assert (after.t[0].tax, after.t[1].tax, after.fee, new().fee) == (7, 19, 1, 2)
-    assert [*pinned(after).tables["t"].encoded()][:1] == rows
+    assert [*held_by(after).tables["t"].encoded()][:1] == rows
     assert [each.tax for each in moved(machine, type(machine)).t.values()] == [7, 19]
 
 

@@ -17,7 +17,7 @@ from drawn_values import restored, snapshot_of, snapshot_with
 from paxos.machine.codec.row_codec import Form
 from paxos.machine.state import next_piece, write_pieces
 from paxos.machine.tables._rows import Rows
-from paxos.machine.tables.stored import pinned, read_state
+from paxos.machine.tables.stored import held_by, read_state
 from paxos.machine.tables.view import Recorded
 
 
@@ -62,13 +62,13 @@ DEFAULTS = {
 
 
 def schema() -> Recorded:
-    return Recorded.decode(pinned(Shop()).recorded)
+    return Recorded.decode(held_by(Shop()).recorded)
 
 
 def restore_with(recorded: object) -> Any:
     shop = Shop()
     shop.rows.update({1: Order(), 2: Cell(), 3: Board()})
-    return restored(Shop, snapshot_with(pinned(shop)._replace(recorded=msgspec.msgpack.encode(recorded))))
+    return restored(Shop, snapshot_with(held_by(shop)._replace(recorded=msgspec.msgpack.encode(recorded))))
 
 
 @pytest.mark.parametrize("name", DEFAULTS)
@@ -158,6 +158,7 @@ def test_rows_are_in_order_and_not_empty(second: bytes) -> None:
 )
 def test_a_forged_type_of_keys_is_refused(key_type: Any) -> None:
     """Compiled code uses such a number as an index without a check."""
-    write_pieces(file := io.BytesIO(), [msgspec.msgpack.encode((b"", {}, {}, {"rows": (key_type, 0, [])}))])
+    layout = msgspec.msgpack.encode((b"", {}, {"rows": (key_type, {})}))
+    write_pieces(file := io.BytesIO(), [msgspec.msgpack.encode((layout, {}, [(0, ())]))])
     with pytest.raises(ValueError, match=r"unknown type of keys|list of the tables.*(recursion|overflow)"):
         read_state(partial(next_piece, io.BytesIO(file.getvalue() + bytes(4)), "Shop"))

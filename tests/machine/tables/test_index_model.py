@@ -11,10 +11,9 @@ from typing import Any
 import pytest
 
 import paxos
+from lone_leader import LoneLeader
 from marks import proofs
-from paxos.machine.replicated import begin_snapshot
 from paxos.machine.tables._transaction import TRANSACTIONS
-from two_releases import moved
 
 
 class No(Exception):
@@ -65,6 +64,8 @@ def interpret(self: Any, steps: list[Any], hand: list[Row], seen: list[Any]) -> 
                     interpret(self, more[1], hand, seen)
             case "call":
                 self.inner(more[1], hand, seen)
+            case "clear":
+                self.rows.clear()
             case "raise":
                 raise No
 
@@ -162,7 +163,9 @@ def bounds_for(rng: random.Random, index: str) -> dict[str, Any]:
 def program(rng: random.Random, depth: int = 0) -> list[Any]:
     verbs = ["put", "take", "edit", "touch"] * 3 + ["delete", "move", "find", "count", "range", "range", "raise"]
     steps = []
-    for verb in rng.choices(verbs + ["loop", "loop", "call"] * (depth < 2), k=rng.randrange(3 if depth else 9)):
+    for verb in rng.choices(
+        (verbs + ["loop", "loop", "call"] * (depth < 2)) * 3 + ["clear"], k=rng.randrange(3 if depth else 9)
+    ):
         row, index = {name: rng.choice(each) for name, each in DOMAINS.items()}, rng.choice([*INDEXES])
         more: Any = bounds_for(rng, index)
         if verb in ("loop", "call"):
@@ -178,27 +181,26 @@ def outcome(call: Any, argument: Any) -> object:
         return type(error)
 
 
-def restored(stream: io.BytesIO, kind: Any) -> Any:
-    (machine := kind()).restore(io.BytesIO(stream.getvalue()))
-    return machine
-
-
 @pytest.mark.parametrize("seeds", [range(6), *proofs(range(10, 1010))], ids=["600 programs", "100,000 programs"])
 def test_each_index_equals_a_sort_of_its_table(seeds: range) -> None:
     for seed in seeds:
         rng, model, alone, applied = random.Random(seed), Model(), Real(), Real()
+        leader = LoneLeader(applied)
         TRANSACTIONS[id(alone)].least_room = -1  # this object releases each row as soon as it can
-        for instance in range(100):
+        for _ in range(100):
             call = Real.outer(steps := program(rng))
             expected = outcome(model.outer, steps)
-            write = begin_snapshot(applied, stream := io.BytesIO())
+            write = applied.snapshot(stream := io.BytesIO())
             assert outcome(alone.outer, steps) == expected, (seed, steps)
-            assert outcome(call.method.result, *applied.apply_batch(instance, [call.data])) == expected, (seed, steps)
+            assert outcome(leader.execute, call) == expected, (seed, steps)
             if rng.random() < 0.1:  # a restart from a checkpoint that was written during the command
                 write()
-                (applied := restored(stream, Real)).apply_batch(instance, [call.data])
+                applied.restore(io.BytesIO(stream.getvalue()))
+                leader.applied.apply_changes(leader.changes, max)
+                leader.lead(Real)
             if rng.random() < 0.01:
-                applied = moved(moved(applied, rng.choice([Bare, Other])), Real)
+                leader.lead(rng.choice([Bare, Other]))
+                leader.lead(Real)
             for name in INDEXES:
                 assert [*getattr(applied, name).items()] == [*getattr(model, name).items()], (seed, steps)
             assert alone.digest() == applied.digest(), (seed, steps)

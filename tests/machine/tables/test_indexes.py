@@ -18,10 +18,10 @@ from paxos.machine.deploy.schema import differences, schema_of
 from paxos.machine.deploy.source import source_of
 from paxos.machine.replicated import state_in
 from paxos.machine.tables._transaction import TRANSACTIONS, store_of
-from paxos.machine.tables.stored import pinned, read_state, write_state
+from paxos.machine.tables.stored import held_by, read_state, write_state
 from paxos.machine.tables.view import view_of
 from paxos.testing import SimCluster
-from two_releases import FROZEN, MUTABLE, modules, moved, releases, tried
+from two_releases import FROZEN, MUTABLE, modules, moved, releases
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
 
@@ -96,11 +96,11 @@ def test_the_keys_of_an_index(shop: Shop) -> None:
     ],
 )
 def test_a_mistake_changes_nothing(shop: Shop, code: str, error: str) -> None:
-    before = shop.digest(), [head for head, _ in pinned(shop).tables["orders"].indexes]
+    before = shop.digest(), [each.rows.zones for each in store_of(shop.orders).indexes]
     for call in (lambda shop, code: code(), run):
         with pytest.raises((TypeError, ValueError, paxos.DuplicateKey), match=error):
             call(shop, lambda: exec(code, globals(), {"shop": shop}))
-        assert (shop.digest(), [head for head, _ in pinned(shop).tables["orders"].indexes]) == before
+        assert (shop.digest(), [each.rows.zones for each in store_of(shop.orders).indexes]) == before
 
 
 def test_a_checkpoint_remembers_the_zones_and_builds_no_index(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -108,7 +108,7 @@ def test_a_checkpoint_remembers_the_zones_and_builds_no_index(shop: Shop, monkey
     other = Shop()
     with monkeypatch.context() as patch:
         view_of.cache_clear()  # a known codec has the layouts in its cache
-        patch.setattr(view_of(Shop, pinned(shop).recorded).codec, "layout_to_read", None)
+        patch.setattr(view_of(Shop, held_by(shop).recorded).codec, "layout_to_read", None)
         other.restore(io.BytesIO(stream.getvalue()))
     with pytest.raises(TypeError, match="time zone"):
         other.place(4, Order("cy", placed=datetime(2030, 1, 1)))
@@ -117,7 +117,7 @@ def test_a_checkpoint_remembers_the_zones_and_builds_no_index(shop: Shop, monkey
 
 def test_a_damaged_index_is_noticed(shop: Shop) -> None:
     pieces: list[bytes] = []
-    write_state(pinned(shop), lambda stream: pieces.extend([b"".join(stream), b""]))
+    write_state(held_by(shop), lambda stream: pieces.extend([b"".join(stream), b""]))
     pieces[-2] = pieces[-2].replace(b"B-2", b"B-3")
     with pytest.raises(ValueError, match="checksum"):
         read_state(iter(pieces).__next__)
@@ -258,7 +258,7 @@ def test_an_upgrade_builds_an_index_and_a_rollback_drops_it(style: str) -> None:
     assert ([*machine.by_name], machine.digest()) == (["a", "b"], filled(new, "ba").digest())
     assert moved(machine, old).digest() == filled(old, "ba").digest()
     with pytest.raises(TypeError, match=r"2 of 3 rows .*M.orders\[0\] and M.orders\[2\]"):
-        tried(filled(old, "aba"), new)
+        moved(filled(old, "aba"), new)
 
 
 def test_an_enum_in_an_index_may_get_members_and_names() -> None:

@@ -13,7 +13,7 @@ from typing import Annotated, Any, Literal
 import pytest
 
 import paxos
-from paxos.machine.tables.stored import Stored, checksums_in
+from paxos.machine.tables.stored import Stored
 from paxos.testing import SimCluster
 from two_releases import modules, moved, releases
 
@@ -109,7 +109,7 @@ class M(paxos.Replicated):
 
 def check_move(machine: Any, model: Any) -> Any:
     machine = moved(machine, type(model))
-    assert (dict(machine.rows), checksums_in(machine)) == (dict(model.rows), checksums_in(model))
+    assert (dict(machine.rows), machine.digest()) == (dict(model.rows), model.digest())
     return machine
 
 

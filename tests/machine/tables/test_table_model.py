@@ -11,11 +11,10 @@ from typing import Any
 import pytest
 
 import paxos
+from lone_leader import LoneLeader
 from marks import proofs
-from paxos.machine.replicated import begin_snapshot, emit_into
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables._transaction import TRANSACTIONS
-from paxos.machine.tables.stored import checksums_in
 
 
 class No(Exception):
@@ -57,6 +56,8 @@ def interpret(self: Any, steps: list[Any], hand: list[Row], seen: list[Any]) -> 
                 for each in self.rows.keys(**more):
                     if (later := (each[0], each[1] + 1)) not in self.rows:
                         self.rows[later] = self.rows.pop(each)
+            case "clear":
+                self.rows.clear()
             case "raise":
                 raise No
             case "call":
@@ -130,6 +131,7 @@ class Model:
 
 
 VERBS = ["put", "take", "mark", "delete"] * 2 + ["touch", "move", "count", "total", "emit", "range", "shift", "raise"]
+VERBS = [*VERBS * 3, "clear"]
 
 
 def program(rng: random.Random, depth: int = 0) -> list[Any]:
@@ -137,7 +139,9 @@ def program(rng: random.Random, depth: int = 0) -> list[Any]:
         return rng.randrange(-1, 3), rng.randrange(-1, 3)
 
     steps = []
-    for verb in rng.choices(VERBS + ["call", "try", "try", "try"] * (depth < 2), k=rng.randrange(3 if depth else 9)):
+    for verb in rng.choices(
+        VERBS + ["call", "try", "try", "try"] * 3 * (depth < 2), k=rng.randrange(3 if depth else 9)
+    ):
         more: Any = rng.choice([0, 1, 2, 3, 700, 3000])  # long texts make many blocks
         if verb in ("range", "shift"):
             more = {name: key()[: rng.randrange(1, 3)] for name in ("start", "stop", "prefix") if rng.random() < 0.4}
@@ -158,26 +162,28 @@ def outcome(call: Any, argument: Any) -> object:
 @pytest.mark.parametrize("seeds", [range(10), *proofs(range(20, 2020))], ids=["500 programs", "100,000 programs"])
 def test_tables_follow_their_model(seeds: range) -> None:
     for seed in seeds:
-        rng, model, alone, applied, events = random.Random(seed), Model(), Real(), Real(), []
+        rng, model, alone, applied = random.Random(seed), Model(), Real(), Real()
+        leader = LoneLeader(applied)
         TRANSACTIONS[id(alone)].least_room = -1  # this object releases each row as soon as it can
-        for instance in range(50):
-            emit_into(applied, lambda topic, data, events=events: events.append(data))
+        for _ in range(50):
             call = Real.outer(steps := program(rng))
             expected = outcome(model.outer, steps)
-            write = begin_snapshot(applied, stream := io.BytesIO())
+            write = applied.snapshot(stream := io.BytesIO())
             assert outcome(alone.outer, steps) == expected, (seed, steps)
-            assert outcome(call.method.result, *applied.apply_batch(instance, [call.data])) == expected, (seed, steps)
+            assert outcome(leader.execute, call) == expected, (seed, steps)
             if rng.random() < 0.2:  # a restart from a checkpoint that was written during the command
                 write()
-                (applied := Real()).restore(io.BytesIO(stream.getvalue()))
-                applied.apply_batch(instance, [call.data])
+                applied.restore(io.BytesIO(stream.getvalue()))
+                leader.applied.apply_changes(leader.changes, max)
+                leader.lead(Real)
             assert ([*alone.rows.items()], alone.counts, alone.total) == (model.rows.items(), model.counts, model.total)
-            assert [event for _, event in alone.paxos.emitted] == model.events == [*map(call.method.result, events)]
+            assert [event for _, event in alone.paxos.emitted] == model.events == leader.events
             assert alone.digest() == applied.digest(), (seed, steps)
         fresh = Real()
         fresh.rows.update(model.rows)
         fresh.counts.update(model.counts)
-        assert checksums_in(fresh) == {name: each for name, each in checksums_in(applied).items() if name != "total"}
+        fresh.total = alone.total = 0
+        assert fresh.digest() == alone.digest()
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -31,9 +31,10 @@ from hypothesis import strategies as st
 from typing_extensions import override
 
 import paxos
-from paxos.machine.replicated import report_writes_to
+from lone_leader import LoneLeader
+from paxos.machine.replicated import join_node
 from paxos.machine.tables._transaction import store_of
-from paxos.machine.tables.stored import checksums_in
+from paxos.machine.tables.applied import read_changes
 from paxos.recipes import Outbox
 
 
@@ -263,14 +264,13 @@ def irregular() -> Item:
     ids=lambda row: type(row).__name__,
 )
 def test_a_row_comes_back_exactly_and_reading_it_is_no_write(row: Any) -> None:
-    shop, reports = shop_with(lambda self: [*self.rows.values()] and None), []
+    shop = shop_with(lambda self: [*self.rows.values()] and None)
     shop.restore(io.BytesIO(saved(shop_with(a=row))))
     found = shop.rows["a"]
     assert (found, repr(found), getattr(found, "__dict__", 0)) == (row, repr(row), getattr(row, "__dict__", 0))
     assert getattr(found, "model_fields_set", None) == getattr(row, "model_fields_set", None)
-    report_writes_to(shop, lambda *report: reports.append(report))
-    applied(shop)
-    assert not reports
+    (leader := LoneLeader(shop)).execute(Shop.do())
+    assert [each.kind for each in read_changes(leader.changes)] == ["call"]
 
 
 def test_a_row_stores_a_value_that_only_its_class_has() -> None:
@@ -299,7 +299,7 @@ def test_equal_rows_have_equal_checksums() -> None:
     first = shop_with(gone=Packed(), a=[money, money, letters, letters, swapped, other_nan])
     del first.rows["gone"]
     second = shop_with(a=[Money(7), Money(7), letters, paxos.FrozenOrderedSet("a"), Item(1, [2]), math.nan])
-    assert checksums_in(first) == checksums_in(second)
+    assert first.digest() == second.digest()
     assert shop_with(a=1, b=2).digest() != shop_with(a=2, b=1).digest()
 
 
@@ -434,7 +434,7 @@ def test_a_result_may_be_a_table_or_a_view() -> None:
 
 
 def test_only_the_log_changes_the_tables_of_a_node() -> None:
-    report_writes_to(shop := shop_with(a=Item(1)), None)
+    join_node(shop := shop_with(a=Item(1)))
     for change in shop.rows.clear, lambda: shop.sell("a"):
         with pytest.raises(TypeError, match="command"):
             change()

@@ -1,0 +1,44 @@
+"""The leader of a typed state machine, without a node. Each commit is applied at once."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from paxos.machine.context import Context
+from paxos.machine.events import event_value
+from paxos.machine.replicated import applied_state, join_node, serve_with
+from paxos.machine.tentative import Tentative
+
+
+class LoneLeader:
+    """``root`` shows the applied state. ``kind`` is the class in force, by default that of ``root``."""
+
+    def __init__(self, root: Any, kind: Any = None) -> None:
+        join_node(root)
+        self.root, self.applied, self.context = root, applied_state(root), Context()
+        self.events: list[object] = []
+        self.failures: list[str] = []
+        self.lead(kind or type(root))
+
+    def lead(self, kind: Any) -> bytes:
+        """Makes a new tentative state, as after an election or for an upgrade. Returns the changes that this needs."""
+        failures = self.failures
+        self.tentative = Tentative(self.root, kind, self.context, lambda what, _: failures.append(what))
+        self.kind = kind
+        return self.commit()
+
+    def commit(self) -> bytes:
+        self.changes = self.tentative.take()
+        self.applied.apply_changes(self.changes, lambda _, data: self.events.append(event_value(self.kind, data)))
+        serve_with(self.root, self.kind)
+        assert self.applied.checksum() == self.tentative.checksum()
+        return self.changes
+
+    def run(self, *calls: Any) -> list[bytes]:
+        """Makes one commit of commands or their bytes, and returns the outcomes."""
+        outcomes = self.tentative.run([getattr(call, "data", call) for call in calls])
+        self.commit()
+        return outcomes
+
+    def execute(self, call: Any) -> Any:
+        return call.method.result(*self.run(call))
