@@ -15,7 +15,7 @@ cdef class Tally:
     cdef uint64_t instances[HISTORY_INSTANCES]
     cdef uint32_t totals[HISTORY_INSTANCES]  # the running total after each entry of `instances`
 
-    cpdef int add(self, uint64_t instance, uint32_t machine, list results, bint typed, uint64_t event=*) except -1
+    cpdef int add(self, uint64_t instance, uint32_t machine, list results, uint64_t event=*) except -1
 
 cdef uint64_t checksum_of_bytes(const void *data, size_t size) noexcept nogil
 cdef uint64_t joined_checksum(uint64_t first, uint64_t second) noexcept nogil

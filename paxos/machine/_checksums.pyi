@@ -29,11 +29,11 @@ class Tally:
     used: bool
     #: This instance must not take the fast path, because a comparison follows it. -1: there is none.
     stop_at: int
-    def add(self, instance: int, machine: int, results: list[object], typed: bool, event: int = 0) -> int:
+    def add(self, instance: int, machine: int, results: list[object], event: int = 0) -> int:
         """Adds the results of one state machine for one instance, hashed as in :func:`checksum_of`.
 
-        A container with more than 4096 items contributes only its length. If ``typed``, a result that begins with the byte
-        0xC1 contributes only its first 5 bytes. For an event, the event's number is hashed in place of the instance.
+        A container with more than 4096 items contributes only its length.
+        For an event, the event's number is hashed in place of the instance.
         """
 
     def total_before(self, end: int) -> int | None:

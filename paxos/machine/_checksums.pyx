@@ -38,8 +38,6 @@ cdef enum:
 cdef enum:
     MOST_ITEMS = 4096               # the most items to hash in one result, because a result may be the whole state
     MOST_LEVELS = 32
-    SHORT_FORM_CODE = 0xC1          # marks a typed result whose next four bytes are its checksum
-    SHORT_BYTES = 5
 
 
 cdef inline uint64_t _mix(uint64_t state, uint64_t word) noexcept nogil:
@@ -157,7 +155,7 @@ cdef class Tally:
         self.enabled = self.known = enabled
         self.stop_at = -1
 
-    cpdef int add(self, uint64_t instance, uint32_t machine, list results, bint typed, uint64_t event=0) except -1:
+    cpdef int add(self, uint64_t instance, uint32_t machine, list results, uint64_t event=0) except -1:
         if not results:
             return 0
         self.used = True
@@ -165,11 +163,7 @@ cdef class Tally:
             return 0
         cdef uint64_t state = _mix(_mix(1, event if event else instance), machine)
         for result in results:
-            if (typed and type(result) is bytes and PyBytes_GET_SIZE(result) > SHORT_BYTES
-                    and <uint8_t>PyBytes_AS_STRING(result)[0] == SHORT_FORM_CODE):
-                state = _mix(state, _of_bytes(BYTES, PyBytes_AS_STRING(result), SHORT_BYTES))
-            else:
-                state = _mix(state, _of(result, MOST_ITEMS, 0))
+            state = _mix(state, _of(result, MOST_ITEMS, 0))
         self.total += _fold(state)  # a sum, because nodes may call the state machines of an instance in another order
         if self.noted == 0 or self.instances[self.noted % HISTORY_INSTANCES] != instance:
             self.noted += 1

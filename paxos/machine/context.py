@@ -126,14 +126,32 @@ for _name in _FACTS:
     setattr(_View, _name, property(attrgetter(f"_group.{_name}")))
 
 
-class CommitContext(Context):
-    """The context of the commands that a leader runs. A commit does not know its instance yet, so there is none."""
+class _OfCommands(Context):
+    """A context without an instance, because a commit does not know its instance yet."""
+
+    __slots__ = ()
+
+    @property
+    def instance(self) -> int:
+        raise AttributeError(
+            "a command runs before its instance is known, so it has no self.paxos.instance. For a number that rises, write "
+            "`self.last = self.paxos.next_number(self.last)`"
+        )
+
+    @instance.setter
+    def instance(self, number: int) -> None: ...
+
+    def _seed(self) -> bytes:
+        return b"%d" % self.epoch
+
+
+class CommitContext(_OfCommands):
+    """The context of the commands that a leader runs."""
 
     __slots__ = ("commit_id",)
 
     def __init__(self, applied: Context, version: int) -> None:
         super().__init__(version, applied.epoch)
-        del self.instance
         self.paused, self.quota = applied.paused, applied.quota
         self.begin(b"", applied.now, applied.steady)
 
@@ -146,7 +164,7 @@ class CommitContext(Context):
 
 
 class _WithoutNode(Context):
-    """The context of a state machine that does not belong to a node."""
+    """The context of a state machine of bytes that does not belong to a node."""
 
     __slots__ = ()
 
@@ -166,7 +184,10 @@ def attach(machine: object, context: Context) -> Context:
 
 def context_of(machine: object) -> Context:
     """Returns the context of a state machine. A state machine without a node gets a context of its own."""
-    return _contexts.get(id(machine)) or attach(machine, _WithoutNode(known_versions(type(machine))[1]))
+    if (context := _contexts.get(id(machine))) is not None:
+        return context
+    kind = _OfCommands if getattr(machine, "commands_of", None) else _WithoutNode
+    return attach(machine, kind(known_versions(type(machine))[1]))
 
 
 def record_event(context: Context, topic: bytes, data: bytes) -> None:
@@ -180,4 +201,4 @@ def record_event(context: Context, topic: bytes, data: bytes) -> None:
 
 def read_without_node(machine: object) -> bool:
     """Returns whether some code has read the context of a state machine that does not yet belong to a node."""
-    return type(_contexts.get(id(machine))) is _WithoutNode
+    return type(_contexts.get(id(machine))) in (_WithoutNode, _OfCommands)

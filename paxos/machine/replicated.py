@@ -214,10 +214,6 @@ class Replicated(StateMachine):
         return applied_state(self).digest()
 
 
-def begin_snapshot(machine: StateMachine, writer: SnapshotWriter) -> Callable[[], object] | None:
-    return machine.snapshot(writer)
-
-
 class _Running:
     """The library's bookkeeping for one state machine. It is stored outside the object, whose attributes are the state."""
 
@@ -277,17 +273,6 @@ def limit_calls(root: StateMachine, clock: CallClock) -> None:
     """Puts the ``time_limit`` of a state machine in force. Only a node does so."""
     if isinstance(root, Replicated) and root.time_limit is not None:
         _running_of(root).transaction.limit.enforce(clock, root.time_limit)
-
-
-def _going(*arguments: Any) -> Any:
-    return 0
-
-
-expect_replay = report_writes_to = emit_into = serve_new = prepare_state = checksum_of_tables = _going
-
-
-def wake(root: StateMachine, call: Callable[[], object] | None = None) -> None:
-    (call or root.wake)()
 
 
 # -- events

@@ -90,7 +90,6 @@ class Player:
     def play(self, step: Step) -> int:
         """Returns a checksum of the outcome, the events, the state and the timer."""
         machine, context, outcome = self.machine, self.machine.paxos, b""
-        context.instance += 1
         context.steady, context.now, context.epoch, context.paused = step.steady, step.steady + 1e9, *step[1:3]
         if step.call == b"wake":
             machine.wake()
@@ -98,7 +97,7 @@ class Player:
             outcome = machine.read(step.call)
         else:
             try:
-                (outcome,) = machine.apply_batch(context.instance, [step.call])
+                (outcome,) = machine.apply_batch(0, [step.call])
             except TypeError:  # an effect of an undeclared class; only a node turns this into an outcome
                 outcome = b"failed"
         events = [(topic, self._rules.results.encode_result(event)) for topic, event in context.emitted]

@@ -21,7 +21,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "events-not-checked",
         "48: the events do not count for the checksums",
         "group/events/event_log.py:add",
-        "self._tally.add(max(entry[1], 0), machine, [topic, data], False, number)",
+        "self._tally.add(max(entry[1], 0), machine, [topic, data], number)",
         "pass",
         hunt="test group/events/test_history.py::test_the_checks_find_a_node_with_other_events",
     ),

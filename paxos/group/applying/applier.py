@@ -21,8 +21,7 @@ from paxos.group.system.answers import AnswerCode, Runs
 from paxos.group.system.machines import Machines
 from paxos.group.system.marks import MarkedMachines, apply_watched, watched
 from paxos.group.system.records import NO_STATE, Check
-from paxos.machine.replicated import expect_replay
-from paxos.machine.statemachine import StateMachine, unwrapped
+from paxos.machine.statemachine import StateMachine
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._receiver import Receiver
 from paxos.native.engine.engine_events import UNKNOWN_CODE, EngineEvent, Settled
@@ -399,8 +398,6 @@ class Applier(Receiver):
 
     def begin_replay(self, chosen: int) -> None:
         """Prepares for the replay. ``chosen`` is the number of chosen instances in the log at startup."""
-        for machine in self.by_id.values():
-            expect_replay(unwrapped(machine), chosen)
         results = self.machines.results
         if chosen and results.revision is not None:
             orderly = results.tail_end == chosen

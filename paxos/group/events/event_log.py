@@ -65,7 +65,7 @@ class EventLog:
         """Adds an event. With ``machine`` bound, this method is the :data:`paxos.machine.events.Record` of that state machine."""
         self.end = number = self.end + 1
         entry = number, self._context.instance, machine, topic, data
-        self._tally.add(max(entry[1], 0), machine, [topic, data], False, number)
+        self._tally.add(max(entry[1], 0), machine, [topic, data], number)
         self._entries.append(entry)
         self._size += len(topic) + len(data) + EVENT_OVERHEAD_BYTES
         if self._size > self.limit:

@@ -108,7 +108,7 @@ class CommitChain:
         if commit.changes:
             for id_, state in self.states.items():
                 # Nodes compare results sooner than digests (rule 19). 63-bit numbers are the fastest to checksum.
-                system.results.tally.add(instance, id_, [state.checksum() >> 1], False)
+                system.results.tally.add(instance, id_, [state.checksum() >> 1])
                 if not state.is_shown:
                     system.agreed.typed.show()
         return [self._answer(request, commit.steady) for request in commit.requests]

@@ -276,5 +276,5 @@ class Machines(Storage):
         results = results if type(results) is list else list(results)
         self.running.end()
         if not self.is_typed:
-            self.results.tally.add(instance, id_, results, False)
+            self.results.tally.add(instance, id_, results)
         return results

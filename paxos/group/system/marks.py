@@ -514,7 +514,7 @@ class MarkedMachines(Machines):
         ]
         if self.results.revision is not None:
             tally = Tally(True)  # the group's tally also counts events, but a replay adds those separately
-            tally.add(mark.instance, mark.machine, list(results), False)
+            tally.add(mark.instance, mark.machine, list(results))
             mark.revision, mark.total = self.results.revision, tally.total
 
     def _emit(self, id_: int, topic: bytes, data: bytes) -> None:

@@ -323,7 +323,7 @@ cdef class Receiver:
                 raise TypeError(f"{name}.apply_batch returned {len(results)} results for {len(values)} values of "
                                 f"instance {e.instance}")
             if self.commits is None:
-                self.tally.add(e.instance, self.machine, results, False)
+                self.tally.add(e.instance, self.machine, results)
             if self.after_values is not None:
                 self.after_values(e.instance, e.a, entries, results)
             if starts is not None:

@@ -24,9 +24,9 @@ DIFFERENT: list[object] = [
 ]  # fmt: skip
 
 
-def total(*results: object, typed: bool = False, instance: int = 0) -> int:
+def total(*results: object, instance: int = 0) -> int:
     tally = Tally(True)
-    tally.add(instance, 0, list(results), typed)
+    tally.add(instance, 0, list(results))
     return tally.total
 
 
@@ -64,12 +64,6 @@ class Hostile(list[int]):
 )
 def test_what_may_differ_between_correct_nodes_does_not_count(one: object, other: object) -> None:
     assert total(one) == total(other)
-
-
-def test_only_typed_results_have_a_short_form() -> None:
-    one, other = b"\xc1abcd one", b"\xc1abcd other"
-    assert total(one, typed=True) == total(other, typed=True) != total(b"\xc1abce one", typed=True)
-    assert total(one) != total(other)
 
 
 def test_a_result_that_contains_itself_takes_little_time() -> None:

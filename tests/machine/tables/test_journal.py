@@ -22,7 +22,7 @@ import paxos
 from lone_leader import LoneLeader
 from marks import proofs
 from paxos.machine import tentative
-from paxos.machine.context import Context
+from paxos.machine.context import CommitContext, Context
 from paxos.machine.replicated import applied_state, join_node, serve_with, serving
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables._transaction import TRANSACTIONS, store_of
@@ -310,6 +310,12 @@ def test_an_attribute_that_no_node_could_read_fails_its_call() -> None:
     leader, zone = LoneLeader(Shop()), ZoneInfo.from_file(io.BytesIO(utc), key="Nowhere/Town")
     (failure,) = act(leader, lambda shop: setattr(shop, "note", zone))
     assert (type(failure), leader.lead(Shop), leader.root.note) == (paxos.CommandFailed, b"", "first")
+
+
+def test_a_command_has_no_instance_not_even_in_a_unit_test() -> None:
+    for context in Shop().paxos, CommitContext(Context(), 1):
+        with pytest.raises(AttributeError, match="next_number"):
+            print(context.instance)
 
 
 # -- views
