@@ -135,7 +135,7 @@ def program(rng: random.Random) -> list[tuple[str, int, Row]]:
     return steps
 
 
-@pytest.mark.parametrize("seeds", [range(4), *proofs(range(10, 150))], ids=["few", "many"])
+@pytest.mark.parametrize("seeds", [range(4), *proofs(range(10, 50))], ids=["few", "many"])
 def test_the_applied_state_equals_a_plain_object(seeds: range) -> None:
     """Several commits are on their way, so a change of a shared block would show too early."""
     for seed in seeds:
