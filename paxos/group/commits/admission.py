@@ -22,7 +22,8 @@ class Claims(msgspec.Struct):
 
     batches: set[tuple[bytes, int]] = set()
     """The id of a caller, and the number of a batch that has run."""
-    watermarks: dict[bytes, int] = {}
+    watermarks: dict[bytes, tuple[int, int]] = {}
+    """By caller: its highest watermark, and the number of the last commit with a batch of it."""
     keys: dict[bytes, int] = {}
     """The steady time in ns until which each key is kept."""
     new_keys: int = 0
@@ -31,38 +32,42 @@ class Claims(msgspec.Struct):
 class Admission:
     """The callers and keys of one tentative state. Times are steady times in ns."""
 
-    __slots__ = ("_all", "_open", "_system")
+    __slots__ = ("_all", "_commits", "_open", "_system")
 
     def __init__(self, system: SystemMachine) -> None:
         self._system = system
         self._all, self._open = Claims(), Claims()  # of all unapplied commits, and of the one that is being made
+        self._commits = 0
 
     def end_commit(self) -> Claims:
         """Returns the claims since the last call, for :meth:`release`."""
         claims, self._open = self._open, Claims()
+        self._commits += 1
         return claims
 
     def release(self, claims: Claims) -> None:
-        """Forgets the claims of an applied commit, unless a later commit has raised them."""
+        """Forgets the claims of an applied commit, unless a later commit has renewed them."""
         pending = self._all
         pending.batches -= claims.batches
         pending.new_keys -= claims.new_keys
         for own, of_all in (claims.watermarks, pending.watermarks), (claims.keys, pending.keys):
-            for name, number in own.items():
-                if of_all.get(name) == number:
+            for name, claim in own.items():
+                if of_all.get(name) == claim:
                     del of_all[name]
 
     def batch(self, record: Calls, time: int) -> AnswerCode | None:
         """Returns why a batch must not run. After None, the caller must run it."""
         pending, caller = self._all, record.caller[len(NODES) :]
-        batch, watermark = (caller, record.number), pending.watermarks.get(caller, 0)
+        batch = caller, record.number
+        watermark, _ = pending.watermarks.get(caller, (0, 0))
         refusal = self._system.callers.refusal(record, time, len(pending.batches))
         if refusal is AnswerCode.MALFORMED:
             return refusal
         if batch in pending.batches or record.number < watermark:
             refusal = AnswerCode.REPEATED
-        if record.watermark > watermark:
-            pending.watermarks[caller] = self._open.watermarks[caller] = record.watermark
+        # Each commit renews the claim. The table may lack the caller after an earlier one, and this one may add it.
+        claim = max(watermark, record.watermark), self._commits
+        pending.watermarks[caller] = self._open.watermarks[caller] = claim
         if refusal is None:
             pending.batches.add(batch)
             self._open.batches.add(batch)
