@@ -276,7 +276,7 @@ class Scope:
     def run(self, schedule: Schedule, result: Result) -> list[Schedule]:
         if not schedule:
             stories = [
-                ", ".join(filter(None, steps)) for each in self.stories for steps in product(*_alternatives(each))
+                ", ".join(filter(None, steps)) for each in self.stories for steps in product(*alternatives(each))
             ]
             return [tuple(story.split("; ")) for story in stories]  # a story may end with its own moment and fault
         (kind, *steps), faults = schedule[0].split(", "), dict(each.split(": ") for each in schedule[1:])
@@ -287,11 +287,11 @@ class Scope:
         assert faults.keys() <= {*sim.moments}, "the run has not reached the moment of its fault"
         require(all(alarm.kind != "bug" for alarm in sim.alarms), "a node has raised the alarm bug")
         result.runs += 1
-        further = [] if schedule[1:] else [fault for each in _alternatives(self.faults) for fault in each if fault]
+        further = [] if schedule[1:] else [fault for each in alternatives(self.faults) for fault in each if fault]
         return [(*schedule, f"{moment}: {fault}") for moment in sim.moments for fault in further]
 
 
-def _alternatives(story: str) -> list[list[str]]:
+def alternatives(story: str) -> list[list[str]]:
     """Returns the alternatives of each step. A step that ends with "?" may also be left out."""
     return [
         [""] * step.endswith("?") + [*map(" ".join, product(*[word.split("|") for word in step.rstrip("?").split()]))]

@@ -1,0 +1,213 @@
+"""The class and the nodes for ``explore_commits``. A node has the real code of commits, between a fake engine and a fake log."""
+
+from __future__ import annotations
+
+import io
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from itertools import count
+from types import SimpleNamespace
+from typing import Any
+
+import paxos
+from paxos.group.calls.large_values import LargeValueBudget
+from paxos.group.commits.committer import Committer
+from paxos.group.commits.sender import Sender
+from paxos.group.system.group_table import GroupTable
+from paxos.group.system.machines import Machines
+from paxos.group.system.skip_list import SkipList
+from paxos.group.tasks.completion import fail
+from paxos.native.engine.engine_events import Request
+
+SECOND = 10**9
+#: The length of a lease, and the delay of a timer.
+LEASE_SECONDS = 10
+#: A larger commit travels in parts. A call may change twice as much.
+PART_BYTES = 3000
+
+
+class Overdrawn(Exception):
+    pass
+
+
+@dataclass(frozen=True)
+class Row:
+    at: datetime
+    text: str
+
+
+def act(state: Any, verb: str, draw: int) -> str:
+    """Runs a call on a ``Desk``, or on the plain objects of the judge. The result shows all that the call has seen."""
+    facts = state.paxos
+    seen = f"{state.last} {state.money} {sorted(state.rows)} {facts.epoch} {facts.quota} {facts.paused} {facts.steady}"
+    state.last = draw
+    text = str(draw).ljust({"large": PART_BYTES, "huge": 2 * PART_BYTES}.get(verb, 0))
+    state.rows[draw % 4] = Row(datetime.fromtimestamp(draw % 1000, UTC), text)
+    state.emit("draws", draw)
+    if verb == "add":
+        state.money += 1
+    elif verb == "pay":
+        state.money -= 1
+        if state.money < 0:
+            raise Overdrawn
+    elif verb == "gamble" and draw % 2:
+        raise OSError("bad luck")
+    elif verb == "clear":
+        state.rows.clear()
+    elif verb == "lock" and state.lease_end is None:
+        state.lease_end = facts.steady + LEASE_SECONDS
+    elif verb == "jam":
+        state.is_jammed = not state.is_jammed
+    return seen
+
+
+class Desk(paxos.Replicated):
+    """Its timer ends a lease. That fails while the desk is jammed."""
+
+    emits = int
+    rows: paxos.Table[int, Row]
+    by_time = paxos.Index[Row]("rows", "at")
+    unused: paxos.Table[int, int]
+    money: int = 0
+    last: int = 0
+    lease_end: float | None = None
+    is_jammed: bool = False
+
+    def __init__(self) -> None:
+        self.last = 1
+
+    @paxos.command(raises=Overdrawn)
+    def call(self, verb: str) -> tuple[int, str]:
+        draw = self.paxos.random.getrandbits(60)
+        return draw, act(self, verb, draw)
+
+    def wake_at(self) -> float | None:
+        return self.lease_end
+
+    def wake(self) -> None:
+        self.lease_end = None
+        if self.is_jammed:
+            raise OSError("bad luck")
+
+    @paxos.query
+    def show(self) -> str:
+        return shown(self, [*self.by_time.values()])
+
+
+def shown(state: Any, by_time: list[Row]) -> str:
+    rows = sorted((key, int(row.text), len(row.text)) for key, row in state.rows.items())
+    return f"{state.money} {state.last} {state.lease_end} {state.is_jammed} {rows} {[row.at.second for row in by_time]}"
+
+
+def machines_of(root: paxos.StateMachine) -> Machines:
+    return Machines({0: root}, {}, SkipList(), table=GroupTable())
+
+
+def saved(machines: Machines) -> bytes:
+    """Returns a checkpoint."""
+    machines.system.snapshot(file := io.BytesIO())
+    machines.machines[0].snapshot(file)()
+    return file.getvalue()
+
+
+def restore(machines: Machines, checkpoint: bytes) -> None:
+    machines.system.restore(file := io.BytesIO(checkpoint))
+    machines.machines[0].restore(file)
+    machines.agreed.end()
+
+
+@dataclass(slots=True, eq=False)
+class Proposal:
+    """A record on its way into the log. Only those for ``COMMITS_ID`` have a ``node``."""
+
+    record: bytes
+    receipts: list[bytes]
+    node: Node | None = None
+    seq: int = 0
+
+
+class Node:
+    """One process. For its ``Committer`` and its ``Sender``, it plays the engine, the applier and the other parts of a group."""
+
+    applying = suspended = False
+    state = SimpleNamespace(stopped=False, closed=False, needs_checkpoint=False)
+
+    def __init__(self, id_: int, clock: Callable[[], int], proposed: list[Proposal]) -> None:
+        self.id, self._clock, self._proposed, self._born = id_, clock, proposed, clock()
+        self.machines = machines_of(Desk())
+        self.applied, self.restores = -1, 0
+        #: The round of its ballot while the engine leads, or 0.
+        self.round = 0
+        #: The receipts that the engine has given out under this ballot, and has not proposed yet.
+        self.taken: set[bytes] = set()
+        #: What the engine has told Python, apart from the instances. A number is a new ``round``.
+        self.events: deque[Request | int] = deque()
+        self.awaited: dict[int, Any] = {}
+        self.timers: list[tuple[float, Callable[[], object]]] = []
+        self.alarms: list[tuple[str, BaseException | None]] = []
+        self._seqs, self._refused = count(), []
+        self.large, self.background = (
+            SimpleNamespace(budget=LargeValueBudget(0, (), (PART_BYTES, PART_BYTES // 2))),
+            self,
+        )
+        self.committer = Committer(self, self, Sender(self, self, id_), self, self, self.unique().encode())
+
+    def hear(self) -> None:
+        """Gives the events of the engine to Python."""
+        while self.events:
+            if isinstance(event := self.events.popleft(), Request):
+                self.committer.inbox.append(event)
+            else:
+                self.committer.follow_leader(self.id if event else 0, event)
+        while self._refused:
+            self.fail(self._refused.pop(), paxos.NotAvailable("this node does not lead"))
+
+    def run(self) -> None:
+        for timer in [each for each in self.timers if each[0] <= self.now()]:
+            self.timers.remove(timer)
+            timer[1]()
+        self.committer.run(self.now() + SECOND)
+
+    def fail(self, seq: int, error: paxos.PaxosError) -> None:
+        if seq in self.awaited:
+            fail(self.awaited.pop(seq), error)
+
+    # -- the engine
+
+    def now(self) -> int:
+        """The clock of node 2 runs as fast as rule 37 allows."""
+        passed = self._clock() - self._born
+        return 1000 * self.id * SECOND + passed + (passed // 1000 if self.id == 2 else 0)
+
+    def submit_commit(self, record: bytes, receipts: list[bytes], deadline: int) -> int:
+        seq = next(self._seqs)
+        if self.round and self.taken.issuperset(receipts):
+            self.taken.difference_update(receipts)
+            self._proposed.append(Proposal(record, [*receipts], self, seq))
+        else:
+            self._refused.append(seq)
+        return seq
+
+    def poke(self, *_: object) -> None:
+        """The schedule decides when a node runs."""
+
+    set_working = give_requests_to = poke
+
+    # -- the other parts
+
+    def timed_calls(self, work: Callable[..., bool], *arguments: object) -> bool:
+        return work(*arguments)
+
+    def unique(self) -> str:
+        return f"{self.id} {self._born}"
+
+    def await_record(self, entry: object, seq: int, deadline: int) -> None:
+        self.awaited[seq] = entry
+
+    def later(self, seconds: float, call: Callable[[], object]) -> None:
+        self.timers.append((self.now() + seconds * SECOND, call))
+
+    def sound(self, cause: str, *_: object, error: BaseException | None = None, **__: object) -> None:
+        self.alarms.append((cause, error))
