@@ -77,6 +77,7 @@ def judge_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: boo
         histories = {id_: cluster.histories.get((source.id, id_), []) for id_ in copy.machines}
         for manifest in source.checkpoints:
             copy.restore(source.store, manifest)
+        version = max(copy.state.agreed.in_force, 1)
         if copy.state.is_typed:
             copy.state.system.commits.watchers.append(compare_commit)
         else:
@@ -95,7 +96,7 @@ def judge_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: boo
                 raise Violation(f"{type(machine).__name__} has a wrong state before instance {source.end}")
     hits["restores"] += 1
     hits["restores from a checkpoint"] += len(source.checkpoints)
-    hits["restores across an upgrade"] += len(source.versions) > 1
+    hits["restores across an upgrade"] += copy.state.agreed.in_force > version
     hits["restores across a skip"] += any(source.first <= each < source.end for each in source.skips.instances)
     return hits
 

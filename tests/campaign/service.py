@@ -251,7 +251,8 @@ class ServiceCluster(SimCluster):
 
     def _reopen_if_asked(self, alarm: Alarm) -> None:
         """Opens a node again if its alarm asks for it, as ``paxos run`` does."""
-        has_stopped = alarm.cause == "apply-failed" and not isinstance(alarm.error, Poisoned | StateMachineFailed)
+        # The alarm has no error if the node has agreed to a skip before its restart.
+        has_stopped = alarm.cause == "apply-failed" and not isinstance(alarm.error, Poisoned | None)
         has_bug = alarm.cause == "command-failed" and not isinstance(alarm.error, (Stumble, *HOST_ERRORS))
         if alarm.cause == "diverged" or alarm.kind == "bug" or has_stopped or has_bug:
             raise Violation(f"node {alarm.node_id} has an alarm: {alarm.text} ({alarm.error!r})") from alarm.error

@@ -7,9 +7,13 @@ import random
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
+from unittest.mock import patch
 
 from paxos.errors import OutcomeUnknown, Refused
+from paxos.group.commits.sender import Sender
+from paxos.group.system.records import Quota
+from paxos.group.tasks.completion import NOBODY
 from paxos.testing.cluster import SECOND
 from paxos.testing.faults import Fault
 from paxos.testing.simcluster import SimCluster
@@ -22,13 +26,13 @@ BLOCKED_SECONDS: Final = 0.05, 0.9, 1.2, 3.0
 
 async def upset_leaders(sim: SimCluster, groups: Sequence[str], hits: Counter[str]) -> None:
     """Works until the faults end. The caller keeps the names in ``groups`` up to date."""
-    await asyncio.gather(_change_bases(sim, groups, hits), _block_leaders(sim, hits))
+    await asyncio.gather(_change_bases(sim, groups, hits), _overtake_commits(sim), _block_leaders(sim, hits))
 
 
 async def _change_bases(sim: SimCluster, groups: Sequence[str], hits: Counter[str]) -> None:
     """In half of the runs, sets limits that no caller reaches. Each such record changes the base (rule 86)."""
     dice = random.Random(f"bases {sim.seed}")
-    rate = dice.choice([0, 0, 3, 20])
+    rate = dice.choice([0, 0, 1, 10])
     while rate and sim.now + (pause := dice.expovariate(rate)) < sim.seconds:
         await asyncio.sleep(pause)
         with suppress(Refused, OutcomeUnknown):
@@ -42,6 +46,21 @@ async def _change_bases(sim: SimCluster, groups: Sequence[str], hits: Counter[st
                 case 2:
                     await admin.resume(timeout=0.2)
             hits["bases changed"] += 1
+
+
+async def _overtake_commits(sim: SimCluster) -> None:
+    """In half of the runs, puts such a record just before some commits. A random time would rarely hit that moment."""
+    dice = random.Random(f"overtaken {sim.seed}")
+    share, send = dice.choice([0, 0, 0.05, 0.3]), Sender.send
+
+    def send_late(sender: Sender, *arguments: Any) -> None:
+        if dice.random() < share:
+            with suppress(Refused):
+                sender._proposals.submit_record(NOBODY, Quota(0).encode(), 1)
+        send(sender, *arguments)
+
+    with patch.object(Sender, "send", send_late):
+        await asyncio.sleep(sim.seconds - sim.now)
 
 
 async def _block_leaders(sim: SimCluster, hits: Counter[str]) -> None:

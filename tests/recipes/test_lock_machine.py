@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 from dataclasses import dataclass
 from typing import Any
 
@@ -11,7 +12,6 @@ from hypothesis import strategies as st
 
 from paxos.recipes import Lock
 from paxos.recipes.lock import ANSWER_SECONDS, BRIEF_SECONDS, CLAIMS_AT_ONCE, RECENT_SECONDS, WITHDRAWAL_SECONDS, Grant
-from paxos.testing import check_determinism
 
 
 def pass_time(locks: Lock, seconds: float) -> None:
@@ -210,4 +210,10 @@ def test_a_turn_from_before_a_restore_gets_a_new_token() -> None:
 
 def test_a_checkpoint_gives_the_line_back() -> None:
     claims = [Lock.acquire("a", each, 10, True) for each in IDS]
-    check_determinism(Lock, [*claims, *[Lock.release("a", each, True) for each in IDS], *claims], hash_seeds=())
+    locks = Lock()
+    for call in [*claims, *[Lock.release("a", each, True) for each in IDS], *claims]:
+        locks.snapshot(saved := io.BytesIO())
+        restored = Lock()
+        restored.restore(io.BytesIO(saved.getvalue()))
+        assert restored.apply_batch(0, [call.data]) == locks.apply_batch(0, [call.data])
+        assert restored.digest() == locks.digest()
