@@ -15,6 +15,7 @@ from failing import Failing
 from marks import proofs
 from paxos.machine.tentative import Tentative
 from paxos.node.cluster.deploy.trials import Trials
+from paxos.node.status.overview import take_overview
 from paxos.recipes import Dict
 from releases import follows
 
@@ -107,7 +108,12 @@ class Supervised(Failing):
         return int(await self[4].execute(Timed.bump()))
 
     async def problems(self) -> str:
-        return " ".join(f"{each.text}. {each.advice}" for each in (await self.node(1).admin.overview()).problems)
+        runtime = self.cluster.replicas[0].runtime
+        take_overview(runtime, 0)  # asks the others
+        await self.sleep(0.4)
+        overview = take_overview(runtime, 0)
+        assert overview is not None
+        return " ".join(f"{each.text}. {each.advice}" for each in overview.problems)
 
     async def install_all(self, code: Any) -> None:
         for node in range(1, 5):
