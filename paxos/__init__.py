@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from paxos.errors import *
     from paxos.group.members.member_table import Member, Members
     from paxos.group.system.outcome import Outcome
-    from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
     from paxos.machine.codec.stored_names import retired, stored_as
     from paxos.machine.commands import Command, Query, command, query
     from paxos.machine.context import Context
@@ -87,7 +86,6 @@ __all__ = [
     "Event",
     "EventsLost",
     "Fenced",
-    "FrozenOrderedSet",
     "Group",
     "GroupInfo",
     "Index",
@@ -101,7 +99,6 @@ __all__ = [
     "NodeStatus",
     "NotAvailable",
     "Options",
-    "OrderedSet",
     "Outcome",
     "OutcomeUnknown",
     "Overloaded",
@@ -146,7 +143,6 @@ _MODULES = {
     "api.node": ("Node",),
     "api.events": ("Event", "Subscription", "SyncSubscription"),
     "api.sync": ("SyncNode",),
-    "machine.codec.ordered_set": ("FrozenOrderedSet", "OrderedSet"),
     "config": ("Access", "Options", "Tuning"),
     "machine.commands": ("Command", "Query", "command", "query"),
     "machine.context": ("Context",),

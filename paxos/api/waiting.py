@@ -24,6 +24,7 @@ from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.tasks._pending import FutureMaker
 from paxos.group.tasks.callbacks import ENDED, NextChange
 from paxos.group.tasks.completion import complete, nanoseconds
+from paxos.machine._call_limit import is_in_call
 from paxos.status import BackupInfo
 
 P = ParamSpec("P")
@@ -161,21 +162,26 @@ class ThreadWaiter:
         self._refuse_own_thread = refuse_own_thread
 
     def expect(self, timeout: float, late: type[PaxosError] = OutcomeUnknown, /) -> ThreadAnswer:
-        self._refuse_own_thread()
+        self.check()
         if type(timeout) is not float:
             nanoseconds(timeout)  # a wrong timeout must fail before the call begins
         return ThreadAnswer(timeout, late)
 
     def expect_fact(self, timeout: float, /) -> ThreadAnswer:
         answer = ThreadAnswer(timeout, NotAvailable)
-        answer.unchecked = self._refuse_own_thread
+        answer.unchecked = self.check
         return answer
 
     def expect_within(self, seconds: float, /) -> ThreadAnswer:
-        self._refuse_own_thread()
+        self.check()
         return _Pause(seconds, NotAvailable)
 
     def check(self) -> None:
+        if is_in_call():
+            raise RuntimeError(
+                "a command or a query must not call a node or a client, because all groups of its node would wait. Call the "
+                "method on self, or let the caller or a handler of the outbox make this call"
+            )
         self._refuse_own_thread()
 
     now = staticmethod(time.monotonic)
@@ -183,7 +189,7 @@ class ThreadWaiter:
     async def save(self, open_: Callable[[], io.RawIOBase], to: str | os.PathLike[str] | BinaryIO) -> BackupInfo:
         from paxos.group.backups.backup_file import save_backup  # lazy: most clients never need the backup formats
 
-        self._refuse_own_thread()
+        self.check()
         with open_() as stream:
             return save_backup(stream.read, to)
 

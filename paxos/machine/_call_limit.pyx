@@ -43,6 +43,10 @@ class Interrupted(BaseException):
     """Ends a call whose time is over."""
 
 
+def is_in_call():
+    return running != NULL
+
+
 @cython.final
 cdef class CallClock:
     cdef public double line_seconds

@@ -96,8 +96,8 @@ class _Descriptor(Declaration, MethodOrMaker, Generic[P, R]):
     def _bound(self, machine: object) -> object:
         if ANSWERING and not self.is_query and id(machine) in ANSWERING:
             raise TypeError(
-                f"the query {ANSWERING[id(machine)].what} calls the command {self.function.__name__}. A query runs on one node "
-                "only, so it must not change the state. Make it a command"
+                f"the query {ANSWERING[id(machine)].what} calls the command {self.function.__name__}. A query "
+                "must not change the state. Make it a command"
             )
         bind(machine)  # a state machine in a row is decoded without __new__, and must behave the same
         return self.in_transaction.__get__(machine)
@@ -195,19 +195,20 @@ def command(
 def command(function: Any = None, /, *, raises: Any = ()) -> Any:
     """Makes a method of a :class:`Replicated` a command, which changes the state.
 
-    The parameters and the result need annotations. A command may only use the state and its arguments; see
-    :class:`StateMachine`. It gets exact copies of the arguments, but a built-in set arrives as an :class:`OrderedSet`,
-    and a part that occurs twice arrives as two objects.
+    The parameters and the result need annotations. The command gets exact copies of the arguments, but a part that occurs
+    twice arrives as two objects.
 
-    :param raises: your domain exceptions. If the command raises one of them, the caller gets it, and the nodes continue.
-        A command that raises has changed nothing. For any other exception, the caller gets
-        :exc:`CommandFailed`, and the nodes raise an alarm. ``MemoryError``, ``RecursionError``, ``ImportError``, ``OSError``
-        and ``SystemError`` stop their node unless they are named here; ``raises=Exception`` does not cover them.
+    The leader runs the command, and the log holds its changes. It may run again after a change of the leader, and only one run
+    counts. So it may use the clock and chance, but must have no effect outside the state. It must not wait for I/O, or call a
+    node or a client.
+
+    :param raises: your domain exceptions, which the caller gets. For any other exception, the caller gets
+        :exc:`CommandFailed`, and the leader raises an alarm. A command that raises has changed nothing.
     """
     declared = raises if isinstance(raises, tuple) else (raises,)
     if not all(isinstance(each, type) and issubclass(each, BaseException) for each in declared):
         raise TypeError(f"raises={raises!r} must be a class of exceptions, or a tuple of such classes")
-    for each in declared:  # a signal can raise these in any command, on one node only
+    for each in declared:  # a signal can raise these in any command
         if each is BaseException or issubclass(each, KeyboardInterrupt | SystemExit):
             raise TypeError(
                 f"raises={each.__name__}: KeyboardInterrupt and SystemExit end a process, so they cannot be the outcome of a "

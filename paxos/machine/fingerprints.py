@@ -17,7 +17,6 @@ from paxos.machine.codec.call_codec import MAX_NAME_CHARS
 from paxos.machine.codec.class_codec import ClassCodec, read_layout
 from paxos.machine.codec.classes import FIELDS_SET, describe, type_name
 from paxos.machine.codec.errors import Malformed, Unknown
-from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.declarations import rules_of
 
 _CACHED_ENTRIES: Final = 256  # entries in each cache (call heads, layouts)
@@ -57,7 +56,7 @@ class _Forms:
             raise Malformed("a name is too long")
         # Ignore pydantic's set of given fields: a retry may pass a field that the first call left at its default.
         labels = tuple(None if each == FIELDS_SET else _label(each) for each in (fields if names is None else names))
-        equal = type_name(OrderedSet) if name == type_name(FrozenOrderedSet) else name
+        equal = type_name(set) if name == type_name(frozenset) else name
         return _label(equal), self._together(name), labels
 
     def _together(self, name: str) -> int | None:

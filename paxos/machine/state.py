@@ -227,7 +227,7 @@ def _check_caches(owner: type) -> None:
     description = describe(owner)
     for name in sorted(description.cached):
         raise TypeError(
-            f"{owner.__name__}.{name} is a cached_property, which would be out of date on some nodes. Use a property"
+            f"{owner.__name__}.{name} is a cached_property, which would be out of date after a change. Use a property"
         )
     for base in own_classes(owner):
         for name, found in vars(base).items():
@@ -235,5 +235,5 @@ def _check_caches(owner: type) -> None:
                 isinstance(found, staticmethod | classmethod)
             ):
                 raise TypeError(
-                    f"{base.__name__}.{name} has a cache, which would be out of date on some nodes. Remove the decorator"
+                    f"{base.__name__}.{name} has a cache, which would be out of date after a change. Remove the decorator"
                 )

@@ -474,7 +474,7 @@ def test_each_kind_of_value_becomes_json() -> None:
         (datetime.date(2026, 1, 2), "2026-01-02"),
         ({(1, "a"): Point(2), None: True}, {'[1, "a"]': {"x": 2}, "null": True}),
         ({1: "number", "1": "text"}, [[1, "number"], ["1", "text"]]),
-        (collections.deque([paxos.OrderedSet("a")]), [["a"]]),
+        (collections.deque([set("a")]), [["a"]]),
         (ring, ["<same as .>"]),
         (Model(a=1, more=2), {"a": 1, "more": 2, "_private": 3}),
         (pydantic.HttpUrl("https://example.org/a"), "https://example.org/a"),

@@ -56,7 +56,7 @@ def _values() -> list[Any]:
     return [
         *(each for each in LEAVES if type(each) is not int or each.bit_length() < 99), *DECLARED, [shared, shared], cycle, deep,
         {Key(): 1, (1, "a"): 2, Packed(): 3, Pair(2): 4}, OrderedDict(a=1), Counter("ab"), deque([1], 3), bytearray(b"ab"),
-        defaultdict(list, a=[]), defaultdict(partial(defaultdict, int)), paxos.OrderedSet([1, paxos.FrozenOrderedSet("a")]),
+        defaultdict(list, a=[]), defaultdict(partial(defaultdict, int)), set([1, frozenset("a")]),
         array.array("d", [1.5]), SimpleNamespace(a=1), Random(1), pydantic.HttpUrl("http://a.b/c"),
     ]  # fmt: skip
 

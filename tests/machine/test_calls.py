@@ -264,10 +264,10 @@ def test_a_model_is_validated_only_where_it_is_made() -> None:
     assert applied(Box(), Box.keep(Seat(row=1))).model_fields_set == {"row"}
 
 
-def test_a_set_arrives_as_an_ordered_set() -> None:
+def test_a_set_arrives_as_a_set() -> None:
     box, names = Box(), {f"name {number}" for number in range(20)}
     assert sorted(applied(box, Box.listed(names))) == sorted(names)
-    assert type(box.kept[0]) is paxos.OrderedSet
+    assert type(box.kept[0]) is set
     box.snapshot(io.BytesIO())
 
 

@@ -52,7 +52,7 @@ class Model(pydantic.BaseModel, frozen=True):
 
 Item = (
     int | float | str | bytes | Decimal | Fraction | date | uuid.UUID | Color | Link | Name | Model
-    | tuple[int, ...] | paxos.FrozenOrderedSet[int]
+    | tuple[int, ...] | frozenset[int]
 )  # fmt: skip
 
 
@@ -97,7 +97,7 @@ def different() -> list[Holder]:
     items = [1, 1.0, "1", b"1", Decimal(1), float("nan"), (1, 2), (2, 1), *Color, Model(number=1, text="a")]
     for n in 1, 2:
         items += [Fraction(1, n), date(2000, 1, n), uuid.UUID(int=n), Name(str(n)), Model(number=n), chain(n)]
-        items += [(*range(100_000), n), bytes(10**7) + bytes([n]), n << 100_000, paxos.FrozenOrderedSet([n, 3 - n])]
+        items += [(*range(100_000), n), bytes(10**7) + bytes([n]), n << 100_000, frozenset([n, 3 - n])]
     return [Holder(), *map(holding, items)]
 
 

@@ -97,7 +97,7 @@ def test_equal_requests_and_only_they_have_one_fingerprint() -> None:
         [take({"a": 1, "b": {1: 2, 3: 4}}), take({"b": {3: 4, 1: 2}, "a": 1})],
         [take(1, a=1, b=2), take(1, b=2, a=1)],
         [take([part, part]), take([part, copy.deepcopy(part)])],
-        [take({1, 2}), take(frozenset({1, 2})), take(paxos.OrderedSet([2, 1]))],
+        [take({1, 2}), take(frozenset({1, 2}))],
         [take(Counter("ab")), take(Counter("ba"))],
         [take(defaultdict(int, a=1, b=2)), take(defaultdict(int, b=2, a=1))],
         [take(Order(amount=1)), take(Order(note=None, amount=1))],

@@ -175,22 +175,6 @@ AT_OPEN = {
         row("Order", "Order()", "self.x.lines.append(1); return self.x.lines", before="class Order: lines = []"),
         r"Order\.lines is a list in the class body.*Set `self.lines", {" lines = []": "\n def __init__(self): self.lines = []"},
     ),
-    "a set": Refusal(
-        row("set[int]", "set()", ADD),
-        r"Shop\.x has a built-in set.*Use paxos\.OrderedSet", {"set": "paxos.OrderedSet"},
-    ),
-    "a set without annotation": Refusal(
-        row("Any", "set()", ADD), r"Shop\.x\[0\] is a built-in set.*Use paxos\.OrderedSet", {"set": "paxos.OrderedSet"}
-    ),
-    "a nested frozenset": Refusal(
-        with_method("x: paxos.Table[int, dict[str, Order]]", "@dataclass\nclass Order: tags: frozenset[str]"),
-        r"Order\.tags \(in Shop\.x\) has a built-in frozenset.*Use paxos\.FrozenOrderedSet",
-        {"frozenset": "paxos.FrozenOrderedSet"},
-    ),
-    "a class derived from set": Refusal(
-        row("Tags", "Tags()", ADD, before="class Tags(set): ..."),
-        r"Shop\.x has a built-in Tags.*paxos\.OrderedSet", {"(set)": "(paxos.OrderedSet)"},
-    ),
     "a lambda as a factory": Refusal(
         row("Any", "defaultdict(lambda: defaultdict(int))", "self.x[len(self.x)][0] += 1; return len(self.x)"),
         r"Shop\.x.* is a function.*partial\(defaultdict, int\)",
@@ -354,10 +338,6 @@ def test_the_advised_line_has_the_types_of_an_annotation_in_init() -> None:
 
 #: Neither the annotations nor a new object show these mistakes.
 LATER = {
-    "a set": Refusal(
-        row("dict[int, Any]", "{}", "self.x[len(self.x)] = set(); return len(self.x)"),
-        r"Shop\.x\[0\]\[0\] is a built-in set.*paxos\.OrderedSet", {"set()": "paxos.OrderedSet()"},
-    ),
     "a class that nothing declares": Refusal(
         row("list[Any]", "[]", "self.x.append(Order()); return len(self.x)", before=ORDER),
         r"Shop\.x\[0\]\[0\] needs the class Order.*Name Order in the annotation", {"list[Any]": "list[Order]"},

@@ -55,13 +55,13 @@ class Bank(paxos.Replicated):
     emits = Payment
     payments: paxos.Table[int, Payment]
     balances: paxos.Table[str, Decimal]
-    names: paxos.FrozenOrderedSet[str] = paxos.FrozenOrderedSet()
+    names: frozenset[str] = frozenset()
 
     @paxos.command
     def pay(self, payment: Payment) -> int:
         self.payments[len(self.payments)] = payment
         self.balances[payment.name] = self.balances.get(payment.name, Decimal(0)) + payment.amount
-        self.names = paxos.FrozenOrderedSet([*self.names, payment.name])
+        self.names = frozenset([*self.names, payment.name])
         self.emit(f"paid/{payment.name}", payment)
         return len(self.payments)
 

@@ -24,7 +24,6 @@ from zoneinfo import ZoneInfo
 import pydantic
 import pytest
 
-import paxos
 from marks import nightly
 from paxos.machine.state import write_pieces
 from paxos.machine.tables.applied import _FORMAT, _HEAD
@@ -65,7 +64,7 @@ def change(target, value):
         target.append(value)
     elif isinstance(target, dict):
         target[len(target)] = value
-    elif isinstance(target, paxos.OrderedSet):
+    elif isinstance(target, set):
         target.add(len(target))
     elif isinstance(target, bytearray):
         target.append(7)
@@ -106,7 +105,7 @@ class Box(paxos.Replicated):
         return self.part(one), self.part(other)
 """
 _HINTS = ("Any", "float", "list[Any]", "dict[str, Any]", "int | str | None", "Literal['x', 1]", "tuple[Any, ...]")
-_BASES = ("list", "dict", "tuple", "str", "int", "float", "bytes", "bytearray", "collections.deque", "paxos.OrderedSet",
+_BASES = ("list", "dict", "tuple", "str", "int", "float", "bytes", "bytearray", "collections.deque", "set",
           "collections.OrderedDict", "collections.Counter", "collections.defaultdict")  # fmt: skip
 STYLES = ("dataclass", "attrs", "struct", "pydantic", "named tuple", "typed dict", "enum", "flag", "plain", "container")
 _numbers = itertools.count()
@@ -225,10 +224,10 @@ class Drawn:
 
 
 class Values:
-    """Draws values that share parts. ``sets`` allows built-in sets."""
+    """Draws values that share parts."""
 
-    def __init__(self, drawn: Drawn, dice: Random, leaves: Sequence[object] = (), *, sets: bool = False) -> None:
-        self.drawn, self.dice, self.leaves, self.sets = drawn, dice, [*LEAVES, *leaves], sets
+    def __init__(self, drawn: Drawn, dice: Random, leaves: Sequence[object] = ()) -> None:
+        self.drawn, self.dice, self.leaves = drawn, dice, [*LEAVES, *leaves]
         self.made: list[Any] = []
 
     def factories(self) -> Sequence[Any]:
@@ -279,14 +278,11 @@ class Values:
             return self.object(dice.choice(list(self.drawn.classes)), inner)
         makers: list[Callable[[], Any]] = [
             items, items, pairs, moved, lambda: tuple(items()), lambda: tuple(items()), lambda: Counter(keys()),
-            lambda: deque(items(), dice.choice([None, 0, 3])), lambda: paxos.OrderedSet(keys()),
-            lambda: paxos.FrozenOrderedSet(keys()), lambda: types.SimpleNamespace(a=inner()),
+            lambda: deque(items(), dice.choice([None, 0, 3])), lambda: set(keys()),
+            lambda: frozenset(keys()), lambda: types.SimpleNamespace(a=inner()),
             lambda: defaultdict(dice.choice(self.factories()), pairs()),
             lambda: dice.choice([bytearray(b"ab"), bytearray(), array.array("d", [1.5]), pydantic.SecretStr("key")]),
         ]  # fmt: skip
-        if self.sets:
-            plain = [1, 2.5, "a", "b", b"c", (1, "a"), (2, ("b",)), None, date(2026, 1, 1), Decimal(7)]
-            makers.append(lambda: dice.choice([set, frozenset])(dice.sample(plain, dice.randrange(5))))
         return dice.choice(makers)()
 
     def object(self, name: str, inner: Callable[[], Any]) -> Any:
@@ -348,7 +344,7 @@ class Arguments(Values):
         return None, list, Counter
 
     def __init__(self, drawn: Drawn, dice: Random, leaves: Sequence[object] = ()) -> None:
-        super().__init__(drawn, dice, leaves, sets=True)
+        super().__init__(drawn, dice, leaves)
         self.leaves = [each for each in self.leaves if not callable(each) and not _is_huge(each)]
 
     def value(self, levels: int = 3) -> Any:

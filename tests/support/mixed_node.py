@@ -59,7 +59,7 @@ class Order:
 
 @dataclasses.dataclass
 class Traffic:
-    tags: paxos.OrderedSet[str]
+    tags: set[str]
     visits: defaultdict[str, Counter[str]]
     times: deque[float]
     rng: random.Random
@@ -70,7 +70,7 @@ class Shop(paxos.Replicated):
     traffic: paxos.Table[str, Traffic]
 
     def __init__(self) -> None:
-        self.traffic["all"] = Traffic(paxos.OrderedSet(), defaultdict(Counter), deque(maxlen=5), random.Random(1))
+        self.traffic["all"] = Traffic(set(), defaultdict(Counter), deque(maxlen=5), random.Random(1))
 
     @paxos.command
     def place(self, order: Order, tags: set[str]) -> tuple[int, Order, set[str], list[http.HTTPStatus], float]:

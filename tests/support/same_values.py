@@ -13,12 +13,9 @@ from collections import defaultdict, deque
 from collections.abc import Iterator
 from typing import Any
 
-import paxos
-
 _SCALARS = (type(None), bool, int, float, complex, str, bytes, range)
 _LEAF_MODULES = {"decimal", "uuid", "datetime", "zoneinfo", "fractions", "pathlib", "ipaddress", "pydantic_core"}
-_ORDERED = (paxos.OrderedSet, paxos.FrozenOrderedSet)
-_NO_CONTENT = ("_attrs_cached_hash", "__weakref__", "__dict__", "_items")
+_NO_CONTENT = ("_attrs_cached_hash", "__weakref__", "__dict__")
 
 
 def is_leaf(value: object) -> bool:
@@ -54,7 +51,7 @@ def parts(value: Any) -> list[tuple[object, Any]]:
         return found
     if isinstance(value, dict):
         found += [each for key, item in value.items() for each in (("key", key), ("item", item))]
-    elif isinstance(value, (list, tuple, deque, *_ORDERED)):
+    elif isinstance(value, list | tuple | deque):
         found += enumerate(value)
     elif isinstance(value, functools.partial):
         found += [("func", value.func), ("args", value.args), ("keywords", value.keywords)]
@@ -91,11 +88,10 @@ def _is_frozen(value: object) -> bool:
     return type(value) is set or type(value).__hash__ not in (None, object.__hash__)
 
 
-def difference(one: object, other: object, *, orders_sets: bool = False, as_row: bool = False) -> str | None:
+def difference(one: object, other: object, *, as_row: bool = False) -> str | None:
     """Returns the first difference, or None.
 
-    ``orders_sets``: a built-in set in ``one`` is an ordered set in ``other``. ``as_row``: a frozen object has no identity,
-    and the annotated attributes come first.
+    ``as_row``: a frozen object has no identity, and the annotated attributes come first.
     """
     twins: dict[int, object] = {}
     backwards: dict[int, object] = {}
@@ -104,8 +100,6 @@ def difference(one: object, other: object, *, orders_sets: bool = False, as_row:
     while waiting:
         left, right, path = waiting.pop()
         kind = type(left)
-        if orders_sets and kind in (set, frozenset) and not path.endswith("__pydantic_fields_set__"):
-            kind = _ORDERED[kind is frozenset]
         if type(right) is not kind:
             return f"{path}: a {kind.__name__} became a {type(right).__name__}"
         if _own(left) != _own(right):
@@ -123,10 +117,10 @@ def difference(one: object, other: object, *, orders_sets: bool = False, as_row:
         else:
             twins[id(left)], backwards[id(right)] = right, left
         if isinstance(left, set | frozenset):
-            if len(left) != len(right) or any(all(difference(a, b) for b in right) or a not in right for a in left):
+            lost = [a for a in left if all(difference(a, b, as_row=as_row) for b in right)]
+            if lost or len(left) != len(right):
                 return f"{path}: the sets differ"
-            continue
-        if isinstance(right, (dict, *_ORDERED)) and not all(key in right for key in right):
+        if isinstance(right, dict | set | frozenset) and not all(key in right for key in right):
             return f"{path}: a key is not found"
         ours, theirs = map(_fields_first if as_row else parts, (left, right))
         if (labels := [label for label, _ in ours]) != [label for label, _ in theirs]:

@@ -8,7 +8,6 @@ from enum import EnumType
 
 from paxos.machine.codec.classes import is_foreign
 from paxos.machine.codec.leaves import leaf_of
-from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 
 cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)
@@ -120,8 +119,6 @@ cdef class Shape:
             return [(None, None, (<Shape?>self.more[kind]).parts)]
         if self.sort == POSITIONS or (self.sort == KEYS and kind is dict):
             return [(None, None, self.parts if self.sort == KEYS else dict(enumerate(self.parts)))]
-        if self.sort == ITEMS and kind in (OrderedSet, FrozenOrderedSet):
-            return [(None, None, {"_items": Shape(self.text).items((dict,), self.parts)})]
         if self.sort in (ITEMS, MAPPING) and is_foreign(kind):      # a user's class may yield other items than it stores
             return [(self.parts, self.more if issubclass(kind, dict) else self.parts, {})]
         return [(None, None, {})]

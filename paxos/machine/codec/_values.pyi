@@ -55,8 +55,8 @@ def hashable(keys: list[Any]) -> list[Any]:
 def set_attribute(target: object, name: str, setter: object, value: object) -> None:
     """Sets an attribute without calling code of the class. For ``setter``, see :class:`Layout`."""
 
-def crowd_together(hashes: list[int]) -> bool:
-    """Whether a dict would search long for free slots. Chosen numbers can cause that even if all their hashes differ."""
+def crowd_together(hashes: list[int], in_set: bool) -> bool:
+    """Whether a dict or a set would search long for free slots. Chosen numbers can cause that even if all their hashes differ."""
 
 @disjoint_base
 class Codec:

@@ -30,7 +30,7 @@ import msgspec
 
 from paxos.machine.codec import _shapes, classes, containers, leaves
 from paxos.machine.codec.errors import Malformed, MissingResource, Unknown, Unstorable
-from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet, in_order
+from paxos.machine.codec.set_order import in_order
 
 cdef extern from "Python.h":
     object PyType_GenericAlloc(PyTypeObject *kind, Py_ssize_t items)
@@ -55,6 +55,7 @@ cdef enum:
     LONGEST_LEAF_BYTES = 0x4000  # bytes, in a new call. Making a Fraction or a URL takes quadratic time
     FEW_KEYS = 64               # so many texts or numbers are cheap to insert, whatever their hashes are
     MEAN_PROBES = 100           # the slots of a dict that a key in a new call may try, on average
+    SET_NEIGHBOURS = 9          # the slots that a set tries after each of those
     MOST_KEY_VALUES = 0x400000  # values
     CACHED_LAYOUTS = 1024       # layouts in a codec
     LONGEST_CACHED_BYTES = 0x4000  # bytes of a layout
@@ -83,7 +84,6 @@ cdef tuple NO_ARGUMENTS = ()
 cdef object BY_ADDRESS = object.__hash__
 cdef object DICTS = containers.CONTAINERS[dict], DEFAULT_DICTS = containers.CONTAINERS[defaultdict]
 cdef object TOO_LARGE = pow(<object>10, <object>MOST_DIGITS)
-cdef object FROZEN_SET = FrozenOrderedSet
 cdef int LEAVES = len(leaves.LEAVES), URL = leaves.URLS[0], MULTI_HOST_URL = leaves.URLS[1]
 cdef str FIELDS_SET = classes.FIELDS_SET
 cdef object TOO_DEEP = f"is nested more than {MOST_LEVELS} levels deep, or contains itself"
@@ -268,32 +268,38 @@ cdef inline int _check_leaf(Py_ssize_t size) except -1:
     return 0
 
 
-cdef int _check_hashes(Codec codec, object keys) except -1:
-    """Raises Unstorable if a dict would take quadratic time for these keys. A client cannot choose the hash of a str."""
+cdef int _check_hashes(Codec codec, object keys, bint in_set) except -1:
+    """Raises Unstorable if a dict or a set would take quadratic time for these keys. A client cannot choose the hash of a str."""
     cdef bint few = len(keys) <= FEW_KEYS
     for key in keys:
         if type(key) is not str and not (few and is_scalar(key)):
-            codec.check_keys(keys)
+            codec.check_keys(keys, in_set)
             break
     return 0
 
 
 @cython.overflowcheck(False)
-def crowd_together(list hashes not None):
-    cdef size_t size = 2 * FEW_KEYS, slot, rest
+def crowd_together(list hashes not None, bint in_set):
+    cdef size_t size = 2 * FEW_KEYS, start, slot, last, rest
+    cdef size_t neighbours = SET_NEIGHBOURS if in_set else 0
     cdef Py_ssize_t left
     cdef bytearray taken
-    while size < 6 * <size_t>len(hashes):       # each size that the table of the dict may have while it grows
+    while size <= 8 * <size_t>len(hashes):      # each size that the table may have while it grows
         taken, left = bytearray(size), MEAN_PROBES * len(hashes)
         for each in hashes[:2 * size // 3]:
-            slot = rest = <size_t><Py_ssize_t>each
-            while taken[slot & (size - 1)]:     # the search of CPython's dictobject.c
+            rest = <size_t><Py_ssize_t>each
+            slot = start = rest & (size - 1)
+            while taken[slot]:                  # the search of CPython's dictobject.c and setobject.c
+                last = start + neighbours
+                if slot < last < size:
+                    slot += 1
+                    continue
                 rest >>= 5
-                slot = 5 * slot + rest + 1
+                slot = start = (5 * start + rest + 1) & (size - 1)
                 left -= 1
             if left < 0:
                 return True
-            taken[slot & (size - 1)] = True
+            taken[slot] = True
         size *= 2
     return False
 
@@ -425,6 +431,8 @@ cdef class Writer:
                 raise Unstorable(None, "repeats its parts too often. Pass each part once, and refer to it by a key")
             return False
         if number is not None:
+            if self.at_once and self.mode == ROW:       # the reader would have to hash an object that may be incomplete
+                raise Unstorable(value, "is mutable, and is both in a frozenset and elsewhere in its row. Use a set, or a copy")
             if not self.second_pass:
                 if self.repeated is None:
                     self.repeated = set()
@@ -512,12 +520,6 @@ cdef class Writer:
             return self.repeated_value(value, access, depth)
         if may_repeat and self.refers(value):
             return 0
-        if access.is_set and self.mode == ROW:
-            raise Unstorable(value, "is a built-in set, whose order differs between the nodes. Use paxos.OrderedSet, or "
-                                    "paxos.FrozenOrderedSet")
-        if _is_call(self.mode) and (type(value) is set or type(value) is frozenset):
-            value = OrderedSet(value) if type(value) is set else FrozenOrderedSet(value)
-            access = access_of(value)
         return self.instance(value, access, depth)
 
     cdef int repeated_value(self, object value, ContentAccess access, int depth) except -1:
@@ -537,15 +539,14 @@ cdef class Writer:
         cdef Py_ssize_t count, index
         container = access.container
         if container is not None:
-            parts.extend(in_order(value) if access.is_set else container.items(value))
-            if container.keys == 2:
-                for index in range(0, len(parts), 2):
-                    _check_key(value, parts[index])
+            parts.extend(container.items(value))
+            if access.is_set:
+                parts = in_order(parts)
+            if container.keys:
+                for index in range(0, len(parts), container.keys):
+                    _check_key(container.kind, value, parts[index])
                 if self.mode == CALL:
-                    _check_hashes(self.codec, parts[::2])
-            elif container.keys == 1:
-                for part in parts:
-                    _check_depth(value, part)
+                    _check_hashes(self.codec, parts[::container.keys], access.is_set)
         count = len(parts)
         cdef Layout layout = self.codec.written(value, access.gather(value, parts))
         self.put_byte(OBJECT)
@@ -564,7 +565,7 @@ cdef class Writer:
                     raise Unstorable(value, TOO_DEEP)
                 was, self.at_once = self.at_once, True
                 for index in range(count):
-                    self.value(PyList_GET_ITEM(parts, index), 2, depth + 1 if was else 0)
+                    self.value(PyList_GET_ITEM(parts, index), 0, depth + 1 if was or _is_call(self.mode) else 0)
                 self.at_once = was
                 del parts[:count]
         return self.content(parts, len(parts), layout, depth)
@@ -602,8 +603,6 @@ cdef class Writer:
                 differing = written ^ parts[first + index]
                 self.put_byte(BYTES)
                 self.put_sized(json.dumps(_stored_names(layout, differing)).encode() if differing else b"")
-            elif layout.kind is FROZEN_SET:
-                self.frozen_items(parts[first + index], depth)
             else:
                 self.value(PyList_GET_ITEM(parts, first + index), owners, depth)
             if (default is not None and self.size - start - TAG_BYTES == len(default)
@@ -613,19 +612,13 @@ cdef class Writer:
                 _note_field(written, layout.names[index])
         return self.put_byte(END)
 
-    cdef int frozen_items(self, dict items, int depth) except -1:
-        """Writes the dict within a frozen set, without treating it as mutable. Copying it makes each key count as shared."""
-        self.put_byte(DICT)
-        self.put_number(<uint64_t>len(items))
-        return self.content(items.copy(), len(items), None, depth)
-
     cdef int content(self, object content, Py_ssize_t count, Layout layout, int depth) except -1:
         """Writes the items of a built-in container, or the parts of an object with a layout. `count` was written before."""
         cdef Py_ssize_t index, at = 0, start, first
         cdef PyObject *key
         cdef PyObject *item
         if depth >= MOST_LEVELS:
-            if _is_call(self.mode):
+            if _is_call(self.mode) or (self.at_once and self.mode == ROW):
                 raise Unstorable(None, TOO_DEEP)
             if self.waiting is None:
                 self.waiting = deque()
@@ -663,9 +656,9 @@ cdef class Writer:
                 self.value(<PyObject *>held, 2, depth + 1)
             if type(content) is dict:
                 for each in <dict>content:
-                    _check_key(content, each)
+                    _check_key(dict, content, each)
                 if self.mode == CALL:
-                    _check_hashes(self.codec, content)
+                    _check_hashes(self.codec, content, False)
         return 0
 
 
@@ -694,19 +687,15 @@ cdef inline uint64_t _zigzag(int64_t number) noexcept:
     return (<uint64_t>number << 1) ^ <uint64_t>(number >> 63)
 
 
-cdef inline int _check_key(object mapping, object key) except -1:
+cdef inline int _check_key(object kind, object container, object key) except -1:
+    """Checks a key of a mapping or a set, whose built-in class is `kind`."""
     if is_scalar(key):
         return 0
-    _check_depth(mapping, key)
-    if not dict.__contains__(mapping, key):
-        raise Unstorable(mapping, f"has a key of the class {type(key).__name__} that was changed after it was added. "
-                                  "Use keys that cannot change")
-    return 0
-
-
-cdef int _check_depth(object container, object key) except -1:
     if not _can_be_hashed(key):
         raise Unstorable(container, "has a key that is nested too deeply, or contains itself. Use a simpler key, such as an id")
+    if not kind.__contains__(container, key):
+        raise Unstorable(container, f"has a key of the class {type(key).__name__} that was changed after it was added. "
+                                    "Use keys that cannot change")
     return 0
 
 
@@ -743,7 +732,6 @@ cdef class Reader:
     cdef bint at_once           # true while reading the items of an immutable container
     cdef object waiting
     cdef list hashed            # containers whose keys must be complete before they are hashed, with their items
-    cdef bint in_fields_set     # whether the next value is pydantic's set of fields
     cdef int in_default         # 0, or the level at which this reader begins within the outermost default
     cdef Py_ssize_t inner       # the bytes of the defaults that were read within the outermost one
     cdef bint is_trial          # whether defaults are only checked, so that no code of the user runs
@@ -894,10 +882,8 @@ cdef class Reader:
         return 0
 
     cdef int fill(self, object target, object container, list items) except -1:
-        if self.mode == CALL and container.keys == 2:
-            _check_hashes(self.codec, items[::2])
-        elif self.mode == CALL and container.keys and not all([isinstance(each, str) for each in items]):
-            raise Malformed("the name of a field is not a str")
+        if self.mode == CALL and container.keys:
+            _check_hashes(self.codec, items[::container.keys], container.keys == 1)
         container.fill(target, items)
         return 0
 
@@ -965,7 +951,6 @@ cdef class Reader:
         if tag == AGAIN:
             return self.again()
         if tag == TUPLE or tag == LIST or tag == DICT:
-            self.in_fields_set = False
             guide = self.admit(dict if tag == DICT else list if tag == LIST else tuple)
             size = self.count()
             target = self.made(index, {} if tag == DICT else [UNREAD] * size if tag == LIST else _unread_tuple(size))
@@ -1035,10 +1020,6 @@ cdef class Reader:
         cdef Layout layout = self.layout()
         cdef Py_ssize_t count = 0, first = 0 if self.hashed is None else len(self.hashed)
         container, guide = layout.container, self.admit(layout.kind)
-        if container is not None and container.keys == 1 and self.mode != RESULT:
-            if not self.in_fields_set or layout.kind is not set:
-                raise Malformed("a built-in set is in a state or an argument")
-        self.in_fields_set = False
         if container is None and layout.tuple_size:
             target = tuple.__new__(layout.kind, _unread_tuple(layout.tuple_size))
         elif layout.is_struct:              # a Struct has no __new__ that skips defaults and __post_init__
@@ -1063,17 +1044,28 @@ cdef class Reader:
                 if depth > 2 * MOST_LEVELS:
                     raise Malformed(f"a value {TOO_DEEP}")
                 was, self.at_once = self.at_once, True
-                # The depth restarts at 0, so that no item waits in the queue. Only sets in results may have deep items.
-                items = self.items(container, count, depth if was else -1, None)
+                # The depth restarts at 0, so that no item waits in the queue. A call has no queue.
+                items = self.items(container, count, depth if was or _is_call(self.mode) else -1, guide)
                 self.at_once = was
-                if container.keys:
-                    self.fill_all((self.hashed or [])[first:])
-                    _check_keys(items, 1)
-                target, count = container.make(layout.kind, items), 0
+                target = self.frozen_set(layout, items, first) if container.keys else container.make(layout.kind, items)
+                count = 0
         self.made(index, target)
         if self.objects is not None:
             self.objects.append(target)
         self.content(target, count, layout, depth, guide)
+        return target
+
+    cdef object frozen_set(self, Layout layout, list items, Py_ssize_t first):
+        """Makes a frozenset, which cannot be filled later. The containers within its items begin at `hashed[first]`."""
+        if self.is_trial:
+            return layout.container.make(layout.kind, [])
+        self.fill_all((self.hashed or [])[first:])
+        _check_keys(items, 1)
+        if self.mode == CALL:
+            _check_hashes(self.codec, items, True)
+        target = layout.container.make(layout.kind, items)
+        if frozenset.__len__(target) != len(items):
+            raise Malformed("a set has two equal keys")
         return target
 
     cdef list items(self, object container, Py_ssize_t count, int depth, tuple guide):
@@ -1173,9 +1165,12 @@ cdef class Reader:
                 return self.codec.factory(self.value(depth + 1))
             self.at += 1
             return self.codec.factory(self.codec.class_named(self.sized()))
-        self.in_fields_set = index == layout.fields_set
         value = self.value(depth + 1)
-        self.in_fields_set = False
+        if self.mode == CALL and index == layout.fields_set and type(value) is set:
+            last = self.hashed[len(self.hashed) - 1] if self.hashed else None
+            names = last[2] if last is not None and last[0] is value else value     # the set may wait for its items
+            if not all([isinstance(each, str) for each in names]):
+                raise Malformed("the name of a field is not a str")
         return value
 
     cdef int attributes(self, object target, Layout layout, int depth, tuple guide) except -1:

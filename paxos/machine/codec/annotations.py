@@ -21,18 +21,16 @@ from paxos.machine.codec.classes import MISPLACED_TABLE, Description, describe, 
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.hints import alias_value, annotations_of, bounds_of, is_alias, is_unpacked
 from paxos.machine.codec.leaves import leaf_of
-from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.codec.stored_names import retired_of
 from paxos.machine.codec.texts import exact
 from paxos.machine.codec.urls import with_url_class
 
-_SETS: Final = (set, frozenset, OrderedSet, FrozenOrderedSet)
+_SETS: Final = (set, frozenset)
 #: Classes whose objects the codec writes without a layout.
 _PLAIN: Final = (type(None), bool, int, float, str, bytes, list, tuple, dict)
 #: Annotations that also accept values of other classes.
 _ALLOWED: Final[dict[type, tuple[type, ...]]] = {
-    float: (float, int), complex: (complex, float, int), set: _SETS, frozenset: _SETS, OrderedSet: _SETS,
-    FrozenOrderedSet: _SETS,
+    float: (float, int), complex: (complex, float, int), set: _SETS, frozenset: _SETS,
 }  # fmt: skip
 #: Annotations of pydantic that are classes, although their values have another class.
 STANDS_FOR: Final = {
@@ -202,11 +200,6 @@ class Annotations:
             raise TypeError(f"{site} is a {kind.__name__}, which cannot be stored. Use {instead}")
         if is_table(kind):
             raise TypeError(f"{site} {MISPLACED_TABLE}")
-        if site.in_state and issubclass(kind, set | frozenset):
-            ordered = "OrderedSet" if issubclass(kind, set) else "FrozenOrderedSet"
-            raise TypeError(
-                f"{site} has a built-in {kind.__name__}, whose order differs between the nodes. Use paxos.{ordered} instead"
-            )
         if any(map(is_unpacked, arguments)):  # the items have no fixed positions, so only their classes are declared
             for each in arguments:
                 self.shape(
@@ -313,12 +306,8 @@ def _check_class(description: Description, site: AnnotationSite) -> None:
     kind, name = description.kind, description.kind.__name__
     if is_foreign(kind):
         return
-    if issubclass(kind, set | frozenset):
-        raise TypeError(
-            f"{site}: {name} is a built-in set, whose order differs. Derive it from paxos.OrderedSet instead"
-        )
     if site.in_state and not description.frozen and description.cached:
         raise TypeError(
-            f"{name}.{min(description.cached)} is a cached_property, which would be out of date on some nodes. Use a "
+            f"{name}.{min(description.cached)} is a cached_property, which would be out of date after a change. Use a "
             f"property, or make {name} frozen"
         )

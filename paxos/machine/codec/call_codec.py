@@ -17,7 +17,6 @@ from paxos.machine.codec._shapes import first_misfit
 from paxos.machine.codec._values import Layout, crowd_together
 from paxos.machine.codec.class_codec import FACTORIES, ClassCodec, read_layout
 from paxos.machine.codec.errors import Unstorable
-from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.codec.texts import parts_of
 
 #: Characters. A call has the name of an attribute once, but a row and a fingerprint repeat it for each object.
@@ -25,7 +24,7 @@ MAX_NAME_CHARS: Final = 128
 _MOST_RIVALS: Final = 64  # keys with one hash
 #: Each lookup calls the factory of a defaultdict. These only make an empty value.
 _PLAIN_FACTORIES: Final = (
-    None, *FACTORIES, bytearray, set, frozenset, OrderedSet, FrozenOrderedSet, Counter, OrderedDict, defaultdict, deque,
+    None, *FACTORIES, bytearray, set, frozenset, Counter, OrderedDict, defaultdict, deque,
 )  # fmt: skip
 
 
@@ -58,11 +57,11 @@ class CallCodec(ClassCodec):
         return factory
 
     @staticmethod
-    def check_keys(keys: Collection[object]) -> None:
-        """Checks the keys of a mapping before they are inserted."""
+    def check_keys(keys: Collection[object], in_set: bool) -> None:
+        """Checks the keys of a mapping or a set before they are inserted."""
         hashes = [*map(hash, keys)]
         ordered = sorted(hashes)  # in a set, they might collide
-        if crowd_together(hashes) or (any(map(eq, ordered, ordered[1:])) and _rivals(keys) > _MOST_RIVALS):
+        if crowd_together(hashes, in_set) or (any(map(eq, ordered, ordered[1:])) and _rivals(keys) > _MOST_RIVALS):
             raise Unstorable(keys, "has too many keys whose hashes collide. Pass a list, or use str as keys")
 
 

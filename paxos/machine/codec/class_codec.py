@@ -17,7 +17,6 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from paxos.machine.codec._objects import attributes
 from paxos.machine.codec._shapes import Shape
 from paxos.machine.codec._values import Codec, Layout, set_attribute
 from paxos.machine.codec.caching import cached
@@ -36,14 +35,13 @@ from paxos.machine.codec.classes import (
 from paxos.machine.codec.containers import CONTAINERS
 from paxos.machine.codec.errors import Malformed, Undeclared, Unknown, Unstorable
 from paxos.machine.codec.leaves import leaf_of
-from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.codec.stored_names import renames_of, retired_of, stored_name
 from paxos.machine.codec.texts import brief
 from paxos.machine.codec.urls import allows, stand_ins
 
 #: Classes that need no annotation.
 _ALWAYS: Final = (
-    collections.defaultdict, collections.OrderedDict, collections.Counter, collections.deque, OrderedSet, FrozenOrderedSet,
+    collections.defaultdict, collections.OrderedDict, collections.Counter, collections.deque,
     set, frozenset, bytearray, array.array, functools.partial, random.Random, types.SimpleNamespace,
 )  # fmt: skip
 #: Class objects that can be stored as values, such as ``list`` in ``defaultdict(list)``. Their objects have no layout.
@@ -350,17 +348,10 @@ def stands_for(value: object) -> str:
 @cached
 def completion_of(kind: Any) -> Callable[[Any], None] | None:
     """Returns the function that a reader must call with each new object of a class, if any."""
-    if issubclass(kind, OrderedSet | FrozenOrderedSet):
-        return _check_items
     allows_extras = EXTRA in model_slots(kind) and kind.model_config.get("extra") == "allow"
     if allows_extras or (PRIVATE in model_slots(kind) and kind.__private_attributes__):
         return functools.partial(_complete_model, allows_extras, private_defaults(kind))
     return None
-
-
-def _check_items(ordered_set: Any) -> None:
-    if type(attributes(ordered_set).get("_items")) is not dict:
-        raise Malformed("an ordered set has no items")
 
 
 def _complete_model(allows_extras: bool, defaults: Mapping[str, Callable[[], object]], model: Any) -> None:

@@ -27,7 +27,7 @@ from paxos.machine.codec.hints import alias_value, annotations_of, is_alias, res
 from paxos.machine.codec.leaves import leaf_of
 from paxos.machine.codec.urls import core_name, with_url_class
 
-#: The one built-in set that may be in a state. Its order has no visible effect.
+#: The slot in which a pydantic model has the names of the fields that were given.
 FIELDS_SET: Final = "__pydantic_fields_set__"
 #: The other slots of a pydantic model. Each holds None or a dict.
 EXTRA, PRIVATE = "__pydantic_extra__", "__pydantic_private__"
@@ -40,7 +40,6 @@ _UNCHANGING: Final = (
     type(None), bool, int, float, str, bytes, enum.Enum, type, types.FunctionType, types.MappingProxyType, re.Pattern,
     struct.Struct, logging.Logger,
 )  # fmt: skip
-_OWN_CONTAINERS: Final = "paxos.machine.codec.ordered_set", "paxos.machine.tables.table"
 #: The table class is identified by name, because it is defined in a layer above the codec.
 TABLE: Final = "paxos.Table"
 MISPLACED_TABLE: Final = (
@@ -94,7 +93,7 @@ def is_foreign(kind: type) -> bool:
         return getattr(sys.modules.get(kind.__module__), kind.__name__, None) is kind or package == "builtins"
     if package == "pydantic" and "__pydantic_core_schema__" in vars(kind):
         return getattr(sys.modules[kind.__module__], kind.__name__, None) is kind
-    return package in ("pydantic", "pydantic_core", "msgspec") or kind.__module__ in _OWN_CONTAINERS
+    return package in ("pydantic", "pydantic_core", "msgspec") or kind.__module__ == "paxos.machine.tables.table"
 
 
 @cached
@@ -186,7 +185,7 @@ def _container_of(kind: type) -> Container | None:
         raise Unstorable(
             kind,
             f"is of the class {kind.__name__}, which is derived from a class of pathlib. Its inner parts differ between "
-            "the nodes. Use the class of pathlib itself",
+            "versions of Python. Use the class of pathlib itself",
         )
     if is_table(kind):
         raise Unstorable(kind, MISPLACED_TABLE)
@@ -288,14 +287,13 @@ def _pydantic_default(name: str, info: Any) -> tuple[str, Any, Any, object]:
 
 def _makes_empty(factory: object) -> bool:
     """Whether a default factory makes an empty container. That counts as a constant."""
-    is_own = isinstance(factory, type) and type_name(factory) in ("paxos.OrderedSet", "paxos.FrozenOrderedSet")
-    return is_own or factory in (list, dict, tuple, deque, Counter, OrderedDict)
+    return factory in (list, dict, tuple, set, frozenset, deque, Counter, OrderedDict)
 
 
 def _defaults(kind: type, fields: Mapping[str, Any]) -> dict[str, Callable[[], object]]:
     found: dict[str, Callable[[], object]] = {}
     for name, default, factory, nothing in written_defaults(kind, fields):
-        if type(default) in (list, dict) and not default:
+        if type(default) in (list, dict, set) and not default:
             factory = type(default)
         if name in fields and (_makes_empty(factory) or default is not nothing):
             found[name] = factory if _makes_empty(factory) else _constant(default)
@@ -397,7 +395,7 @@ def describe(kind: type) -> Description:
 
 def is_value(kind: type) -> bool:
     """Whether objects of this class are interchangeable with their copies. They cannot change, though their parts may."""
-    if issubclass(kind, tuple | str | bytes | int | float) or leaf_of(kind) is not None:
+    if issubclass(kind, tuple | frozenset | str | bytes | int | float) or leaf_of(kind) is not None:
         return True
     description = describe(kind)
     is_frozen = description.frozen or (is_foreign(kind) and description.container is None and bool(kind.__hash__))
@@ -409,7 +407,7 @@ def is_immutable(value: Any) -> bool:
     kind = type(value)
     if isinstance(value, _UNCHANGING) or kind is object or leaf_of(kind) is not None:
         return True
-    if isinstance(value, tuple | frozenset) or type_name(kind) == "paxos.FrozenOrderedSet":
+    if isinstance(value, tuple | frozenset):
         return all(map(is_immutable, value))
     if _is_model(kind) and (value.__pydantic_private__, value.__pydantic_extra__) != (None, None):
         return False  # these dicts can change, even in a frozen model

@@ -34,14 +34,17 @@ class HiddenValues:
         keeps_top = type(old) is type(new) and type(old) in self._hidden
         kept = {new: self._take(old)} if keeps_top else {}
         if not keeps_top or any(type(each) in self._hidden for each in objects if each is not old):
-            # The class may write an unchanged object with other bytes, for example with a filler.
-            rewritten = self._codec.encode_row(self._codec.decode_row(before))
+            rewritten = self._rewritten(before)
             if rewritten == row:
                 return before
             kept |= self._of_unchanged(old, _outermost(self._bare.decode_row(rewritten)), new)
         for each, values in kept.items():
             vars(each).update(values)
         return self._bare.encode_row(result)
+
+    def _rewritten(self, data: bytes) -> bytes:
+        """The class may write an unchanged object with other bytes, for example with a filler."""
+        return self._codec.encode_row(self._codec.decode_row(data))
 
     def _take(self, part: Any) -> dict[str, object]:
         own, hidden = vars(part), self._hidden[type(part)]
@@ -69,7 +72,7 @@ class HiddenValues:
     def _places(self, value: object) -> Iterator[tuple[object, object]]:
         """Yields each direct part after its place: the name of a field, an index, or the bytes of a key."""
         for step, part in parts_of(value):
-            if step == "keys()":
+            if step == "keys()" or _is_in_set(value, step):
                 yield (self._bare.encode_row(part),), part
             elif isinstance(step, str):
                 yield step, part
@@ -81,7 +84,11 @@ class HiddenValues:
         twins = dict(self._places(rewritten))
         items = iter(twins)
         for place, part in [*self._places(stored)]:
-            own = place if isinstance(place, str) else next(items, None)
+            if _is_in_set(stored, place):  # a set has no order, so the twin is found by its bytes
+                twin = self._bare.decode_row(self._rewritten(self._bare.encode_row(part)))
+                own: object = (self._bare.encode_row(twin),)
+            else:
+                own = place if isinstance(place, str) else next(items, None)
             yield part, own, twins.get(own)
 
     def _check_loss(self, name: str, values: Mapping[str, object]) -> None:
@@ -91,6 +98,10 @@ class HiddenValues:
                 f"would lose a value of {name}.{min(lost)}, which only another release knows. Deploy a release that has this "
                 f'field, or one with @paxos.retired("{min(lost)}") above that class',
             )
+
+
+def _is_in_set(value: object, step: object) -> bool:
+    return isinstance(value, set | frozenset) and not isinstance(step, str)
 
 
 def _outermost(row: Any) -> Any:

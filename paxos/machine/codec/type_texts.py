@@ -13,13 +13,12 @@ from paxos.machine.codec.classes import type_name
 from paxos.machine.codec.containers import CONTAINERS
 from paxos.machine.codec.hints import parsed
 from paxos.machine.codec.leaves import LEAVES
-from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 
 ANY: Final = "Any"
 _QUOTED: Final = re.compile(r"""'(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*"|<[^<>]*>""")
 _LIMITS: Final = re.compile(r" with \w+=[^ ,\]]+(, \w+=[^ ,\]]+)*")
 _STANDARD: Final = (
-    *CONTAINERS, bool, collections.Counter, OrderedSet, FrozenOrderedSet, abc.Iterable, abc.Collection, abc.Sequence,
+    *CONTAINERS, bool, collections.Counter, abc.Iterable, abc.Collection, abc.Sequence,
     abc.MutableSequence, abc.Mapping, abc.MutableMapping, abc.Set, abc.MutableSet,
     *(leaf.kind for leaf in LEAVES if isinstance(leaf.kind, type)),
 )  # fmt: skip

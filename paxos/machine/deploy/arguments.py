@@ -18,7 +18,6 @@ from paxos.machine.codec.bytecode import named_by
 from paxos.machine.codec.class_codec import completion_of, resets_of, setter_of
 from paxos.machine.codec.classes import describe, is_foreign, model_slots, name_of_member, tuple_fields, type_name
 from paxos.machine.codec.hints import annotations_of, signature_of
-from paxos.machine.codec.ordered_set import FrozenOrderedSet, OrderedSet
 from paxos.machine.codec.row_codec import attributes_of
 from paxos.machine.codec.stored_names import stored_name
 from paxos.machine.declarations import rules_of
@@ -69,7 +68,7 @@ def _translated(value: Any, classes: Mapping[str, Any], done: dict[int, Any]) ->
         return done.get(id(value), value)
     done[id(value)] = made = value
     kind, inner = classes.get(type_name(type(value)), type(value)), partial(_translated, classes=classes, done=done)
-    if kind in (dict, list, tuple, set, frozenset, OrderedSet, FrozenOrderedSet):
+    if kind in (dict, list, tuple, set, frozenset):
         if any(inner(each) is not each for each in ([*value, *value.values()] if kind is dict else value)):
             made = {inner(key): inner(each) for key, each in value.items()} if kind is dict else kind(map(inner, value))
     elif kind is type(value):

@@ -24,7 +24,6 @@ from paxos.errors import ConfigError, error_text
 from paxos.kernel import process_start
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.hints import parsed
-from paxos.machine.codec.ordered_set import OrderedSet
 from paxos.machine.deploy.imported import (
     FROZEN,
     ModuleFile,
@@ -41,7 +40,7 @@ from paxos.machine.deploy.syntax import FUNCTIONS, Import, Use, bindings, effect
 from paxos.machine.methods import Declaration
 
 _CONSTRUCTORS: Final = ("__new__", "__init__", "__post_init__", "__call__")
-TABLES: Final = dict, MappingProxyType, list, tuple, set, frozenset, deque, OrderedSet
+TABLES: Final = dict, MappingProxyType, list, tuple, set, frozenset, deque
 _INSTRUMENTS: Final = {"logging", "loguru", "opentelemetry", "prometheus_client", "structlog"}
 
 

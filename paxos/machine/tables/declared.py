@@ -196,8 +196,7 @@ def _names_table(hints: tuple[Any, ...]) -> bool:
 
 def _is_mutable(hint: Any, seen: list[Any]) -> bool:
     """Whether an annotation names a mutable class. If it only allows one, as ``Any`` does, each commit checks the value."""
-    # A frozenset is never valid in a state, but another check reports that.
-    if hint in seen or get_origin(hint) in (Literal, type, frozenset):
+    if hint in seen or get_origin(hint) in (Literal, type):
         return False
     seen.append(hint)
     hint = _bare(hint)
@@ -215,7 +214,7 @@ def _is_mutable(hint: Any, seen: list[Any]) -> bool:
 
 def _is_open_value(kind: type) -> bool:
     """Whether a class looks immutable, as a subclass of str does, but its objects take attributes."""
-    return issubclass(kind, tuple | str | bytes | int | float) and bool(kind.__dictoffset__)
+    return issubclass(kind, tuple | frozenset | str | bytes | int | float) and bool(kind.__dictoffset__)
 
 
 # -- advice

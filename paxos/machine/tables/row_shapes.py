@@ -20,7 +20,7 @@ _SITE: Final = AnnotationSite("a row", False)
 _ANY: Final = Shape("Any")
 #: How the names of the classes end that take part in pydantic's validation, but are known to keep the annotated type.
 _KEEP_THE_TYPE: Final = (
-    "BeforeValidator", "Serializer", "Discriminator", "Tag", "UuidVersion", "OrderedSet", "SecretStr",
+    "BeforeValidator", "Serializer", "Discriminator", "Tag", "UuidVersion", "SecretStr",
     "Url", "Dsn", "UrlConstraints",
 )  # fmt: skip
 
@@ -101,7 +101,7 @@ def _may_replace(part: Any) -> bool:
     kind = part if isinstance(part, type) else type(part)
     if (name := type_name(kind)) == "pydantic.FieldInfo":
         return any(map(_may_replace, part.metadata))
-    is_known = name.startswith(("pydantic.", "paxos.")) and name.endswith(_KEEP_THE_TYPE)
+    is_known = name.startswith("pydantic.") and name.endswith(_KEEP_THE_TYPE)
     return hasattr(part, "__get_pydantic_core_schema__") and not is_known and not hasattr(kind, "model_config")
 
 

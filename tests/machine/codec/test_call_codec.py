@@ -188,6 +188,8 @@ LIMITS: dict[str, tuple[Any, Any, str]] = {
     "Counter": (Counter(colliding(64)), Counter(colliding(65)), "collide"),
     "objects": ({*map(Key, colliding(64))}, {*map(Key, colliding(65))}, "collide"),
     "sets in a set": (sets_in_a_set(8), sets_in_a_set(9), "collide"),
+    "set": ({*colliding(64)}, {*colliding(65)}, "collide"),
+    "frozenset": (frozenset(colliding(64)), frozenset(colliding(65)), "collide"),
     "crowded": (dict.fromkeys(crowded(256)), dict.fromkeys(crowded(4096)), "collide"),
 }
 
@@ -214,15 +216,11 @@ def test_callers_and_nodes_have_the_same_limits_but_the_log_has_none(name: str) 
 
 def test_ordinary_keys_do_not_count_as_colliding() -> None:
     for shift in range(0, 130, 6):
-        assert not crowd_together([hash(index << shift) for index in range(3000)])
+        for in_set in False, True:
+            assert not crowd_together([hash(index << shift) for index in range(3000)], in_set)
     grid = [*itertools.product(range(-3, 3), repeat=3)]  # -1 and -2 have the same hash
     for keys in grid, map(frozenset, itertools.pairwise(grid[:99])), [2.0**power for power in range(-1074, 1024)]:
         Box()._paxos_refuse(Box.put(dict.fromkeys(keys)).data)
-
-
-def test_a_large_frozen_set_has_the_hash_of_a_frozenset() -> None:
-    items = [*range(-1000, 1000), "a", (1, None)]
-    assert hash(paxos.FrozenOrderedSet(items)) == hash(frozenset(items))
 
 
 def test_a_repeated_part_is_copied_but_the_log_may_have_references() -> None:
@@ -238,6 +236,7 @@ FORGED = {
     "two equal keys": b"put(value)" + forged_dict([0, *range(99)]),
     "has a factory": b"put(value)" + layout("collections.defaultdict", {}, ["default_factory"]) + b"\0\1",
     "name of a field": b"put(value)" + unchecked(Model.model_construct({1})),
+    "field is not a str": b"put(value)" + unchecked(Model.model_construct({(1,)})),
     "shorter range": b"typed(counts)" + unchecked(range(10_000)),
     "less time": b"typed(runs)" + unchecked([ipaddress.ip_network("::/0")]),
     # A newer version may have the parameter `other`.

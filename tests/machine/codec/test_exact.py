@@ -22,7 +22,7 @@ from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.row_codec import BareCodec, RowCodec
 from paxos.machine.declarations import rules_of
 from paxos.machine.tables._transaction import store_of
-from same_values import difference
+from same_values import difference, reachable
 
 #: Hypothesis shrinks the classes and the leaves. A seed decides the rest, which needs thousands of choices.
 DRAWS = {
@@ -75,8 +75,13 @@ def expect_stable_bytes(box: Any) -> None:
     """Reading a row and writing it back changes no byte, with its classes and without them."""
     store = store_of(box.rows)
     data = store.rows.get(store.encoded(0))
-    for codec in store.codec, BareCodec(store.codec.forms):
-        assert codec.encode_row(codec.decode_row(data)) == data
+    codec, bare = store.codec, BareCodec(store.codec.forms)
+    assert codec.encode_row(codec.decode_row(data)) == data
+    again = bare.encode_row(bare.decode_row(data))
+    # Without their classes, the items of a set get another order.
+    if any(isinstance(each, set | frozenset) for each in reachable(box.items)):
+        again = codec.encode_row(codec.decode_row(again))
+    assert again == data
 
 
 @pytest.mark.proof
@@ -126,11 +131,11 @@ def test_arguments_and_results_arrive_exactly(examples: int) -> None:
             call = kind.put(sent[0], type=sent[1])
             box._paxos_refuse(call.data)
             (outcome,) = box.apply_batch(0, [call.data])
-            expect_none(difference(tuple(sent), call.method.result(outcome), orders_sets=True))
+            expect_none(difference(tuple(sent), call.method.result(outcome)))
             if without_nan(leaves) == leaves:
-                expect_none(difference(sent, box.items[-2:], orders_sets=True, as_row=True))
+                expect_none(difference(sent, box.items[-2:], as_row=True))
             assert not ran, "code of the classes has run"
-        result = Values(drawn, dice, leaves, sets=True).tangled()
+        result = Values(drawn, dice, leaves).tangled()
         ran.clear()
         expect_none(difference(result, as_result(kind, result)))
         assert not ran, "code of the classes has run"
@@ -245,10 +250,8 @@ def unlike_values() -> list[object]:
         lambda each: SimpleNamespace(b=each), lambda each: [SimpleNamespace(a=SimpleNamespace(), b=each)],
         lambda each: [SimpleNamespace(a=SimpleNamespace(b=each))],
     ]  # fmt: skip
-    sets = [
-        kind(items) for kind in (paxos.OrderedSet, paxos.FrozenOrderedSet) for items in ([], [1, 2], [2, 1], [2, True])
-    ]
-    return [*LEAVES, *sets, {1, 2}, {1, 3}, {True, 2}, *[wrap(each) for wrap in wraps for each in (1, 1.0, [], {})]]
+    sets = [kind(items) for kind in (set, frozenset) for items in ([], [1, 2], [1, 3], [2, True])]
+    return [*LEAVES, *sets, *[wrap(each) for wrap in wraps for each in (1, 1.0, [], {})]]
 
 
 def test_the_judge_and_the_checksum_tell_unlike_values_apart() -> None:

@@ -100,7 +100,7 @@ VALUES: list[tuple[object, bytes]] = [
     (deque([5], 9), b"\x8b\x00" + layout("collections.deque") + b"\x02\x09\x05"),
     (defaultdict(list, {1: 2}), b"\x8b\x00" + layout("collections.defaultdict", {}, ["default_factory"])
      + b"\x02\x01\x02\x8e\x04list"),
-    (paxos.OrderedSet([2, 1]), b"\x8b\x00" + layout("paxos.OrderedSet", {}, ["_items"]) + b"\x8a\x02\x02\x80\x01\x80"),
+    ({8, 1}, b"\x8b\x00" + layout("set") + b"\x02\x01\x08"),
     (bytearray(b"ab"), b"\x8b\x00" + layout("bytearray") + b"\x01\x87\x02ab"),
     (array.array("h", [1]), b"\x8b\x00" + layout("array.array") + b"\x02\x86\x01h\x87\x02\x01\x00"),
     (partial(int, 1), b"\x8b\x00" + layout("functools.partial") + b"\x03\x8e\x03int\x88\x01\x01\x8a\x00"),

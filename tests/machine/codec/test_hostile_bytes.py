@@ -187,8 +187,6 @@ ATTACKS: dict[str, Callable[[Any], bytes]] = {
     "buffers that double": doubling,
     "buffers that repeat bytes": lambda way: repeating(way, "bytearray", BYTES),
     "texts that repeat a text": lambda way: repeating(way, "Text", STR),
-    "an ordered set without items": lambda way: way.begin(0, "paxos.OrderedSet") + way.end,
-    "an ordered set with a list": lambda way: way.begin(0, "paxos.OrderedSet", "_items") + LIST + b"\0" + way.end,
     "a partial of itself": lambda way: (
         SHARED + way.begin(0, "functools.partial") + b"\3" + FIRST + TUPLE + b"\0" + DICT + b"\0" + way.end
     ),

@@ -21,7 +21,7 @@ _, *_PARTS = re.split(r"^#### (\w+)\n", Path(__file__).with_name("thirty.txt").r
 SOURCES = dict(zip(_PARTS[::2], _PARTS[1::2], strict=True))
 MONEY = SOURCES.pop("money")  # a module that a program imports
 
-LIBRARY = {name: getattr(paxos, name) for name in ("Replicated", "command", "query", "Table", "OrderedSet")}
+LIBRARY = {name: getattr(paxos, name) for name in ("Replicated", "command", "query", "Table")}
 PLAIN = {
     "Replicated": type("Plain", (), {}),
     "command": lambda function=None, raises=(): function or (lambda function: function),

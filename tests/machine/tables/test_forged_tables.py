@@ -39,7 +39,7 @@ class Board:
 
 @dataclass
 class Keyed:
-    keys: paxos.FrozenOrderedSet[tuple[int]] = paxos.FrozenOrderedSet([(1,)])  # noqa: RUF009
+    keys: frozenset[tuple[int]] = frozenset([(1,)])
 
 
 class Shop(paxos.Replicated):

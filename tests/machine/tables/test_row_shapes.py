@@ -220,7 +220,7 @@ def model_with(hint: Any, body: dict[str, Any]) -> Any:
         (tuple[pydantic.HttpUrl, pydantic.SecretStr, pydantic.IPvAnyAddress], ("http://a.example", "a", "::1"), {}),
         (tuple[pydantic.AwareDatetime, pydantic.ByteSize, pydantic.Base64Str], (0, "1kB", "YQ=="), {}),
         (tuple[Page[int], pydantic.RootModel[list[int]]], ({"items": [1]}, [1]), {}),
-        (tuple[paxos.OrderedSet[int], Sequence[int]], (["1"], ("1",)), {}),
+        (tuple[set[int], Sequence[int]], (["1"], ("1",)), {}),
         (list[int], ..., {"x": ()}),
         (str, ..., {"x": None}),
     ],
@@ -242,7 +242,7 @@ def test_what_pydantic_has_validated_fits(hint: Any, given: Any, body: dict[str,
         (Annotated[pydantic.PositiveInt, pydantic.BeforeValidator(lambda value: value)], 1, "1", {}),
         (pydantic.HttpUrl, "http://a.example", "http://a.example", {}),
         (pydantic.UUID4, uuid.UUID(int=0, version=4), "", {}),
-        (paxos.OrderedSet[int], [], [], {}),
+        (set[int], [], [], {}),
     ],
 )
 def test_other_fields_of_models_are_checked(hint: Any, good: Any, bad: Any, body: dict[str, Any]) -> None:

@@ -258,7 +258,7 @@ def irregular() -> Item:
         Person(name="a", age=0, more=1),
         Person.model_construct(set(), age=2),
         (Point(1), Packed(), Color.RED, Decimal("1.50"), Item),
-        collections.defaultdict(list, {Money(1): [paxos.OrderedSet("ba"), paxos.FrozenOrderedSet([Money()])]}),
+        collections.defaultdict(list, {Money(1): [set("ba"), frozenset([Money()])]}),
         functools.reduce(lambda inner, _: Item(inner), range(105), 0),
     ],
     ids=lambda row: type(row).__name__,
@@ -292,13 +292,13 @@ def test_a_row_keeps_its_shared_parts_and_its_cycles() -> None:
 
 
 def test_equal_rows_have_equal_checksums() -> None:
-    money, letters, swapped = Money(7), paxos.FrozenOrderedSet("a"), Item(1, [2])
+    money, letters, swapped = Money(7), frozenset("a"), Item(1, [2])
     vars(swapped)["stock"] = vars(swapped).pop("stock")
     other_nan = struct.unpack("<d", b"\xff" * 8)[0]
     assert money.euros
     first = shop_with(gone=Packed(), a=[money, money, letters, letters, swapped, other_nan])
     del first.rows["gone"]
-    second = shop_with(a=[Money(7), Money(7), letters, paxos.FrozenOrderedSet("a"), Item(1, [2]), math.nan])
+    second = shop_with(a=[Money(7), Money(7), letters, frozenset("a"), Item(1, [2]), math.nan])
     assert first.digest() == second.digest()
     assert shop_with(a=1, b=2).digest() != shop_with(a=2, b=1).digest()
 
@@ -363,7 +363,7 @@ MISTAKES = {
     "Shop.hide changes the state": lambda self: self.hide("a"),
     "the query Shop.hide changes the state": lambda self: self.hide("c"),
     "division by zero": lambda self: 1 / 0,
-    r"Shop.rows\['z'\].tags\[0\] is a built-in set": lambda self: self.rows.update(z=Item(tags=[{1}])),
+    r"Shop.rows\['z'\].tags\[0\] is a function": lambda self: self.rows.update(z=Item(tags=[lambda: 1])),
     "has a table, which can only be an attribute": lambda self: self.rows.update(z=self.rows),
     "more or fewer items than fields": lambda self: self.rows.update(z=tuple.__new__(Point, ())),
     "needs the class Shop": lambda self: self.rows.update(z=[self]),
@@ -394,7 +394,7 @@ def test_a_call_that_fails_has_changed_nothing(call: Any) -> None:
 
 
 def test_rows_may_share_what_cannot_change() -> None:
-    value = Money(1), paxos.FrozenOrderedSet("a"), Point(1)
+    value = Money(1), frozenset("a"), Point(1)
     shop = shop_with(lambda self: (self.rows.update(a=value, b=value), setattr(self, "sold", value)))
     shop.do()
     assert shop.rows["a"] == shop.rows["b"] == shop.sold
@@ -463,7 +463,7 @@ class Mailing(Outbox[Money]):
 def test_an_effect_is_undone_with_its_command() -> None:
     mailing = Mailing()
     mailing.send(1)
-    for arguments in (0,), (2, "soon"), (3, 0, {1}):
+    for arguments in (0,), (2, "soon"), (3, 0, len):
         with pytest.raises((ZeroDivisionError, TypeError)):
             mailing.send(*arguments)
     assert (len(mailing._jobs), mailing.rows) == (1, {"a": 6})
@@ -477,7 +477,7 @@ def test_an_effect_is_undone_with_its_command() -> None:
     [
         (dict[str, Item], r"Write `other: paxos.Table\[str, Item\]`"),
         (list[int] | None, r"Write `other: paxos.Table\[int, int\]`"),
-        (paxos.OrderedSet[str], r"Write `other: paxos.Table\[str, None\]`"),
+        (set[str], r"Write `other: paxos.Table\[str, None\]`"),
         (Item, "Use a frozen class"),
         (tuple[Item, ...], "can change in place"),
         (paxos.Table[str, paxos.Table[str, int]], "a key of two parts"),
@@ -499,7 +499,7 @@ def test_the_definition_refuses_other_storage() -> None:
             defined({}, **{name: override(lambda self, other: None)})
     with pytest.raises(TypeError, match="no pydantic model"):
         defined({}, paxos.Replicated, pydantic.BaseModel)
-    defined({"other": tuple[Money | Point | Color | Decimal | None, ...], "tags": paxos.FrozenOrderedSet[str]})()
+    defined({"other": tuple[Money | Point | Color | Decimal | None, ...], "tags": frozenset[str]})()
 
 
 def test_init_is_a_transaction() -> None:

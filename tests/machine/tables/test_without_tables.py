@@ -40,7 +40,7 @@ UNDONE = [
     ("",),
     ("FEE = 1; own_thread = True; rates: ClassVar[dict] = {}",),
     ("x: tuple[tuple[str, Decimal | uuid.UUID | datetime.date | http.HTTPStatus | Literal[1]], ...] = ()",),
-    ("x: paxos.FrozenOrderedSet[int]", "", "self.x = paxos.FrozenOrderedSet([1])"),
+    ("x: frozenset[int]", "", "self.x = frozenset([1])"),
     ("@property\ndef x(self): ...\n@x.setter\ndef x(self, value): self.credit += value", "", "self.x = 0"),
     ("@paxos.query\ndef show(self) -> dict: return vars(self)",),  # a query changes without an upgrade
     ("", "", "self.add_effect(1)", "paxos.recipes.Outbox[int]"),

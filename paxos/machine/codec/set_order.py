@@ -1,0 +1,29 @@
+"""The order in which the items of a set are written. A row that no command has changed must get the same bytes again."""
+
+from __future__ import annotations
+
+from datetime import date
+from typing import Any, Final
+from uuid import UUID
+
+from paxos.machine.codec._checksum import Checksum
+
+_CHECKSUM_STEPS: Final = 1 << 16  # for the checksum of one item
+#: Items of these classes are sorted by their values.
+_RANKS: Final = {bool: 0, int: 0, float: 0, str: 1, bytes: 2, date: 3, UUID: 4}
+
+
+def _rank(item: Any, depth: int = 8) -> tuple[int, Any]:
+    if type(item) in _RANKS and item == item:
+        return _RANKS[type(item)], item
+    if isinstance(item, tuple) and depth:
+        return 5, [_rank(each, depth - 1) for each in item]
+    checksum = Checksum(_CHECKSUM_STEPS)
+    checksum.add(item)
+    return 6, checksum.value
+
+
+def in_order(items: list[object]) -> list[object]:
+    """Sorts items of any classes, in the same way in each process."""
+    key: Any = None if {*map(type, items)} in ({str}, {int}) else _rank
+    return sorted(items, key=key)
