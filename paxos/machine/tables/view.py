@@ -88,5 +88,5 @@ def _without(names: Names, present: Names) -> Names:
         if name not in present:
             left[name] = each
         elif gone := sorted(each.parts.keys() - present[name].parts.keys()):
-            left[name] = replace(each, parts={part: each.parts[part] for part in gone})
+            left[name] = replace(present[name], parts={part: each.parts[part] for part in gone})
     return left

@@ -118,7 +118,7 @@ def test_the_checks_find_a_node_with_other_bytes() -> None:
         sim.cluster.may_raise = (paxos.Diverged,)
         sim.machine(3).end = b"b"
         async with sim.node(3).events("z") as events:
-            await sim.node(1).execute(b"\xc1" * 100)  # of a typed result with this beginning, only 5 bytes count
+            await sim.node(1).execute(b"\xc1" * 100)
             with pytest.raises(paxos.NotAvailable, match="differs from others"):
                 await events.get(30)
 

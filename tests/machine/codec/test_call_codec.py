@@ -41,6 +41,7 @@ from paxos.machine.codec.leaves import LEAVES, leaf_of
 from paxos.machine.commands import command_in
 from paxos.machine.declarations import rules_of
 from paxos.machine.fingerprints import fingerprints
+from paxos.machine.tables.applied import read_changes
 from paxos.recipes import Dict
 from paxos.testing import SimCluster
 
@@ -325,7 +326,9 @@ def test_no_way_leads_forged_bytes_into_the_log(kind: type[Box], count: int) -> 
 
     with SimCluster(kind, max_value=4 << 20) as world:
         world.run(story())
-        assert {value for values in world.history for value in values} == {good.data}
+        changes = [each for values in world.history for value in values for each in read_changes(value)]
+        assert [each.value for each in changes if each.kind == "put"] == [b"\1"]
+        assert [each.kind for each in changes].count("call") == 7
 
 
 # -- costs

@@ -137,10 +137,6 @@ def outcome(data: bytes) -> bytes:
     return result
 
 
-def head(letter: bytes, name: bytes = b"") -> bytes:
-    return b"\xc1" + zlib.crc32(letter + name).to_bytes(4, "little") + letter
-
-
 def test_short_results_have_the_bytes_of_arguments() -> None:
     for value in (None, False, True, *range(-2, 260), 2**32, 2**64, -(2**64), 1.0):
         call = Shop.put(value)
@@ -151,19 +147,13 @@ def test_short_results_have_the_bytes_of_arguments() -> None:
 def test_calls_and_outcomes() -> None:
     assert Shop.put(times=1, value=5).data == b"put(value,times)\x05\x91\x01\x01"
     assert outcome(b"put(value)\x05") == b"\x05"
-    assert outcome(b"put(value)\x89\x01\x89\x00") == bytes.fromhex("c1c290da6a76") + b"\x89\x01\x89\x00"
-    assert outcome(b"get()").startswith(head(b"r") + b"does not fit the code in force")
-    assert Shop().read(Shop.function().data).startswith(head(b"u") + b"its result is a function")
+    assert outcome(b"put(value)\x89\x01\x89\x00") == b"\x89\x01\x89\x00"
+    assert outcome(b"get()").startswith(b"\xc1r" + b"does not fit the code in force")
+    assert Shop().read(Shop.function().data).startswith(b"\xc1u" + b"its result is a function")
     raised = outcome(Shop.put(0, 0).data)
     classes = [(__name__, "Empty"), ("builtins", "Exception"), ("builtins", "BaseException")]
-    assert raised[:6] == head(b"e", b"Empty")
-    assert Shop.put(0).method.result(raised[6:]) == (classes, "7", [b"\x07"], {}, None)
-
-
-def test_the_checksum_of_a_result() -> None:
-    """Logs have these checksums, and a replay compares them."""
-    data = Shop.put(0).method.codec.logged.encode_result([value for value, _ in VALUES])
-    assert outcome(b"put(value)" + data)[:6] == bytes.fromhex("c1dad2380276")
+    assert raised[:2] == b"\xc1e"
+    assert Shop.put(0).method.result(raised[2:]) == (classes, "7", [b"\x07"], {}, None)
 
 
 def stream(data: bytes) -> bytes:

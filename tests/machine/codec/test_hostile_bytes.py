@@ -244,7 +244,7 @@ VIEWS += [b"w" + LEAF + b"\x0a" + sized(b"0 fffff 1"), b"i\1", b"k" + LIST + b"\
 def test_a_forged_view_is_refused(view: bytes) -> None:
     """The caller builds such a result from its items. Hashing a tuple that contains itself has ended the process."""
     with pytest.raises(paxos.Applied, match="cannot read its result"):
-        Target.put(None).method.result(b"\xc1" + bytes(4) + view)
+        Target.put(None).method.result(b"\xc1" + view)
 
 
 def test_the_bytes_of_these_tests_are_valid_without_an_attack() -> None:
@@ -262,7 +262,7 @@ def test_the_bytes_of_these_tests_are_valid_without_an_attack() -> None:
         (CYCLE, "shares an immutable value"),
         (SHARED + InRow.again("Key") + FIRST + InRow.end, "contains itself"),
         (LIST + b"\0", "can change in place"),
-        (b"", "end early"),
+        (b"", "not valid"),
         (InRow.again("Model") + b"\x92\x74\x2c" + BYTES + sized(b"[" * 10**6) + InRow.end, "does not fit"),
     ],
     ids=range(5),

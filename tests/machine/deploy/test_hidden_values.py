@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from paxos.machine.replicated import serving
+from lone_leader import LoneLeader
 from paxos.machine.tables._transaction import TRANSACTIONS
 from tests.support.two_releases import FROZEN, MUTABLE, machine_text, moved, releases, run, upgraded
 
@@ -39,7 +39,7 @@ def there_and_back(classes: str, body: str, first: str, between: str, *, room: i
         machine.run(code)
         machine.snapshot(stream := io.BytesIO())
         machine.restore(io.BytesIO(stream.getvalue()))
-    return moved(root, old)
+    return moved(machine, old)
 
 
 @pytest.mark.parametrize("room", [-1, 1 << 20], ids=["released", "held"])
@@ -72,19 +72,17 @@ def test_a_row_keeps_its_hidden_values(
     machine.run(f"assert self.t[0].note == {'Card({Kind.GIFT: [1]})' if has_card else repr('')}")
 
 
-@pytest.mark.parametrize("kind", ["set", "frozenset"])
-def test_each_item_of_a_set_keeps_its_own_hidden_values(kind: str) -> None:
-    classes, body = "@dataclass(frozen=True)\nclass A: n: int«; note: int = 0→»", f"t: paxos.Table[int, {kind}[A]]"
-    machine = there_and_back(classes, body, f"self.t[0] = {kind}(A(n, -n) for n in range(30))", "self.t[0] |= {A(50)}")
-    assert {each.n: each.note for each in machine.t[0]} == {n: -n for n in range(30)} | {50: 0}
+def test_clear_deletes_the_hidden_values() -> None:
+    code = "row = self.t[0]; self.t.clear(); self.t[0] = row"
+    assert not there_and_back(CLASSES.format(retired=""), "t: paxos.Table[int, Order]", FIRST, code).t[0].note
 
 
 def test_a_failed_deletion_is_forgotten() -> None:
     old, new = releases(machine_text(CLASSES.format(retired=""), "t: paxos.Table[int, Order]"))
     (root := old()).run(FIRST)
     with pytest.raises(ZeroDivisionError):
-        moved(root, new).run("del self.t[0]; 1 / 0")
-    serving(root).run("self.t[0].total = 2")
+        (root := moved(root, new)).run("del self.t[0]; 1 / 0")
+    root.run("self.t[0].total = 2")
     assert moved(root, old).t[0].note
 
 
@@ -95,6 +93,17 @@ def test_an_attribute_keeps_its_hidden_fields(style: str) -> None:
     assert (machine.last.total, machine.last.note) == (2, "a")
     assert there_and_back(classes, body, "self.last = Order(total=1, note='a')", "self.other = (1,)").last.note == "a"
     assert there_and_back(classes, body, "self.last = Order(total=1, note='a')", "self.last = None").last is None
+
+
+def test_a_commit_has_the_hidden_values() -> None:
+    body = "t: paxos.Table[int, A]; a: A | None = None"
+    old, new = releases(machine_text("class A(NamedTuple): x: int«; y: int→»", body))
+    (root := old()).run("self.t[0] = self.a = A(1, 2)")
+    (leader := LoneLeader(root)).lead(new)
+    run(leader.tentative.machine, "self.t[0] = self.a = A(3)")
+    leader.commit()
+    leader.lead(old)
+    assert root.t[0] == root.a == (3, 2)
 
 
 def test_tables_and_attributes_stay_without_their_classes() -> None:
@@ -118,7 +127,7 @@ def test_a_hidden_field_may_share_a_part_with_another() -> None:
 def test_the_value_of_a_dict_counts_as_a_row() -> None:
     old, new = releases("@dataclass\nclass A: x: int«; y: int = 0→»\nclass M(Dict[A]): Item = A")
     (root := old()).set("k", old.Item(1, 2))
-    run(moved(root, new), "self.set('k', A(3))")
+    run(root := moved(root, new), "self.set('k', A(3))")
     assert moved(root, old).get("k") == old.Item(3, 2)
 
 
@@ -128,11 +137,12 @@ def test_a_rollback_needs_a_default_for_the_rows_without_the_field(style: str) -
     first, second = releases(machine_text(f"{style}\n    a: int; b: int«→ = 9»", body))
     _, third = releases(machine_text(f"@paxos.retired('b')\n{style}\n    a: int", body))
     (root := first()).run("self.t[0] = Order(a=1, b=2)")
-    upgraded(root, third).run("self.t[1] = Order(a=3)")
+    (root := upgraded(root, third)).run("self.t[1] = Order(a=3)")
     with pytest.raises(TypeError, match=r"1 of 2 rows .*M\.t\[1\].*b is missing"):
         moved(root, first)
     for kind in second, releases(machine_text(f"{style}\n    a: int; b: int = 19", body))[0]:
-        assert [each.b for each in moved(root, kind).t.values()] == [2, 9]
+        root = moved(root, kind)
+        assert [each.b for each in root.t.values()] == [2, 9]
 
 
 def test_an_attribute_without_an_annotation_can_be_retired() -> None:

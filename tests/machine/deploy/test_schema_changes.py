@@ -214,7 +214,7 @@ def test_a_new_default_affects_only_new_objects(style: str) -> None:
     (after := upgraded(machine, new)).run("self.t[0]; self.t[1] = Order()")
     assert (after.t[0].tax, after.t[1].tax, after.fee, new().fee) == (7, 19, 1, 2)
     assert [*held_by(after).tables["t"].encoded()][:1] == rows
-    assert [each.tax for each in moved(machine, type(machine)).t.values()] == [7, 19]
+    assert [each.tax for each in moved(after, type(machine)).t.values()] == [7, 19]
 
 
 def test_an_upgrade_takes_nothing_from_init() -> None:
@@ -243,8 +243,8 @@ def test_a_model_gets_its_new_private_attributes_and_extras() -> None:
 def test_an_attribute_of_a_plain_class_may_get_its_annotation_and_lose_it_again() -> None:
     classes = "class A:\n    «→x: int = 0»\n    def __init__(self, x): self.x = x"
     machine, new = pair(classes, "t: paxos.Table[int, A]", "self.t[0] = A(5)")
-    upgraded(machine, new).run("self.t[1] = A(self.t[0].x + 1)")
-    assert [each.x for each in moved(machine, type(machine)).t.values()] == [5, 6]
+    (after := upgraded(machine, new)).run("self.t[1] = A(self.t[0].x + 1)")
+    assert [each.x for each in moved(after, type(machine)).t.values()] == [5, 6]
 
 
 @pytest.mark.parametrize("place", ["@dataclass\nclass A: {}", "class A(paxos.Replicated): {}"])
@@ -255,8 +255,8 @@ def test_a_name_keeps_its_type_while_it_is_hidden(place: str) -> None:
         return module(machine_text(place.format(line), "t: paxos.Table[int, A]"))["M"]
 
     machine = release("x: int = 0")()
-    moved(machine, release("..."))
-    upgraded(machine, release("y: int = 0"))
+    machine = moved(machine, release("..."))
+    machine = upgraded(machine, release("y: int = 0"))
     before = serving(machine)
     with pytest.raises(TypeError, match="x is stored as `int`, and cannot become `str`"):
         upgraded(machine, release("y: int = 0; x: str = ''"))
@@ -268,7 +268,7 @@ def test_values_that_return_are_checked() -> None:
         return module(machine_text(f"@dataclass\nclass A: {line}", "t: paxos.Table[int, A]"))["M"]
 
     (machine := release("x: int | None = 0")()).run("self.t[0] = A(None)")
-    moved(machine, release("..."))
+    machine = moved(machine, release("..."))
     with pytest.raises(TypeError, match=r"M\.t\[0\]\.x is None"):
         upgraded(machine, release("x: int = 0"))
 
@@ -281,7 +281,7 @@ def test_an_extra_never_replaces_a_field() -> None:
 
 def test_a_class_keeps_its_types_while_its_table_is_hidden() -> None:
     machine, new = pair("@dataclass\nclass A: x: «int→str»", "t: paxos.Table[int, A]")
-    moved(machine, module(machine_text("", ""))["M"])
+    machine = moved(machine, module(machine_text("", ""))["M"])
     with pytest.raises(TypeError, match=r"A\.x is stored as `int`"):
         upgraded(machine, new)
 
@@ -300,6 +300,6 @@ def test_an_attribute_must_fit_its_narrower_type_unless_it_has_its_default() -> 
 def test_a_retired_attribute_that_returns_as_a_field_is_checked() -> None:
     classes = "«class A:\n def __init__(self): self.x = 'a'→@paxos.retired('x')\n@dataclass\nclass A: ...»"
     machine, new = pair(classes, "t: paxos.Table[int, A]", "self.t[0] = A()")
-    upgraded(machine, new)
+    machine = upgraded(machine, new)
     with pytest.raises(TypeError, match=r"M\.t\[0\]\.x is the str"):
         upgraded(machine, module(machine_text("@dataclass\nclass A: x: int = 0", "t: paxos.Table[int, A]"))["M"])

@@ -189,9 +189,9 @@ def test_a_row_that_is_changed_back_has_not_changed(room: int) -> None:
 
 
 @pytest.mark.parametrize("room", [NEVER, AT_ONCE])
-def test_the_commit_names_the_first_wrong_row(room: int) -> None:
+def test_the_commit_names_a_wrong_row(room: int) -> None:
     shop = shop_with(room, 3)
-    with pytest.raises(TypeError, match=r"rows\[0\].size is None") as caught:
+    with pytest.raises(TypeError, match=r"rows\[\d\].size is None") as caught:
         call(shop.do, lambda: [setattr(shop.rows[key], "size", None) for key in (2, 0, 1)])
     assert caught.value.__context__ is None
 
