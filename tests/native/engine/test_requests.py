@@ -1,0 +1,343 @@
+"""Requests, receipts and commits (rule 87), and the relief of a busy leader (rule 90), on simulated engines without groups."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from paxos.errors import Overloaded, ValueTooLarge
+from paxos.native.engine.engine_events import Chosen, ChunkFailed, LeaderBusy, Request
+from paxos.testing._sim import SimEngine, World
+
+SECOND = 10**9
+COMMITS_ID = 0xFFFF_FFF1
+FAILURES = {1: "not available", 2: "overloaded", 3: "unknown"}
+
+
+class Node:
+    """An engine, and the least Python code around it. A commit holds the first bytes of its request."""
+
+    def __init__(self, world: World, index: int, **options: int) -> None:
+        self.index, self.id = index, index + 1
+        self.engine = SimEngine(world, index, quarantine=False, auto_init=True, **options)
+        self.group = self.engine.group(0)
+        self.commits = True
+        self.offers = False
+        self.given: list[Request] = []
+        self.questions: list[LeaderBusy] = []
+        self.records: list[bytes] = []
+        self.outcomes: dict[int, str] = {}
+        self.engine.start(-1)
+
+    def request(self, value: bytes, seconds: float = 60) -> int:
+        return self.group.submit_request(7, [value], self.group.now() + int(seconds * SECOND))
+
+    def commit(self, *requests: Request, seconds: float = 60) -> int:
+        record = b"+".join(request.values[0][:10] for request in requests)
+        receipts = [request.receipt for request in requests]
+        return self.group.submit_commit(record, receipts, self.group.now() + int(seconds * SECOND))
+
+    def drain(self) -> None:
+        for event in self.engine.drain(1 << 20):
+            if isinstance(event, Request):
+                self.given.append(event)
+                if self.commits:
+                    self.commit(event)
+            elif isinstance(event, Chosen):
+                values = [value for machine, run in event.runs if machine == COMMITS_ID for value in run]
+                self.records += [value for value in values if not value.startswith(b"\x01\x1b\0\0")]
+                self.outcomes |= {number: "chosen" for number, *_ in event.settled}
+            elif isinstance(event, ChunkFailed):
+                self.outcomes[event.number] = FAILURES[event.code]
+            elif isinstance(event, LeaderBusy):
+                self.questions.append(event)
+                if self.offers:
+                    self.group.offer_relief()
+
+    def leads(self) -> bool:
+        return self.group.leader_id() == self.id and self.group.status().established
+
+
+@pytest.fixture
+def world() -> Iterator[World]:
+    made = World(3, 1)
+    yield made
+    made.close()
+
+
+def wait(world: World, condition: Callable[[], object], seconds: float = 10) -> None:
+    assert condition() or world.run(world.now + int(seconds * SECOND), lambda: bool(condition()))
+
+
+def run(world: World, seconds: float = 0.5) -> None:
+    world.run(world.now + int(seconds * SECOND))
+
+
+def start(world: World, priorities: tuple[int, ...] = (1, 1, 1), **options: int) -> list[Node]:
+    """Returns the nodes, the leader first."""
+    nodes = [Node(world, index, priority=priority, **options) for index, priority in enumerate(priorities)]
+    world.on_python = lambda index: nodes[index].drain()
+    world.on_ended = lambda index: None
+    run(world, 5)
+    return sorted(nodes, key=lambda node: not node.leads())
+
+
+def hand_over(world: World, old: Node, new: Node) -> None:
+    old.group.transfer(new.id)
+    wait(world, new.leads)
+    run(world)
+
+
+def test_a_commit_settles_its_requests_at_their_origins(world: World) -> None:
+    leader, second, third = nodes = start(world)
+    leader.commits = False
+    before = leader.group.status()
+    leader.request(b"own")
+    second.group.submit_request(9, [b"a", b"b", b""], second.group.now() + SECOND)
+    run(world)
+    assert [(each.into, each.values) for each in leader.given] == [(7, [b"own"]), (9, [b"a", b"b", b""])]
+    assert {(each.after, each.wall_offset) for each in leader.given} == {(before.chosen, None)}
+    assert leader.group.chosen() == before.chosen, "a request was proposed"
+    leader.commit(*leader.given)
+    run(world)
+    assert [node.outcomes for node in nodes] == [{1: "chosen", 2: "chosen"}, {1: "chosen"}, {}]
+    assert third.records == [b"own+a"]
+    after = leader.group.status()
+    assert (after.chosen, after.pending_chunks, after.pending_bytes) == (before.chosen + 1, 0, 0)
+    assert after.commits == after.proposed_values == after.rounds == third.group.status().commits == 4
+
+
+def test_a_request_brings_the_wall_clock_of_the_majority(world: World) -> None:
+    leader, second, _ = nodes = start(world)
+    for node, seconds in zip(nodes, (9000, 5000, 4000), strict=True):
+        node.engine.set_wall_clock(seconds * SECOND - node.group.now())
+    expected = 5000 * SECOND - leader.group.now()
+    second.request(b"x")
+    wait(world, lambda: leader.given)
+    assert leader.given[0].wall_offset == pytest.approx(expected, abs=SECOND)
+
+
+def test_a_commit_is_never_forwarded(world: World) -> None:
+    leader, second, _ = start(world)
+    second.commit()
+    leader.group.transfer(second.id)
+    leader.commit()  # it waits in the queue during the hand-over
+    run(world)
+    assert second.leads()
+    assert leader.outcomes == second.outcomes == {1: "not available"}
+    assert not second.records
+
+
+def test_malformed_submissions_are_refused(world: World) -> None:
+    leader, *_ = start(world)
+    for receipt in b"short", bytes(52):
+        with pytest.raises(ValueError, match="a receipt must be"):
+            leader.group.submit_commit(b"", [receipt], 0)
+    with pytest.raises(ValueError, match="in parts"):
+        leader.group.submit_commit(bytes((64 << 20) + 1), [], 0)
+    with pytest.raises(ValueError, match="at least one value"):
+        leader.group.submit_request(7, [], 0)
+
+
+@pytest.mark.parametrize("limit", [{"batch_bytes": 2000}, {"batch_values": 4}])
+def test_python_gets_requests_only_within_its_credit(world: World, limit: dict[str, int]) -> None:
+    leader, second, _ = start(world, (1, 1, 1), **limit)
+    leader.commits = False
+    for _ in range(6):
+        second.request(bytes(1000))
+    run(world)
+    assert len(leader.given) == 2
+    for answered, given in (1, 3), (1, 3), (0, 4), (3, 5):  # out of order, and one receipt twice
+        leader.commit(leader.given[answered])
+        run(world)
+        assert len(leader.given) == given
+
+
+def test_a_commit_that_expires_in_the_queue_returns_its_credit(world: World) -> None:
+    leader, second, _ = start(world, batch_bytes=1)
+    leader.commits = False
+    second.request(b"a")
+    second.request(b"b")
+    run(world)
+    leader.group.set_timestamps(0, True)
+    leader.commit(*leader.given, seconds=0.1)
+    run(world)
+    leader.group.set_timestamps(0, False)
+    wait(world, lambda: len(leader.given) == 2)
+    assert leader.outcomes == {1: "not available"}
+
+
+def test_only_a_request_that_python_has_got_expires_as_unknown(world: World) -> None:
+    leader, *_ = start(world, batch_bytes=1)
+    leader.commits = False
+    leader.request(b"given", 0.1)
+    leader.request(b"waits", 0.1)
+    run(world)
+    assert leader.outcomes == {1: "unknown", 2: "not available"}
+    leader.commit(*leader.given)
+    run(world)
+    assert len(leader.given) == 1
+
+
+def test_limits_refuse_requests_but_no_commits(world: World) -> None:
+    leader, second, third = start(world, batch_bytes=1, max_pending=2, max_pending_bytes=2500, max_value=1000)
+    leader.commits = False
+    for node in second, second, third, third:
+        node.request(bytes(1000))
+        run(world, 0.1)
+    assert (second.outcomes, third.outcomes) == ({}, {2: "overloaded"})
+    with pytest.raises(Overloaded):
+        second.request(b"")
+    for _ in range(3):
+        leader.group.submit_commit(bytes(9000), [], leader.group.now() + SECOND)
+    leader.request(b"commits take none of its room")
+    run(world)
+    assert third.records == [bytes(9000)] * 3
+
+
+def test_requests_leave_numbers_for_their_commits(world: World) -> None:
+    leader, *_ = start(world, max_pending=65534)
+    for _ in range(32768):
+        leader.request(b"")
+    with pytest.raises(Overloaded):
+        leader.request(b"")
+    assert leader.commit() == 32769
+
+
+def test_a_large_argument_travels_whole(world: World) -> None:
+    leader, second, _ = start(world, max_value=1 << 20, batch_bytes=1000)
+    value = bytes(range(256)) * 4096
+    second.request(value)
+    wait(world, lambda: second.outcomes == {1: "chosen"})
+    assert [each.values for each in leader.given] == [[value]]
+    with pytest.raises(ValueTooLarge):
+        second.request(value * 2)
+
+
+def test_python_gets_a_request_once_although_frames_are_lost_and_repeated(world: World) -> None:
+    leader, second, _ = start(world)
+    world.network(loss=0.1, duplicate=0.5)
+    for number in range(50):
+        second.request(b"%02d" % number)
+        run(world, 0.01)
+    wait(world, lambda: len(second.outcomes) == 50)
+    assert sorted(each.values[0] for each in leader.given) == [b"%02d" % number for number in range(50)]
+
+
+def test_a_request_gets_through_a_partial_partition(world: World) -> None:
+    leader, second, _ = start(world)
+    world.cut(leader.index, second.index)
+    world.cut(second.index, leader.index)
+    run(world, 1)
+    second.request(b"x")
+    wait(world, lambda: second.outcomes == {1: "chosen"})
+
+
+@pytest.mark.parametrize("how", ["hand-over", "close", "must not lead"])
+def test_a_leader_that_goes_leaves_no_outcome_unknown(world: World, how: str) -> None:
+    leader, second, third = nodes = start(world, batch_values=6)
+    leader.commits = False
+    for node in nodes * 2:
+        node.request(b"%d.%d" % (node.id, node.group.submitted()))
+        run(world, 0.05)
+    leader.commit(leader.given[2])  # the older requests have the same number, but other origins
+    run(world, 0.05)
+    if how == "hand-over":
+        leader.group.transfer(0)
+    elif how == "close":
+        leader.engine.stop()
+    else:
+        leader.group.allow_leading(False)
+    run(world, 2)
+    assert second.outcomes == third.outcomes == {1: "chosen", 2: "chosen"}
+    assert len(third.records) == len(set(third.records)) == 6
+
+
+def test_a_receipt_counts_only_under_its_ballot(world: World) -> None:
+    leader, second, third = start(world)
+    leader.commits = False
+    third.request(b"once")
+    run(world)
+    hand_over(world, leader, second)
+    hand_over(world, second, leader)
+    leader.commit(*leader.given)
+    run(world)
+    assert (leader.outcomes, third.records) == ({1: "not available"}, [b"once"])
+
+
+def test_a_request_is_not_refused_after_its_receipt_was_proposed(world: World) -> None:
+    leader, second, third = start(world)
+    world.network(delay=(SECOND // 50, SECOND // 50))
+    third.request(b"once")
+    wait(world, lambda: leader.given)
+    run(world, 0.01)
+    leader.group.allow_leading(False)
+    run(world, 2)
+    assert (second.records, third.outcomes) == ([b"once"], {1: "chosen"})
+
+
+# -- rule 90
+
+
+def test_a_blocked_leader_hands_over_only_to_a_voter_that_offers(world: World) -> None:
+    leader, second, third = start(world)
+    world.pause_python(leader.index, True)
+    run(world, 3)
+    second.request(b"x")
+    run(world, 0.95)
+    assert not third.questions
+    run(world, 3)
+    assert leader.leads()
+    assert {each.leader for each in third.questions} == {leader.id}
+    third.offers = True
+    wait(world, lambda: second.outcomes == {1: "chosen"}, 0.5)
+    assert third.leads()
+    world.pause_python(leader.index, False)
+    run(world)
+    assert not leader.given, "Python would run a call that the next leader has run"
+
+
+def test_a_leader_whose_delivery_is_paused_hands_over(world: World) -> None:
+    leader, second, _ = start(world)
+    second.offers = True
+    leader.group.pause_delivery()
+    second.request(b"x")
+    wait(world, lambda: second.outcomes == {1: "chosen"}, 1.5)
+    assert not leader.given
+
+
+def test_the_own_work_of_a_group_is_no_reason_to_hand_over(world: World) -> None:
+    leader, second, _ = start(world)
+    leader.commits = False
+    second.request(b"slow")
+    wait(world, lambda: second.questions)
+    leader.group.set_working(True)
+    run(world, 0.1)
+    second.offers = True
+    second.group.offer_relief()  # a late answer
+    run(world, 5)
+    assert leader.leads()
+    leader.group.set_working(False)
+    wait(world, second.leads, 1.5)
+
+
+def test_a_leader_that_makes_commits_is_not_busy(world: World) -> None:
+    leader, second, _ = start(world)
+    leader.commits = False
+    for _ in range(8):
+        second.request(b"x")
+    run(world)
+    for request in leader.given:
+        leader.commit(request)
+        run(world)
+    assert not second.questions
+
+
+def test_priorities_spare_a_relieved_leader_for_a_minute(world: World) -> None:
+    leader, second, _ = start(world, (5, 1, 1))
+    leader.commits, second.offers = False, True
+    second.request(b"x")
+    run(world, 58)
+    assert second.leads()
+    wait(world, leader.leads)
