@@ -28,7 +28,7 @@ from paxos.native.protocol._types cimport (
     ALPHA, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_FORMED, EFFECT_INSTALLED,
     EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP, EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_SEND,
     EFFECT_SETTLED, Effect, FRAME_HELLO, Frame, Hello, MAX_MEMBERS, Membership, Outbox, RING_INSTANCES, Start,
-    VALUE_BATCH, Value, WIRE_VERSION, incarnation_tag_of, value_new,
+    EFFECT_LEADER_BUSY, EFFECT_REQUEST, VALUE_BATCH, Value, WIRE_VERSION, incarnation_tag_of, value_new,
 )
 
 
@@ -83,6 +83,10 @@ cdef list _effects(Outbox *out):
             result.append(("leadership", e.code, e.instance, e.end))
         elif e.type == EFFECT_READ_INDEX:
             result.append(("read_index", e.instance, e.after))
+        elif e.type == EFFECT_REQUEST:
+            result.append(("request", e.instance, e.end))
+        elif e.type == EFFECT_LEADER_BUSY:
+            result.append(("leader_busy", e.code))
         elif e.type == EFFECT_INSTALLED:
             result.append(("installed", e.instance, e.after))
         else:

@@ -17,6 +17,7 @@ READ_INDEX, READ_INDEX_REPLY, TRANSFER, RELIEVE, SLEEP = range(32, 37)
 RECORD_FORMATION, RECORD_FORMED, RECORD_PROMISE, RECORD_ACCEPT, RECORD_LEARN, RECORD_WATERMARK, RECORD_BASE = range(
     3, 10
 )
+REQUEST_ID, COMMITS_ID = 0xFFFF_FFF0, 0xFFFF_FFF1
 NOOP, BATCH, CHANGE, LEADER = 0, 1, 2, 3
 VOTER, LEARNER, OBSERVER, LEAVING = 0, 1, 2, 3
 NOT_AVAILABLE, OVERLOADED, UNKNOWN = 1, 2, 3
@@ -78,7 +79,7 @@ LAYOUTS: dict[int, list[tuple[str, str]]] = {
     TRANSFER: [("ballot", "B")],
     SLEEP: [("ballot", "B")],
     ALIVE: [("every", "Q"), ("wall", "q"), ("asks", "Q")],
-    RELIEVE: [("ballot", "B"), ("heard", "I"), ("zero", "I")],
+    RELIEVE: [("ballot", "B"), ("heard", "I"), ("busy", "I")],
     READ_INDEX: [("token", "Q"), ("restart_count", "I"), ("incarnation_tag", "I")],
     READ_INDEX_REPLY: [("token", "Q"), ("restart_count", "I"), ("incarnation_tag", "I"), ("index", "Q")],
 }  # fmt: skip

@@ -27,10 +27,10 @@ from paxos.native.engine._state cimport HeldSend, ReadJob, group_of, may_stand, 
 from paxos.native.protocol._replica cimport Replica
 from paxos.native.log._log_writer cimport highs_note, index_set, index_set_chain
 from paxos.native.protocol._types cimport (
-    EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_FORMED, EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP,
-    EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_SEND, EFFECT_SETTLED, SETTLE_NOT_AVAILABLE, BLOCK_BYTES,
-    ChunkHead, Effect, Frame, NO_ROW, Outbox, RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, VALUE_BATCH, Value, bit,
-    value_ref, value_unref, xalloc, xrealloc, EFFECT_LEADER_BUSY, EFFECT_REQUEST,
+    BLOCK_BYTES, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_FORMED, EFFECT_LEADER, EFFECT_LEADERSHIP,
+    EFFECT_LEADER_BUSY, EFFECT_LOG, EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_REQUEST, EFFECT_SEND,
+    EFFECT_SETTLED, Effect, Frame, NO_ROW, Outbox, RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, SETTLE_NOT_AVAILABLE,
+    VALUE_BATCH, Value, bit, value_ref, value_unref, xalloc, xrealloc,
 )
 from paxos.native.engine._log_backlog cimport log_record
 from paxos.native.engine._step_log cimport step_log

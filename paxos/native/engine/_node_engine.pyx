@@ -13,12 +13,12 @@ from paxos.native.engine._histogram cimport shared_get, shared_set
 from paxos.native.engine._ids cimport Ids
 from paxos.native.engine._meter cimport Meter, histogram_read
 from paxos.native.engine._queues cimport (
-    GroupQueue, GroupStatus, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_DAMAGED_SEGMENT,
-    ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS, ORDER_PATIENT,
-    ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS, ORDER_STOP_VOTING, ORDER_TRANSFER,
-    ORDER_TRIM_LOG, ORDER_ABSTAIN, ORDER_WALL, REASON_COUNT, Status, clock_now, queues_add, queues_alive, queues_disk_full,
-    queues_forget, queues_gather, queues_group, queues_leased, queues_members, queues_membership, queues_order,
-    queues_poke, queues_remove, queues_share_lease, queues_status, ORDER_OFFER,
+    GroupQueue, GroupStatus, ORDER_ABSTAIN, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT,
+    ORDER_DAMAGED_SEGMENT, ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
+    ORDER_OFFER, ORDER_PATIENT, ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_STOP_VOTING, ORDER_TIMESTAMPS,
+    ORDER_TRANSFER, ORDER_TRIM_LOG, ORDER_WALL, REASON_COUNT, Status, clock_now, queues_add, queues_alive, queues_disk_full,
+    queues_forget, queues_gather, queues_group, queues_leased, queues_members, queues_membership, queues_order, queues_poke,
+    queues_remove, queues_share_lease, queues_status,
 )
 from paxos.native.protocol._formation cimport STATE_EMPTY, STATE_FORMED, formation_init
 from paxos.native.log._log_format cimport SEGMENT_FOR_ANY_BYTES, SEGMENT_MAX_BYTES, SEGMENT_MIN_BYTES, RecordRef
@@ -628,6 +628,8 @@ cdef class GroupEngine:
         return proposals_submit_commit(&self.host.queues, self.id, record, joined, deadline_ns)
 
     def set_working(self, bint works):
+        if not works:
+            queues_alive(&self.host.queues)     # first, or a long command would cost the leadership just as it ends
         shared_set(&self.host.queues.working, <int64_t>self.id + 1 if works else 0)
 
     def offer_relief(self):

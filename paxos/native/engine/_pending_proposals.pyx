@@ -270,7 +270,11 @@ cdef object decode_request(Queues *d, const Event *e):
     chunk_values(&head, p, e.instance, values)
     into = int.from_bytes(values.pop(0), "little")
     head.size, head.count, head.machine = sizeof(Receipt) - sizeof(ChunkHead), 1, COMMITS_ID
-    receipt = Receipt(head=head, length=head.size - 4, kind=RECEIPT_KIND, values=<uint32_t>len(values), round=e.a)
+    receipt.head = head
+    receipt.length = head.size - 4
+    receipt.kind = RECEIPT_KIND
+    receipt.values = <uint32_t>len(values)
+    receipt.round = e.a
     wall_offset = None if <int64_t>e.b == INT64_MIN else <int64_t>e.b
     return Request(e.group, into, values, PyBytes_FromStringAndSize(<const char *>&receipt, sizeof(Receipt)), e.instance, wall_offset)
 

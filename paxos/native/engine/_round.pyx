@@ -253,6 +253,8 @@ cdef void watch_python(Host *h) noexcept nogil:
             h.stuck_since = 0
             queues_log(&h.queues, 30, "the Python side takes chosen values again")
             groups_stand(h)
+        else:
+            group_stand(h, h.groups[0])     # it may no longer be excused. round_steps does this for the other groups
         return
     if not h.queues.seen_signalled:
         if h.now - last >= PING_AFTER_SECONDS * <int64_t>SECOND:
@@ -568,8 +570,10 @@ cdef void stopping(Host *h) noexcept nogil:
     h.stop_at = h.now
     for i in range(h.group_count):
         r = h.groups[i].replica
-        if (r != NULL and r.role == ROLE_LEADER and r.leader_settled
-                and (r.asleep or leadership_best(r) != NO_ROW)):
+        if r == NULL:
+            continue
+        # Python begins the hand-over of a typed group earlier.
+        if h.now < r.hand_until or (r.role == ROLE_LEADER and r.leader_settled and (r.asleep or leadership_best(r) != NO_ROW)):
             h.stop_at = max(h.stop_at, h.now + min(h.options.election_min, LEADER_STAYS_MS * <int64_t>MILLISECOND) + slack_of_voters(r))
     h.may_lead = False
     groups_stand(h)

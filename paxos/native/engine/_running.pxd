@@ -22,6 +22,8 @@ cdef struct Watch:                  # Python writes the first two fields, and th
     double silence                  # seconds for which Python has been stuck, and no other thread has had the GIL
     double ages[CALL_SLOTS]         # seconds for which each call has run
     int64_t serials[CALL_SLOTS]
+    bint has_progress               # true if the applying thread has begun another call. The host clears this
+    bint is_late                    # true while its call has passed its time limit
     int64_t named                   # the highest serial that was named
 
 @cython.final

@@ -194,8 +194,14 @@ cdef void watch_calls(Watch *w, uint32_t node, int64_t now, bint stuck) noexcept
     cdef bint waits = False
     cdef const Slot *s
     w.looked_at, w.silence, w.python_ran = now, w.silence + passed if stuck and not w.python_ran else 0, False
+    w.is_late = False
     for at in range(CALL_SLOTS):
         s = &w.slots[at]
+        if s.phase and not s.apart:
+            if s.serial != w.serials[at]:
+                w.has_progress = True
+            elif w.ages[at] > s.limit + <double>SLACK_SECONDS:
+                w.is_late = True
         w.ages[at], w.serials[at] = w.ages[at] + passed if s.serial == w.serials[at] else 0, s.serial
         # A call on its own thread blocks the node only with the GIL. Which thread holds the GIL is not known.
         if not (stuck and s.phase) or (s.apart and w.silence <= SLACK_SECONDS):

@@ -234,6 +234,7 @@ cdef struct Host:
     int64_t log_checked_at          # time when this node last checked that its log was not deleted
     int64_t stuck_limit             # Python counts as stuck after this many ns without a drain()
     int64_t stuck_since             # time when the engine noticed that Python is stuck; 0: Python is not stuck
+    int64_t excused                 # like Queues.working, but 0 once a call has passed its time limit
     bint may_lead                   # false if no replica of this node may lead any more, because the node stops
     int64_t stop_at                 # latest time at which this node stops; 0: the node was not told to stop
     bint succeeded                  # true after another node has taken over as leader while this node stops
@@ -298,4 +299,5 @@ cdef inline void busy_ahead(const Host *h, uint32_t i) noexcept nogil:
 
 cdef inline bint may_stand(const Host *h, const HostedGroup *g) noexcept nogil:
     """Returns whether the replica of a group may lead."""
-    return h.may_lead and g.may_lead and not g.unserved and h.stuck_since == 0 and not h.disk_full and not h.stopped_voting
+    cdef bint is_stuck = h.stuck_since != 0 and h.excused != <int64_t>g.id + 1      # see rule 90
+    return h.may_lead and g.may_lead and not g.unserved and not is_stuck and not h.disk_full and not h.stopped_voting

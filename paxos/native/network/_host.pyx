@@ -20,7 +20,7 @@ from paxos.native.engine._histogram cimport shared_set
 from paxos.native.engine._busy cimport busy_wake
 from paxos.native.protocol._election cimport election_start
 from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE, Replica
-from paxos.native.engine._queues cimport Status, clock_now, queues_log, queues_peer_message, queues_room, queues_sleep
+from paxos.native.engine._queues cimport Status, clock_now, queues_alive, queues_log, queues_peer_message, queues_room, queues_sleep
 from paxos.native.protocol._formation cimport (
     Formation, HELLO_FRAME_BYTES, HELLO_NEWER, MEMBERS_FRAME_BYTES, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_NOT_MEMBER,
     REFUSE_NO_VERSION, REFUSE_OLD_COPY, REFUSE_OTHER_CLUSTER, REFUSE_OTHER_CONFIG, REFUSE_OTHER_INCARNATION, STATE_FORMED,
@@ -39,6 +39,7 @@ from paxos.native.engine._member_gossip cimport members_told
 from paxos.native.engine._old_copies cimport copies_answer
 from paxos.native.engine._alive cimport long_write_pause
 from paxos.native.engine._prefetch cimport prefetch
+from paxos.native.engine._histogram cimport shared_get
 from paxos.native.engine._running cimport watch_calls
 from paxos.native.engine._round cimport (
     ROUND_NOT_ADMITTED, ROUND_NO_GROUP, ROUND_TOO_LARGE, round_begin, round_deadline, round_end,
@@ -681,6 +682,17 @@ cdef int wait_time(Native *n) noexcept nogil:
     return <int>((when - n.host.now + MILLISECOND - 1) // MILLISECOND)
 
 
+cdef void watch_commands(Native *n) noexcept nogil:
+    """Keeps the leadership of a group whose own calls take long. Each next leader would need as long (rule 90)."""
+    cdef int64_t working = shared_get(&n.host.queues.working)
+    if n.calls == NULL:
+        return
+    if working and n.calls.has_progress:
+        queues_alive(&n.host.queues)
+    n.calls.has_progress = False
+    n.host.excused = 0 if n.calls.is_late else working
+
+
 cdef void native_run(Native *n) noexcept nogil:
     cdef int timeout = 0
     cdef uint32_t i
@@ -711,5 +723,6 @@ cdef void native_run(Native *n) noexcept nogil:
             round_write(&n.host)
         round_end(&n.host)
         watch_calls(n.calls, n.host.options.node, n.host.now, n.host.stuck_since != 0)
+        watch_commands(n)
         net_sweep(&n.net)
         timeout = wait_time(n)

@@ -34,11 +34,11 @@ from paxos.native.protocol._replica cimport (
 )
 from paxos.native.protocol._batch_timestamps cimport STAMP_BYTES, stamp_at
 from paxos.native.protocol._types cimport (
-    COMMITS_ID, RECEIPT_KIND, Receipt,
-    ALPHA, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_READ, Effect,
-    FRAME_LOG_TRUNCATED, FRAME_LEARN, Frame, INSTANCE_MAX, LogTruncated, Learn, Learned, Membership, NO_ROW, RECORD_BASE,
-    RECORD_LEARN, RECORD_WATERMARK, RING_INSTANCES, RecordBase, RecordLearn, RecordWatermark, VALUE_BATCH, VALUE_CHANGE,
-    VALUE_LEADER, Value, ValueHead, ballot_compare, bit, incarnation_tag_of, is_quorum, value_ref, value_unref,
+    ALPHA, Ballot, COMMITS_ID, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_READ,
+    Effect, FRAME_LEARN, FRAME_LOG_TRUNCATED, Frame, INSTANCE_MAX, Learn, Learned, LogTruncated, Membership, NO_ROW,
+    RECEIPT_KIND, RECORD_BASE, RECORD_LEARN, RECORD_WATERMARK, RING_INSTANCES, Receipt, RecordBase, RecordLearn,
+    RecordWatermark, VALUE_BATCH, VALUE_CHANGE, VALUE_LEADER, Value, ValueHead, ballot_compare, bit, incarnation_tag_of,
+    is_quorum, value_ref, value_unref,
 )
 
 cdef enum:

@@ -45,11 +45,11 @@ from paxos.native.protocol._requests cimport (
     requests_watch,
 )
 from paxos.native.protocol._types cimport (
-    ALPHA, Accept, Accepted, Ballot, WINDOW_CHUNKS, ChunkHead, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_FORWARD,
+    ALPHA, Accept, Accepted, Ballot, COMMITS_ID, ChunkHead, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_FORWARD,
     FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, Forward, ForwardRefused, Frame, Heartbeat, MEMBER_LEAVING, Membership, NO_ROW,
-    RING_INSTANCES, SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, SETTLE_UNKNOWN, VALUE_BATCH, VALUE_NOOP, Value,
-    ballot_compare, bit, incarnation_tag_of, is_majority, is_quorum, is_quorum_of_all, value_new, value_ref, value_unref,
-    voters_at, xalloc, xzalloc, COMMITS_ID, REQUEST_ID,
+    REQUEST_ID, RING_INSTANCES, SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, SETTLE_UNKNOWN, VALUE_BATCH, VALUE_NOOP,
+    Value, WINDOW_CHUNKS, ballot_compare, bit, incarnation_tag_of, is_majority, is_quorum, is_quorum_of_all, value_new,
+    value_ref, value_unref, voters_at, xalloc, xzalloc,
 )
 
 cdef enum:

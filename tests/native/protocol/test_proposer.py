@@ -10,6 +10,7 @@ import pytest
 from frames import (
     ACCEPT,
     ACCEPTED,
+    COMMITS_ID,
     FORWARD,
     FORWARD_REFUSED,
     HEARTBEAT,
@@ -23,6 +24,7 @@ from frames import (
     PROMISE_VALUE,
     REJECT,
     RELIEVE,
+    REQUEST_ID,
     UNKNOWN,
     VALUE,
     ballot,
@@ -303,6 +305,25 @@ def test_a_forwarded_chunk_is_taken_once_under_the_right_ballot() -> None:
         "send", "accept", [2, 3], 1, {"ballot": (1, 1), "instance": 1, "value": (2, 1), "n": 1}, X + Y)  # fmt: skip
     assert core.receive(T, forward) == []
     assert core.pump(T) == []
+
+
+@pytest.mark.parametrize(
+    ("machine", "values"), [(COMMITS_ID, [b"rows"]), (REQUEST_ID, [bytes(4)]), (REQUEST_ID, [bytes(9), b"call"])]
+)
+def test_a_forward_brings_no_commit_and_no_malformed_request(machine: int, values: list[bytes]) -> None:
+    core = leader()
+    forged = chunk(2, 1, values, machine=machine)
+    assert core.receive(T, frame(FORWARD, 2, ballot=ballot(1, 1), restart_count=1, count=1, data=forged)) == []
+    assert core.pump(T) == []
+
+
+def test_a_request_waits_for_room_in_the_window() -> None:
+    core = leader(window=1)
+    core.submit(T, 1, [b"a"], T + 2000 * MS)
+    core.submit(T, 2, [bytes(4), b"call"], T + 2000 * MS, REQUEST_ID)
+    assert "request" not in [effect[0] for effect in core.pump(T)]
+    agree(core, 1, T)
+    assert ("request", 2, 1) in core.pump(T)
 
 
 def test_a_chunk_forwarded_under_another_ballot_is_not_taken() -> None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from frames import HEARTBEAT_REPLY, SLEEP, ballot, frame, short
+import pytest
+
+from frames import FORWARD, HEARTBEAT_REPLY, REQUEST_ID, SLEEP, ballot, chunk, frame, short
 from leading import reply, sent_at
 from proof._bare_core import Core
 from steps import MS, T, follower, kinds, leader, node
@@ -11,8 +13,10 @@ NEVER = (1 << 63) - 1
 LONG = 10**6 * MS
 
 
-def sleeping_leader() -> tuple[Core, int]:
+def sleeping_leader(*received: bytes) -> tuple[Core, int]:
     core = leader(group=1)
+    for data in received:
+        core.receive(T, data)
     for _ in range(20):
         now = core.deadline()
         effects = core.tick(now)
@@ -33,6 +37,12 @@ def test_a_leader_without_work_sleeps_until_a_frame_arrives() -> None:
     assert core.deadline() == NEVER, "this frame answers a heartbeat of before"
     core.receive(now + LONG, frame(SLEEP, 3, ballot=ballot(2, 3)))
     assert "heartbeat" in kinds(core.tick(core.deadline())), "node 3 has become leader without this one"
+
+
+def test_a_leader_stays_awake_while_python_has_a_request() -> None:
+    request = chunk(2, 1, [bytes(4), b"call"], machine=REQUEST_ID)
+    with pytest.raises(AssertionError, match="does not fall asleep"):
+        sleeping_leader(frame(FORWARD, 2, ballot=ballot(1, 1), restart_count=1, count=1, data=request))
 
 
 def test_a_sleeping_leader_wakes_if_others_know_more() -> None:
