@@ -63,8 +63,9 @@ def bring_back(
             group_before(locations, group, before, progress) as source,
             advising_on_code(group),
         ):
+            factory = None if source.is_typed else app or app_of(kind or source.kind)
             made = restore_group(
-                source, app or app_of(kind or source.kind), new_name, at=at.address, kind=kind, voters=voters,
+                source, factory, new_name, at=at.address, kind=kind, voters=voters,
                 results_revision=revision, **at.keywords(),
             )  # fmt: skip
     except OtherResults as error:

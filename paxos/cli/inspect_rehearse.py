@@ -116,11 +116,11 @@ def _findings(reports: list[Rehearsal]) -> Iterator[str]:
         args = given_again() + [
             arg for key in ("at", "path", "group") if given[key] for arg in (f"--{key}", str(given[key]))
         ]
-        yield f"`paxos inspect history {shlex.join(args)} --from {found.first} --to {found.last}` shows the commands."
+        yield f"`paxos inspect history {shlex.join(args)} --from {found.first} --to {found.last}` shows the values."
         yield "The cause may also be an installed library or a setting: see docs/how-to/repair.md."
 
 
-def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
+def _comparisons(reports: list[Rehearsal]) -> Iterator[str]:
     replayed, compared = sum(each.replayed for each in reports), sum(each.compared for each in reports)
     yield f"groups: {len(reports):,}; instances with values replayed: {replayed:,}"
     digests = sum(each.digests for each in reports)
@@ -132,8 +132,13 @@ def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
         yield f"no values to replay after the checkpoints of {listed(idle)}"
     if revisions := {number for each in reports for number in each.other_revisions}:
         yield f"the log has checksums of another revision: --results-revision {max(revisions)} compares them"
+
+
+def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
+    if of_bytes := [each for each in reports if not each.is_typed]:
+        yield from _comparisons(of_bytes)
     if any(each.lacks_code for each in reports):
-        yield "the code has no frozen copy of the version in force: stop all nodes in order first, or run `paxos freeze --from`"
+        yield "the code has no frozen copy of the version in force: stop all nodes first, or run `paxos freeze --from`"
     if upgrades := [(each.upgrade, each.group) for each in reports if each.upgrade is not None]:
         longest, group = max(upgrades, key=lambda each: each[0].seconds)
         total = f", and {sum(each.seconds for each, _ in upgrades):.3f} s in all {len(upgrades):,} groups"
@@ -169,17 +174,17 @@ def command(
 ) -> None:
     """Try new code on the data of a node or of a backup. The node may run or be stopped. The command changes nothing.
 
-    It checks the code as a starting node does. It replays the log with the frozen copies, and compares the results with those of
-    the nodes. Then it measures the switch to the new code. It also writes and restores checkpoints, in a temporary folder.
+    It checks the code as a starting node does. For a Replicated, it measures the switch, which checks the stored data. For a state
+    machine of bytes, it replays the log, and compares the results. It also tries its checkpoints, in a temporary folder.
     Without --kind and --group, it rehearses the main state machine. At a running node, the user needs the right +backup.
     It looks for the code in the current folder first, and then beside the file of -c.
 
     \b
     Exit status:
-      0  passed: some results were compared, and nothing differs
+      0  passed: the data fit, or some results were compared and nothing differs
       1  failed: a node would refuse this code, or stop
       2  the data or the code cannot be used
-      3  nothing has failed, but no result could be compared, as with each backup
+      3  nothing has failed, but no result of a state machine of bytes could be compared, as with each backup
     """
     if kind and names:
         raise click.UsageError("give either --kind or --group")
@@ -202,7 +207,7 @@ def command(
     code = [f"{name} in {file}" for name, file in classes]
     done = {each.group for each in reports}
     others = Counter(each for name, each in {"": "", **first.kinds}.items() if name not in done)
-    conclusion = "passed" if any(each.compared for each in reports) else "not compared"
+    conclusion = "passed" if any(each.is_typed or each.compared for each in reports) else "not compared"
     if any(each.problem is not None for each in reports):
         conclusion = "failed"
     if as_json:

@@ -54,6 +54,8 @@ class Rehearsal:
     """The result of the rehearsal of one group."""
 
     group: str
+    is_typed: bool = False
+    """Whether the log has commits. Their replay runs no code, so it says nothing about the new code."""
     replayed: int = 0
     """The number of instances with values for the state machines."""
     compared: int = 0
@@ -192,14 +194,14 @@ def replayed(
 
 def rehearse(source: GroupSource, factory: StateMachineFactory, revision: int = 0) -> Rehearsal:
     """Replays a group, and switches it to the new code. Raises StorageError if the directory is at fault, and not the code."""
-    report = Rehearsal(source.name)
+    report = Rehearsal(source.name, source.is_typed)
     starts: list[Manifest | None] = [each for each in source.checkpoints if each.instance >= source.first]
     if source.first == 0 or not starts:
         starts.append(None)
     try:
         _check_as_at_open(source, factory)
         # Replay from the oldest usable start, which gives the most results to compare. Then use the newest, as a node does.
-        for start in starts[:0:-1]:
+        for start in () if source.is_typed else starts[:0:-1]:
             try:
                 with _replay(source, factory, revision, start, None, report):
                     break
@@ -236,7 +238,7 @@ def _go_on(
         saved: list[tuple[Manifest, _Digest]] = []  # before the switch, and after it
 
         def save(copy: OfflineReplica) -> None:
-            if copy.next and has_checkpoints(copy.machines):
+            if copy.next and has_checkpoints(copy.machines) and not source.is_typed:
                 saved.append((copy.checkpoint(store), _Digest(copy)))
 
         with _replay(source, factory, revision, start, None, report) as copy:
@@ -246,8 +248,7 @@ def _go_on(
                 old, begun = agreed.in_force, time.perf_counter()
                 new = copy.upgrade()
                 report.upgrade = Upgrade(old, new, time.perf_counter() - begun)
-                if not agreed.is_typed:
-                    save(copy)
+                save(copy)
         for manifest, digest in saved:
             with replica(factory, source.row, source.schemas, source.skips, revision) as again:
                 again.restore(store, manifest, "its own checkpoint")

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 import json
 import os
 import shlex
 import shutil
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -21,19 +19,20 @@ from typing_extensions import override
 import paxos
 from commands import complaint, printed, session, shows
 from disk_machines import Table
+from failing import Sum
 from nodes import DEADLINE, book, cluster, until
 from paxos.cli import main
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.node.checks import shutdown_checksums
-from process_cluster import wait_until
 from releases import follows
 
 Rehearse = Callable[..., dict[str, Any]]
+HOME = os.environ.get("HOME")
 
 
 def fault() -> str | None:
     """Stands for an installed library: no checksum of the code shows what it returns."""
-    return os.environ.get("FAULT")  # paxos: allow
+    return os.environ.get("FAULT")
 
 
 class OldBank(paxos.Replicated):
@@ -42,15 +41,32 @@ class OldBank(paxos.Replicated):
 
     @paxos.command
     def deposit(self, amount: int) -> int:
-        self.total += amount + (fault() == "state")
+        self.total += amount
         self.notes["too \x1b rich"] = None
+        return amount
+
+
+class OldTill(Sum):
+    def apply(self, instance: int, value: bytes) -> int:
+        amount = int(value)
+        self.total += amount + (fault() == "state")
         if fault() == "prints":
             print("this line must not reach the report")
         if fault() == "exits":
-            sys.exit(0)  # paxos: allow
-        if fault() == "fails":
-            raise KeyError("zone")
+            sys.exit(0)
         return 0 if fault() == f"result {amount}" else amount
+
+    def digest(self) -> str:
+        return str(self.total)
+
+    def restore(self, reader: Any) -> None:
+        super().restore(reader)
+        if fault() == f"loses {self.paxos.version}":
+            self.total = 0
+
+
+class Till(OldTill):
+    versions = (1, 2)
 
 
 @follows(OldBank)
@@ -64,10 +80,10 @@ class FailsOnRealState(Bank):
 
 
 @follows(OldBank)
-class ReadsTheClock(OldBank):
+class ReadsASetting(OldBank):
     @paxos.command
-    def now(self) -> float:
-        return time.time()
+    def home(self) -> str | None:
+        return HOME
 
 
 @follows(OldBank)
@@ -91,20 +107,20 @@ class Notes(Table):
 
 
 async def _live(path: Path) -> None:
-    kinds: Any = {"bank": OldBank, "notes": Notes}
-    async with cluster(path, 1, machine=OldBank, mirror=False, kinds=kinds) as nodes:
+    kinds: Any = {"bank": OldTill, "notes": Notes}
+    async with cluster(path, 1, machine=OldTill, mirror=False, kinds=kinds) as nodes:
         node = nodes[1]
         for amount, name in ((1, "one"), (3, "three")):
-            await (await node.create_group(name, kind="bank", timeout=DEADLINE)).execute(OldBank.deposit(amount))
+            await (await node.create_group(name, kind="bank", timeout=DEADLINE)).execute(b"%d" % amount)
         await node.create_group("idle", kind="bank", timeout=DEADLINE)
         notes = await node.create_group("notes", kind="notes", timeout=DEADLINE)
         await notes.execute(b"a")
         await notes.admin.checkpoint()
         await notes.execute(b"b")
-        await node.execute(OldBank.deposit(1), key="wrapped in a record")
+        await node.execute(b"1", key="wrapped in a record")
         await until(lambda: not node._runtime.first.applier.machines.results.unrecorded, "the log has the checksums")
         await node.admin.checkpoint()
-        await node.execute(OldBank.deposit(3))
+        await node.execute(b"3")
 
 
 @pytest.fixture(scope="module")
@@ -140,20 +156,20 @@ def rehearse(original: Path, app_with_fault: Any) -> Rehearse:
 
 
 def test_right_code_passes_and_the_state_is_taken_over(rehearse: Rehearse) -> None:
-    report = rehearse(0, "Bank prints")
+    report = rehearse(0, "Till prints")
     (group,) = report["groups"]
     assert (group["replayed"], group["compared"], group["problem"]) == (2, 2, None)
     assert group["digests"]
     assert (group["upgrade"]["old"], group["upgrade"]["new"]) == (1, 2)
     assert report["not_rehearsed"] == {"bank": 3, "notes": 1}
-    assert rehearse(0, "OldBank")["groups"][0]["upgrade"] is None
+    assert rehearse(0, "OldTill")["groups"][0]["upgrade"] is None
 
 
 @pytest.mark.parametrize(
     ("app", "problem"),
     [
-        ("DropsTheTotal", "cannot follow version 1"), ("FailsOnRealState", "does not fit the stored data"),
-        ("ReadsTheClock", "time.time"), ("Bank state", "the contents of the state"), ("Bank exits", "SystemExit(0)"),
+        ("Till state", "the contents of the state"), ("Till exits", "SystemExit(0)"),
+        ("Till loses 1", "the contents of the state"), ("Till loses 2", "gives back another state"),
     ],
 )  # fmt: skip
 def test_wrong_code_fails(rehearse: Rehearse, app: str, problem: str) -> None:
@@ -168,36 +184,8 @@ def test_wrong_snapshots_fail(rehearse: Rehearse, app: str, problem: str) -> Non
     assert problem in rehearse(1, app, "--kind", "notes")["groups"][0]["problem"]
 
 
-@pytest.mark.parametrize(
-    ("kind", "problem"), [(OldBank, "the contents of the state"), (Bank, "gives back another state")]
-)
-def test_a_restore_that_loses_a_value_fails(
-    rehearse: Rehearse, monkeypatch: pytest.MonkeyPatch, kind: type, problem: str
-) -> None:
-    def lossy(self: paxos.Replicated, reader: Any, restore: Any = paxos.Replicated.restore) -> None:
-        restore(self, reader)
-        if type(self) is kind:
-            vars(self)["total"] = 0
-
-    monkeypatch.setattr(paxos.Replicated, "restore", functools.wraps(paxos.Replicated.restore)(lossy))
-    assert problem in rehearse(1, "Bank")["groups"][0]["problem"]
-
-
-def test_an_exception_without_a_verdict_is_named(
-    rehearse: Rehearse, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=OldBank, check_results=False) as node:
-        node.execute(OldBank.deposit(1), timeout=DEADLINE)
-        end = node.status().applied
-        node.execute(OldBank.deposit(1), timeout=DEADLINE)
-    place = "--path", str(tmp_path)
-    assert "KeyError('zone') at" in rehearse(1, "Bank fails", place=place)["groups"][0]["problem"]
-    assert main(["inspect", "state", *place, "--app", f"{__name__}:Bank", "--before", str(end)]) == 0
-    assert "KeyError('zone') at" in capsys.readouterr().err
-
-
 def test_the_first_range_that_differs_is_named(rehearse: Rehearse) -> None:
-    (early,), (last,) = rehearse(1, "Bank result 1")["groups"], rehearse(1, "Bank result 3")["groups"]
+    (early,), (last,) = rehearse(1, "Till result 1")["groups"], rehearse(1, "Till result 3")["groups"]
     assert (early["compared"], last["compared"]) == (0, 1)
     assert early["difference"]["what"] == last["difference"]["what"] == "results"
     assert early["difference"]["with_values"] == last["difference"]["with_values"] == 1
@@ -205,10 +193,9 @@ def test_the_first_range_that_differs_is_named(rehearse: Rehearse) -> None:
 
 
 def test_each_group_of_a_kind_is_rehearsed(rehearse: Rehearse) -> None:
-    groups = rehearse(1, "Bank result 3", "--kind", "bank")["groups"]
+    groups = rehearse(1, "Till result 3", "--kind", "bank")["groups"]
     assert {each["group"]: each["problem"] is None for each in groups} == {"one": True, "three": False, "idle": True}
-    assert rehearse(0, "Bank result 3", "--group", "one")["not_rehearsed"] == {"": 1, "bank": 2, "notes": 1}
-    assert "cannot follow" in rehearse(1, "DropsTheTotal", "--group", "idle")["groups"][0]["problem"]
+    assert rehearse(0, "Till result 3", "--group", "one")["not_rehearsed"] == {"": 1, "bank": 2, "notes": 1}
 
 
 def test_a_state_on_disk_gets_a_temporary_folder_and_nothing_changes(
@@ -227,13 +214,9 @@ def test_a_state_on_disk_gets_a_temporary_folder_and_nothing_changes(
     assert not list(tmp_path.iterdir())
 
 
-def test_code_without_a_frozen_copy_takes_the_checkpoint_of_the_close(rehearse: Rehearse) -> None:
-    for group in rehearse(3, "Bank pruned")["groups"] + rehearse(3, "Bank pruned", "--group", "one")["groups"]:
-        assert (group["lacks_code"], group["upgrade"]["new"]) == (True, 2)
-
-
-@pytest.mark.proof
-def test_a_running_node_a_backup_and_an_upgrade_in_the_log(rehearse: Rehearse, tmp_path: Path) -> None:
+def test_a_typed_class_tries_its_switch_on_a_running_node_a_backup_and_a_directory(
+    rehearse: Rehearse, tmp_path: Path
+) -> None:
     def opened(code: Any) -> paxos.SyncNode:
         kinds = {"bank": code}
         return paxos.SyncNode.open(
@@ -252,42 +235,41 @@ def test_a_running_node_a_backup_and_an_upgrade_in_the_log(rehearse: Rehearse, t
                 node.admin.backup(backup[1])
             for group in groups:
                 group.execute(OldBank.deposit(amount))
-        sides = node._runtime.groups.snapshot().values()
-        wait_until(lambda: not any(each.applier.machines.results.unrecorded for each in sides), "the checksums")
-        assert found(0, "Bank", at, "compared") == [2, 2]
-        assert all("paxos freeze" in each for each in found(1, "Bank pruned", at, "problem"))
-        assert all(found(1, "Bank result 1", at, "difference"))
+        assert found(0, "Bank", at, "lacks_code") == [False, False]
+        assert found(0, "Bank pruned", at, "lacks_code") == [True, True]
     for app in "Bank", "Bank pruned":
-        assert [each["new"] for each in found(3, app, backup, "upgrade")] == [2, 2]
+        assert [each["new"] for each in found(0, app, backup, "upgrade")] == [2, 2]
+    assert all("cannot follow version 1" in each for each in found(1, "DropsTheTotal", path, "problem"))
+    assert all("HOME" in each for each in found(1, "ReadsASetting", path, "problem"))
+    assert "too \\x1b rich" in printed(1, "inspect", "rehearse", *path, "--app", f"{__name__}:FailsOnRealState")
     assert all("rich" in each for each in found(1, "FailsOnRealState", backup, "problem"))
     with opened(Bank) as node:
         node.admin.upgrade(timeout=DEADLINE)
         for group in node, node.group("a"):
             group.execute(Bank.deposit(3), timeout=DEADLINE)
-    assert found(0, "Bank", path, "compared") == [3, 3]
-    assert found(0, "Bank pruned", path, "compared") == [1, 1]
+    assert found(0, "Bank pruned", path, "upgrade") == [None, None]
     assert all("cannot follow version 2" in each for each in found(1, "OldBank", path, "problem"))
 
 
 def test_a_rehearsal_that_compares_nothing_does_not_pass(rehearse: Rehearse) -> None:
-    assert rehearse(3, "Bank", "--group", "idle")["verdict"] == "not compared"
-    (group,) = rehearse(3, "Bank result 3", "--results-revision", "1")["groups"]
+    assert rehearse(3, "Till", "--group", "idle")["verdict"] == "not compared"
+    (group,) = rehearse(3, "Till result 3", "--results-revision", "1")["groups"]
     assert (group["replayed"], group["compared"], group["other_revisions"]) == (2, 0, [0])
 
 
 def test_the_text(original: Path, app_with_fault: Any) -> None:
-    command = f"inspect rehearse --path {original} --app {app_with_fault('Bank result 3')}"
+    command = f"inspect rehearse --path {original} --app {app_with_fault('Till result 3')}"
     session(f"""
         $ {command}  # 1
         the main state machine: the results of instances ~ to ~ differ from those that the old code has computed
         The replay of the main state machine began with a new object.
         The instances ~ to ~ share one checksum, so the log cannot say which value differs. Replayed instances with values ...
-        `paxos inspect history --app ~:Bank --path ~/1 --from ~ --to ~` shows the commands.
+        `paxos inspect history --app ~:Till --path ~/1 --from ~ --to ~` shows the values.
         The cause may also be an installed library or a setting: see docs/how-to/repair.md.
         groups: 1; instances with values replayed: 2
         found equal: the results of 1 instances, and ~ digests of the state
         groups not rehearsed (see --kind and --group): 3 of kind 'bank', 1 of kind 'notes'
-        code: Bank in ~/test_rehearse.py
+        code: Till in ~/test_rehearse.py
         FAILED
         $ {command} --kind bank --results-revision 1  # 3
         groups: 3; instances with values replayed: 2
@@ -297,27 +279,25 @@ def test_the_text(original: Path, app_with_fault: Any) -> None:
         the log has checksums of another revision: --results-revision 0 compares them
         the upgrade from version 1 to 2 takes ~ s in group ~, and ~ s in all 3 groups
         groups not rehearsed (see --kind and --group): the main state machine, 1 of kind 'notes'
-        code: Bank in ~/test_rehearse.py
+        code: Till in ~/test_rehearse.py
         NOT COMPARED: nothing has failed, but no result could be compared
-        $ {command} --group one --app {__name__}:OldBank
+        $ {command} --group one --app {__name__}:OldTill
         groups: 1; instances with values replayed: 1
         found equal: the results of 1 instances, and ~ digests of the state
         no upgrade: this code is in force
         groups not rehearsed (see --kind and --group): the main state machine, 2 of kind 'bank', 1 of kind 'notes'
-        code: OldBank in ~/test_rehearse.py
+        code: OldTill in ~/test_rehearse.py
         PASSED
     """)
-    assert "too \\x1b rich" in printed(1, *command.split(), "--app", app_with_fault("FailsOnRealState"))
 
 
 @pytest.mark.parametrize("options", [[], ["--group", "three"]])
 def test_the_advised_history_has_the_command_that_differs(
     original: Path, app_with_fault: Any, options: list[str]
 ) -> None:
-    told = printed(1, "inspect", "rehearse", "--path", original, "--app", app_with_fault("Bank result 3"), *options)
+    told = printed(1, "inspect", "rehearse", "--path", original, "--app", app_with_fault("Till result 3"), *options)
     (advice,) = [line for line in told.splitlines() if line.startswith("`paxos inspect history")]
-    assert f"--app {__name__}:Bank" in advice, "arguments of the user's classes need it"
-    shows(printed(0, *shlex.split(advice.split("`")[1])[1:]), "...Z  deposit(amount=3)")
+    shows(printed(0, *shlex.split(advice.split("`")[1])[1:]), "...Z  b'3'")
 
 
 def test_bad_input_is_no_verdict_on_the_code(original: Path, tmp_path: Path) -> None:
@@ -327,11 +307,11 @@ def test_bad_input_is_no_verdict_on_the_code(original: Path, tmp_path: Path) -> 
             path.write_bytes(bytes(path.stat().st_size))
     for directory, options, words in [
         (original, "--group tree", "Is 'three' meant?"), (original, "--kind shop", "'bank', 'notes'"),
-        (original, "--kind bank --group one", "either"), (original, "--app nowhere:Bank", "cannot be imported"),
+        (original, "--kind bank --group one", "either"), (original, "--app nowhere:Till", "cannot be imported"),
         (tmp_path, "", "not a data directory"), (damaged, "", "checkpoint"),
     ]:  # fmt: skip
         assert words in complaint(
-            2, "inspect", "rehearse", "--path", directory, "--app", f"{__name__}:Bank", *options.split()
+            2, "inspect", "rehearse", "--path", directory, "--app", f"{__name__}:Till", *options.split()
         )
 
 
@@ -342,7 +322,7 @@ def test_bad_input_is_no_verdict_on_the_code(original: Path, tmp_path: Path) -> 
 def test_the_class_of_a_kind_at_the_first_group_gets_the_missing_option(
     original: Path, command: str, option: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    words = ["inspect", *command.split(), str(original), "--app", "failing:Sum"]
+    words = ["inspect", *command.split(), str(original), "--app", f"{__name__}:Bank"]
     assert main(words) == 1
     assert f"add {option}" in "".join(capsys.readouterr())
     assert main([*words, "--group", "one"]) == 1

@@ -53,7 +53,7 @@ class RestoredGroup:
 
 def restore_group(
     source: GroupSource,
-    factory: StateMachineFactory,
+    factory: StateMachineFactory | None,
     name: str,
     *,
     at: str,
@@ -65,8 +65,8 @@ def restore_group(
 ) -> RestoredGroup:
     """Makes the group ``name`` in a running cluster, with the last state of ``source``. The group is paused.
 
-    ``factory`` is the code of the group. ``at`` is the address of one node, and ``login`` has the keywords of
-    :func:`paxos.connect`. After an error or an interrupt, the unfinished group is dropped. If that fails, the error has a note.
+    ``factory`` is the code of a state machine of bytes; a typed group needs none. ``at`` is the address of one node, and
+    ``login`` has the keywords of :func:`paxos.connect`. After an error or an interrupt, the unfinished group is dropped. If that fails, the error has a note.
 
     :param kind: the kind of the new group. Default: the kind of the old group. The first group has the empty kind.
     :param voters: the nodes of the new group. Default: those of the old one if it was pinned, or else as for a new group.
@@ -120,9 +120,15 @@ class GroupRestore:
         self._target = {"name": name, "kind": self._kind, "voters": None if voters is None else list(voters)}
         self._ticket, self._group = secrets.token_hex(8), 0
 
-    async def run(self, factory: StateMachineFactory, revision: int = 0, timeout: float = 3600) -> RestoredGroup:
+    async def run(
+        self, factory: StateMachineFactory | None = None, revision: int = 0, timeout: float = 3600
+    ) -> RestoredGroup:
         """See :func:`restore_group`."""
         source, report = self._source, Rehearsal(self._source.name)
+        if source.is_typed:
+            factory = source.without_code()
+        elif factory is None:
+            raise ConfigError(f"{group_title(source.name)} takes bytes, so give its class as the factory")
         plan = msgspec.json.decode(await self._call("PLANRESTORE", CALL_SECONDS, **self._target), type=SeedPlan)
         if not has_checkpoints(machines_of(factory)):  # after the plan, because the node may forbid a second object
             raise ConfigError(f"{group_title(source.name)} cannot be brought back: give it snapshot() and restore()")

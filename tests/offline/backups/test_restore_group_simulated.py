@@ -286,7 +286,7 @@ def test_the_state_gets_the_code_in_force(world: World, when: str) -> None:
         if when == "BEGINRESTORE":
             with pytest.raises(ChangeRefused, match="other code meanwhile"):
                 await world.restore(source, FeeBank, BEGINRESTORE=upgrade)
-        await world.restore(source, Bank, None, **{when: upgrade})  # the tool needs no newer code
+        await world.restore(source, None, None, **{when: upgrade})  # the tool needs no code
         assert await world.node(3).group("new").execute(Bank.deposit(3)) == 9
 
     world.run(main())

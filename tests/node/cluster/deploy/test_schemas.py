@@ -1,4 +1,4 @@
-"""The schema belongs to the version: code that differs from it applies nothing, and proposes nothing (rule 38)."""
+"""The schema belongs to the version: code that differs from it runs no call, and answers no read (rule 38)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ import shutil
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
@@ -16,7 +15,6 @@ import paxos
 from banks import Bank, FeeBank
 from marks import proofs
 from nodes import DEADLINE, Cluster, book, run, until
-from paxos.group.checkpoints import maker
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.group import GroupRuntime
 from paxos.group.system import records as r
@@ -33,7 +31,7 @@ from releases import follows
 from support.alarm_causes import causes
 from support.failing import Failing
 
-#: A group without its code raises the first alarm if its log needs this code, and otherwise the second.
+#: A group without its code raises the first alarm if it meets values of another sort, and otherwise the second.
 STOPS = {"unknown-version", "schema-differs"}
 
 
@@ -118,7 +116,7 @@ async def assert_stopped(world: SimCluster, node: int, words: str, group: str = 
     assert alarms
     assert alarms.keys() <= STOPS
     assert alarms.get("schema-differs", 1) == 1
-    assert getattr(world.machine(node, group=group), "total", 0) == 0  # it may hold a checkpoint as bytes
+    assert getattr(world.machine(node, group=group), "total", 0) == 0  # no class shows the state
 
     def handle() -> Any:
         return world.node(node).group(group) if group else world.node(node)
@@ -270,7 +268,7 @@ def test_a_new_cluster_with_two_schemas_applies_the_values_of_one(
         assert stopped in ([False, False, True], [True, True, False])
         assert done == [not each for each in stopped]
         for node in (1, 2, 3) if other is Careless else ():
-            assert world.machine(node).total == (0 if stopped[node - 1] else sum(done))
+            assert getattr(world.machine(node), "total", 0) == (0 if stopped[node - 1] else sum(done))
 
     made = iter([Shop, Shop, other])
     monkeypatch.setattr(SimCluster, "check", lambda *arguments, **options: None)  # it would call the function, too
@@ -567,14 +565,11 @@ def test_a_node_that_has_missed_the_first_group_of_a_kind_stops_only_this_kind()
     play(story, kinds={"shop": Shop, "raw": Raw})
 
 
-@pytest.mark.parametrize("own_thread", [False, *proofs(True)])
 @pytest.mark.parametrize("through", ["log", "checkpoint", "restart"])
 @pytest.mark.parametrize("code", [Second, OtherSecond])
 def test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema(
-    code: type[Shop], through: str, own_thread: bool, monkeypatch: pytest.MonkeyPatch
+    code: type[Shop], through: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Shop, "own_thread", own_thread)
-
     async def story(world: SimCluster) -> None:
         await world.node(1).create_group("a", kind="shop")
         for node in (1, 2, 3):
@@ -593,8 +588,9 @@ def test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema(
             await world.deploy(3, kinds={"shop": code})
             await world.sleep(10)
             status = await world.node(3).group("a").status()
-            assert (status.chosen, status.version, status.alarms) == ((await group.status()).chosen, 1, {})
-            assert world.machine(3, group="a").total == 0
+            assert (status.chosen, status.version, status.alarms) == ((await group.status()).chosen, 2, {})
+            with pytest.raises(paxos.NotAvailable, match="schema of version 2"):
+                await world.node(3).group("a").read(Shop.get(), timeout=1)
         monkeypatch.undo()
         world.node(3)._runtime.cluster.versions.schemas.follow(True)
         if code is Second:
@@ -605,7 +601,7 @@ def test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema(
     play(story, kinds={"shop": Shop}, tuning=paxos.Tuning(checkpoint_instances=10))
 
 
-# -- members and mirrors
+# -- members and checkpoints
 
 
 @pytest.mark.parametrize("kind", ["", "shop"])
@@ -648,33 +644,8 @@ def test_a_node_outside_of_a_group_does_not_hold_up_a_start_without_copies(why: 
         sim.run(story())
 
 
-_chosen: list[type[Shop]] = [Careless]
-
-
-def chosen_by_main() -> Shop:
-    return _chosen[0]()
-
-
-@pytest.mark.proof
-@pytest.mark.processes
-def test_a_mirror_with_another_schema_makes_no_checkpoint(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr(maker, "SMALL_IN_MEMORY_BYTES", 0)
-    monkeypatch.setitem(globals(), "_chosen", [Shop])
-    with opened(tmp_path, chosen_by_main) as node:
-        node.execute(Shop.add(1), timeout=DEADLINE)
-        node.admin.checkpoint()
-    assert "the schema of Careless has changed" in caplog.text
-    with opened(tmp_path) as node:
-        assert node.read(Shop.get(), timeout=DEADLINE) == 1
-
-
-@pytest.mark.processes
 @pytest.mark.parametrize("kind", [*proofs(""), "bank"])
-def test_a_mirror_replays_each_value_with_the_code_that_was_in_force(
-    tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_checkpoints_before_and_after_a_switch_keep_each_result(tmp_path: Path, kind: str) -> None:
     def code(bank: type) -> dict[str, Any]:
         return {"machine": None, "kinds": {kind: bank}} if kind else {"machine": bank}
 
@@ -682,19 +653,14 @@ def test_a_mirror_replays_each_value_with_the_code_that_was_in_force(
         (node.create_group("a", kind=kind, timeout=DEADLINE) if kind else node).execute(
             Bank.deposit(10), timeout=DEADLINE
         )
-    monkeypatch.setattr(maker, "SMALL_IN_MEMORY_BYTES", 0)
-    monkeypatch.setattr("paxos.node.cluster.deploy.deployment.CHECKPOINTS_PER_SECOND", 0)
-    monkeypatch.setattr(
-        "paxos.group.checkpoints.checkpoint.CheckpointWriter.commit", Mock(side_effect=OSError("only mirrors"))
-    )
     with opened(tmp_path, **code(FeeBank)) as node:
         bank = node.group("a") if kind else node
         assert bank.execute(Bank.deposit(10), timeout=DEADLINE) == 20
-        bank.admin.checkpoint()  # the frozen copy restores, applies and writes
+        bank.admin.checkpoint()
         assert bank.execute(Bank.deposit(10), timeout=DEADLINE) == 30
         node.admin.upgrade(timeout=DEADLINE)
         assert bank.execute(Bank.deposit(10), timeout=DEADLINE) == 39
-        bank.admin.checkpoint()  # this mirror also replays the switch
+        bank.admin.checkpoint()
         assert node.status().alarms == {}
     with opened(tmp_path, **code(FeeBank)) as node:
         bank = node.group("a") if kind else node
