@@ -92,9 +92,9 @@ class Proposals(Callers):
         "_names",
         "_no_room",
         "_options",
+        "_ran",
         "_rider",
         "_state",
-        "_submit",
         "_validating",
         "background",
         "choice",
@@ -121,12 +121,12 @@ class Proposals(Callers):
         super().__init__(slow.meter)
         self.slow, self._agreed = slow, agreed
         self._engine = engine
-        self._submit = partial(_submit_typed, engine) if agreed.is_typed else engine.submit
         self._state = state
         self.background = background
         self.machines, self.choice = machines, Choice(machines)
         self._options = options
         self._held: _Held | None = None
+        self._ran = -1, -1
         self._late_at = 0  # the time of the next scan for overdue proposals
         self._no_room: str | None = None  # why this node refuses values for the user's state machines
         self._rider: tuple[Completion, bytes] | None = None  # a record to piggyback on the next proposal
@@ -277,6 +277,12 @@ class Proposals(Callers):
                 self.counted(error)
                 raise
             self.waiting[seq] = entry, deadline, begun
+
+    def _submit(self, into: int, values: Sequence[bytes], deadline: int) -> int:
+        """The calls of a typed group go to the Python of its leader. All else goes straight into the log."""
+        if self._agreed.is_typed and (into != SYSTEM_ID or values[0].startswith(REQUESTS)):
+            return self._engine.submit_request(into, values, deadline)
+        return self._engine.submit(into, values, deadline)
 
     def _submit_with_rider(self, into: int, values: Sequence[bytes], deadline: int) -> int:
         assert self._rider is not None
@@ -500,15 +506,20 @@ class Proposals(Callers):
         self, begun: int, ended: int, name: str = "", calls: int = 0, time: int = 0, row: tuple[int, str] | None = None
     ) -> None:
         if 2 * time < ended - begun:  # no single command dominates, as with a disk commit or many different commands
-            has_switched = self._agreed.switched_at == self._agreed.context.instance
+            has_switched = self._agreed.switched_at == self._agreed.context.instance or self._agreed.typed.switch_is_due
             name, calls, time, row = SWITCH if has_switched else "apply", 1, ended - begun, None
         self.slow.ran(SlowCommand(self._state.name, name, calls, time / 1e9, row), ended, apart=self._own_thread())
+
+    def note_run(self, begun: int, ended: int) -> None:
+        """Notes when this node has made the commit whose callers it answers next."""
+        self._ran = begun, ended
 
     def slow_write(
         self, caller: object, called: int, moment: int, taken: int, begun: int, ended: int, now: int
     ) -> None:
         if _is_call(caller):
-            course = Course(moment, taken, begun, ended, getattr(caller, "gathered", 0))
+            ran = self._ran if self._ran[0] >= called else None
+            course = Course(moment, taken, begun, ended, getattr(caller, "gathered", 0), ran)
             self.slow.answered(self._state.name, "write", called, course, now, alone=self._engine.alone)
 
     def slow_read(self, read: Read, begun: int, ended: int) -> None:
@@ -527,12 +538,6 @@ class Proposals(Callers):
     def call_failed(self, kind: str, called: int) -> None:
         """Notes that a "write" or a "read" has ended without a result."""
         self.slow.failed(self._state.name, kind, called, apart=self._own_thread())
-
-
-def _submit_typed(engine: GroupEngine, into: int, values: Sequence[bytes], deadline: int) -> int:
-    """The calls of a typed group go to the Python of its leader. The other records go straight into the log."""
-    is_request = into != SYSTEM_ID or values[0].startswith(REQUESTS)
-    return (engine.submit_request if is_request else engine.submit)(into, values, deadline)
 
 
 def _is_call(caller: object) -> bool:

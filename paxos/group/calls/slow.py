@@ -28,7 +28,7 @@ RECENT_NS: Final = 300 * 10**9
 PARTS: Final = {
     "queue": "The call has waited for earlier commands and queries. Make these faster, or send fewer calls",
     "log write": "Look for other load on the disk of this node, or give the node a faster one",
-    "other nodes": "Check the network and the disks of the other nodes, and look for an election in their logs",
+    "other nodes": "Check the network and the disks of the other nodes, and look for an election or a slow command in their logs",
     "event loop": "Other code has held up the thread that applies values. Move slow work to another thread",
     "apply": "Make the command faster, or split its work. With own_thread = True, a command holds up only its own group",
 }
@@ -108,6 +108,8 @@ class Course(NamedTuple):
     ended: int
     #: For how long the call has waited for other calls to join its batch.
     gathered: int = 0
+    #: From when to when this node has run the call as the leader of a typed group.
+    ran: tuple[int, int] | None = None
 
 
 class SlowCalls:
@@ -169,8 +171,9 @@ class SlowCalls:
     def answered(self, group: str, kind: str, called: int, course: Course, now: int, *, alone: bool) -> None:
         """Reports a call that has got its result. ``alone``: its group has no other node."""
         parts: dict[str, int | None] = dict.fromkeys(PARTS)
-        parts["apply"] = course.ended - course.begun
-        ready = sent = called + course.gathered
+        waited, sent = course.ran or (called + course.gathered,) * 2
+        parts["apply"] = sent - waited + course.ended - course.begun
+        ready = sent
         if course.moment is None:
             parts["log write"] = parts["other nodes"] = 0
         elif course.moment:
@@ -179,13 +182,13 @@ class SlowCalls:
             if (log := self._written_since(sent, written, ready)) is not None:
                 parts["log write"], parts["other nodes"] = log, 0 if alone else ready - sent - log
         if course.moment != 0:
-            waits = [(called, sent), (ready, course.taken), (course.ended, now)]
+            waits = [(called, waited), (ready, course.taken), (course.ended, now)]
             busy = [self._busy(*wait) for wait in waits]
             if None not in busy:
                 others = sum(filter(None, busy))
                 parts["queue"] = others + course.begun - course.taken
                 parts["event loop"] = sum(end - begin for begin, end in waits) - others
-        self._report(group, kind, now - called, parts, ready, failed=False)
+        self._report(group, kind, now - called, parts, called if course.ran else ready, failed=False)
 
     def failed(self, group: str, kind: str, called: int, *, apart: bool) -> None:
         """Reports a call that has ended without a result, if it was slow. ``apart``: it may have waited for another thread."""

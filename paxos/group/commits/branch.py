@@ -29,6 +29,8 @@ class Pending(msgspec.Struct):
     id: bytes
     made_at: int
     """The reading of the leader's clock from which the times of the commit come, in ns."""
+    ended_at: int
+    size: int
     checksums: list[int]
     claims: Claims
     failures: dict[str, BaseException]
@@ -51,7 +53,7 @@ class Branch:
 
     __slots__ = (
         "_admission", "_context", "_failures", "_made_at", "_requests", "_running", "_steady", "_system", "_time", "_timers",
-        "_tip", "pending", "states", "switch",
+        "_tip", "pending", "pending_bytes", "states", "switch",
     )  # fmt: skip
 
     def __init__(
@@ -66,6 +68,7 @@ class Branch:
         self._requests: list[r.Answered] = []
         #: The commits that are made, but not applied yet.
         self.pending: deque[Pending] = deque()
+        self.pending_bytes = 0
         failed = self._failures.setdefault
         self.states = {
             id_: Tentative(agreed.typed.machines[id_], classes[id_], self._context, failed) for id_ in sorted(classes)
@@ -140,8 +143,8 @@ class Branch:
             raise ValueError(f"a request has calls for state machine {machine}, which this group does not have")
         return self.states[machine].run(self._running.track(machine, calls))
 
-    def end(self) -> r.Commit:
-        """Returns the commit, and adds it to ``pending``."""
+    def end(self, now: int) -> bytes:
+        """Returns the bytes of the commit, and adds it to ``pending``."""
         first, pauses, changes, checksums = NEVER_SECONDS, {}, {}, []
         for machine, timers in self._timers.items():
             first = min(first, timers.due())
@@ -153,14 +156,17 @@ class Branch:
             checksums.append(state.checksum())
         base, self._tip = self._tip, self._context.commit_id
         requests, self._requests = self._requests, []
-        claims = self._admission.end_commit()
-        self.pending.append(Pending(base, self._tip, self._made_at, checksums, claims, self._failures.take()))
-        return r.Commit(
+        commit = r.Commit(
             base, self._tip, self._steady, self._time, due_ns(first), requests, changes, pauses, self.switch
-        )
+        ).encode()
+        claims, failures = self._admission.end_commit(), self._failures.take()
+        self.pending.append(Pending(base, self._tip, self._made_at, now, len(commit), checksums, claims, failures))
+        self.pending_bytes += len(commit)
+        return commit
 
     def confirm(self) -> bool:
         """Call this when the first pending commit was applied. Returns whether it has led to the expected rows."""
         commit, applied = self.pending.popleft(), self._system.commits.states
+        self.pending_bytes -= commit.size
         self._admission.release(commit.claims)
         return commit.checksums == [applied[id_].checksum() for id_ in self.states]

@@ -63,7 +63,6 @@ class Committer:
         self.inbox: deque[Request] = deque()
         self._ids = itertools.count(int.from_bytes(blake2b(unique, digest_size=COMMIT_ID_BYTES - 1).digest()))
         self._branch: Branch | None = None
-        self._sizes: deque[int] = deque()  # of the pending commits of the branch
         self._ballot = 0, 0
         self._since, self._restores = engine.now(), applier.restores  # when the applied time was known to have passed
         self._watches_idle = False
@@ -90,7 +89,6 @@ class Committer:
     def drop_branch(self) -> None:
         """Forgets the tentative state. Its pending commits may still turn out valid."""
         self._branch = None
-        self._sizes.clear()
 
     def _note_restore(self) -> None:
         """The time of a checkpoint counts from now on, because it may be newer than all that this node has applied."""
@@ -127,9 +125,9 @@ class Committer:
         try:
             if (branch := self._branch_for(plan)) is None:
                 return False
-            data = self._fill(branch, receipts).encode()
-            self._sizes.append(len(data))
-            self._sender.send(data, receipts, self.drop_branch)
+            self._fill(branch, receipts)
+            ended = self._sender.proposals.meter.call_begins(self._engine.now())  # the wait for the log begins now
+            self._sender.send(branch.end(ended), receipts, self.drop_branch)
         except BaseException as error:  # not an error of a call, which is its outcome
             give_back(self._engine, receipts, has_run=True)
             self._give_back()
@@ -143,7 +141,7 @@ class Committer:
         must_switch = plan.version != agreed.in_force or not agreed.typed.begun
         if branch is not None and not branch.is_broken():
             if not (must_switch or branch.switch is not None or branch.wastes_memory()):
-                return branch if sum(self._sizes) <= PENDING_BYTES else None
+                return branch if branch.pending_bytes <= PENDING_BYTES else None
             if branch.pending:
                 return None
         del branch  # so its blocks are free before the next branch needs memory
@@ -164,7 +162,7 @@ class Committer:
             self._agreed.typed.note_misfit(error)
             return Branch(self._system, {}, self._since, Switch(plan.version, plan.number, True))
 
-    def _fill(self, branch: Branch, receipts: list[bytes]) -> Commit:
+    def _fill(self, branch: Branch, receipts: list[bytes]) -> None:
         """Runs timers and requests. Adds the receipt of each request that it takes."""
         inbox, now, offset = self.inbox, self._engine.now(), self.inbox[-1].wall_offset
         branch.begin(next(self._ids).to_bytes(COMMIT_ID_BYTES), now, 0 if offset is None else now + offset)
@@ -176,7 +174,6 @@ class Committer:
                 break
             if self._engine.now() - now >= COMMIT_NS or branch.size() >= COMMIT_BYTES:
                 break
-        return branch.end()
 
     def _free_if_idle(self) -> None:
         left = IDLE_SECONDS - (self._engine.now() - self._since) / 1e9
@@ -204,7 +201,7 @@ class Committer:
     def _confirm(self, branch: Branch, instance: int) -> None:
         own = branch.pending[0]
         self._since = own.made_at
-        self._sizes.popleft()
+        self._sender.proposals.note_run(own.made_at, own.ended_at)
         if not branch.confirm():
             self.drop_branch()
             self._alarms.sound(

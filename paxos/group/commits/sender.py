@@ -29,7 +29,7 @@ class Sender:
     """The commits of one group on their way into the log. Use it on the applying thread only."""
 
     def __init__(self, engine: GroupEngine, proposals: Proposals, node_id: int) -> None:
-        self._engine, self._proposals = engine, proposals
+        self._engine, self.proposals = engine, proposals
         self._receipts: list[bytes] = []  # of the large commit, until its last part takes them along
         #: Whether a commit travels in parts. The next one must wait, or it would overtake its base.
         self.is_busy = False
@@ -68,7 +68,7 @@ class Sender:
     def hand_over(self, entry: Completion | ChunkCompletion, values: Sequence[bytes], deadline: int, into: int) -> None:
         (record,) = values
         is_last = record.startswith(JoinParts.PREFIX)
-        self._proposals.await_record(
+        self.proposals.await_record(
             entry, self._engine.submit_commit(record, self._receipts if is_last else [], deadline), deadline
         )
         if is_last:

@@ -15,7 +15,7 @@ from paxos.errors import ConfigError
 from paxos.group.events.event_log import EventLog
 from paxos.group.system import records as r
 from paxos.group.system.agreed import Agreed
-from paxos.group.system.answers import DONE, LOST, TAKEN
+from paxos.group.system.answers import DONE, FULL, LOST, TAKEN, AnswerCode
 from paxos.group.system.callers import CallerTable
 from paxos.group.system.parts import PartTable
 from paxos.group.system.results import Results
@@ -118,11 +118,15 @@ class CommitChain:
         self.calls += len(outcomes)
         if not request.record:
             return outcomes[0] if len(outcomes) == 1 else RequestEnd(results=outcomes) if outcomes else DONE
-        record = r.decode(request.record)
+        # The leader does not foresee what its commit lets the tables forget. If that has made room, the caller tries again.
+        record, callers, keys = r.decode(request.record), self._system.callers, self._system.agreed.keys
         if type(record) is r.Calls:
-            return self._system.callers.take_outcomes(record, time, outcomes)
-        if type(record) is r.KeyedCalls:
-            return self._system.agreed.keys.take_outcomes(record, time, outcomes)
-        if type(record) is r.AbandonKey:
-            return self._system.agreed.keys.take_abandoned(record, time, outcomes[0])
-        raise ValueError(f"a commit answers the record {request.record[:20]!r}, which is no request")
+            answer = callers.take_outcomes(record, time, outcomes)
+            return NOT_RUN if answer is FULL and callers.refusal(record, time, 0) is None else answer
+        if not isinstance(record, r.KeyedCalls | r.AbandonKey) or not outcomes:
+            raise ValueError(f"a commit answers the record {request.record[:20]!r}, which is no request")
+        if all(each == AnswerCode.FULL for each in outcomes) and keys.room(record.user):
+            return NOT_RUN
+        if isinstance(record, r.KeyedCalls):
+            return keys.take_outcomes(record, time, outcomes)
+        return keys.take_abandoned(record, time, outcomes[0])

@@ -14,7 +14,7 @@ import pytest
 import paxos
 from paxos.cli import status
 from paxos.group.calls.slow import PARTS, SlowCall, Slowness
-from paxos.machine.replicated import prepare_state
+from paxos.machine.tentative import Tentative
 from paxos.node.status.overview import take_overview
 from paxos.testing import SimCluster
 
@@ -49,8 +49,14 @@ class Bank(paxos.Replicated):
         STALL[0](self)
 
 
-class ThreadBank(Bank):
+class OnThread(paxos.StateMachine):
     own_thread = True
+
+    def apply(self, instance: int, value: bytes) -> None:
+        if value:
+            STALL[0](self)
+
+    deposit = staticmethod(lambda amount: b"")
 
 
 class Scene:
@@ -64,7 +70,7 @@ class Scene:
         STALL[:] = [self._stall]
 
     def _stall(self, machine: object) -> None:
-        if any(machine is self.sim.machine(self.at, group=name) for name in ("", self.name)):
+        if isinstance(machine, Bank) or machine is self.sim.machine(self.at):  # only one node runs a typed call
             self.world.clock(self.index, jump=NS)
 
     def recent(self) -> Slowness:
@@ -97,6 +103,10 @@ def play(
         scene = Scene(sim, leader % 3 + 1 if way == "follower" else leader, "tenant" if way == "named" else "", bank)
         if way == "named":
             scene.group = await scene.group.create_group("tenant", kind="bank")
+            await scene.group.wait_ready()
+            await sim.sleep(3)
+            scene = Scene(sim, (await scene.group.status()).leader_id, "tenant", bank)
+            scene.group = scene.group.group("tenant")
         if way == "client":
             scene.group = await sim.connect(scene.at)
         await scene.group.execute(bank.deposit(1))
@@ -112,7 +122,7 @@ def play(
         sim.run(main())
 
 
-WAYS = [(Bank, "leader"), (Bank, "follower"), (Bank, "named"), (Bank, "client"), (ThreadBank, "leader")]
+WAYS = [(Bank, "leader"), (Bank, "follower"), (Bank, "named"), (Bank, "client")]
 
 
 @pytest.mark.parametrize(("bank", "way"), WAYS)
@@ -120,9 +130,12 @@ def test_each_delay_is_blamed_on_its_part(bank: type[Bank], way: str) -> None:
     async def story(s: Scene) -> None:
         for key in (None, "key"):
             await s.group.execute(bank.audit("hidden"), key=key)
-            command = s.blames("apply").command
-            assert command is not None
-            assert (command.group, command.name, command.calls) == (s.name, f"{bank.__name__}.audit", 1)
+            if way == "follower":
+                assert s.blames("other nodes").command is None
+            else:
+                command = s.blames("apply").command
+                assert command is not None
+                assert (command.group, command.name, command.calls) == (s.name, f"{bank.__name__}.audit", 1)
             await s.rest()
 
         await s.group.read(bank.report("hidden"))
@@ -157,19 +170,27 @@ def test_each_delay_is_blamed_on_its_part(bank: type[Bank], way: str) -> None:
     play(story, bank, way)
 
 
-@pytest.mark.parametrize("bank", [Bank, ThreadBank])
-def test_a_call_behind_a_slow_command_names_that_command(bank: type[Bank]) -> None:
+def test_a_call_behind_a_slow_command_names_that_command() -> None:
     async def story(s: Scene) -> None:
-        s.world.pause_python(s.index, True)  # so both instances arrive together
-        other = s.sim.node(s.at % 3 + 1)
-        await other.execute(bank.audit("x"))
-        waiting = asyncio.ensure_future(s.group.execute(bank.deposit(1)))
+        s.world.pause_python(s.index, True)  # so both requests arrive together
+        elsewhere = asyncio.ensure_future(s.sim.node(s.at % 3 + 1).propose(Bank.audit("x")))
+        await s.sim.sleep(0.02)
+        waiting = asyncio.ensure_future(s.group.execute(Bank.deposit(1)))
         await s.sim.sleep(0.02)
         s.world.pause_python(s.index, False)
-        await waiting
-        assert f"{bank.__name__}.audit in the main state machine took 0.250 s" in str(s.blames("queue"))
+        await asyncio.gather(elsewhere, waiting)
+        assert "Bank.audit in the main state machine took 0.250 s" in str(s.blames("queue"))
 
-    play(story, bank)
+    play(story)
+
+
+def test_a_slow_value_on_its_own_thread_is_blamed() -> None:
+    async def story(s: Scene) -> None:
+        await s.group.execute(b"slow")
+        assert "apply in the main state machine took 0.250 s" in str(s.blames("apply"))
+
+    machine: Any = OnThread
+    play(story, machine)
 
 
 def test_the_wait_for_the_rest_of_a_batch_counts() -> None:
@@ -254,9 +275,9 @@ class NewBank(Bank):
 
 
 def test_a_slow_switch_is_no_slow_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    def prepare(*arguments: Any) -> Callable[[], None]:
+    def prepare(*arguments: Any) -> Tentative:
         sim.cluster.world.clock(0, jump=NS)
-        return prepare_state(*arguments)
+        return Tentative(*arguments)
 
     async def story() -> None:
         await sim.execute(Bank.deposit(1))
@@ -268,7 +289,7 @@ def test_a_slow_switch_is_no_slow_command(monkeypatch: pytest.MonkeyPatch) -> No
         assert overview.slow[0].text.startswith("node 1: the switch to other code in the main state machine took")
         assert "only once" in overview.slow[0].advice
 
-    monkeypatch.setattr("paxos.group.system.deploy.code_in_force.prepare_state", prepare)
+    monkeypatch.setattr("paxos.group.commits.branch.Tentative", prepare)
     with SimCluster(Bank, nodes=1, slow_call=0.2) as sim:
         sim.run(story())
 
@@ -301,11 +322,7 @@ class ChatBank(Bank):
         self.chats["hidden"].append(b"")
 
 
-class ThreadChatBank(ChatBank):
-    own_thread = True
-
-
-@pytest.mark.parametrize(("bank", "way"), [(ChatBank, "leader"), (ThreadChatBank, "named")])
+@pytest.mark.parametrize(("bank", "way"), [(ChatBank, "leader"), (ChatBank, "named")])
 def test_the_line_names_the_table_of_a_very_large_row(bank: type[ChatBank], way: str) -> None:
     async def story(s: Scene) -> None:
         await s.group.execute_many([bank.post("hidden", 200_000, False), bank.audit("")])

@@ -13,7 +13,7 @@ import paxos
 from marks import proofs
 from nodes import DEADLINE, book
 from paxos.group.checkpoints import maker
-from paxos.testing import SimCluster, check_determinism
+from paxos.testing import check_determinism
 from user_machines import Numbered
 
 
@@ -22,24 +22,9 @@ class NumberedOnThread(Numbered):
 
 
 class Diary(paxos.Replicated):
-    seen: tuple[int, ...] = ()
-    at: float | None = None
-
     @paxos.command
     def note(self) -> int:
-        self.at = self.paxos.steady + 0.1
         return self.paxos.instance
-
-    @paxos.query
-    def wakes(self) -> list[int]:
-        return [*self.seen]
-
-    def wake_at(self) -> float | None:
-        return self.at
-
-    def wake(self) -> None:
-        self.at = None
-        self.seen += (self.paxos.instance,)
 
 
 @pytest.mark.parametrize(
@@ -65,19 +50,13 @@ def test_apply_read_and_restore_see_the_instance(
     asyncio.run(story())
 
 
-def test_commands_and_wake_see_the_same_instance_on_all_nodes() -> None:
-    async def story(world: SimCluster) -> None:
-        await world.settle()
-        instance = await world.node(1).execute(Diary.note())
-        await world.sleep(1)
-        await world.settle()
-        assert world.history[instance] == [Diary.note().data]
-        (woken,) = await world.node(2).read(Diary.wakes())
-        assert instance < woken < len(world.history)
-        assert await world.node(3).read(Diary.wakes()) == [woken]
+def test_a_command_has_no_instance(tmp_path: Path) -> None:
+    async def story() -> None:
+        async with paxos.Node.open(tmp_path, node_id=1, cluster=book(1), state_machine=Diary) as node:
+            with pytest.raises(paxos.CommandFailed, match="next_number"):
+                await node.execute(Diary.note(), timeout=DEADLINE)
 
-    with SimCluster(Diary) as world:
-        world.run(story(world))
+    asyncio.run(story())
 
 
 @pytest.mark.proof

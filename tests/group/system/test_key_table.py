@@ -150,7 +150,6 @@ class Batch(NamedTuple):
 
     calls: list[tuple[bytes, bytes, bytes]]
     expiry: int
-    version: int = 0
     lifetime_start: int = 1
     user: int = 0
     known: bool = True  # whether the group has the state machine
@@ -161,8 +160,8 @@ def taken(table: KeyTable, time: int, batch: Batch, step: Step) -> object:
     values = [value for _, _, value in batch.calls]
     alone = len(values) == 1
     count, rest = (0, rest + values[0]) if alone else (len(values), rest)
-    record = KeyedCalls(0, 0, count, batch.version, batch.lifetime_start, batch.expiry, batch.user, rest)
-    return table.take(record, time, 1, step, lambda _: batch.known, None if alone else values)
+    record = KeyedCalls(0, 0, count, 0, batch.lifetime_start, batch.expiry, batch.user, rest)
+    return table.take(record, time, step, lambda _: batch.known, None if alone else values)
 
 
 def result_of(value: bytes) -> object:
@@ -186,7 +185,7 @@ def applied(table: KeyTable, time: int, records: list[Batch | AbandonKey]) -> tu
 
 
 class Model:
-    """The rules for one call after the other. The lifetime is 30, the limit is 12, and version 1 is in force."""
+    """The rules for one call after the other. The lifetime is 30, and the limit is 12."""
 
     def __init__(self) -> None:
         self.keys: dict[bytes, tuple[int, bytes | None, object]] = {}  # until when, the request, and the outcome
@@ -209,8 +208,6 @@ class Model:
             return AnswerCode.OTHER_VALUE if first and request not in (None, first) else outcome
         if time > batch.expiry:
             return AnswerCode.EXPIRED
-        if batch.version == 2 or (batch.version and not value):
-            return AnswerCode.OTHER_VERSION
         if len(self.keys) >= 12:
             return AnswerCode.FULL
         outcome = result_of(value) if request else AnswerCode.ABANDONED
@@ -237,15 +234,15 @@ def test_the_table_follows_its_model(monkeypatch: pytest.MonkeyPatch, budget: in
         wanted = []
         for _ in range(dice.randrange(4)):
             calls = [(dice.choice(names), dice.choice([b"a", b"a", b"b"]), dice.choice(values)) for _ in range(6)]
-            batch = Batch(
-                calls[: dice.randrange(7)], max(time + dice.randrange(-5, 40), 0), dice.choice([0, 0, 1, 1, 2])
-            )._replace(known=dice.random() < 0.9)
+            batch = Batch(calls[: dice.randrange(7)], max(time + dice.randrange(-5, 40), 0))._replace(
+                known=dice.random() < 0.9
+            )
             if batch.calls:
                 records.append(batch)
                 wanted += [model.call(time, batch, *call) for call in batch.calls]
             else:
                 records.append(AbandonKey(1, batch.expiry, 0, calls[0][0]))
-                wanted.append(model.call(time, batch._replace(version=0), calls[0][0], None, b""))
+                wanted.append(model.call(time, batch, calls[0][0], None, b""))
         outcomes, got = applied(table, time, records)
         assert (got, len(table)) == (model.values, len(model.keys))
         for outcome, right in zip(outcomes, wanted, strict=True):
@@ -254,7 +251,7 @@ def test_the_table_follows_its_model(monkeypatch: pytest.MonkeyPatch, budget: in
         if dice.random() < 0.1:
             table.snapshot((out := io.BytesIO()).write)
             table = KeyTable.restored(io.BytesIO(out.getvalue()).read)
-    assert len(seen) == 10, "seven answer codes, and three types of results"
+    assert len(seen) == 9, "six answer codes, and three types of results"
 
 
 def test_an_abandoned_key_outlasts_calls_under_an_earlier_lifetime() -> None:

@@ -147,7 +147,7 @@ class CodeInForce:
     @property
     def switch_is_due(self) -> bool:
         """Whether this node would propose a switch if it led."""
-        plan = self.plan()
+        plan = self.plan() if self.machines else None
         return plan is not None and plan.version != self.position.version
 
     @property
