@@ -39,6 +39,6 @@ def compare(report: Report, tiny: bool) -> Compare:
     ("clients", "call"), [(1000, "1 % fail"), (1, "failing command")], ids=["1,000 tasks", "one task"]
 )
 def test_with_failing_calls(compare: Compare, start_nodes: Callable[..., Nodes], clients: int, call: str) -> None:
-    """An undeclared exception waits for its verdict, and so do the calls after it."""
+    """The leader undoes a call with an undeclared exception, and logs a copy of the exception."""
     nodes = start_nodes(Store)
     compare({each: partial(nodes.steady_window, f"execute({each})", clients=clients) for each in ("command", call)})

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 import paxos
-from harness.machines import Counting, Venue
+from harness.machines import Broken, Counting, Venue
 from harness.report import Report
 from ports import free_ports
 
@@ -51,10 +51,11 @@ def test_small_group_beside_checkpoints(report: Report, tmp_path: Path, tiny: bo
     entries = 10_000 if tiny else 300_000
 
     async def measure() -> tuple[float, float, float]:
-        async with one_node(tmp_path, kinds={"venue": Venue}) as node:
-            small, failed, *large = [await node.create_group(name, kind="venue", timeout=LIMIT) for name in "sfab"]
+        async with one_node(tmp_path, kinds={"venue": Venue, "broken": Broken}) as node:
+            small, *large = [await node.create_group(name, kind="venue", timeout=LIMIT) for name in "sab"]
+            failed = await node.create_group("f", kind="broken", timeout=LIMIT)
             with contextlib.suppress(paxos.StateMachineFailed):
-                await failed.propose(Venue.crash())
+                await failed.propose(b"x")
             assert (await failed.status()).state_machine_error
             for group in large:
                 for start in range(0, entries, 10_000):

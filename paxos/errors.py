@@ -208,7 +208,8 @@ class ResultNotKept(Applied):
 class CommandFailed(Applied):
     """A command has raised an exception that it does not declare. A copy of the exception is in ``__cause__``.
 
-    The command has changed nothing. The nodes continue. Their alarm ``command-failed`` has the traceback.
+    The command has changed nothing. The group goes on. The leader's alarm ``command-failed`` has the traceback.
+    A command that exceeds its time limit, or changes more than 64 MiB, fails in the same way.
     """
 
 

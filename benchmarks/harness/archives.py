@@ -28,10 +28,12 @@ class Sequence(paxos.Replicated):
     """Keeps the numbers of its writes."""
 
     numbers: paxos.Table[int, int]
+    ballast: bytes = b""  # only what a command stores gets into the log
 
     @paxos.command
     def add(self, number: int, ballast: bytes) -> None:
         self.numbers[len(self.numbers)] = number
+        self.ballast = ballast
 
     @paxos.query
     def all(self) -> list[int]:

@@ -70,6 +70,7 @@ class Venue(paxos.Replicated):
         for number in range(start, start + count):
             self.bookings[f"seat-{number}"] = Booking(f"user{number}@example.com", number)
 
-    @paxos.command
-    def crash(self) -> None:
+
+class Broken(Length):
+    def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
         raise SystemError

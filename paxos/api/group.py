@@ -77,6 +77,8 @@ class Group:
         change. A client also fails over to its next node. Calls that begin together share one write to the log. Their order is
         not defined; :meth:`execute_many` keeps an order. Cancelling a call does not withdraw its value.
 
+        The leader runs a command, and logs its changes. A retry may run it again, but only one run counts.
+
         If a command raises an exception that it declares, this call raises it. asyncio cannot propagate ``StopIteration``,
         ``GeneratorExit`` and ``CancelledError``. For these three, the call raises a RuntimeError that names the exception, and
         has it in ``__cause__``. With threads, the caller gets the exception itself.

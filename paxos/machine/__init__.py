@@ -6,7 +6,7 @@
     tables/        tables, and the transaction that undoes a failed command
     deploy/        the code of one class across releases: schemas and frozen copies
 
-**The path of a command.** The caller encodes it once. Each node then decodes and runs it.
+**The path of a command.** The caller encodes it once. The leader runs it on its `tentative` state, and logs the changes.
 
-    Bank.deposit(5) --methods--> bytes in the log --_calls--> bank.deposit(5) --outcomes--> result or exception
+    Bank.deposit(5) --methods--> bytes --_calls--> bank.deposit(5) --outcomes--> result or exception
 """

@@ -18,8 +18,9 @@ _FACTS: Final = "emitted", "epoch", "instance", "now", "paused", "quota", "stead
 
 
 class Context:
-    """The facts about the present instance that all nodes agree on. They are the same in each replay.
+    """The times and other facts that all nodes of a group agree on.
 
+    A command sees those of its commit. A state machine of bytes sees those of its instance, also in a replay.
     A query sees the facts of the last applied instance. Read them only in the methods of the state machine. Only the node
     changes them. In a unit test without a node, set them yourself: ``seats.paxos.steady = 100.0``.
     """
@@ -28,7 +29,8 @@ class Context:
 
     instance: int
     """The number of the present instance; -1 before the first one. Several values may share an instance, and a number may recur
-    in a later epoch. So use :meth:`next_number` for ids. In ``restore`` it is the last instance of the snapshot."""
+    in a later epoch. So use :meth:`next_number` for ids. In ``restore`` it is the last instance of the snapshot.
+    In a command it raises AttributeError, because the instance is not known yet."""
     now: float
     """The agreed time, in seconds since 1970. It follows the wall clocks of a majority, so it can jump forward. Use it for
     dates."""
@@ -63,8 +65,8 @@ class Context:
     def random(self) -> AgreedRandom:
         """Random numbers that are the same on all nodes, on all Pythons and in each replay. They are **not for secrets**.
 
-        Each instance gets new numbers. In a query they may repeat, and in ``validate`` a draw raises TypeError. Without a node,
-        the numbers are derived from ``instance`` and ``epoch``.
+        A command needs them only if simulations shall repeat. Each instance or commit gets new numbers. In a query they may
+        repeat, and in ``validate`` a draw raises TypeError. Without a node, they are derived from ``instance`` and ``epoch``.
         """
         if self._random is None:
             self._random = AgreedRandom(self._seed)

@@ -63,8 +63,8 @@ class Replicated(StateMachine):
     >>> Bank().deposit("alice", 10)
     10
 
-    All nodes call the same commands in the same order. So a command takes the time, random numbers and ids from
-    ``self.paxos``; see :class:`Context`.
+    The leader runs the commands, and all nodes store their changes. So a command may use the clock, chance and any library. It
+    may run again, and only one run counts; see :func:`command`.
 
     **A command that raises has changed nothing.** So a dict, a list or another mutable attribute is refused: use a
     :class:`Table`, whose rows may have them. To store a state yourself, derive your class from :class:`StateMachine` instead.
@@ -72,7 +72,7 @@ class Replicated(StateMachine):
     **Hooks.** To replace a method of this class, such as ``validate``, mark yours with
     ``typing_extensions.override`` or ``typing.override``. Otherwise the definition of the class raises TypeError.
 
-    **New code.** The cluster records a checksum of the code, and only the code in force applies values. For a rolling deployment,
+    **New code.** The cluster records a checksum of the code, and only the code in force runs commands. For a rolling deployment,
     ``paxos freeze`` keeps a copy of that code. A release may add to the schema, and gives no stored value another meaning.
     A rename needs :func:`stored_as`, and a removal needs :func:`retired`. See docs/how-to/change-your-code.md.
     """
@@ -86,7 +86,7 @@ class Replicated(StateMachine):
     copies then have all that the class uses of them. So a release can change their classes."""
 
     time_limit: ClassVar[float | None] = 10.0
-    """The seconds after which a node interrupts a command or a query, or None for no limit. The command
+    """The seconds after which a node interrupts a command, a query or a timer, or None for no limit. The command
     is undone, and fails with :exc:`CommandFailed`. The query raises TimeoutError. Frozen copies use the live value."""
 
     # The versions of the rules of all recipes together (rule 84). CONTRIBUTING.md shows how to add one.

@@ -271,8 +271,8 @@ class StateMachine:
         proposes an empty instance. The rules for ``apply`` hold for this method, too. Its changes belong to the
         transaction of the instance, which :meth:`commit_instance` ends.
 
-        In a :class:`Replicated`, an exception here or in ``wake_at`` is handled as in a command. The node then retries with
-        exponential backoff, from 1 s to 5 minutes.
+        In a :class:`Replicated`, only the leader runs this method, like a command. After an exception here or in ``wake_at``, it
+        retries with exponential backoff, from 1 s to 5 minutes.
         """
 
     def local_status(self) -> tuple[Mapping[str, float], str | None]:
