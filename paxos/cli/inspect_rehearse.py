@@ -174,7 +174,7 @@ def command(
 ) -> None:
     """Try new code on the data of a node or of a backup. The node may run or be stopped. The command changes nothing.
 
-    It checks the code as a starting node does. For a Replicated, it measures the switch, which checks the stored data. For a state
+    It checks the code as a starting node does. For a Replicated, it times the switch, which checks the stored data. For a state
     machine of bytes, it replays the log, and compares the results. It also tries its checkpoints, in a temporary folder.
     Without --kind and --group, it rehearses the main state machine. At a running node, the user needs the right +backup.
     It looks for the code in the current folder first, and then beside the file of -c.

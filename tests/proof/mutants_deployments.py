@@ -123,6 +123,14 @@ DEPLOYMENTS = (
         hunt=_SERVES,
     ),
     Mutant(
+        "restore-skips-a-fill",
+        "38: a restored group passes the release whose commands fill its new table",
+        "offline/backups/restore_group.py:_position_in",
+        "plan.version, tuple(route)",
+        "0, tuple(route)",
+        hunt="test machine/deploy/test_guide.py::test_a_restored_group_stays_with_the_release_that_fills_its_new_table",
+    ),
+    Mutant(
         "own-package-not-copied",
         "38: a frozen copy runs with the next release of the team's package",
         "machine/deploy/imported.py:own_packages",

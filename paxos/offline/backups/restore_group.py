@@ -66,7 +66,8 @@ def restore_group(
     """Makes the group ``name`` in a running cluster, with the last state of ``source``. The group is paused.
 
     ``factory`` is the code of a state machine of bytes; a typed group needs none. ``at`` is the address of one node, and
-    ``login`` has the keywords of :func:`paxos.connect`. After an error or an interrupt, the unfinished group is dropped. If that fails, the error has a note.
+    ``login`` has the keywords of :func:`paxos.connect`. After an error or an interrupt, the unfinished group is dropped.
+    If that fails, the error has a note.
 
     :param kind: the kind of the new group. Default: the kind of the old group. The first group has the empty kind.
     :param voters: the nodes of the new group. Default: those of the old one if it was pinned, or else as for a new group.

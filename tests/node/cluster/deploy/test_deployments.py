@@ -485,7 +485,9 @@ def test_edit_stop_and_start_need_nothing_more(release: Release, kind: str, node
             await bank.world.sleep(bank.world.random.random())
             ticks = await bank.at(1).read(codes[0].get("ticks"))
             await bank.close()
+            closed = bank.world.now
             await bank.deploy(codes[fee], *range(1, nodes + 1))
+            assert bank.world.now < closed + 20, "no open waits for its time limit"
             await bank.world.sleep(0 if nodes == 1 else 10)
             assert await bank.everywhere(codes[0].get()) == {total}
             assert await bank.at(1).execute(codes[0].deposit(10)) == (total := total + 10 - fee)
