@@ -157,7 +157,7 @@ class Method:
         self._forms: dict[tuple[str, ...], _Form] = {}
 
     def check_version(self, version: int) -> None:
-        """Raises NotInForce if this version of the recipes lacks the command, so all releases give one outcome (rule 84)."""
+        """Raises NotInForce if this version of the recipes lacks the command (rule 84)."""
         if version < self.since:
             raise NotInForce(f"it needs version {self.since} of the recipes, but the group has version {version}")
 

@@ -395,7 +395,7 @@ def _not_in_force(root: StateMachine, error: Exception, outcome: str) -> str:
     if type(serving(root)) is not type(root) or isinstance(error, NotInForce):
         advice = "When all nodes have the new code, `paxos admin upgrade` or admin.upgrade() puts it in force"
     else:
-        advice = "The caller may run the code of another version"
+        advice = "The caller may run the code of another version. New code needs `paxos admin upgrade`"
     return f"does not fit the code in force: {error}. {outcome}. {advice}"
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Final
@@ -47,9 +48,9 @@ class Board(paxos.Replicated):
         raise Declined
 
     @paxos.command
-    def say_and_fail(self) -> None:
-        self.say()
-        raise SystemError  # stops the node
+    def pad(self, size: int) -> bytes:
+        """Fills the log, which has each result."""
+        return bytes(size)
 
     @paxos.command
     def say_later(self, seconds: float) -> None:
@@ -67,7 +68,41 @@ class Board(paxos.Replicated):
         self.say("woken")
 
 
-class ThreadBoard(Board):
+class ByteBoard(paxos.StateMachine):
+    """A Board of bytes. The static methods make its values and its query."""
+
+    count = 0
+
+    @staticmethod
+    def say(topic: str = "a", times: int = 1, size: int = 0) -> bytes:
+        return json.dumps([topic, times, size]).encode()
+
+    @staticmethod
+    def pad(size: int) -> bytes:
+        return ByteBoard.say("x" * size, 0)
+
+    @staticmethod
+    def said() -> bytes:
+        return b""
+
+    def apply(self, instance: int, value: bytes) -> int:
+        topic, times, size = json.loads(value)
+        for _ in range(times):
+            self.count += 1
+            self.emit(topic, b"%d" % self.count + b" " * size)
+        return self.count
+
+    def read(self, query: bytes) -> int:
+        return self.count
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        writer.write(b"%d" % self.count)
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        self.count = int(reader.read())
+
+
+class ThreadBoard(ByteBoard):
     own_thread = True
 
 
@@ -122,15 +157,19 @@ async def taken(subscription: paxos.Subscription, count: int) -> list[paxos.Even
         return [await anext(subscription) for _ in range(count)]
 
 
+def number_of(event: paxos.Event) -> int:
+    return int(event.value if isinstance(event.value, bytes) else event.value.number)
+
+
 async def numbers(subscription: paxos.Subscription, count: int) -> list[int]:
-    return [event.value.number for event in await taken(subscription, count)]
+    return [number_of(event) for event in await taken(subscription, count)]
 
 
 async def cursor_of(group: paxos.Group) -> str:
     return (await group.read_many([], with_cursor=True, machine=0))[1]
 
 
-async def flood(group: paxos.Group, mebibytes: int, topic: str = "noise") -> None:
+async def flood(group: paxos.Group, mebibytes: int, topic: str = "noise", board: Any = Board) -> None:
     """Emits 8 events for each MiB, in as many instances as MiB."""
     for _ in range(mebibytes):
-        await group.execute(Board.say(topic, 8, MIB // 8), timeout=30)
+        await group.execute(board.say(topic, 8, MIB // 8), timeout=30)

@@ -15,6 +15,7 @@ from backups import SMALL
 from emitting import (
     MIB,
     Board,
+    ByteBoard,
     Said,
     ThreadBoard,
     cursor_of,
@@ -26,7 +27,6 @@ from emitting import (
     simulated,
     taken,
 )
-from hosts import host_of, set_host
 from nodes import DEADLINE, book, until
 from paxos.machine.deploy.schema import differences, schema_of
 from paxos.machine.replicated import state_in
@@ -95,18 +95,18 @@ def test_cursors_and_the_limit_survive_restarts(where: str) -> None:
 @pytest.mark.parametrize("machine", [Board, ThreadBoard])
 @pytest.mark.parametrize("where", ["node", "named node"])
 @pytest.mark.parametrize("too_late", [False, True])
-def test_a_fetched_checkpoint_leaves_no_gap(where: str, too_late: bool, machine: type[Board]) -> None:
+def test_a_fetched_checkpoint_leaves_no_gap(where: str, too_late: bool, machine: Any) -> None:
     async def story(sim: SimCluster) -> None:
         writer, group = await handles(sim, where)
         await writer.admin.set_event_limit(MIB)
         async with group.events("a", timeout=1000) as events:
             sim.partition([1, 2], [3])
             await sim.sleep(3)
-            await writer.execute(Board.say("a", 2), timeout=30)
-            await flood(writer, 2 * too_late)
+            await writer.execute(machine.say("a", 2), timeout=30)
+            await flood(writer, 2 * too_late, board=machine)
             for node in (1, 2):
                 while not (await at_node(sim, node, where).status()).first_instance:
-                    await writer.execute_many([Board.say("x" * 60_000, 0)] * 5, timeout=30)
+                    await writer.execute_many([machine.pad(60_000)] * 5, timeout=30)
                     for each in (sim.node(node), at_node(sim, node, where)):
                         await each.admin.checkpoint()
             sim.heal()
@@ -115,7 +115,7 @@ def test_a_fetched_checkpoint_leaves_no_gap(where: str, too_late: bool, machine:
                     await events.get(60)
             else:
                 assert await numbers(events, 2) == [1, 2]
-                await writer.execute(Board.say())
+                await writer.execute(machine.say())
                 assert await numbers(events, 1) == [3]
             assert (await group.status()).installed
 
@@ -124,19 +124,18 @@ def test_a_fetched_checkpoint_leaves_no_gap(where: str, too_late: bool, machine:
 
 @pytest.mark.parametrize("differs", ["topic", "value"])
 def test_the_checks_find_a_node_with_other_events(differs: str) -> None:
-    class Fickle(Board):
-        def __init__(self) -> None:
-            set_host(self, False)
+    class Fickle(ByteBoard):
+        is_odd = False
 
-        @paxos.command
-        def differ(self) -> None:
-            self.emit("ab"[host_of(self) and differs == "topic"], Said(int(host_of(self) and differs == "value")))
+        def apply(self, instance: int, value: bytes) -> int:
+            self.emit("ab"[self.is_odd and differs == "topic"], bytes(self.is_odd and differs == "value"))
+            return super().apply(instance, value)
 
     async def story(sim: SimCluster) -> None:
         sim.cluster.may_raise = (paxos.Diverged,)
-        set_host(sim.machine(3), True)
+        sim.machine(3).is_odd = True
         async with sim.node(3).events("z") as events:
-            await sim.node(1).execute(Fickle.differ())
+            await sim.node(1).execute(Fickle.say(times=0))
             with pytest.raises(paxos.NotAvailable, match="differs from others"):
                 await events.get(30)
         assert await sim.node(1).execute(Fickle.say(), timeout=30) == 1
@@ -144,20 +143,19 @@ def test_the_checks_find_a_node_with_other_events(differs: str) -> None:
     simulated(story, Fickle)
 
 
-# -- failed commands
+# -- failed values
 
 
-class Cured(Board):
-    """Node 3 is the only one that can apply ``say_and_fail``."""
+class Cured(ByteBoard):
+    """Only an odd node can apply the topic "fail"."""
 
-    def __init__(self) -> None:
-        set_host(self, False)
+    is_odd = False
 
-    @paxos.command
-    def say_and_fail(self) -> None:
-        self.say()
-        if not host_of(self):
+    def apply(self, instance: int, value: bytes) -> int:
+        count = super().apply(instance, value)
+        if value == self.say("fail") and not self.is_odd:
             raise SystemError
+        return count
 
 
 @everywhere
@@ -167,12 +165,12 @@ def test_no_subscriber_gets_a_part_of_a_failed_instance(where: str) -> None:
         writer, group = await handles(sim, where)
         async with group.events() as events:
             with pytest.raises(paxos.OutcomeUnknown):
-                await writer.propose(Board.say_and_fail())
+                await writer.propose(Cured.say("fail"))
             for _ in range(2):
                 with pytest.raises(paxos.NotAvailable, match="has failed"):
                     await events.get(30)
 
-    simulated(story)
+    simulated(story, Cured)
 
 
 @pytest.mark.usefixtures("silent_witnesses")
@@ -182,10 +180,10 @@ def test_a_skipped_value_ends_all_cursors() -> None:
     async def story(sim: SimCluster) -> None:
         sim.cluster.may_raise = (SystemError, paxos.StateMachineFailed, paxos.Diverged)
         sim.cluster.compare = lambda *_: None  # type: ignore[method-assign, assignment]
-        set_host(sim.machine(3), True)
+        sim.machine(3).is_odd = True
         events = await sim.node(3).events().__aenter__()
         with contextlib.suppress(paxos.OutcomeUnknown):
-            await sim.node(1).propose(Cured.say_and_fail())
+            await sim.node(1).propose(Cured.say("fail"))
         (event,) = await taken(events, 1)
         value = await until(lambda: sim.node(1)._calls.group.applier.machines.failed, "node 1 has failed")
         await sim.sleep(1)

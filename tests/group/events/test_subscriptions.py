@@ -23,6 +23,7 @@ from emitting import (
     flood,
     handles,
     name_at,
+    number_of,
     numbers,
     simulated,
     taken,
@@ -50,8 +51,7 @@ async def make_leader(sim: SimCluster, group: paxos.Group, node: int) -> None:
 
 
 @everywhere
-@pytest.mark.parametrize("machine", [Board, ThreadBoard])
-def test_a_subscriber_gets_the_events_of_its_prefix_in_order(where: str, machine: type[Board]) -> None:
+def test_a_subscriber_gets_the_events_of_its_prefix_in_order(where: str) -> None:
     async def story(sim: SimCluster) -> None:
         writer, group = await handles(sim, where)
         await writer.execute(Board.say("a/old"))
@@ -67,7 +67,7 @@ def test_a_subscriber_gets_the_events_of_its_prefix_in_order(where: str, machine
             assert "Said(number=3" in repr(got[1])
         assert [event async for event in some] == []
 
-    simulated(story, machine)
+    simulated(story)
 
 
 @everywhere
@@ -87,26 +87,29 @@ def test_wake_emits_but_a_command_that_raises_does_not(where: str) -> None:
 
 @everywhere
 @pytest.mark.parametrize("consistency", ["linearizable", "stale"])
-def test_a_read_and_then_a_subscription_miss_nothing_and_repeat_nothing(where: str, consistency: Any) -> None:
+@pytest.mark.parametrize("board", [Board, ThreadBoard])
+def test_a_read_and_then_a_subscription_miss_nothing_and_repeat_nothing(
+    board: Any, where: str, consistency: Any
+) -> None:
     async def story(sim: SimCluster) -> None:
         writer, group = await handles(sim, where)
-        await group.read(Board.said())
+        await group.read(board.said())
 
         async def write() -> None:
             while True:
-                await writer.execute(Board.say())
+                await writer.execute(board.say())
 
         writers = [asyncio.create_task(write()) for _ in range(3)]
         for turn in range(10):
             # Each of the two nodes may be ahead of the other one.
             reader, other = (group, writer) if turn % 2 else (writer, group)
-            count, cursor = await reader.read(Board.said(), consistency=consistency, with_cursor=True)
+            count, cursor = await reader.read(board.said(), consistency=consistency, with_cursor=True)
             async with other.events(after=json.loads(json.dumps(cursor))) as events:
                 assert await numbers(events, 3) == [count + 1, count + 2, count + 3]
         for task in writers:
             task.cancel()
 
-    simulated(story, ThreadBoard)
+    simulated(story, board)
 
 
 def test_each_prefix_of_a_topic_matches_among_many_longer_ones() -> None:
@@ -269,16 +272,19 @@ def test_an_event_costs_nothing_for_the_subscribers_of_other_topics(where: str, 
 
 
 @everywhere
-def test_many_late_subscribers_take_turns_with_the_writes(where: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("board", [Board, ThreadBoard])
+def test_many_late_subscribers_take_turns_with_the_writes(
+    board: Any, where: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("paxos.group.events.publisher._SLICE_EVENTS", 1)
 
     async def story(sim: SimCluster) -> None:
         writer, group = await handles(sim, where)
         first = await cursor_of(group)
-        await writer.execute(Board.say("noise", 200))
+        await writer.execute(board.say("noise", 200))
         late = [group.events("a", after=first) for _ in range(100)]
         await late[0].__aenter__()
-        await group.execute(Board.say())
+        await group.execute(board.say())
         assert (await group.status()).subscribers < 100
         assert [await numbers(each, 1) for each in late] == [[201]] * 100
 
@@ -288,7 +294,7 @@ def test_many_late_subscribers_take_turns_with_the_writes(where: str, monkeypatc
         with pytest.raises((paxos.NodeClosed, paxos.NotAvailable)):
             await late[-1].get(30)
 
-    simulated(story, ThreadBoard)
+    simulated(story, board)
 
 
 @everywhere
@@ -508,31 +514,33 @@ def test_no_fault_loses_or_repeats_an_event(seed: int) -> None:
                 return await call()
             await asyncio.sleep(0.1)
 
+    board: Any = ThreadBoard if seed % 3 == 1 else Board
+
     async def story(sim: SimCluster) -> None:
         name = "g" if seed % 2 else ""
         writer, client = await insist(sim.connect), await insist(lambda: sim.connect(breaks=0.05))
         if name:
             await insist(lambda: writer.create_group(name, kind="board"))
         groups = [each.group(name) if name else each for each in (writer, client)]
-        _, cursor = await insist(lambda: groups[0].read(Board.said(), with_cursor=True))
+        _, cursor = await insist(lambda: groups[0].read(board.said(), with_cursor=True))
         got: list[int] = []
 
         async def take() -> None:
             async for event in groups[1].events(after=cursor, timeout=math.inf):
-                got.append(event.value.number)
+                got.append(number_of(event))
 
         taking = asyncio.create_task(take())
         while sim.now < sim.seconds:
             with contextlib.suppress(paxos.NotAvailable, paxos.OutcomeUnknown):
-                await groups[0].execute(Board.say(times=2))
+                await groups[0].execute(board.say(times=2))
             await sim.sleep(0.05)
         await sim.settle()
-        last = await groups[0].execute(Board.say(), timeout=60)
+        last = await groups[0].execute(board.say(), timeout=60)
         await until(lambda: taking.done() or last in got, "the last event has arrived", 60)
         assert taking.cancel(), taking.exception()
         assert got[:last] == [*range(1, last + 1)]
 
-    simulated(story, ThreadBoard if seed % 3 == 1 else Board, seed=seed, faults="crash,partition", seconds=4)
+    simulated(story, board, seed=seed, faults="crash,partition", seconds=4)
 
 
 # -- bad input

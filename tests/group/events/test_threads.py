@@ -9,13 +9,14 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 import pytest
 from prometheus_client import CollectorRegistry
 
 import paxos
 from backups import SMALL
-from emitting import Board, Said, ThreadBoard, everywhere
+from emitting import Board, ThreadBoard, everywhere, number_of
 from nodes import DEADLINE, book
 from paxos.metrics import Collector
 from process_cluster import wait_until
@@ -46,22 +47,23 @@ def group(node: paxos.SyncNode, address: str, where: str) -> Iterator[paxos.Sync
 
 @pytest.mark.proof
 @everywhere
-def test_threads_subscribe_again_and_again_while_others_write(group: paxos.SyncGroup) -> None:
-    _, first = group.read(Board.said(), with_cursor=True, timeout=DEADLINE)
+def test_threads_subscribe_again_and_again_while_others_write(group: paxos.SyncGroup, where: str) -> None:
+    board: Any = ThreadBoard if "named" in where else Board
+    _, first = group.read(board.said(), with_cursor=True, timeout=DEADLINE)
 
     def take(at_once: int) -> list[int]:
         got: list[int] = []
         cursor: str | None = first
         while len(got) < 200:
             with group.events(after=cursor, timeout=DEADLINE) as events:
-                got += [event.value.number for event in itertools.islice(events, at_once)]
+                got += [number_of(event) for event in itertools.islice(events, at_once)]
             cursor = events.cursor
         return got
 
     with ThreadPoolExecutor(3) as pool:
         takers = [pool.submit(take, at_once) for at_once in (5, 40, 200)]
         for _ in range(100):
-            group.execute(Board.say(times=2), timeout=DEADLINE)
+            group.execute(board.say(times=2), timeout=DEADLINE)
         assert [each.result(DEADLINE) for each in takers] == [[*range(1, 201)]] * 3
 
 
@@ -84,8 +86,8 @@ def test_the_metrics_show_events_and_subscribers(group: paxos.SyncGroup, node: p
     registry = CollectorRegistry()
     registry.register(Collector(node))
     with group.events(timeout=DEADLINE) as events:
-        group.execute(Board.say(size=1000), timeout=DEADLINE)
-        assert next(events).value == Said(1, "x" * 1000)
+        group.execute(ThreadBoard.say(size=1000), timeout=DEADLINE)
+        assert next(events).value == b"1" + b" " * 1000
         names = "retained_events_bytes", "retained_events_limit_bytes", "subscribers"
         figures = [registry.get_sample_value(f"paxos_{name}", {"node_id": "1", "group": "g"}) for name in names]
     assert figures == [pytest.approx(1250, abs=49), 4 << 20, 1]
