@@ -116,7 +116,7 @@ class Signature:
 
 
 def _without_names(shape: Shape, parameters: Sequence[inspect.Parameter]) -> Shape:
-    """Makes the shape of ``**kwargs`` reject parameter names: a key such as "self" would make the call fail on all nodes."""
+    """Makes the shape of ``**kwargs`` reject parameter names: a key such as "self" would make the call fail."""
     taken = sorted(each.name for each in parameters if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY))
     if not taken:
         return shape

@@ -26,7 +26,7 @@ class Counter(Recipe):
         """Adds ``amount``, which may be negative, and returns the new total."""
         total = self._totals.get(name, 0) + amount
         if abs(total) > _LARGEST_COUNT:
-            # Python refuses to format a number of more than 4,300 digits, and that error would stop the nodes.
+            # Python refuses to format a number of more than 4,300 digits, and that error would raise an alarm.
             shown = total if total.bit_length() <= 256 else f"a number of {total.bit_length():,} bits"
             raise OverflowError(f"the counter {name!r:.200} would be {shown}, but the limit is {_LARGEST_COUNT}")
         self._totals[name] = total

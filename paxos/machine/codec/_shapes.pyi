@@ -53,7 +53,7 @@ class Shape:
 def first_misfit(shapes: tuple[Shape, ...], values: Iterable[object], size: int) -> Misfit | None:
     """Checks each value against its shape. The path of a misfit begins with the index of the value.
 
-    ``size`` is the bytes of a new call, which limit the time of the check. It is -1 for a call in the log.
+    ``size`` is the bytes of a new call, which limit the time of the check. It is -1 at the leader.
     """
 
 def row_misfit(shape: Shape, row: object) -> Misfit | None:

@@ -283,7 +283,7 @@ cpdef first_misfit(tuple shapes, values, Py_ssize_t size):
         try:
             found = shape.check(value, 0, &walk)
         except (MemoryError, RecursionError):
-            raise                       # other nodes may have other limits
+            raise                       # a limit of this host, and no fault of the value
         except Exception as error:      # a check runs methods such as __iter__, which may fail on an incomplete object
             found = Misfit(value, f"{shape.text} whose check raises no {type(error).__name__}")
         if found is not None:

@@ -70,7 +70,7 @@ class Codec:
     def encode_arguments(
         self, head: bytes, values: tuple[object, ...], defaults: tuple[bytes | None, ...] | None
     ) -> bytes:
-        """Returns ``head`` and the values. Built-in sets become ordered sets. ``defaults`` are those of the parameters."""
+        """Returns ``head`` and the values. ``defaults`` are those of the parameters."""
 
     def decode_arguments(self, data: bytes, start: int, wanted: tuple[str | None, ...]) -> list[Any]:
         """Returns a value for each None in ``wanted``. A str describes an unknown parameter, which must be at its default."""

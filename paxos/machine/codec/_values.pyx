@@ -66,7 +66,7 @@ cdef enum:
 
 cdef enum Mode:
     CALL            # the arguments of a new call, which have limits; see call_codec.py
-    ARGUMENTS       # those of a call in the log, and defaults
+    ARGUMENTS       # those of a call that a node has checked, and defaults
     RESULT, ROW
 
 FIELD_TAG = bytes([FIELD])
@@ -787,7 +787,7 @@ cdef class Reader:
         return 0
 
     cdef int check_default(self, Py_ssize_t size) except -1:
-        """Makes sure that a skipped value is plain. Code of another version may read it from the log, without limits."""
+        """Makes sure that a skipped value is plain. Code of another version may read it at the leader, without limits."""
         cdef const uint8_t *end = self.at + size
         cdef Py_ssize_t left = 1
         while left and self.at < end and size < 0x80 and self.at[0] != OBJECT:

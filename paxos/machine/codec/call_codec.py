@@ -1,7 +1,8 @@
 """The limits of new calls. They keep the time and the memory that an argument costs in proportion to its bytes.
 
-The caller's encoder applies them, and so does a node that receives bytes. They never apply to the log or to a state. So they may
-change with a release, and may depend on the process, as hashes do. ``_values.pyx`` has the limits of numbers.
+The caller's encoder applies them, and so does a node that receives bytes. They apply neither to a forwarded call nor to a state.
+So they may change with a release, and may depend on the process, as hashes do.
+``_values.pyx`` has the limits of numbers.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _PLAIN_FACTORIES: Final = (
 
 
 class CallCodec(ClassCodec):
-    """Writes and reads new calls with the classes of ``logged``, which reads the log. The checks raise Unstorable."""
+    """Writes and reads new calls with the classes of ``logged``, which has no limits. The checks raise Unstorable."""
 
     def __init__(self, logged: ClassCodec) -> None:
         super().__init__(logged._names, logged._fields)

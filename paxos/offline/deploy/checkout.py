@@ -47,7 +47,7 @@ def _check_out(revision: str, beside: Path, into: Path) -> Path:
 
 
 def earlier_files(name: str, checkout: str) -> dict[int, tuple[dict[str, bytes], list[str]]]:
-    """Returns the copy's files and the determinism mistakes of each state machine of ``MODULE:CLASS`` in an earlier checkout.
+    """Returns the copy's files and the mistakes of each state machine of ``MODULE:CLASS`` in an earlier checkout.
 
     ``checkout`` is a folder or a git revision. This process must have imported the current module. Raises ConfigError.
     """

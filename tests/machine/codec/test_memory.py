@@ -64,7 +64,7 @@ ITEMS: dict[str, Callable[[int], object]] = {
     "empty lists": lambda _: [],
     "small dicts": lambda n: {"n": n, "w": WORDS[n % 5]},
     "counters and deques": lambda n: (Counter(WORDS[: n % 5]), deque([n])),
-    "ordered sets": lambda n: set(WORDS[: n % 5]),
+    "sets": lambda n: set(WORDS[: n % 5]),
     "times": lambda n: datetime(2026, 1, 1, microsecond=n, tzinfo=ZoneInfo("Europe/Paris")),
 }
 
