@@ -25,6 +25,7 @@ from paxos.group.checks.checksum_vote import Checks
 from paxos.group.checks.divergence import Divergence
 from paxos.group.checks.skip_vote import Skipping
 from paxos.group.commits.committer import Committer
+from paxos.group.commits.relief import Relief
 from paxos.group.commits.sender import give_back
 from paxos.group.events.publisher import Publisher
 from paxos.group.life_cycle.last_resort import LastResort
@@ -52,6 +53,7 @@ from paxos.native.engine.engine_events import (
     ClusterFormed,
     EngineEvent,
     FellBehind,
+    LeaderBusy,
     LeaderChanged,
     LeadershipChosen,
     LogMessage,
@@ -103,6 +105,7 @@ class GroupRuntime:
     publisher: Publisher
     #: None unless the group is typed.
     committer: Committer | None
+    relief: Relief
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[EngineEvent] = field(default_factory=deque, init=False)
     #: Notified when a leader has taken over, or the group has failed.
@@ -387,6 +390,8 @@ class GroupRuntime:
                 self.committer.inbox.append(event)
             else:  # this node has other state machines than its group, or could not make them
                 give_back(self.engine, [event.receipt], has_run=False)
+        elif type(event) is LeaderBusy:
+            self.relief.answer(self.engine, event, self.committer is not None and self.committer.is_able)
         elif type(event) is LeaderChanged:
             if self.committer is not None:
                 self.committer.follow_leader(event.leader, event.round)

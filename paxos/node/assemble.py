@@ -26,6 +26,7 @@ from paxos.group.checks.checksum_vote import Checks
 from paxos.group.checks.divergence import Divergence
 from paxos.group.checks.skip_vote import Skipping
 from paxos.group.commits.committer import Committer
+from paxos.group.commits.relief import Relief
 from paxos.group.commits.sender import Sender
 from paxos.group.events.publisher import Publisher
 from paxos.group.group import GroupRuntime
@@ -187,6 +188,7 @@ class _GroupBuilder:
         self._alarms = alarms
         self._scheduler = scheduler
         self._sizes = StoredSizes()
+        self._relief = Relief()
         files = platform.engine.group(0).files()
         self.deaths = Deaths(files, options.stuck_limit)
         self.deaths.count(platform.call_slots)
@@ -289,7 +291,7 @@ class _GroupBuilder:
         group = GroupRuntime(
             id_, kind, engine, state, alarms, guard, tasks, upkeep, peers, proposals, applier, reads, leadership, members,
             checkpoints, divergence, Checks(engine, peers, applier, proposals), skip_vote, last_resort, fetcher, recovery,
-            publisher, committer,
+            publisher, committer, self._relief,
         )  # fmt: skip
         self._shutdown_checksums.watch(group)
         if self._backlog is not None:

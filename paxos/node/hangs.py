@@ -63,7 +63,8 @@ class Hangs:
         (self._groups.first if group is None else group).alarms.sound(
             "stuck",
             "%s has blocked the thread that applies values for more than %g s (stuck_limit), in %s, line %d. This node has "
-            "given up all its leaderships, and serves no group until that code returns. %s",
+            "given up all its leaderships, except that of a group whose command runs within its time_limit. It serves no group "
+            "until that code returns. %s",
             "code of this program" if group is None else "the state machine" if group.name else "the first state machine",
             self._limit, frame.f_code.co_filename, frame.f_lineno,
             "Move slow work to another thread" if group is None else

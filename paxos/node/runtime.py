@@ -5,6 +5,7 @@ All groups of a node share its log, its connections, its native thread and the t
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import math
 from collections import deque
@@ -378,9 +379,12 @@ class NodeRuntime:
         return settled and (self.archiver is None or self.archiver.flushed())
 
     def refuse_calls(self) -> None:
-        """Makes all groups refuse new calls. May be called on any thread."""
+        """Makes all groups refuse new calls, and hands over the typed ones. May be called on any thread."""
         for group in self.groups.snapshot().values():
             group.state.close()
+            if group.committer is not None:  # the calls of other nodes must not wait until `stop` has ended
+                with contextlib.suppress(NodeClosed):  # the engine has ended, or the group was dropped
+                    group.engine.allow_leading(False)
 
     def note_shutdown_checksums(self) -> None:
         """Call this on the applying thread, after the last ``drain``. ``stop`` then stores the newest checksums."""

@@ -37,6 +37,10 @@ COMMIT_BYTES: Final = 128 << 10
 PENDING_BYTES: Final = 16 << 20
 #: A group without commits for this many seconds frees its tentative state.
 IDLE_SECONDS: Final = 10
+#: A leader without the code keeps its requests for so many seconds, so that its engine looks for a voter that has it (rule 90).
+KEEP_SECONDS: Final = 2
+#: If it finds none, it refuses requests at once. It looks again this many seconds after it began.
+KEEP_EVERY_SECONDS: Final = 10
 #: The same failure of a call raises its alarm at most once in this many ns.
 QUIET_NS: Final = 60 * 10**9
 
@@ -65,6 +69,7 @@ class Committer:
         self._branch: Branch | None = None
         self._ballot = 0, 0
         self._since, self._restores = engine.now(), applier.restores  # when the applied time was known to have passed
+        self._keeps_since: int | None = None
         self._watches_idle = False
         self._alarmed: dict[str, int] = {}
         self._system.commits.watchers.append(self._note_applied)
@@ -80,9 +85,9 @@ class Committer:
         return not (applier.applying or applier.suspended or applier.state.stopped or applier.state.needs_checkpoint)
 
     def follow_leader(self, leader: int, round_: int) -> None:
-        """Forgets all requests if the ballot has changed. The engines of their nodes then report an unknown outcome."""
+        """Forgets all requests if the ballot has changed. The engine has then passed them on to the next leader."""
         if self._ballot != (leader, round_):
-            self._ballot = leader, round_
+            self._ballot, self._keeps_since = (leader, round_), None
             self.inbox.clear()
             self.drop_branch()
 
@@ -107,12 +112,22 @@ class Committer:
             elif not self._has_state() or self._sender.is_busy or self.inbox[0].after > self._applier.applied + 1:
                 return
             elif (plan := self._agreed.typed.plan()) is None:
+                if self._awaits_relief():
+                    return
                 self._give_back()
             elif not self._applier.timed_calls(self._commit, plan):
                 return
             elif self.inbox and self._engine.now() >= until:
                 self._engine.poke()
                 return
+
+    def _awaits_relief(self) -> bool:
+        """Returns whether the requests should wait for another leader, because this one lacks the code."""
+        now = self._engine.now()
+        if self._keeps_since is None or now - self._keeps_since >= KEEP_EVERY_SECONDS * 10**9:
+            self._keeps_since = now
+            self._background.later(KEEP_SECONDS + 0.1, self._engine.poke)
+        return now - self._keeps_since < KEEP_SECONDS * 10**9
 
     def _give_back(self) -> None:
         give_back(self._engine, [request.receipt for request in self.inbox], has_run=False)
@@ -122,6 +137,7 @@ class Committer:
     def _commit(self, plan: Plan) -> bool:
         """Makes one commit. Returns False if it must wait for the pending ones."""
         receipts: list[bytes] = []
+        self._engine.set_working(True)
         try:
             if (branch := self._branch_for(plan)) is None:
                 return False
@@ -134,6 +150,8 @@ class Committer:
             if ends_process(error):
                 raise
             self._report(f"the leader could not make a commit, because of {type(error).__name__}", error)
+        finally:
+            self._engine.set_working(False)
         return True
 
     def _branch_for(self, plan: Plan) -> Branch | None:

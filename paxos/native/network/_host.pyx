@@ -16,7 +16,7 @@ from paxos.native.network._conn cimport (
 )
 from paxos.native.network._dial_peers cimport dial_named, dial_proved
 from paxos.native.network._gate cimport gate_charge, gate_clock
-from paxos.native.engine._histogram cimport shared_set
+from paxos.native.engine._histogram cimport shared_get, shared_set
 from paxos.native.engine._busy cimport busy_wake
 from paxos.native.protocol._election cimport election_start
 from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE, Replica
@@ -39,7 +39,6 @@ from paxos.native.engine._member_gossip cimport members_told
 from paxos.native.engine._old_copies cimport copies_answer
 from paxos.native.engine._alive cimport long_write_pause
 from paxos.native.engine._prefetch cimport prefetch
-from paxos.native.engine._histogram cimport shared_get
 from paxos.native.engine._running cimport watch_calls
 from paxos.native.engine._round cimport (
     ROUND_NOT_ADMITTED, ROUND_NO_GROUP, ROUND_TOO_LARGE, round_begin, round_deadline, round_end,

@@ -24,8 +24,6 @@ from paxos.logger import logger
 from paxos.node.cluster.leader_scores import Scores, Voters, beats
 from paxos.status import Leader
 
-#: ns for which a node gets no groups after it has handed over all its own.
-SPARED_NS: Final = 60 * 10**9
 #: The back-off in ns before groups are offered again to a node that took none of the last offer.
 GIVE_AGAIN_NS: Final = 10 * 10**9
 #: The largest number of groups that a node hands over at a time, because its view of the leaders may be out of date.
@@ -57,11 +55,10 @@ class Balancer:
         self._given: dict[bool, dict[int, tuple[int, int]]] = {False: {}, True: {}}
         self._told: dict[int, LeadsElsewhere] = {}  # by node
         self._heard: dict[int, LeadsElsewhere] = {}
-        self._spared: dict[int, int] = {}  # by node: until when it wants no groups
         self._busy: set[int] = set()
         self._applied: dict[int, int] = {}
         self._measure_at = 0
-        first.peers.on(SpareMe, lambda node, message: self._spared.update({node: engine.now() + SPARED_NS}))
+        first.peers.on(SpareMe, lambda node, message: first.relief.spare(node, engine.now()))
         first.peers.on(Appointed, self._note_appointment)
         first.peers.on(LeadsElsewhere, self._note_counts)
 
@@ -185,8 +182,8 @@ class Balancer:
 
     def _willing(self) -> list[int]:
         """Returns the connected nodes that may get groups."""
-        now, peers = self._engine.now(), self._engine.node.peers()
-        return [node for node, connected in peers.items() if connected and now >= self._spared.get(node, 0)]
+        now, peers, spared = self._engine.now(), self._engine.node.peers(), self._first.relief.spared
+        return [node for node, connected in peers.items() if connected and now >= spared.get(node, 0)]
 
     def transfer_all(self, completion: Completion, node_id: int, timeout: float) -> None:
         """Hands over all leaderships of this node; see :meth:`paxos.Admin.transfer_all`. May be called on any thread."""
