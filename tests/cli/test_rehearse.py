@@ -297,7 +297,7 @@ def test_the_advised_history_has_the_command_that_differs(
 ) -> None:
     told = printed(1, "inspect", "rehearse", "--path", original, "--app", app_with_fault("Till result 3"), *options)
     (advice,) = [line for line in told.splitlines() if line.startswith("`paxos inspect history")]
-    shows(printed(0, *shlex.split(advice.split("`")[1])[1:]), "...Z  b'3'")
+    shows(printed(0, *shlex.split(advice.split("`")[1])[1:]), '...Z  "3"')
 
 
 def test_bad_input_is_no_verdict_on_the_code(original: Path, tmp_path: Path) -> None:
