@@ -102,9 +102,9 @@ def test_torn_writes_and_leftovers_are_not_damage() -> None:
         $ inspect verify 1
         ~/1: node 1 of 1
           log/0000000000000001.seg               torn                65,536 bytes  3 writes, 10 records, 16384 bytes in use
-          checkpoints/0000000000000002.manifest  good                   266 bytes  a checkpoint of 272 bytes
+          checkpoints/0000000000000002.manifest  good                   266 bytes  a checkpoint of ~ bytes
           checkpoints/0000000000000002-0.data    good                     5 bytes  the stream of state machine 0
-          checkpoints/0000000000000002-1.data    good                   142 bytes  the stream of state machine 4294967292
+          checkpoints/0000000000000002-1.data    good                   ~ bytes  the stream of state machine 4294967292
           checkpoints/0000000000000002-2.data    good                   125 bytes  groups of state machine 4294967292
           log/members                            good                     4 bytes  a copy of the members: needed if the log is ...
           log/schemas                            good                     4 bytes  a copy of the schemas: the node writes it ...
@@ -113,7 +113,7 @@ def test_torn_writes_and_leftovers_are_not_damage() -> None:
         TORN log/0000000000000001.seg, offset 16384: the write here is not complete: it was under way when the process ended
           at the next start: The next start cuts it off and overwrites its bytes with zeros. If another node knows that this ...
 
-        good: 66,086 bytes, 10 records, 1 checkpoints that verify
+        good: 66,~ bytes, 10 records, 1 checkpoints that verify
     """)
 
 

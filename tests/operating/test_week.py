@@ -11,7 +11,6 @@ import functools
 import json
 import os
 import random
-import re
 import shutil
 import time
 from collections.abc import Iterator
@@ -141,9 +140,9 @@ def a_deployment_with_a_bug(week: Week) -> None:
         acme.execute(bookings.book("Ada", coupon="typo"))
     machine = week.some_machine()
     week.expected_alarms.add("command-failed")
-    alarm = wait_until(lambda: machine.alarms("command-failed"), "the alarm comes")[0]
-    instance = re.findall(r"instance (\d+)", alarm["text"])[0]
-    assert "typo" in machine.run(f"paxos inspect history -c node.toml --group acme --from {instance} --to {instance}")
+    wait_until(lambda: any(each.alarms("command-failed") for each in week.machines), "the leader has the alarm")
+    search = "paxos inspect history -c node.toml --group acme --text raised --from '5m ago'"
+    wait_until(lambda: "typo" in machine.run(search), "the history has the failed call")
 
     deploy(week, THIRD_RELEASE)
     acme.execute(bookings.book("Grace", coupon="typo"))

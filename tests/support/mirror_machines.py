@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import paxos
-from hosts import host_of, set_host
 
 
 class Journal(paxos.StateMachine):
@@ -150,18 +149,3 @@ class Rounding(paxos.StateMachine):
 
     def restore(self, reader: paxos.SnapshotReader) -> None:
         self.total = int(reader.read(100))
-
-
-class Prices(paxos.Replicated):
-    """Needs a table that the processes ``without`` lack: "node", "mirror", both or none."""
-
-    sold: int = 0
-
-    def __init__(self, node: int = 0, without: tuple[str, ...] = ()) -> None:
-        set_host(self, ("node" if os.getpid() == node else "mirror") in without)  # paxos: allow
-
-    @paxos.command
-    def sell(self) -> None:
-        self.sold += 1
-        if host_of(self):
-            raise KeyError

@@ -328,7 +328,7 @@ def test_a_mirror_continues_after_a_segment_of_other_groups_was_deleted(
         async with cluster(tmp_path, 1, machine=machines.Journal) as nodes:
             await written(nodes, 5)
             job = job_of(nodes[1], tmp_path / "1", machines.Journal)
-            state: Any = mirror.replayed(job, nodes[1]._calls.group.checkpoints.store.files)
+            state: Any = mirror._replayed(job, nodes[1]._calls.group.checkpoints.store.files)
             assert state.machines[0].values == machine_of(nodes[1]).values
 
     run(story())

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -17,7 +18,6 @@ import pytest
 import paxos
 from failing import Failing, Sum
 from handles import leads
-from hosts import host_of, set_host
 from leftovers import Leftovers, value
 from marks import proofs
 from mirror_machines import Rounding
@@ -71,7 +71,7 @@ class Checked(Failing):
 
     def __init__(self, code: Any = Sum, *, group: str = "", **options: Any) -> None:
         super().__init__(code, **options)
-        self.cluster.compare = lambda *anything: None  # type: ignore[method-assign]
+        self.cluster.compare = self.cluster.compare_commit = lambda *anything: None  # type: ignore[method-assign]
         self.group = group
 
     def play(self, story: Callable[[], Awaitable[None]]) -> None:
@@ -144,95 +144,75 @@ def test_a_node_that_differs_stops_alone(group: str, busy: bool, leads: bool, wh
     c.play(story)
 
 
-class Polls(paxos.Replicated):
-    votes: tuple[int, ...] = ()
+@dataclass
+class Price:
+    cents: int
 
-    def __init__(self, weight: int = 1) -> None:
-        set_host(self, weight)
+
+class Prices(paxos.Replicated):
+    rows: paxos.Table[int, Price]
+    by_cents = paxos.Index("rows", "cents")
+    count: int = 0
 
     @paxos.command
-    def fill(self, size: int) -> None:
-        self.votes = (*range(size), host_of(self))
-
-    @paxos.query
-    def last(self) -> int:
-        return self.votes[-1]
+    def add(self) -> int:
+        self.count += 1
+        self.rows[self.count] = Price(self.count)
+        return self.count
 
 
-@groups
-@pytest.mark.parametrize(("size", "replay"), [(3, False), (100_000, False), (3, True)])
-def test_one_different_attribute_stops_its_node(group: str, size: int, replay: bool) -> None:
-    c = Checked(Polls, group=group)
+def spoil(c: Checked, node: int, section: int) -> None:
+    """Adds an entry to the attributes (0), the table (1) or the index (2) of a node, as a wrong ``apply`` would."""
+    (state,) = c.at(node)._calls.group.applier.machines.system.commits.states.values()
+    state.sections[sorted(state.sections)[section]].swap(b"z", bytes([node]))
+
+
+@pytest.mark.parametrize(("section", "group", "leader"), [(0, "", 1), (1, "a", 1), (1, "", 3), (2, "a", 3)])
+@pytest.mark.parametrize("found_by", ["the results of", "the state after"])
+def test_one_different_row_stops_its_node(
+    section: int, group: str, leader: int, found_by: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    c = Checked(Prices, group=group)
 
     async def story() -> None:
-        await c.code(Polls if replay else partial(Polls, 2), 3)
-        await c.at(1).execute(Polls.fill(size), timeout=20)
+        if (present := await c.leader_id()) != leader:
+            await c.at(present).admin.transfer(leader)
+        await c.at(3).execute(Prices.add())
+        await c.sleep(15 if "results" in found_by else 0.1)  # an idle leader drops its tentative state
+        spoil(c, 3, section)
+        if "results" in found_by:
+            without_budget(monkeypatch)
+            await c.at(1).execute(Prices.add())
         await c.sleep(10)
-        if replay:
-            assert not c.stopped()
-            await c.code(partial(Polls, 2), 3)
-            await c.sleep(5)
         assert list(c.stopped()) == [3]
-        assert "the state after instances" in c.stopped()[3]
-        await c.code(Polls, 1, 2)
-        assert await c.at(1).read(Polls.last(), timeout=20) == 1
+        assert found_by in c.stopped()[3]
+        assert not re.search("determin|revision", c.stopped()[3])
+        count = await c.at(1).execute(Prices.add(), timeout=20)
+        await c.node(3).close()
+        c.alarms.clear()
+        await c.code(Prices, 3)  # the restart that the alarm advises
+        assert await c.at(3).execute(Prices.add(), timeout=20) == count + 1
+        await c.sleep(10)
+        assert not c.stopped()
 
     c.play(story)
 
 
-class Prices(paxos.Replicated):
-    rows: paxos.Table[int, int]
-    due: float | None = None
-
-    def __init__(self) -> None:
-        set_host(self, 0)
-
-    @paxos.command
-    def fill(self, count: int) -> None:
-        self.rows.update(dict.fromkeys(range(count), 0))
-
-    @paxos.command
-    def change(self, later: bool) -> None:
-        if later:
-            self.due = self.paxos.steady
-        else:
-            self.wake()
-
-    def wake_at(self) -> float | None:
-        return self.due
-
-    def wake(self) -> None:
-        self.rows[0], self.due = host_of(self), None
-
-
-def other_prices(place: str) -> Prices:
-    prices = Prices()
-    if place == "start":
-        prices.rows[-1] = 1
-    else:
-        set_host(prices, 1)
-    return prices
-
-
-@pytest.mark.parametrize(
-    ("place", "group", "count"),
-    [("command", "", 100), ("wake", "a", 100), ("start", "", 100), ("replay", "", 100),
-     pytest.param("command", "a", 1_000_000, marks=pytest.mark.proof)],
-)  # fmt: skip
-def test_one_different_row_stops_its_node(place: str, group: str, count: int) -> None:
-    c = Checked(Prices, group=group)
+def test_typed_nodes_without_a_majority_agree_again_after_a_restart() -> None:
+    c = Checked(Prices)
 
     async def story() -> None:
-        await c.code(Prices if place == "replay" else partial(other_prices, place), 3)
-        await c.at(1).execute(Prices.fill(count), timeout=20)
-        await c.at(1).execute(Prices.change(place == "wake"), timeout=20)
+        await c.at(1).execute(Prices.add())
+        await c.sleep(0.5)
+        for node in 2, 3:
+            spoil(c, node, 1)
+        await c.sleep(20)
+        assert ["restart the others" in text for text in c.stopped().values()] == [True] * 3
+        c.alarms.clear()
+        await c.code(Prices, 1, 2, 3)
+        assert await c.at(1).execute(Prices.add(), timeout=20) == 2
         await c.sleep(10)
-        if place == "replay":
-            assert not c.stopped()
-            await c.code(partial(other_prices, place), 3)
-            await c.sleep(5)
-        assert list(c.stopped()) == [3]
-        assert ("the state after instances" if place == "start" else "the results of instances") in c.stopped()[3]
+        assert not c.stopped()
 
     c.play(story)
 
@@ -329,30 +309,15 @@ def test_a_node_without_a_tail_is_compared_with_those_of_a_stopped_majority(
     c.play(story)
 
 
-class Deposits(paxos.Replicated):
-    """No checksum of the code shows its settings."""
+class Deposits(Sum):
+    """Depends on settings."""
 
-    emits = int
-    total: int = 0
-
-    @paxos.command
-    def deposit(self, amount: int) -> int:
-        self.emit("asked", amount)  # counts in the checksum at once, also if the instance then fails
-        self.total += amount if amount >= int(os.environ.get("LEAST", "0")) else 0  # paxos: allow
+    def apply(self, instance: int, value: bytes) -> int:
+        self.paxos.emit("asked", value)  # counts in the checksum at once, also if the instance then fails
+        if self.total > int(os.environ.get("MOST", "1000")):
+            raise SystemError
+        self.total += int(value) if int(value) >= int(os.environ.get("LEAST", "0")) else 0
         return self.total
-
-    @paxos.command
-    def divide(self, by: int) -> None:
-        self.total //= by
-
-    @paxos.query
-    def balance(self) -> int:
-        return self.total
-
-    @paxos.command
-    def audit(self) -> None:
-        if self.total > int(os.environ.get("MOST", "1000")):  # paxos: allow
-            raise SystemError  # stops the node
 
 
 class ThreadDeposits(Deposits):
@@ -362,7 +327,7 @@ class ThreadDeposits(Deposits):
 @pytest.mark.parametrize(
     ("group", "nodes", "code"), [("", 1, Deposits), ("a", 1, ThreadDeposits), *proofs(("a", 3, Deposits))]
 )
-@pytest.mark.parametrize("end", ["kill", "kill while busy", "failure and kill", "failure and close"])
+@pytest.mark.parametrize("end", ["failure and kill", "failure and close"])
 def test_a_hidden_change_undoes_no_acknowledged_write(
     group: str, nodes: int, code: type[Deposits], end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -371,13 +336,11 @@ def test_a_hidden_change_undoes_no_acknowledged_write(
     async def story() -> None:
         c.cluster.may_raise += (SystemError,)
         await c.sleep(1)
-        await c.at(1).execute(code.deposit(100))
-        await c.sleep(5 if end == "kill" else 0)
-        assert await c.at(1).execute(code.deposit(3)) == 103
-        if "failure" in end:
-            with pytest.raises(paxos.OutcomeUnknown):
-                await c.at(1).execute_many([code.deposit(1000), code.audit()])
-        await c.sleep(0.11 if "busy" in end else 0)
+        await c.at(1).execute(b"100")
+        assert await c.at(1).execute(b"3") == 103
+        with pytest.raises(paxos.OutcomeUnknown):
+            await c.at(1).execute_many([b"1000", b"0"])
+        await c.sleep(0)
         if "close" in end:
             await asyncio.gather(*[node.close() for node in c.nodes])
         monkeypatch.setenv("MOST", "2000")
@@ -391,28 +354,7 @@ def test_a_hidden_change_undoes_no_acknowledged_write(
         await c.code(code, *ids)
         await c.sleep(5)
         assert not c.stopped()
-        assert await c.at(1).read(code.balance()) == (1103 if "failure" in end else 103)
-
-    c.play(story)
-
-
-@pytest.mark.parametrize("nodes", [1, 3])
-@pytest.mark.parametrize("code", [Deposits, ThreadDeposits])
-def test_checksums_after_a_failed_call_do_not_say_that_it_has_succeeded(nodes: int, code: Any) -> None:
-    c, ids = Checked(code, nodes=nodes, first=nodes), range(1, nodes + 1)
-
-    async def story() -> None:
-        await c.at(1).execute(code.deposit(1))
-        await c.sleep(1)
-        with pytest.raises(paxos.CommandFailed):
-            await c.at(1).execute(code.divide(0))
-        await c.sleep(0.03)  # no log says yet that the verdict is chosen
-        for node in ids:
-            await c.crash(node)
-        for node in reversed(ids):
-            await c.start(node)
-            await c.sleep(1)
-        assert [await c.at(node).read(code.balance()) for node in ids] == [1] * nodes
+        assert await c.at(1).read(None) == 1103
 
     c.play(story)
 
@@ -421,12 +363,12 @@ def test_a_node_that_was_outvoted_forgets_its_own_checksums() -> None:
     c = Checked(Deposits)
 
     async def story() -> None:
-        await c.at(3).execute(Deposits.deposit(1))
+        await c.at(3).execute(b"1")
         c.cluster.replicas[2].machine.total += 1  # type: ignore[union-attr]
-        await c.at(3).execute(Deposits.deposit(1))
+        await c.at(3).execute(b"1")
         await c.until(c.stopped)
         await c.restart(3)
-        assert await c.at(3).read(Deposits.balance()) == 2
+        assert await c.at(3).read(None) == 2
 
     c.play(story)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import json
 import shutil
 from pathlib import Path
 
@@ -15,19 +16,27 @@ from paxos.offline import Recovery, make_cluster
 CLOCK = itertools.count()
 
 
-class Timestamps(paxos.Replicated):
-    timestamps: tuple[float, ...] = ()
+class Timestamps(paxos.StateMachine):
+    def __init__(self) -> None:
+        self.timestamps: list[float] = []
 
     def now(self) -> float:
-        return next(CLOCK)  # paxos: allow
+        return next(CLOCK)
 
-    @paxos.command
-    def stamp(self) -> None:
-        self.timestamps += (self.now(),)
+    def apply(self, instance: int, value: bytes) -> None:
+        self.timestamps.append(self.now())
 
-    @paxos.query
-    def all(self) -> tuple[float, ...]:
-        return self.timestamps
+    def read(self, query: object) -> list[float]:
+        return [*self.timestamps]
+
+    def digest(self) -> str:
+        return json.dumps(self.timestamps)
+
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        writer.write(self.digest().encode())
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        self.timestamps = json.loads(reader.read(1000))
 
 
 class CorrectedStamps(Timestamps):
@@ -48,12 +57,12 @@ def test_a_new_cluster_from_all_directories_agrees_again(tmp_path: Path) -> None
 
     async def story(c: Cluster) -> None:
         for node in (1, 2, 3):  # the checks are off, so the checkpoints surely come before the alarm
-            await c.nodes[node].execute(Timestamps.stamp())
+            await c.nodes[node].execute(b"stamp")
             await c.nodes[node].admin.checkpoint()
         await stop(c)
         c.machine = CorrectedStamps
         await restart(c)
-        await c.nodes[1].execute(Timestamps.stamp())
+        await c.nodes[1].execute(b"stamp")
         await until(
             lambda: all("diverged" in each.status().result().alarms for each in c.nodes.values()), "all nodes stop"
         )
@@ -65,8 +74,8 @@ def test_a_new_cluster_from_all_directories_agrees_again(tmp_path: Path) -> None
             shutil.rmtree(tmp_path / name)
             (tmp_path / "new" / name).rename(tmp_path / name)
         await restart(c)
-        await c.nodes[1].execute(Timestamps.stamp())
-        first, *others = [await each.read(Timestamps.all(), timeout=DEADLINE) for each in c.nodes.values()]
+        await c.nodes[1].execute(b"stamp")
+        first, *others = [await each.read(None, timeout=DEADLINE) for each in c.nodes.values()]
         assert len(first) == 5
         assert others == [first, first]
 

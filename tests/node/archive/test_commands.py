@@ -39,6 +39,15 @@ def opened(folder: Path, path: str, id_: int = 1, cluster: Any = None, **options
     )  # fmt: skip
 
 
+def add(node: paxos.SyncNode, name: str, item: int) -> int:
+    """Returns the instance of the call."""
+    found: list[int] = []
+    chain = node._runtime.groups.get(name).applier.machines.system.commits
+    chain.watchers.append(lambda instance, commit, is_valid: commit.changes and found.append(instance))
+    node.group(name).execute(Notes.add(item))
+    return found[-1]
+
+
 class Tool:
     """Runs commands with the settings. ``wrong`` is the instance that has added 3 to the group ``acme``."""
 
@@ -67,7 +76,7 @@ def lost(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, int]:
         node.execute(Notes.add(1))
         acme = node.create_group("acme", kind="notes")
         acme.execute(Notes.add(2))
-        wrong = acme.execute(Notes.add(3))
+        wrong = add(node, "acme", 3)
         node.execute(Notes.add(4))
     return folder / "archive", wrong
 
@@ -98,6 +107,8 @@ def test_a_restore_has_the_newest_state_or_that_of_a_moment(tool: Tool) -> None:
         A new cluster was made, id ~:
           node 1 at HOST:PORT: ...early/1
         Its last write is from 20~Z.
+        For the main ..., the code in force has the checksum ...
+        For kind 'notes', the code in force has the checksum ...
         It is a copy. ...
         Give it its own settings, ...
         Move each directory ...
@@ -130,6 +141,7 @@ def test_verify_builds_each_group_and_finds_damage(tool: Tool) -> None:
     assert re.search(
         r"(?s)not compared with a node: .* nothing listens.* the newest write is 0:\d\d:\d\d old", tool.err
     )
+    Path("node.toml").write_text(SETTINGS.replace("archives:Notes", "missing:Notes"))
     tool("inspect verify --trial")
     assert tool.err.count("the trial restore has succeeded") == 2
     pack = min(file for file in Path("archive").glob("*/values/**/*") if file.is_file())
@@ -245,14 +257,14 @@ def test_a_dropped_group_comes_back_without_an_alarm(tool: Tool, tmp_path: Path)
     with opened(tmp_path, "new", on_alarm=alarms.append) as node:
         node.drop_group("acme")
         assert "give --before" in tool.refusal("inspect state --group acme", 1)
-        assert "add(item=3" in tool("inspect history --group acme")
+        assert "add -> null; items[1] = 3" in tool("inspect history --group acme")
         assert "resume --group 'a&b'" in tool(f"backup restore --group acme --as a&b --before {tool.wrong}")
         tool("backup restore --group acme --as acme")
         assert [node.group(name).read(Notes.all()) for name in ("a&b", "acme")] == [[2], [2, 3, 5]]
         status = tool("status")
         assert re.search(r"archive lag\n1 .* \d+ s\n", status)
         assert "resume --group NAME" in status
-        end = node.group("a&b").execute(Notes.add(6))
+        end = add(node, "a&b", 6)
 
         def is_archived() -> bool:
             groups = list_archive("archive")[0].groups

@@ -6,16 +6,21 @@ import asyncio
 import contextlib
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock, patch
 
 import pytest
 
 import paxos
 from archives import Archiving, Notes, notes_in, scene
-from hosts import host_of, set_host
 from paxos.offline import NewCluster, restore
+from paxos.offline.backups.archive_origin import ArchivedCluster
+from paxos.offline.backups.archive_reader import HistoryLimit, group_in_archive
+from paxos.offline.commit_history import committed_calls
+from paxos.offline.moments import Moment
 from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.offline.replay import StoredGroup
 from paxos.offline.stopped_node import StoppedNode
+from releases import follows
 
 
 def states(made: NewCluster, factory: Any = Notes) -> dict[str, list[Any]]:
@@ -88,37 +93,66 @@ async def test_a_skipped_value_stays_skipped(sim: Archiving, tmp_path: Path) -> 
     assert states(made, Picky)[""] == notes_in(sim.archive, "", alarm.instance + 1, Picky) == [b"good"]
 
 
-class Roomy(paxos.Replicated):
-    rows: paxos.Table[int, None]
-
-    def __init__(self) -> None:
-        set_host(self, "roomy")
-
+class Cramped(Notes):
     @paxos.command
-    def add(self, item: int) -> None:
-        self.rows[item] = None
-        # AddressSanitizer would end the process at a real allocation of this size.
-        if host_of(self) == "cramped" and item >= 1 << 40:
-            raise MemoryError
-
-    def all(self) -> list[int]:
-        return list(self.rows)
+    def grow(self) -> None:
+        self.items[-1] = 0
+        raise MemoryError
 
 
-def cramped() -> Roomy:
-    set_host(machine := Roomy(), "cramped")
-    return machine
-
-
-@scene(factory=cramped)
-async def test_a_failed_call_stays_out_where_it_would_succeed(sim: Archiving, tmp_path: Path) -> None:
-    await sim.node(1).execute(Roomy.add(1))
+@scene(factory=Cramped)
+async def test_a_failed_call_stays_out(sim: Archiving, tmp_path: Path) -> None:
+    await sim.add(1)
     with pytest.raises(paxos.CommandFailed, match="MemoryError"):
-        await sim.node(1).execute(Roomy.add(1 << 62))
-    await sim.node(1).execute(Roomy.add(2))
+        await sim.node(1).execute(Cramped.grow())
+    await sim.add(2)
     await sim.caught_up()
-    made = restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True)
-    assert states(made, Roomy)[""] == notes_in(sim.archive, "", None, Roomy) == [1, 2]
+    assert states(restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True), Cramped)[""] == [1, 2]
+
+
+@scene(nodes=1, log_budget=1 << 20, tuning=paxos.Tuning(segment_bytes=1 << 16))
+async def test_the_history_goes_on_with_the_checkpoint_after_a_gap(sim: Archiving) -> None:
+    def items_and_gaps(since: Moment) -> tuple[list[object], int]:
+        gap = Mock()
+        with group_in_archive(sim.archive, "", since=since) as source:
+            calls = [call for *_, call in committed_calls(source, since, source.end, gap)]
+        return [
+            each.row for call in calls for each in call.changes if each.table == "items" and each.row
+        ], gap.call_count
+
+    await sim.add(1)
+    await sim.caught_up()
+    sim.cut_off(1)
+    await sim.add(*[0] * 80, ballast=30_000, pause=0.2)
+    sim.cut_off()
+    await sim.caught_up()
+    await sim.add(2, pause=1)
+    time = sim.time()
+    await sim.sleep(1)
+    instance = await sim.add(3)
+    await sim.caught_up()
+    assert items_and_gaps(0) == ([1, 2, 3], 1)
+    assert items_and_gaps(instance) == items_and_gaps(time) == ([3], 0)
+
+
+@follows(Notes)
+class Titled(Notes):
+    title: str = ""
+
+
+@scene(nodes=1)
+async def test_a_group_does_not_pass_an_upgrade_that_the_first_group_lacks(sim: Archiving, tmp_path: Path) -> None:
+    """It would take no calls. Wrong clocks can give the switch an earlier time than the upgrade."""
+    await sim.node(1).create_group("acme", kind="notes")
+    await sim.add(1, group="acme")
+    await sim.deploy(1, Titled, kinds={"notes": Titled})
+    before = await sim.add(0) + 1
+    await sim.node(1).admin.upgrade()
+    await sim.add(2, group="acme")
+    await sim.caught_up()
+    fetch = ArchivedCluster._fetch_needed
+    with patch.object(ArchivedCluster, "_fetch_needed", lambda self, id_, _: fetch(self, id_, HistoryLimit(before))):
+        assert states(restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True)) == {"": [0], "acme": [1]}
 
 
 @scene(factory=Picky)

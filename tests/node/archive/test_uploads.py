@@ -323,9 +323,9 @@ async def test_a_digest_that_no_node_could_take_is_repeated(sim: Archiving, monk
     assert (notes_in(sim.archive, factory=Digested), failures) == ([0], [])
 
 
-class Indigestible(Notes):
+class Indigestible(Digested):
     @override
-    def digest(self) -> str:
+    def digest(self) -> int:
         raise TypeError
 
 
@@ -333,7 +333,7 @@ class Indigestible(Notes):
 async def test_a_state_whose_digests_always_fail_is_uploaded(sim: Archiving) -> None:
     """Otherwise a bug in digest() would leave the archive without checkpoints."""
     sim.cluster.compare = lambda *anything: None
-    assert await _write_until_a_checkpoint(sim)
+    assert await _write_until_a_checkpoint(sim, b"1")
 
 
 @scene(window=70, nodes=1)
@@ -341,7 +341,7 @@ async def test_a_failed_checkpoint_is_repeated_for_the_archive(sim: Archiving, m
     """The group is idle, so no other checkpoint becomes due that would end the failure."""
     await sim.add(7)
     with monkeypatch.context() as patched:
-        patched.setattr(Writing, "take", Mock(side_effect=MemoryError))
+        patched.setattr(Writing, "put", Mock(side_effect=MemoryError))
         with pytest.raises((MemoryError, paxos.PaxosError)):
             await sim.node(1).admin.checkpoint()
     await sim.until(lambda: sim.names("checkpoints"), within=150)
@@ -352,7 +352,7 @@ async def test_a_failed_checkpoint_is_repeated_for_the_archive(sim: Archiving, m
 async def test_a_checkpoint_that_always_fails_adds_nothing_to_the_log(
     sim: Archiving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Writing, "take", take := Mock(side_effect=MemoryError))
+    monkeypatch.setattr(Writing, "put", take := Mock(side_effect=MemoryError))
     sim.cluster.tolerate(MemoryError)
     await sim.add(7)
     await sim.until(lambda: take.call_count >= 3, within=150)
@@ -453,9 +453,9 @@ async def test_a_gap_raises_the_alarm_although_its_uploader_dies(
     assert not sim.alarms, "a checkpoint follows the gap now"
 
 
-async def _write_until_a_checkpoint(sim: Archiving) -> bool:
+async def _write_until_a_checkpoint(sim: Archiving, item: int | bytes = 1) -> bool:
     """Returns False if the archive gets none within a minute."""
-    for item in range(120):
+    for _ in range(120):
         await sim.add(item, pause=0.5)
         if sim.names("checkpoints"):
             return True
