@@ -30,6 +30,7 @@ from proof.mutants_moves import MOVES
 from proof.mutants_pages import PAGES
 from proof.mutants_queue import QUEUE
 from proof.mutants_reads import READING
+from proof.mutants_requests import REQUESTS
 from proof.mutants_running import RUNNING
 from proof.mutants_schema import SCHEMA
 from proof.mutants_seeds import SEEDS
@@ -735,6 +736,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *LOCK,
     *PAGES,
     *FLOW,
+    *REQUESTS,
     *VFS,
     *TLS,
     *GROUPS,
