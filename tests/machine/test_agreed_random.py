@@ -50,7 +50,7 @@ class Restless(OnDisk):
 
 
 def test_the_algorithms_never_change() -> None:
-    dice, cards = Ids().paxos.random, list("abcde")
+    dice, cards = paxos.Context().random, list("abcde")
     assert dice.randbytes(5) == hashlib.shake_128(b"0 -1 1").digest(5)
     dice.shuffle(cards)
     drawn = [

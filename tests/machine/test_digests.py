@@ -63,7 +63,7 @@ class Holder(paxos.Replicated):
 
     @paxos.command
     def split(self, text: str) -> None:
-        self.items = tuple(set(text.split()))  # paxos: allow
+        self.items = tuple(text.split())
 
 
 def holding(*items: Any, kind: type[Holder] = Holder) -> Holder:
@@ -97,7 +97,7 @@ def different() -> list[Holder]:
     items = [1, 1.0, "1", b"1", Decimal(1), float("nan"), (1, 2), (2, 1), *Color, Model(number=1, text="a")]
     for n in 1, 2:
         items += [Fraction(1, n), date(2000, 1, n), uuid.UUID(int=n), Name(str(n)), Model(number=n), chain(n)]
-        items += [(*range(100_000), n), bytes(10**7) + bytes([n]), n << 100_000, frozenset([n, 3 - n])]
+        items += [(*range(100_000), n), bytes(10**7) + bytes([n]), n << 100_000, frozenset([n, 3])]
     return [Holder(), *map(holding, items)]
 
 

@@ -14,7 +14,7 @@ from paxos.recipes import Dict, Outbox
 from typed_commands import Bank
 
 HOOKS = [
-    "validate", "digest", "emit", "local_status", "wake", "wake_at", "close_files", "commit_instance", "marks", "stored_bytes",
+    "validate", "emit", "local_status", "wake", "wake_at", "close_files", "commit_instance", "marks", "stored_bytes",
 ]  # fmt: skip
 
 
@@ -64,7 +64,7 @@ def test_an_attribute_cannot_hide_a_hook() -> None:
         with pytest.raises(TypeError, match=r"App\.digest: .*Use another name$"):
             define(Bank, **body)
     with pytest.raises(paxos.ConfigError, match=r"App\.digest .*Use another name$"):
-        make_machines(define(Bank, __init__=lambda self: setattr(self, "digest", "")))
+        make_machines(define(Bank, __init__=lambda self: setattr(self, "")))
 
 
 def test_a_mixin_cannot_replace_what_runs_the_queries() -> None:

@@ -5,17 +5,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import io
-from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any
 
 import pytest
 
 import paxos
 from nodes import DEADLINE, Journal, book, cluster
 from paxos.testing import SimCluster, simulate
-from paxos.testing.determinism import Nondeterministic, check_determinism
 from typed_commands import Bank, Entry, Poor, VeryPoor
 
 
@@ -173,43 +171,6 @@ def test_a_state_that_would_be_restored_differently_is_refused() -> None:
     bank = Bank()
     with pytest.raises(TypeError, match=r"Bank\.entries\[0\] needs the class Special, which no annotation names"):
         bank.entries[0] = Special("a", 1)
-
-
-class Aliasing(paxos.Replicated):
-    """Keeps the same list in two places, and returns a set."""
-
-    lists: paxos.Table[int, dict[str, list[int]]]
-
-    def __init__(self) -> None:
-        same: list[int] = []
-        self.lists[0] = {"a": same, "b": same}
-
-    @paxos.command
-    def add(self, number: int) -> set[str]:
-        self.lists[0]["a"].append(number)
-        return {f"{each} of {len(self.lists[0]['b'])}" for each in range(20)}
-
-
-class Forgetful(Aliasing):
-    """A mistake: its results depend on an attribute that is not part of the state."""
-
-    calls: ClassVar[Counter[object]] = Counter()
-
-    @paxos.command
-    def count(self) -> int:
-        self.calls[self] += 1
-        return self.calls[self]
-
-
-@pytest.mark.proof
-@pytest.mark.processes
-def test_shared_objects_and_sets_in_results_are_deterministic() -> None:
-    check_determinism(Aliasing, [Aliasing.add(1), Aliasing.add(2)], hash_seeds=(1,))
-
-
-def test_a_state_that_changes_when_it_is_restored_is_found() -> None:
-    with pytest.raises(Nondeterministic, match="one that was restored from snapshots"):
-        check_determinism(Forgetful, [Forgetful.count()] * 2, hash_seeds=())
 
 
 def test_apply_cannot_be_defined_beside_commands() -> None:

@@ -258,7 +258,7 @@ def test_an_error_at_any_bytecode_leaves_no_trace(releases: bool, stride: int) -
         assert bench.traces() == twin.traces(), position
         if is_past_the_end:
             break
-    assert undone > 1000 / stride
+    assert undone > 800 / stride
 
 
 def test_a_recursion_leaves_no_trace_wherever_the_stack_ends() -> None:

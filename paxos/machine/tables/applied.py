@@ -13,7 +13,7 @@ from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMach
 from paxos.machine.tables._journal import ATTRIBUTES, Sections, split_changes
 from paxos.machine.tables._rows import Rows
 from paxos.machine.tables.loading import ShownAttributes, show
-from paxos.machine.tables.stored import INDEX_MARK, NO_STATE, Stored, StoredState, read_state, write_state
+from paxos.machine.tables.stored import INDEX_MARK, NO_STATE, StoredState, read_state, write_state
 
 _FORMAT: Final = 5  # of the snapshots
 _HEAD: Final = struct.Struct("<I")  # the format
@@ -33,8 +33,8 @@ class AppliedState(Sections, StateMachine):
         self.show_in(None)
 
     def _present(self) -> StoredState:
-        attributes = Stored(None, self.sections.get(ATTRIBUTES, Rows())).encoded()
-        return self._state._replace(assigned={name.decode(): data for name, data in attributes})
+        attributes = self.sections.get(ATTRIBUTES, Rows()).changes_since(Rows())
+        return self._state._replace(assigned={name.decode(): data for name, data in attributes if data})
 
     def pinned(self) -> StoredState:
         """Returns a snapshot without copying rows. Later commits do not change it."""

@@ -72,6 +72,13 @@ def test_a_row_keeps_its_hidden_values(
     machine.run(f"assert self.t[0].note == {'Card({Kind.GIFT: [1]})' if has_card else repr('')}")
 
 
+@pytest.mark.parametrize("kind", ["set", "frozenset"])
+def test_each_item_of_a_set_keeps_its_own_hidden_values(kind: str) -> None:
+    classes, body = "@dataclass(frozen=True)\nclass A: n: int«; note: int = 0→»", f"t: paxos.Table[int, {kind}[A]]"
+    machine = there_and_back(classes, body, f"self.t[0] = {kind}(A(n, -n) for n in range(30))", "self.t[0] |= {A(50)}")
+    assert {each.n: each.note for each in machine.t[0]} == {n: -n for n in range(30)} | {50: 0}
+
+
 def test_clear_deletes_the_hidden_values() -> None:
     code = "row = self.t[0]; self.t.clear(); self.t[0] = row"
     assert not there_and_back(CLASSES.format(retired=""), "t: paxos.Table[int, Order]", FIRST, code).t[0].note

@@ -118,7 +118,7 @@ def test_a_checkpoint_remembers_the_zones_and_builds_no_index(shop: Shop, monkey
 def test_a_damaged_index_is_noticed(shop: Shop) -> None:
     pieces: list[bytes] = []
     write_state(held_by(shop), lambda stream: pieces.extend([b"".join(stream), b""]))
-    pieces[-2] = pieces[-2].replace(b"B-2", b"B-3")
+    pieces[4:] = [each.replace(b"B-2", b"B-3") for each in pieces[4:]]  # after the head and the table
     with pytest.raises(ValueError, match="checksum"):
         read_state(iter(pieces).__next__)
     before, entries = shop.digest(), store_of(shop.orders).indexes[-1].rows

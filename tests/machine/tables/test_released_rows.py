@@ -159,7 +159,8 @@ def interpret(shop: Shop, steps: list[Any], hand: list[Any], seen: list[Any]) ->
             else:
                 call(getattr(shop, verb), functools.partial(interpret, shop, more, hand, seen))
         except Exception as error:
-            seen.append(repr(error))
+            # Of several wrong rows, the commit may name any.
+            seen.append("a wrong row" if repr(error).startswith("Shop.rows[", len("TypeError('")) else repr(error))
 
 
 @pytest.mark.parametrize("seeds", [range(30), *proofs(range(30, 1030))], ids=["300 programs", "10,000 programs"])

@@ -38,7 +38,7 @@ def cards(body: str = "", before: str = "", helper: str = "pass", base: str = "p
 
 UNDONE = [
     ("",),
-    ("FEE = 1; own_thread = True; rates: ClassVar[dict] = {}",),
+    ("FEE = 1; time_limit = 5; rates: ClassVar[dict] = {}",),
     ("x: tuple[tuple[str, Decimal | uuid.UUID | datetime.date | http.HTTPStatus | Literal[1]], ...] = ()",),
     ("x: frozenset[int]", "", "self.x = frozenset([1])"),
     ("@property\ndef x(self): ...\n@x.setter\ndef x(self, value): self.credit += value", "", "self.x = 0"),
