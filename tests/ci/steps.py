@@ -86,6 +86,8 @@ INTERNALS: Final = (
 )  # fmt: skip
 EXPLORED_CORE: Final = "tests/proof/test_explorer.py"
 EXPLORED_NODES: Final = "tests/proof/test_explore_groups.py"
+EXPLORED_COMMITS: Final = "tests/proof/test_explore_commits.py"
+EXPLORED: Final = EXPLORED_CORE, EXPLORED_NODES, EXPLORED_COMMITS
 DOCS: Final = ("tests/project/test_bytes_page.py", "tests/project/test_docs.py", "tests/project/test_examples.py")
 #: Their tests with the marker nightly are short enough for a slice. Others take many minutes each.
 MANY_CASES: Final = ("tests/machine", "tests/node/cluster/test_moved_groups.py")
@@ -104,6 +106,10 @@ LONG: Final = [
          (*CORE, *JUDGES, *compiled("paxos/native/engine", "paxos/native/log"), "paxos/group/checks/*.py",
           "paxos/group/members/*.py", "paxos/group/system/**/*.py", "paxos/group/tasks/*.py",
           "tests/proof/bare_nodes.py", "tests/proof/explore_*.py", EXPLORED_NODES)),
+    Step("explore-commits", 100, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_COMMITS}',
+         ("paxos/group/commits/*.py", "paxos/group/system/*.py", "paxos/machine/tentative.py",
+          *compiled("paxos/group", "paxos/machine/tables"), "tests/proof/commit_*.py", "tests/proof/explore_commits.py",
+          EXPLORED_COMMITS)),
     Step("known-inputs", 90, f'{FUZZ} ARGS="--runs 0"', (*CYTHON, "tests/fuzz/*.*", "tests/fuzz/corpus/*")),
     Step("cython-mutants", 150, f'{MUTANTS} PART="compiled and not nightly"', mutated(".pyx")),
     Step("python-mutants", 150, f'{MUTANTS} PART="not compiled and not nightly"', mutated(".py")),
@@ -113,7 +119,7 @@ LONG: Final = [
     Step("hints", 100, "make proof KIND=hints", (*CYTHON, ".ci/performance_hints.py", ".ci/narrowed_numbers.py")),
     Step("newest", 300, "make proof KIND=newest", (*INTERNALS, "setup.py", "pyproject.toml", ".ci/newest")),
     *parts(14, Step("proofs", 160,
-                    f'{PROOFS} PART="not nightly" ARGS="{{part}} {without(EXPLORED_CORE, EXPLORED_NODES, *DOCS)}"')),
+                    f'{PROOFS} PART="not nightly" ARGS="{{part}} {without(*EXPLORED, *DOCS)}"')),
     *parts(2, Step("programs", 300, f'{PROGRAMS} PART="not nightly" ARGS={{part}}')),
     *parts(20, Step("mutants", 160, f"{MUTANTS} PART=nightly ARGS={{part}}")),
     *parts(8, Step("longer-proofs", 160, f'{PROOFS} PART=nightly TESTS="{" ".join(MANY_CASES)}" ARGS={{part}}')),

@@ -77,7 +77,7 @@ class Truth:
                 self.paxos.epoch = max(self.paxos.epoch + 1, record.least)
                 self.paxos.paused |= record.paused
             case r.Resume():
-                self.paxos.paused = False
+                self.paxos.paused, self.pause = False, (0, 0)
             case r.Quota():
                 self.paxos.quota = record.size
             case r.Lifetime():

@@ -458,7 +458,7 @@ STORIES = (
     *SHORT,
     # two leaders
     "begin, elect 2, execute a add+pay, lead 1, retry, lead 2, propose clear, lead 2, choose 0|1, apply 1, choose -1",
-    "begin, propose add, lead 1, propose add, lead 1, double, choose 1, apply 1",
+    "begin, propose add, lead 1, propose add, lead 1, double?, choose 1, apply 1",
     "begin, record quota, double, choose, apply 1, propose add, lead 1, double, choose -1, choose",
     "begin, propose add, lead 1, record quota|pause, choose -1",
     "begin, propose add, commit 1, propose clear|add+huge+pay, commit 1, damage 1?",
@@ -467,9 +467,10 @@ STORIES = (
     "begin, execute a add 3, retry, commit 1, wait 4, execute b add, commit 1",
     "begin, execute a add, quit, execute a add 0|30, lead 1, execute a add, lead 1, choose?, apply 1, lead 1",
     "begin, execute a add, lead 1, execute b add, lead 1, execute c add, lead 1",
-    "record one-key, begin, keyed k add, lead 1, keyed l add, lead 1",
+    "begin, record one-key, flow?, keyed k add, lead 1, keyed l add, lead 1",
+    "begin, record short-keys, flow?, keyed k add 3, retry, lead 1, wait 6, lead 1",
     "begin, keyed k add, lead 1?, abandon k, lead 1, lead 1",
-    "record short-keys, begin, keyed k add, retry, commit 1, wait 4, ask, commit 1, keyed k add, retry, lead 1, wait 2, lead 1",
+    "record short-keys, begin, keyed k add, retry, commit 1, wait 4, ask, commit 1, keyed k add, retry, lead 1, wait 2",
     # leases and timers
     "begin, wait 5, propose lock, commit 1, wait 6, ask, commit 1, wait 5, ask, commit 1",
     "begin, elect 2, propose lock, commit 2, wait 9.995, ask, commit 2",

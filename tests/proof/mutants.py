@@ -19,6 +19,7 @@ from proof.mutants_dict import DICT
 from proof.mutants_disk import DISK
 from proof.mutants_events import EVENTS
 from proof.mutants_expiry import EXPIRY
+from proof.mutants_explored_commits import EXPLORED_COMMITS
 from proof.mutants_flow import FLOW
 from proof.mutants_groups import GROUPS
 from proof.mutants_invariants import INVARIANTS
@@ -721,6 +722,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *CLIENTS,
     *DEPLOYMENTS,
     *TABLES,
+    *EXPLORED_COMMITS,
     *SCHEMA,
     *DICT,
     *QUEUE,
