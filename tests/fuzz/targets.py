@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from fuzz import app_seeds, seeds
+from fuzz import app_seeds, commits, seeds
 
 
 @dataclass(frozen=True)
@@ -100,6 +100,10 @@ TARGETS = {
     "changes": Target(
         "typed", (*ROWS, "machine/tables/_journal", "machine/tables/applied"), app_seeds.changes, 8192,
         ("machine/tables/_journal.pyx:_read_sized", " or size > end - at[0]", ""),
+    ),
+    "commits": Target(
+        "commits", (*SYSTEM, "group/system/[ckp]*", "group/system/records"), commits.seeds, 8192,
+        ("group/system/keys.py:_repeat", "is None:", "is False:"),
     ),
     "tables": Target(
         "typed", (*VALUES, *ROWS, *SCHEMA), app_seeds.tables, 8192,

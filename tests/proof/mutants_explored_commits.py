@@ -80,7 +80,8 @@ EXPLORED_COMMITS: Final = (
         "88: the table forgets a batch that has failed, so a late attempt succeeds",
         "group/system/commits.py:_answer",
         "if type(record) is r.Calls:",
-        'if type(record) is r.Calls:\n            if "Overdrawn" in repr(outcomes):\n                return type(DONE)(DONE.code, outcomes)',
+        'if type(record) is r.Calls:\n            if "Overdrawn" in repr(outcomes):\n'
+        '                return type(DONE)(DONE.code, outcomes)',
     ),
     _explored(
         "void-commit-answers",
@@ -252,6 +253,7 @@ EXPLORED_COMMITS: Final = (
         "machine/tentative.py:__init__",
         ".pinned()",
         "._present()",
+        more=(("machine/tables/loading.py:load", "state.copy().tables", "dict(state.tables)"),),
     ),
     _explored(
         "broken-branch-kept",

@@ -1,0 +1,46 @@
+"""The target ``commits``. The target ``changes`` goes deeper into the rows of a commit."""
+
+from __future__ import annotations
+
+from functools import cache
+
+import paxos
+from fuzz.app import CUT
+from paxos.group.system.records import COMMITS_ID
+from paxos.machine.tables.applied import AppliedState
+from proof.commit_nodes import machines_of, restore, saved
+from proof.explore_commits import STORIES, World, variants
+
+
+@cache
+def _first_checkpoint() -> bytes:
+    return saved(World().tool)
+
+
+def seeds() -> list[bytes]:
+    """Returns the logs of the explorer's stories."""
+    made = []
+    for story in variants(*STORIES):
+        world = World()
+        world.do(f"{story}, flow")
+        runs = [values for instance in world.log for id_, values in instance.runs if id_ == COMMITS_ID]
+        made.append(CUT.join([value for values in runs for value in values]))
+    return made
+
+
+def commits(data: bytes) -> None:
+    """The input has the records and receipts of one instance. If a node applies them, it can save and restore its state."""
+    node, restored = machines_of(AppliedState()), machines_of(AppliedState())
+    restore(node, _first_checkpoint())
+    try:
+        node.apply(1, [(COMMITS_ID, data.split(CUT))])
+    except (ValueError, paxos.ConfigError, paxos.UnknownVersion):
+        assert node.failed is not None, "an operator can skip the record"
+        return
+    restore(restored, saved(node))
+    assert restored.system.commits.base == node.system.commits.base
+    assert restored.system.callers.decided() == node.system.callers.decided()
+    assert restored.machines[0].digest() == node.machines[0].digest()
+
+
+TARGETS = {"commits": commits}
