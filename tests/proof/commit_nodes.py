@@ -17,6 +17,7 @@ from paxos.group.commits.committer import Committer
 from paxos.group.commits.sender import Sender
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.machines import Machines
+from paxos.group.system.records import Commit, ValuePart
 from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.completion import fail
 from paxos.native.engine.engine_events import Request
@@ -132,6 +133,7 @@ class Node:
     """One process. For its ``Committer`` and its ``Sender``, it plays the engine, the applier and the other parts of a group."""
 
     applying = suspended = False
+    meter = SimpleNamespace(call_begins=int)
     state = SimpleNamespace(stopped=False, closed=False, needs_checkpoint=False)
 
     def __init__(self, id_: int, clock: Callable[[], int], proposed: list[Proposal]) -> None:
@@ -148,10 +150,8 @@ class Node:
         self.timers: list[tuple[float, Callable[[], object]]] = []
         self.alarms: list[tuple[str, BaseException | None]] = []
         self._seqs, self._refused = count(), []
-        self.large, self.background = (
-            SimpleNamespace(budget=LargeValueBudget(0, (), (PART_BYTES, PART_BYTES // 2))),
-            self,
-        )
+        self.large = SimpleNamespace(budget=LargeValueBudget(0, (), (PART_BYTES, PART_BYTES // 2)))
+        self.background, self.lacks_memory = self, False
         self.committer = Committer(self, self, Sender(self, self, id_), self, self, self.unique().encode())
 
     def hear(self) -> None:
@@ -182,6 +182,9 @@ class Node:
         return 1000 * self.id * SECOND + passed + (passed // 1000 if self.id == 2 else 0)
 
     def submit_commit(self, record: bytes, receipts: list[bytes], deadline: int) -> int:
+        if self.lacks_memory and record.startswith((Commit.PREFIX, ValuePart.PREFIX)):
+            self.lacks_memory = False
+            raise MemoryError
         seq = next(self._seqs)
         if self.round and self.taken.issuperset(receipts):
             self.taken.difference_update(receipts)
@@ -193,7 +196,7 @@ class Node:
     def poke(self, *_: object) -> None:
         """The schedule decides when a node runs."""
 
-    set_working = give_requests_to = poke
+    set_working = give_requests_to = note_run = poke
 
     # -- the other parts
 

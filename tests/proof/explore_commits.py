@@ -122,7 +122,9 @@ class World:
             require(machines.agreed.context.steady == truth.paxos.steady, "the time has moved without a valid commit")
         for cause, error in node.alarms:
             is_expected = (
-                self.is_damaged if cause == "tentative-differs" else isinstance(error, OSError | OverflowError)
+                self.is_damaged
+                if cause == "tentative-differs"
+                else isinstance(error, OSError | OverflowError | MemoryError)
             )
             require(is_expected, f"a leader raises the alarm {cause}: {error!r}")
 
@@ -315,6 +317,12 @@ class World:
             stores_in(branch.states[0].machine)["unused"].rows.swap(b"\1", b"\1")
             self.is_damaged = True
 
+    def do_stumble(self, name: str) -> None:
+        """A leader runs a request, and then lacks the memory to propose its commit."""
+        self.nodes[name].lacks_memory = True
+        self.do_lead(name)
+        self.nodes[name].lacks_memory = False
+
     # -- steps that consist of others
 
     def do_lead(self, name: str, index: str = "-1") -> None:
@@ -434,7 +442,7 @@ class Walks:
 
 # fmt: off
 FAULTS = variants(
-    "lose", "double", "choose -1", "quit", "retry", "wait 40", "damage 1", "elect|restart 1", "save, restart|fetch 1",
+    "lose", "double", "choose -1", "quit", "retry", "wait 40", "damage|stumble 1", "elect|restart 1", "save, restart|fetch 1",
     "restore 1", "record pause|short-keys|one-key, choose -1", "elect 2, apply 2, retry, lead|commit 2", "abandon k, lead 1",
 )
 VERBS = "add|pay|gamble|clear|lock|jam"
@@ -446,7 +454,7 @@ TROUBLE = {
     "wait 0.1|1|4": 3, "wait 9.995|40": 1, "deliver 1|2 0|-1": 3, "hear|run 1|2": 3, "elect 2?, apply 2 1|9, lead|commit 2": 4,
     "elect 1": 1, "depose 1, run 1?, hear 1?, elect 1": 0.5, "choose 1|-1": 1, "batch": 2, "double": 1, "lose": 0.5,
     "save?, fetch 1|2": 1, "restart 1|2": 0.3, "restore 0|1|3": 0.2, "damage 1|2": 0.3, f"record {'|'.join(RECORDS)}": 2,
-    "record short-keys|long-keys|resume": 1, "quit": 2,
+    "record short-keys|long-keys|resume": 1, "quit": 2, "stumble 1": 0.5,
 }
 SHORT = (
     "execute a add, lead 1, choose, apply 1, run 1",  # the first state
@@ -462,6 +470,7 @@ STORIES = (
     "begin, record quota, double, choose, apply 1, propose add, lead 1, double, choose -1, choose",
     "begin, propose add, lead 1, record quota|pause, choose -1",
     "begin, propose add, commit 1, propose clear|add+huge+pay, commit 1, damage 1?",
+    "begin, propose add, lead 1, execute a add|large, stumble 1",
     # callers and keys
     "begin, execute a add 3, retry, lead 1, lead 1",
     "begin, execute a add 3, retry, commit 1, wait 4, execute b add, commit 1",

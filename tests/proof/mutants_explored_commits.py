@@ -81,7 +81,7 @@ EXPLORED_COMMITS: Final = (
         "group/system/commits.py:_answer",
         "if type(record) is r.Calls:",
         'if type(record) is r.Calls:\n            if "Overdrawn" in repr(outcomes):\n'
-        '                return type(DONE)(DONE.code, outcomes)',
+        "                return type(DONE)(DONE.code, outcomes)",
     ),
     _explored(
         "void-commit-answers",
