@@ -25,6 +25,7 @@ from paxos.native.protocol._leadership cimport leadership_lease
 from paxos.native.protocol._membership cimport membership_index, membership_size, membership_write
 from paxos.native.engine._state cimport HeldSend, ReadJob, group_of, may_stand, shows_life
 from paxos.native.protocol._replica cimport Replica
+from paxos.native.protocol._requests cimport requests_note_given
 from paxos.native.log._log_writer cimport highs_note, index_set, index_set_chain
 from paxos.native.protocol._types cimport (
     BLOCK_BYTES, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_FORMED, EFFECT_LEADER, EFFECT_LEADERSHIP,
@@ -402,6 +403,8 @@ cdef void submit(Host *h, const Submission *s) noexcept nogil:
     g.seq = head.seq
     g.replica.delivered = g.cursor
     replica_submit(g.replica, h.now, g.seq, s.chunk, s.deadline)
+    if s.given_round != 0:
+        requests_note_given(g.replica, s.given_round)
     execute_effects(h, &g.replica.out, g)
 
 

@@ -19,7 +19,7 @@ from paxos.native.engine._queues cimport (
     EVENT_AHEAD, EVENT_BEHIND, EVENT_CHAIN, EVENT_CHOSEN, EVENT_FORMED, EVENT_LOG, EVENT_LEADER, EVENT_LEADERSHIP,
     EVENT_MEMBERSHIP, EVENT_PEER_MESSAGE, EVENT_READ_INDEX, EVENT_SETTLED, EVENT_STEP, Event, GroupQueue,
     EVENT_LEADER_BUSY, EVENT_REQUEST, PendingProposal, Queues, Status, Step, clock_now, queues_group, queues_pop, queues_put,
-    queues_status,
+    EVENT_OWN_REQUEST, queues_put_given, queues_status,
 )
 from paxos.native.engine._step_log cimport step_text
 from paxos.native.protocol._types cimport (
@@ -39,6 +39,7 @@ cdef enum:
     # A group may use the reserve only while it holds at most `max_pending_bytes` / RESERVE_DIVISOR.
     RESERVE_DIVISOR = 64
     REQUEST_HEADS_BYTES = 4096      # a request may exceed the limits by this much: it is never split, and has records around its values
+    WALL_FRESH_NS = 250_000_000     # for so long, requests that bypass the engine reuse its offset of the wall clocks
 
 cdef int DEBUG = logging.DEBUG
 # Names of the alarms in paxos.alarm, by AlarmKind.
@@ -193,7 +194,19 @@ cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object
     p = chunk.data + sizeof(ChunkHead)
     for value in items:
         p = _fill(p, value)
+    if machine == REQUEST_ID:
+        return _hand_in_request(d, group, deadline, chunk, now)
     return _hand_in(d, group, deadline, chunk)
+
+
+cdef uint64_t _hand_in_request(Queues *d, uint32_t group, int64_t deadline, Value *chunk, int64_t now) noexcept:
+    """The only pending chunk of a leader overtakes no other one, and needs no flow control. So it saves two thread switches."""
+    cdef const GroupQueue *q = queues_group(d, group)
+    cdef uint64_t seq = (<ChunkHead *>chunk.data).seq
+    cdef bint may_bypass = seq == q.oldest and q.given_round != 0 and now - q.given_at < WALL_FRESH_NS and now < deadline
+    if not (may_bypass and queues_put_given(d, group, deadline, chunk)):
+        queues_put(d, group, deadline, chunk)
+    return seq
 
 
 cdef object proposals_submit_commit(Queues *d, uint32_t group, bytes record, bytes receipts, int64_t deadline):
@@ -266,6 +279,9 @@ cdef object decode_request(Queues *d, const Event *e):
     queues_status(d, e.group, &status)
     if status.group.leader != d.node or status.group.leader_round != e.a:
         return None
+    cdef GroupQueue *q = queues_group(d, e.group)
+    if q != NULL and e.type == EVENT_REQUEST:
+        q.given_round, q.given_wall, q.given_at = e.a, e.b, d.last_drain
     cdef const uint8_t *p = chunk_head(&head, e.value.data, e.value.data + e.value.size, e.instance)
     chunk_values(&head, p, e.instance, values)
     into = int.from_bytes(values.pop(0), "little")
@@ -282,7 +298,7 @@ cdef object decode_request(Queues *d, const Event *e):
 cdef object to_python(Queues *d, const Event *e):
     if e.type == EVENT_CHOSEN:
         return decode(d, e)
-    if e.type == EVENT_REQUEST:
+    if e.type == EVENT_REQUEST or e.type == EVENT_OWN_REQUEST:
         return decode_request(d, e)
     if e.type == EVENT_SETTLED:
         # Python gets one outcome for each chunk. The result None means: Python already knows that the chunk was chosen.

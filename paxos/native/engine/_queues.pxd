@@ -37,6 +37,7 @@ cdef enum EventType:                # the kinds of events for Python
     # value: a request; instance: the watermark; a: the ballot's round; b: the offset of the wall clocks, or INT64_MIN
     EVENT_REQUEST = 14
     EVENT_LEADER_BUSY = 15          # the leader, node `a`, has asked for relief at the time `b`
+    EVENT_OWN_REQUEST = 16          # like EVENT_REQUEST, but from queues_put_given
 
 cdef enum AlarmKind:                # the alarm that an EVENT_LOG raises; 0: none
     ALARM_DISK_FULL = 1
@@ -71,6 +72,7 @@ cdef struct Submission:
     uint32_t group
     int64_t deadline
     Value *chunk
+    uint64_t given_round            # Python already has this request, for the ballot with this round; 0: it has not
 
 cdef enum OrderType:
     ORDER_TRIM_LOG = 1              # a checkpoint of all instances below `instance` is durable here
@@ -184,6 +186,9 @@ cdef struct GroupQueue:             # the per-group state that the engine and Py
     uint64_t pending_chunks
     uint64_t pending_bytes
     Admission admission
+    uint64_t given_round            # of the last request that the engine has given to Python: the round of its ballot,
+    uint64_t given_wall             # the field `b` of its event,
+    int64_t given_at                # and when Python took it
 
 cdef struct Queues:
     pthread_mutex_t mutex
@@ -313,6 +318,8 @@ cdef bint queues_wanted(const Queues *d) noexcept nogil
 # -- Python's threads
 # Queues a chunk for the engine. Takes over the caller's reference to the chunk.
 cdef void queues_put(Queues *d, uint32_t group, int64_t deadline, Value *chunk) noexcept nogil
+# Like queues_put, but also gives the request straight to Python. Does nothing and returns False, unless this node still leads.
+cdef bint queues_put_given(Queues *d, uint32_t group, int64_t deadline, Value *chunk) noexcept nogil
 # Takes events from the queue, until these events contain `most` values or the queue is empty. Returns the number of
 # events. The caller frees the array and the texts in it, and releases the values.
 cdef size_t queues_pop(Queues *d, int64_t now, size_t most, Event **events) noexcept nogil

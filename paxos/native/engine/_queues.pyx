@@ -404,9 +404,8 @@ cdef bint queues_wanted(const Queues *d) noexcept nogil:
 
 # ---- Python's threads ----
 
-cdef void queues_put(Queues *d, uint32_t group, int64_t deadline, Value *chunk) noexcept nogil:
+cdef inline void add_submission(Queues *d, uint32_t group, int64_t deadline, Value *chunk, uint64_t given_round) noexcept nogil:
     cdef Submission *s
-    lock(d)
     if d.inbox_count == d.inbox_size:
         d.inbox_size = d.inbox_size * 2 if d.inbox_size else 64
         d.inbox = <Submission *>xrealloc(d.inbox, d.inbox_size * sizeof(Submission))
@@ -415,8 +414,32 @@ cdef void queues_put(Queues *d, uint32_t group, int64_t deadline, Value *chunk) 
     s.group = group
     s.deadline = deadline
     s.chunk = chunk
+    s.given_round = given_round
     d.inbox_bytes += chunk.size
+
+
+cdef void queues_put(Queues *d, uint32_t group, int64_t deadline, Value *chunk) noexcept nogil:
+    lock(d)
+    add_submission(d, group, deadline, chunk, 0)
     join_burst(d)
+
+
+cdef bint queues_put_given(Queues *d, uint32_t group, int64_t deadline, Value *chunk) noexcept nogil:
+    cdef const GroupQueue *q = queues_group(d, group)
+    cdef Event e
+    memset(&e, 0, sizeof(Event))
+    lock(d)
+    cdef const GroupStatus *status = status_of(d, group)
+    if status.leader != d.node or status.leader_round != q.given_round:
+        unlock(d)
+        return False
+    e.type, e.group, e.instance = EVENT_OWN_REQUEST, group, status.chosen
+    e.a, e.b, e.value = q.given_round, q.given_wall, value_ref(chunk)
+    push(d, &e)
+    add_submission(d, group, deadline, chunk, q.given_round)    # the commit will wake the engine
+    unlock(d)
+    queues_poke(d)
+    return True
 
 
 cdef void join_burst(Queues *d) noexcept nogil:

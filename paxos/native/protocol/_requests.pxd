@@ -1,5 +1,5 @@
 # cython: language_level=3
-from libc.stdint cimport uint32_t
+from libc.stdint cimport uint32_t, uint64_t
 from paxos.native.protocol._replica cimport Chunk, Replica
 from paxos.native.protocol._types cimport ChunkHead, Relieve, Value
 
@@ -13,6 +13,8 @@ cdef inline bint requests_wait(const Replica *r) noexcept nogil:
 cdef void requests_add(Replica *r, Chunk *c) noexcept nogil
 # Gives waiting requests to Python, as far as the credit allows.
 cdef void requests_give(Replica *r) noexcept nogil
+# Call this right after the submission of a request that Python already has. Under another ballot, that copy has no effect.
+cdef void requests_note_given(Replica *r, uint64_t round) noexcept nogil
 # Whether this node leads, and has given out all requests of a commit under its present ballot.
 cdef bint requests_admit_commit(const Replica *r, const Value *commit) noexcept nogil
 # Forgets the requests that a commit answers, so that they are never refused.

@@ -14,7 +14,7 @@ has not proposed, even if Python has run them. That is safe, because it proposes
 **A busy leader (rule 90).** If Python makes no commit for a second while requests wait, the leader asks the voters for relief.
 Only the Python code of a voter answers, which shows that its thread is free. The leader hands over to the first one.
 """
-from libc.stdint cimport int64_t, uint32_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy
 
@@ -89,6 +89,20 @@ cdef void requests_give(Replica *r) noexcept nogil:
         e.instance = r.chosen
         e.end = r.ballot.round
         e.value = value_ref(c.bytes)
+
+
+cdef void requests_note_given(Replica *r, uint64_t round) noexcept nogil:
+    cdef Chunk *before = NULL
+    cdef Chunk *c = r.requests.head
+    if r.role != ROLE_LEADER or r.ballot.round != round:
+        return
+    while c.next != NULL:
+        before = c
+        c = c.next
+    cdef Pending *p = pending_at(r, _head(c).seq)
+    p.state = CHUNK_PROPOSED
+    p.ballot = r.ballot
+    _append(&r.given, _remove(&r.requests, before))
 
 
 cdef inline size_t _first_receipt(const Value *commit) noexcept nogil:
