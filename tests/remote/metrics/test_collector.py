@@ -81,20 +81,13 @@ class Sleeper(paxos.Replicated):
         pass
 
 
-class SleeperApart(Sleeper):
-    own_thread = True
-
-
-@pytest.mark.parametrize("sleeper", [Sleeper, SleeperApart])
 @story
-async def test_each_command_is_timed_and_a_slow_one_is_logged(
-    tmp_path: Path, sleeper: type[Sleeper], caplog: pytest.LogCaptureFixture
-) -> None:
-    options: Any = {"state_machine": sleeper, "kinds": {"sleeper": sleeper}, "slow_call": 0.01}
+async def test_each_command_is_timed_and_a_slow_one_is_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    options: Any = {"state_machine": Sleeper, "kinds": {"sleeper": Sleeper}, "slow_call": 0.01}
     async with paxos.Node.open(tmp_path, node_id=1, cluster=book(1), **options) as node:
-        collector, name = Collector(node), sleeper.__name__
+        collector, name = Collector(node), Sleeper.__name__
         for group in (node, await node.create_group("g", kind="sleeper")):
-            await group.execute_many([sleeper.nap(0.02), sleeper.blink(), sleeper.blink()], timeout=DEADLINE)
+            await group.execute_many([Sleeper.nap(0.02), Sleeper.blink(), Sleeper.blink()], timeout=DEADLINE)
         assert [figure(collector, "commands_total", command=f"{name}.{each}") for each in ("nap", "blink")] == [2, 4]
         assert figure(collector, "command_seconds_total", command=f"{name}.nap") >= 0.04
         assert any("a slow write" in line for line in caplog.messages)

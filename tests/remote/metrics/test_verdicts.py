@@ -207,8 +207,8 @@ def test_one_cause_in_many_groups_hides_no_active_alarm() -> None:
         runtime.groups.get("g").alarms.sound("log-too-long", "a lot", level=0)
         await watched.sim.sleep(1)
         for number in range(1100):
-            runtime.first.alarms.of_group(str(number), 0).sound("command-failed", "it has raised", level=0)
-        assert await watched.scraped() == (False, {"checkpoint-failed", "command-failed"})
+            runtime.first.alarms.of_group(str(number), 0).sound("callback-failed", "it has raised", level=0)
+        assert await watched.scraped() == (False, {"checkpoint-failed", "callback-failed"})
 
     watch(story)
 
