@@ -187,7 +187,7 @@ def decoded(
 
 def for_people(data: bytes, codec: ClassCodec) -> tuple[object, str | None]:
     """Returns the result of a command and None, or None and the text of its failure. It needs no class of an exception."""
-    letter = data[_HEAD_BYTES - 1 : _HEAD_BYTES] if data[:1] == SUMMED else b""
+    letter = data[_HEAD_BYTES - 1 : _HEAD_BYTES] if data[:1] == _MARK else b""
     if letter in (_REFUSED, _UNSENDABLE):
         return None, data[_HEAD_BYTES:].decode("utf-8", "replace")
     try:

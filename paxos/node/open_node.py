@@ -28,7 +28,7 @@ from paxos.errors import ConfigError
 from paxos.group.applying.deaths import mapped_slots
 from paxos.group.applying.own_thread import WorkerThreads
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.checkpoints.maker import AppliedState, Maker
+from paxos.group.checkpoints.maker import AppliedMachines, Maker
 from paxos.group.checkpoints.mirror import refuse_in_child
 from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.checkpoints.same_code import loaded_code
@@ -124,7 +124,7 @@ def open_node(
         view: GroupEngine,
         store: CheckpointStore,
         background: Background,
-        applied: AppliedState,
+        applied: AppliedMachines,
         location: Path,
         factory: StateMachineFactory,
     ) -> Maker:

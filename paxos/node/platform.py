@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Protocol
 
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.checkpoints.maker import AppliedState, Maker
+from paxos.group.checkpoints.maker import AppliedMachines, Maker
 from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.checkpoints.scrub import PASS_PAUSE_SECONDS
@@ -32,7 +32,7 @@ class NewMaker(Protocol):
         engine: GroupEngine,
         store: CheckpointStore,
         background: Background,
-        applied: AppliedState,
+        applied: AppliedMachines,
         directory: Path,
         factory: StateMachineFactory,
         /,

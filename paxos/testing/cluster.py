@@ -22,7 +22,7 @@ from paxos.config import MAX_MEMBERS, ArchiveUrl, Options, Tuning
 from paxos.errors import DamagedLog, PaxosError, StorageError, error_parts
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.checkpoints.files import freed_at
-from paxos.group.checkpoints.maker import AppliedState
+from paxos.group.checkpoints.maker import AppliedMachines
 from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.policy import CheckpointPolicy
@@ -431,7 +431,7 @@ class SimReplica:
             engine: GroupEngine,
             store: CheckpointStore,
             background: Background,
-            applied: AppliedState,
+            applied: AppliedMachines,
             directory: Path,
             factory: StateMachineFactory,
         ) -> SimMaker:

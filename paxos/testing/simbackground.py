@@ -12,7 +12,7 @@ from typing import Any, Final
 from paxos.config import Options
 from paxos.errors import CheckpointFailed
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.checkpoints.maker import AppliedState, Made, Maker
+from paxos.group.checkpoints.maker import AppliedMachines, Made, Maker
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.snapshot import Cut, Writing
 from paxos.group.tasks.background import Background
@@ -129,7 +129,7 @@ class SimMaker(Maker):
         engine: GroupEngine,
         store: CheckpointStore,
         background: Background,
-        applied: AppliedState,
+        applied: AppliedMachines,
         directory: Path,
     ) -> None:
         super().__init__(engine, store, background, SimWorkers(node, FUNCTION_SECONDS), applied, directory)

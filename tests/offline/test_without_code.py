@@ -90,7 +90,7 @@ class Shop(paxos.Replicated):
 
 def opened(path: Path, archive: Path | None = None) -> paxos.SyncNode:
     return paxos.SyncNode.open(
-        path, node_id=1, cluster=book(1), state_machine=Shop, kinds={"shop": Shop}, archive=archive
+        path, node_id=1, cluster=book(1), state_machine=Shop, kinds={"shop": Shop}, archive=archive, max_value=1 << 20
     )
 
 
@@ -112,7 +112,7 @@ def calls(tool: Tool, *words: object) -> list[str]:
 def test_the_history_has_names_outcomes_and_rows(tmp_path: Path, tool: Tool) -> None:
     with opened(data := tmp_path / "data", tmp_path / "archive") as node:
         node.execute(Shop.order(7, "password"), timeout=DEADLINE)
-        with pytest.raises(KeyError):
+        with pytest.raises(paxos.PartialOutcome):
             node.execute_many([Shop.cancel(8), Shop.cancel(7)], timeout=DEADLINE)
         with pytest.raises(paxos.CommandFailed):
             node.execute(Shop.note("a", ""), timeout=DEADLINE)

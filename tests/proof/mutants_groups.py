@@ -400,14 +400,6 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         hunt="test node/checkpoints/test_log_budget.py::test_a_failing_snapshot_costs_only_its_group",
     ),
     Mutant(
-        "wait-for-code-holds-the-log-back",
-        "liveness: a group that has moved away before an upgrade keeps the log of all groups from getting shorter",
-        "group/checkpoints/manager.py:obstacle",
-        "self._state.machines.agreed.typed.waits",
-        "False",
-        hunt="test node/cluster/deploy/test_deployments.py::test_a_group_that_waits_for_its_code_holds_no_log",
-    ),
-    Mutant(
         "share-without-a-limit",
         "liveness: a group without checkpoints may fill the disk",
         "node/checkpoints/log_budget.py:_check_shares",

@@ -47,7 +47,7 @@ CLOSED: Final = "the node was closed"
 T = TypeVar("T")
 
 
-class AppliedState(Protocol):
+class AppliedMachines(Protocol):
     """The state machines of a group, and their progress. :class:`paxos.group.applying.applier.Applier` explains the fields."""
 
     applied: int
@@ -115,7 +115,7 @@ class Maker:
         store: CheckpointStore,
         background: Background,
         workers: Workers,
-        applied: AppliedState,
+        applied: AppliedMachines,
         directory: Path,
         factory: StateMachineFactory | None = None,
         rate: float | None = None,

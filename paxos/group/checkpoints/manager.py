@@ -18,7 +18,7 @@ from typing import Final
 from paxos.alarm import Alarms, ends_process
 from paxos.errors import CheckpointFailed, DamagedState, NodeClosed, StorageError, error_repr, error_text
 from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.checkpoints.maker import CLOSED, AppliedState, Made, Maker
+from paxos.group.checkpoints.maker import CLOSED, AppliedMachines, Made, Maker
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.mirror import MirrorDiffers, OtherCode
 from paxos.group.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
@@ -70,7 +70,7 @@ class CheckpointManager:
         store: CheckpointStore,
         peers: Peers,
         tasks: Tasks,
-        state: AppliedState,
+        state: AppliedMachines,
         policy: CheckpointPolicy,
         maker: Maker,
         directory: Path,

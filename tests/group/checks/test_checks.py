@@ -313,7 +313,7 @@ class Deposits(Sum):
     """Depends on settings."""
 
     def apply(self, instance: int, value: bytes) -> int:
-        self.paxos.emit("asked", value)  # counts in the checksum at once, also if the instance then fails
+        self.emit("asked", value)  # counts in the checksum at once, also if the instance then fails
         if self.total > int(os.environ.get("MOST", "1000")):
             raise SystemError
         self.total += int(value) if int(value) >= int(os.environ.get("LEAST", "0")) else 0
