@@ -1,4 +1,4 @@
-"""A command is ordinary Python, but it must not wait for a node."""
+"""A command is ordinary Python (rule 86), but it must not wait for a node."""
 
 import secrets
 import uuid

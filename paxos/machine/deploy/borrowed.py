@@ -135,7 +135,6 @@ class Borrower:
                 try:
                     exec(compile(ast.Module([self._put_off[location]], []), its["__file__"], "exec"), its)
                 except Exception as error:
-                    # Other nodes may have the value, so the error must not become a command's result.
                     names.pop(variable.title, None)
                     raise ImportError(
                         f"a frozen copy needs {variable.module}.{variable.title}, but its old definition raises "
