@@ -127,8 +127,8 @@ def _tables(rows: list[Any], hidden: str = "", **defaults: bytes) -> bytes:
         parts["notes"] = msgspec.structs.replace(parts["notes"], allows="list[int | str] | Literal['a', 1]")
     if hidden:
         _hide(hidden, recorded, orders)
-    heads = {name: (_written(each.key_type), {}) for name, each in state.tables.items()}
-    first = map(msgspec.msgpack.encode, (recorded, ({"old": b"\1"}, state.defaults, heads, [(0, ())] * 2)))
+    heads = {name: (_written(each.key_type), 0, []) for name, each in state.tables.items()}
+    first = map(msgspec.msgpack.encode, (recorded, ({"old": b"\1"}, state.defaults, heads)))
     return CUT.join([*first, *(b"".join(each.rows.pieces()) for each in state.tables.values())])
 
 

@@ -70,16 +70,18 @@ def values(data: bytes) -> None:
 
 
 def tables(data: bytes) -> None:
-    """The input has the schema, the rest of the first stream, and the rows of each table. A checksum of 0 is repaired."""
+    """The input has the schema, the attributes with the list of the tables, and the rows of each table. A checksum of 0 is repaired."""
     if _has_known_cost(data) or _may_multiply(data):
         return
     recorded, _, rest = data.partition(CUT)
     head, *pages = rest.split(CUT, 2)
     with suppress(ValueError, TypeError, LookupError, AttributeError, RecursionError):
-        assigned, defaults, heads, sums = msgspec.msgpack.decode(head)
-        for each, page in zip(sums, pages, strict=False):
-            each[0] = each[0] or Rows([page]).checksum
-        head = msgspec.msgpack.encode([msgspec.msgpack.encode([recorded, defaults, heads]), assigned, sums])
+        assigned, defaults, heads = msgspec.msgpack.decode(head)
+        found_pages = sorted(zip(heads, pages, strict=False))
+        pages = [page for _, page in found_pages]
+        sums = [(heads[name][1] or Rows([page]).checksum, ()) for name, page in found_pages]
+        layout = recorded, defaults, {name: (each[0], dict(each[2])) for name, each in heads.items()}
+        head = msgspec.msgpack.encode((msgspec.msgpack.encode(layout), assigned, sums))
     try:
         stored = read_state(partial(next_piece, _stream(b"", head, *pages), "Shop"))
     except ValueError:

@@ -75,7 +75,7 @@ SCHEMA = (
     Mutant(
         "checkpoint-lacks-hidden-tables",
         "85: a checkpoint has only the tables of the class in force",
-        "machine/tables/stored.py:pinned",
+        "machine/tables/stored.py:held_by",
         "tables | hidden.tables",
         "tables",
         hunt=_HIDDEN + "tables_and_attributes_stay_without_their_classes",

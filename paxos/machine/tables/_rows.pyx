@@ -280,7 +280,10 @@ cdef class Rows:
             del self.blocks[index], self.ranks[8 * index:8 * index + 8]
         elif changed is not block:
             self.blocks[index] = changed
-            self.split(index)
+            try:
+                self.split(index)
+            except MemoryError:     # the row is stored, so the caller must not fail. The next change splits the block
+                pass
         return old
 
     cdef int split(self, Py_ssize_t index) except -1:

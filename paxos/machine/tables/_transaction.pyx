@@ -414,7 +414,7 @@ cdef class RowStore:
             self.load(Rows())
             self.build_indexes()
         elif self.rows.count:
-            self.use()
+            self.note_use()
             self.keep_original()
             self.is_cleared = True
             self.transaction.changes += 1
@@ -424,7 +424,7 @@ cdef class RowStore:
             for index in self.indexes:
                 (<Entries>index).clear()
 
-    cdef inline int use(self) except -1:
+    cdef inline int note_use(self) except -1:
         if not self.used:
             self.transaction.used.append(self)
             self.used = True
@@ -434,7 +434,7 @@ cdef class RowStore:
         cdef HeldRow held = HeldRow.__new__(HeldRow)
         held.store, held.key = self, key
         held.before = held.stored = data
-        self.use()
+        self.note_use()
         self.held[key] = held
         self.transaction.room -= ROW_OVERHEAD_BYTES + len(data or b"")
         return held
