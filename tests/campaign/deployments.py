@@ -164,8 +164,6 @@ class Deployments:
         self._hits["rollbacks to release 1" if previous == 1 else "rollbacks"] += 1
         # Release 1 rightly refuses a disk that has missed the rollback: an older one, or that of a node that was no member.
         may_miss = previous == 1 and (self._changing or self._sim.disks_go_back)
-        # A node that joins a group now replays its log. With the previous build, it stops until it has fetched a checkpoint.
-        self._sim.cluster.may_raise += (UnknownVersion,)
         for replica in () if may_miss else self._shuffled():
             await self._pause()
             self._restart(replica, Release(previous, copies=previous == 1))
