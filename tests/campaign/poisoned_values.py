@@ -14,11 +14,10 @@ from contextlib import AbstractContextManager
 from typing import Any, Final
 from unittest.mock import patch
 
-from paxos.machine.tables.applied import AppliedState
-
 from paxos.alarm import Alarm
 from paxos.api.group import Group
 from paxos.errors import ConfigError, PaxosError, UnknownGroup
+from paxos.machine.tables.applied import AppliedState
 from paxos.testing.simcluster import SimCluster
 
 __all__ = ["POISON", "Poisoned", "SkippingOperator", "poisoning_commits"]

@@ -9,7 +9,6 @@ from typing import Final
 from unittest.mock import patch
 
 from paxos.group.commits.branch import Branch
-
 from paxos.testing.cluster import Cluster
 
 __all__ = ["FATES", "STRAINED", "STRAINS", "HostError", "Strain", "meet_host", "straining_hosts"]

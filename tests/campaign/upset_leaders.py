@@ -56,7 +56,7 @@ async def _overtake_commits(sim: SimCluster) -> None:
     def send_late(sender: Sender, *arguments: Any) -> None:
         if dice.random() < share:
             with suppress(Refused):
-                sender._proposals.submit_record(NOBODY, Quota(0).encode(), 1)
+                sender.proposals.submit_record(NOBODY, Quota(0).encode(), 1)
         send(sender, *arguments)
 
     with patch.object(Sender, "send", send_late):

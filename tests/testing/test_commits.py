@@ -8,9 +8,9 @@ from uuid import UUID, uuid4
 
 import pytest
 from msgspec.structs import replace
-from paxos.group.commits.branch import Branch
 
 import paxos
+from paxos.group.system.records import Commit
 from paxos.testing import Diverged, SimCluster, SimulationFailed, Violation, check_determinism, simulate
 
 
@@ -79,8 +79,8 @@ def test_a_commit_that_is_void_on_one_node_is_found() -> None:
 def test_a_journal_that_lacks_a_change_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     with SimCluster(Orders) as sim:
         sim.run(order(sim))
-        end = Branch.end
-        monkeypatch.setattr(Branch, "end", lambda branch: replace(end(branch), changes={}))
+        encode = Commit.encode
+        monkeypatch.setattr(Commit, "encode", lambda commit: encode(replace(commit, changes={})))
         with pytest.raises(Violation, match="differ from those that it has applied"):
             sim.run(order(sim))
 
