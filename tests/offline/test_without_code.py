@@ -90,7 +90,7 @@ class Shop(paxos.Replicated):
 
 def opened(path: Path, archive: Path | None = None) -> paxos.SyncNode:
     return paxos.SyncNode.open(
-        path, node_id=1, cluster=book(1), state_machine=Shop, kinds={"shop": Shop}, archive=archive, max_value=1 << 20
+        path, node_id=1, cluster=book(1), state_machine=Shop, kinds={"shop": Shop}, archive=archive, max_value=2 << 20
     )
 
 
@@ -116,7 +116,7 @@ def test_the_history_has_names_outcomes_and_rows(tmp_path: Path, tool: Tool) -> 
             node.execute_many([Shop.cancel(8), Shop.cancel(7)], timeout=DEADLINE)
         with pytest.raises(paxos.CommandFailed):
             node.execute(Shop.note("a", ""), timeout=DEADLINE)
-        node.execute_many([Shop.note("a", "x" * 1000), Shop.note("a", "y")], timeout=DEADLINE)
+        node.execute_many([Shop.note("a", "x" * 1000), Shop.note("a", "y" * 260)], timeout=DEADLINE)
         node.execute(Shop.tidy(), timeout=DEADLINE)
         wait_until(lambda: not node.read(Shop.names()), "the timer has run")
     rest = '"tags": ["gift"], "day": "2026-01-02"}'
@@ -128,7 +128,7 @@ def test_the_history_has_names_outcomes_and_rows(tmp_path: Path, tool: Tool) -> 
         'cancel -> null; del orders[["Size.SMALL", 7]]',
         "note raised ValueError: no \\u001b[2J",
         'note -> 2; notes["a"] = "<overwritten>"',
-        'note -> 2; notes["a"] = "y"',
+        f'note -> 2; notes["a"] = "{"y" * 260}"',
         "tidy -> null; due = 0.0",
         "wake -> null; notes.clear(); due = null",
     ]
@@ -169,7 +169,7 @@ def test_a_trial_needs_no_code_and_compares_the_rows(
 def test_a_recovery_applies_no_commit_without_its_base(tmp_path: Path, tool: Tool, lost: bytes, kept: str) -> None:
     """In one instance, the survivor has only the no-op of an earlier ballot."""
     with opened(tmp_path / "data") as node:
-        for name, text in zip("abcd", ["x", "second", random.Random(1).randbytes(300_000).hex(), "x"], strict=True):
+        for name, text in zip("abcd", ["x", "second", random.Random(1).randbytes(600_000).hex(), "x"], strict=True):
             node.execute(Shop.note(name, text), key=name, timeout=DEADLINE)
     with StoppedNode(tmp_path / "data") as stopped:
         values = {each.instance: each.value for each in stopped.records() if each.value is not None}

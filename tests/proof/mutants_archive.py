@@ -77,7 +77,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         "archive-forgets-a-later-skip",
         "74: a restore applies a value whose skip came after the moment",
         "offline/backups/archive_origin.py:_recovered",
-        "each.instance < source.end <= at",
+        "value.instance < source.end <= at < UNDECIDED",
         "False",
         hunt="test node/archive/test_restores.py::test_a_skipped_value_stays_skipped",
     ),

@@ -149,3 +149,10 @@ class Rounding(paxos.StateMachine):
 
     def restore(self, reader: paxos.SnapshotReader) -> None:
         self.total = int(reader.read(100))
+
+
+class EpochJournal(Journal):
+    """Keeps and returns the epoch in place of each value."""
+
+    def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
+        return super().apply_batch(instance, [b"%d" % self.paxos.epoch] * len(values))

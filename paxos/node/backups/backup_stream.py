@@ -145,7 +145,7 @@ class _Taking:
             except PaxosError as error:
                 yield msgspec.json.encode(self._left_out(row, error))
             else:
-                if 0 < schemas.newest(row.kind) < group.agreed.goal:  # the restored group would wait for its schema
+                if 0 < schemas.newest(row.kind) < group.agreed.goal:  # the restored group would take no calls
                     raise PaxosError(f"the kind {row.kind!r} was upgraded during the backup. Make the backup again")
                 yield from self._saved(row.id, group, manifest)
 

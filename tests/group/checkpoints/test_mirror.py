@@ -601,8 +601,9 @@ GUARD = 'if __name__ == "__main__": '
 @pytest.mark.proof
 def test_a_mirror_prints_nothing_again(tmp_path: Path) -> None:
     loud = """machines.Journal):
-        def apply(self, instance, value):
-            print("printed")"""
+        def apply_batch(self, instance, values):
+            print("printed" * len(values))
+            return values"""
     text = SERVICE.format(guard=GUARD, factory="Mine", port=free_port()).replace("machines.Journal):", loud)
     command = [sys.executable, str(script(tmp_path, text))]
     said = subprocess.check_output(command, cwd=tmp_path, env=environment(), stderr=subprocess.STDOUT, timeout=DEADLINE)

@@ -11,6 +11,7 @@ import pytest
 
 import paxos
 from backups import SMALL
+from mirror_machines import EpochJournal
 from paxos.group.system.epochs import epoch_at
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.recipes import Dict, Lock, Queue, run_on_leader
@@ -24,12 +25,10 @@ class Epochs(paxos.Replicated):
     """Remembers the epoch of each command."""
 
     seen: tuple[int, ...] = ()
-    padding: bytes = b""
 
     @paxos.command
-    def note(self, padding: int = 0) -> list[int]:
+    def note(self) -> list[int]:
         self.seen += (self.paxos.epoch,)
-        self.padding += bytes(padding) + self.paxos.uuid4().bytes  # a mirror must get this id, too
         return list(self.seen)
 
 
@@ -142,13 +141,13 @@ def test_an_epoch_counts_milliseconds() -> None:
 
 
 @pytest.mark.proof
-def test_a_mirror_begins_with_the_first_epoch_of_its_group(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    with opened(tmp_path / "node", mirror=True) as node:
-        group = node.create_group("a", kind="all", timeout=LIMIT)
-        (epoch,) = group.execute(Epochs.note(4 << 20), timeout=LIMIT)  # only a large state gets a mirror
-        group.propose_many([Queue.put("q", 0)] * 2000, machine=2, timeout=LIMIT)
-        node.admin.backup(tmp_path / "backup")
-    assert "was discarded" not in caplog.text, "the node has made the checkpoint in place of a mirror that differs"
-    restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1], copy=False)
-    with opened(tmp_path / "new" / "1") as node:
-        assert node.group("a").execute(Epochs.note(), timeout=LIMIT)[0] == epoch > 0
+@pytest.mark.usefixtures("large_states")
+def test_a_mirror_begins_with_the_first_epoch_of_its_group(tmp_path: Path) -> None:
+    options: Any = {"node_id": 1, "cluster": {1: f"127.0.0.1:{free_port()}"}, "kinds": {"journal": EpochJournal}}
+    alarms: list[paxos.Alarm] = []
+    with paxos.SyncNode.open(tmp_path, on_alarm=alarms.append, **options) as node:
+        group = node.create_group("a", kind="journal", timeout=LIMIT)
+        assert int(group.execute(b"", timeout=LIMIT)) > 0
+        group.admin.checkpoint()
+        assert node._runtime.groups.get("a").checkpoints._maker.in_child
+    assert "mirror-differs" not in [each.kind for each in alarms]
