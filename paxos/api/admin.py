@@ -386,14 +386,14 @@ class Admin(_Admin):
 
         Fields, tables and attributes that the previous code lacks stay stored, and return with the next upgrade.
 
-        Call it while the nodes have the newer build. It returns when each group has a new checkpoint on each member. Then start
+        Call it while the nodes have the newer build. It returns when each member has stored the rollback. Then start
         the previous build, node by node. A repeated call only finishes this rollback, and does not go back further.
         To restore a backup or a point in time from between the upgrade and the rollback, you need the newer build.
 
         :returns: the new, higher version of each kind that was rolled back. ``""`` is the kind of ``state_machine``.
         :raises VersionRefused: nothing was changed. For example, a row does not fit the previous code. If that row was
             written during the call, the message instead names the groups that still run the newer code.
-        :raises OutcomeUnknown, NotAvailable: the call timed out. The message names the missing checkpoints.
+        :raises OutcomeUnknown, NotAvailable: the call timed out. The message names the members that it has waited for.
         """
         versions: dict[str, int] = await self._ask(self._node.verbs.rollback, timeout)
         return versions

@@ -34,8 +34,11 @@ FILES = {
             total: int = 0
 
             @paxos.command
-            def add(self, amount: int) -> int:
+            def add(self, amount: int) -> None:
                 self.total += amount
+
+            @paxos.query
+            def instance(self) -> int:
                 return self.paxos.instance
     """,
 }
@@ -51,7 +54,7 @@ def opened(till: Any, archive: str = "archive", **options: Any) -> paxos.SyncNod
 
 @pytest.fixture(scope="module")
 def original(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, list[int]]:
-    """The folder, and the instance at which each version has run add(7)."""
+    """The folder, and an instance by which each version has run add(7)."""
     instances = []
     with project_in(tmp_path_factory.mktemp("upgraded"), FILES) as project:
         for edit in (None, *UPGRADES):
@@ -63,7 +66,8 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, list[int]]
                 if edit:
                     node.execute(till.add(0))
                     node.admin.upgrade()
-                instances.append(node.execute(till.add(7)))
+                node.execute(till.add(7))
+                instances.append(node.read(till.instance()))
     return project.folder, instances
 
 
@@ -241,7 +245,8 @@ def test_a_group_comes_back_without_the_release_that_was_taken_back(
     with project_in(tmp_path_factory.mktemp("till"), FILES) as project:
         tool("freeze till:Till")
         with opened(till := project.load("till:Till"), kinds={"old": till}) as node:
-            instance = node.create_group("a", kind="old").execute(till.add(199))
+            node.create_group("a", kind="old").execute(till.add(199))
+            instance = node.group("a").read(till.instance())
         project.edit(*UPGRADES[0])
         with opened(till := project.load("till:Till"), kinds={"old": till}) as node:
             node.admin.upgrade(timeout=DEADLINE)

@@ -17,6 +17,7 @@ import paxos
 from marks import proofs
 from nodes import book
 from paxos.cli.app import run
+from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.machine.choice import Choice
 from paxos.machine.deploy.frozen import copies_of, folder_of
 from paxos.machine.deploy.source import source_of
@@ -90,7 +91,7 @@ def test_new_code_with_a_mistake_gets_no_copy(project: Project, freeze: Freeze) 
     project.edit("), 104", "), 104  # paxos: allow")
     assert "warning" not in freeze()
     project.edit("104  # paxos: allow", "104")
-    assert "differs between processes" in freeze("--check")
+    assert "a frozen copy could not keep" in freeze("--check")
 
 
 TILL = """
@@ -285,9 +286,6 @@ def test_pruning_keeps_what_the_cluster_and_a_backup_need(
 ) -> None:
     addresses = book(2)
     prune = "--prune", "--at", addresses[2]
-    monkeypatch.setattr(
-        "paxos.node.cluster.deploy.deployment.CHECKPOINTS_PER_SECOND", 0
-    )  # the test decides when the checkpoint comes
 
     def opened(shop: type[paxos.Replicated]) -> paxos.SyncNode:
         return paxos.SyncNode.open(
@@ -303,10 +301,12 @@ def test_pruning_keeps_what_the_cluster_and_a_backup_need(
     with opened(shop := project.load()) as node:
         node.execute(shop.buy("ann"))
         assert "the cluster needs the copies from shop_0001 on" in freeze(*prune)
-        node.admin.upgrade()
+        with monkeypatch.context() as patch:  # the version rises, but the group does not switch yet
+            patch.setattr(CodeInForce, "plan", lambda self: self.taking)
+            with pytest.raises(paxos.OutcomeUnknown, match="version 2 is in force"):
+                node.admin.upgrade()
+            assert "the cluster needs the copies from shop_0001 on" in freeze(*prune)
         node.execute(shop.buy("ann"))
-        assert "the cluster needs the copies from shop_0001 on" in freeze(*prune)
-        node.admin.checkpoint()
         assert "monday needs the copies from shop_0001 on" in freeze(*prune, "--keep-for", "monday")
         assert written() == ["shop_0001", "shop_0002"]
         assert "backups from before the upgrade to shop_0002" in freeze(*prune)

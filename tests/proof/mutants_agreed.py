@@ -220,7 +220,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "needed-copy-pruned",
-        "38: a frozen copy is removed although the next start replays its values",
+        "38: a frozen copy is removed although a group still runs it",
         "node/status/survey.py:_code",
         "kind in behind",
         "False",

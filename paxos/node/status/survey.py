@@ -191,7 +191,7 @@ class Survey:
         )  # fmt: skip
 
     def _code(self) -> list[str] | None:
-        """Returns the checksums of the code in force. Includes older code until each group of its kind has a later checkpoint."""
+        """Returns the checksums of the code in force. Includes older code until each group of its kind has switched."""
         schemas = self._first.agreed.versions.schemas
         newest = schemas.versions()
         behind = {

@@ -279,7 +279,10 @@ class OwnTrials:
         if _has_switched(group, question):
             return Tried()
         typed = group.agreed.typed
-        if typed.switch_is_due or typed.schemas().newest(group.kind) < question.version:
+        if (newest := typed.bound(question.version)) is None:
+            return None
+        # Wait for the leader's switch to this code. Other code must not wait for it, because that switch may never succeed.
+        if newest.code == question.code and typed.position.refused < question.version:
             return None
         if not typed.begun:  # a node that is behind may be the only one without the state
             return Tried() if is_current else None

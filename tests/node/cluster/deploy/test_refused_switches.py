@@ -13,7 +13,6 @@ from unittest import mock
 from unittest.mock import AsyncMock
 
 import pytest
-from paxos.machine.tentative import Tentative
 
 import paxos
 from campaign.brought_back import call, newest_checkpoint
@@ -21,6 +20,7 @@ from failing import Bug, Failing
 from marks import proofs
 from nodes import DEADLINE, book
 from paxos.cli import main
+from paxos.machine.tentative import Tentative
 from paxos.node.cluster.deploy.trials import Trials
 from paxos.node.cluster.groups import Groups
 from paxos.offline.backups.restore_group import GroupRestore
@@ -468,6 +468,28 @@ def test_an_error_of_the_host_only_delays_the_switch() -> None:
                 await sim.node(1).admin.upgrade(kind="shop")
             assert (await sim.show("near"), sim.alarmed()) == (["a"], [])
         assert await sim.at(2, "near").execute(Old.put(1, "b")) == ["+a", "+b"]
+
+    Shops().play(story)
+
+
+@pytest.mark.parametrize("way", ["rollback", *proofs("next release")])
+def test_other_code_may_follow_a_switch_that_never_succeeds(way: str) -> None:
+    def greedy(self: Tentative, root: Any, kind: type, *more: Any, real: Any = Tentative.__init__) -> None:
+        if kind is New:
+            raise MemoryError
+        real(self, root, kind, *more)
+
+    async def story(sim: Shops) -> None:
+        with mock.patch.object(Tentative, "__init__", greedy):
+            with no_trial(), pytest.raises(paxos.OutcomeUnknown, match="in force in"):
+                await sim.node(1).admin.upgrade()
+            if way == "rollback":
+                await sim.node(1).admin.rollback()
+            else:
+                await sim.roll_out(Tolerant)
+                await sim.node(1).admin.upgrade()
+            for group in "", "near":
+                assert await sim.at(2, group).execute(Old.put(0, "b")) == (["b"] if way == "rollback" else ["+b"])
 
     Shops().play(story)
 
