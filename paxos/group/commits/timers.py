@@ -24,6 +24,8 @@ from paxos.native.engine._running import NEXT_WAKE, TIMER, RunningCall
 #: The pause after a timer's first exception, in seconds of steady time. Each later pause doubles, up to the longest.
 FIRST_PAUSE_SECONDS: Final = 1.0
 LONGEST_PAUSE_SECONDS: Final = 300.0
+#: A pause counts from the beginning of its commit. After the time limit, it must outlast the run, or commands would starve.
+LIMITS_PER_PAUSE: Final = 3
 #: The name of the timer of the whole class. While it pauses, each recipe among the bases runs its own, under its own name.
 WHOLE: Final = ""
 _NO_PAUSE: Final = 0.0, 0.0
@@ -118,4 +120,6 @@ class Timers:
             return
         self._failed(f"{type(self._state.machine).__name__}.{method} has raised {type_name(type(error))}", error)
         length = min(2 * self.pauses.get(name, _NO_PAUSE)[1] or FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        if isinstance(error, TimeoutError):
+            length = max(length, LIMITS_PER_PAUSE * (self._state.machine.time_limit or 0))
         self.pauses[name] = self._context.steady + length, length

@@ -312,12 +312,12 @@ class Sleeper(Dict[int]):
 
     @override
     def wake_at(self) -> float | None:
-        return {"": None, "wake": 0}[self.bug]
+        return {"": None, "wake": 0, "slow": 0}[self.bug]
 
     @override
     def wake(self) -> None:
         WOKEN.add(self.paxos.steady)  # paxos: allow
-        raise KeyError
+        raise TimeoutError if self.bug == "slow" else KeyError
 
 
 @pytest.mark.parametrize("bug", ["wake", "wake_at"])
@@ -340,6 +340,18 @@ def test_a_timer_that_raises_pauses_and_those_of_recipes_go_on(bug: str) -> None
         assert pauses == ([1, 2, 4, 8] if bug == "wake" else [])
         assert f"Sleeper.{bug} has raised KeyError" in sim.alarms[0].text
         assert (await sim[1].status()).chosen < 40
+
+    sim.play(story)
+
+
+def test_the_pause_after_the_time_limit_leaves_time_for_commands() -> None:
+    sim = Banks(code=Sleeper)
+    WOKEN.clear()
+
+    async def story() -> None:
+        await sim[1].execute(Sleeper.plant("slow"))
+        await sim.sleep(100)
+        assert [round(after - before) for before, after in itertools.pairwise(sorted(WOKEN))] == [30, 60]
 
     sim.play(story)
 
