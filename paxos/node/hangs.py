@@ -68,7 +68,7 @@ class Hangs:
             "code of this program" if group is None else "the state machine" if group.name else "the first state machine",
             self._limit, frame.f_code.co_filename, frame.f_lineno,
             "Move slow work to another thread" if group is None else
-            "Correct the state machine. With own_thread = True, a slow apply() or snapshot() holds up only its own group",
+            "Correct the state machine. One of bytes may set own_thread = True, and then holds up only its own group",
         )  # fmt: skip
 
     def _group_in(self, frame: FrameType) -> GroupRuntime | None:

@@ -30,7 +30,7 @@ PARTS: Final = {
     "log write": "Look for other load on the disk of this node, or give the node a faster one",
     "other nodes": "Check the network and the disks of the other nodes, and look for an election or a slow command in their logs",
     "event loop": "Other code has held up the thread that applies values. Move slow work to another thread",
-    "apply": "Make the command faster, or split its work. With own_thread = True, a command holds up only its own group",
+    "apply": "Make the command faster, or split its work. A state machine of bytes may set own_thread = True",
 }
 SWITCH: Final = "the switch to other code"
 #: The advice for each cause of a delay.

@@ -53,7 +53,7 @@ def gate(monkeypatch: pytest.MonkeyPatch) -> Iterator[Gate]:
     made, real = Gate(), CheckpointStore.verify_data
     monkeypatch.setattr("paxos.group.applying.own_thread.SMALL_TABLES_BYTES", 0)
     monkeypatch.setattr("paxos.group.checkpoints.retention.READ_AT_ONCE_BYTES", 0)
-    monkeypatch.setattr("paxos.machine.replicated.read_state", made.read_state)
+    monkeypatch.setattr("paxos.machine.tables.applied.read_state", made.read_state)
     monkeypatch.setattr(CheckpointStore, "verify_data", verify)
     yield made
     made.open.set()

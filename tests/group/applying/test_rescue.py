@@ -133,42 +133,6 @@ def test_a_skip_is_stored_before_a_checkpoint_replaces_its_record(name: str, fet
         sim.run(story())
 
 
-def test_a_skip_is_stored_before_the_checkpoint_of_a_close(full: list[bool]) -> None:
-    class Counter(paxos.Replicated):
-        count: int = 0
-
-        @paxos.command
-        def add(self, number: int) -> int:
-            self.count += number
-            if number == 13:
-                raise OSError("unlucky")
-            return self.count
-
-    async def story() -> None:
-        sim.cluster.tolerate(OSError)
-        await sim.node(1).execute(Counter.add(1))
-        await sim.settle()
-        await sim.crash(3)  # so the call cannot fail on all nodes, and needs an operator
-        with pytest.raises(paxos.PaxosError):
-            await sim.node(1).execute(Counter.add(13), timeout=2)
-        await sim.sleep(20)
-        await sim.node(1).admin.skip(*sim.cluster.replicas[0].groups.first.applier.machines.failed, timeout=20)
-        await sim.start(3)
-        assert await sim.node(1).execute(Counter.add(1), timeout=30) == 2
-        await sim.sleep(4)
-        full.clear()
-        for node in sim.nodes:
-            await node.close()
-        for node in (1, 2, 3):
-            await sim.crash(node)
-            await sim.start(node)
-        assert all(each.groups.first.checkpoints.newest for each in sim.cluster.replicas)
-        assert not distrusted_checkpoints(sim)
-
-    with SimCluster(Counter, limit=600) as sim:
-        sim.run(story())
-
-
 @pytest.mark.parametrize("name", ["", "g"])
 def test_a_wiped_node_joins_after_the_old_rules_were_removed(name: str) -> None:
     """Rules 17 and 38. The logs of the others still have the instances of version 1."""

@@ -36,7 +36,7 @@ QUESTION = AskPiece(7, 1, 2)
 EXAMPLES = (
     Piece(QUESTION, b"data"),
     ResultChecksums(1, [(0, 1, 2, 3, None), (1, 4, 5, None, 6)]),
-    Report(-1, 2, -1, {"": (1, 2)}, {"": "abc"}, {"": 1}, ["shop"], {"shop": "group 'a'"}),
+    Report(-1, 2, -1, {"": (1, 2)}, {"": "abc"}, {"": 1}, {"shop": 2}),
     RequestChange(1 << 63, 5, 1, True, 4, 0, "host:1"),
 )
 
