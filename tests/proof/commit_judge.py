@@ -147,7 +147,7 @@ class Truth:
             require(not call.verbs or results == self.outcomes[call], "an answer differs from the log")
         elif code_of(answer) is AnswerCode.EXPIRED:
             require(steady > call.head.expiry or not call.is_open, "a call has expired early")
-        elif code_of(answer) is AnswerCode.FULL:
+        elif is_refusal(answer):
             require(call not in self.outcomes, "a full table hides an outcome")
         elif code_of(answer) is AnswerCode.ACKNOWLEDGED:
             require(not call.is_open, "the outcome of an open call is forgotten")
