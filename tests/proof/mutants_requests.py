@@ -64,6 +64,14 @@ REQUESTS: Final[tuple[Mutant, ...]] = (
         hunt="test native/engine/test_requests.py::test_limits_refuse_requests_but_no_commits",
     ),
     Mutant(
+        "bypassing-request-given-twice",
+        "87: the engine gives Python a request that Python already has",
+        "native/protocol/_requests.pyx:requests_note_given",
+        "r.ballot.round != round",
+        "r.ballot.round == round",
+        hunt="test native/engine/test_requests.py::test_a_lone_request_of_the_leader_bypasses_the_engine",
+    ),
+    Mutant(
         "own-command-causes-a-hand-over",
         "90: a leader asks for relief while it runs a command of the group",
         "native/protocol/_requests.pyx:requests_watch",

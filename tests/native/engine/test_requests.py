@@ -277,6 +277,50 @@ def test_a_request_is_not_refused_after_its_receipt_was_proposed(world: World) -
     assert (second.records, third.outcomes) == ([b"once"], {1: "chosen"})
 
 
+def bypassing(world: World) -> list[Node]:
+    """Returns the nodes just after the leader has answered a request. Its next own request bypasses the engine."""
+    leader, *_ = nodes = start(world)
+    leader.request(b"first")
+    wait(world, lambda: len(leader.outcomes) == 2)
+    return nodes
+
+
+def test_a_lone_request_of_the_leader_bypasses_the_engine(world: World) -> None:
+    leader, second, _ = bypassing(world)
+    leader.request(b"lone")
+    leader.request(b"next")
+    leader.drain()
+    assert len(leader.given) == 2
+    run(world)
+    assert second.records == [b"first", b"lone", b"next"]
+
+
+def test_a_request_that_has_bypassed_the_engine_expires_as_unknown(world: World) -> None:
+    leader, *_ = bypassing(world)
+    leader.commits = False
+    number = leader.request(b"lone", 0.1)
+    run(world)
+    assert (leader.outcomes[number], len(leader.given)) == ("unknown", 2)
+
+
+@pytest.mark.parametrize("returns", [False, True])
+def test_a_request_that_bypasses_a_deposed_engine_counts_once(world: World, returns: bool) -> None:
+    leader, second, third = bypassing(world)
+    leader.commits = False
+    leader.group.allow_leading(False)  # the engine carries this out before it sees the request
+    number = leader.request(b"lone")
+    leader.drain()
+    run(world)
+    if returns:
+        leader.group.allow_leading(True)
+        run(world)
+        hand_over(world, second if second.leads() else third, leader)
+    late = leader.commit(leader.given[1])
+    run(world)
+    assert (leader.outcomes[number], leader.outcomes[late]) == ("chosen", "not available")
+    assert second.records == [b"first", b"lone"]
+
+
 # -- rule 90
 
 

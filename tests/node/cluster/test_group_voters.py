@@ -215,8 +215,8 @@ async def test_reads_are_fresh_after_a_group_has_returned(sim: Sim) -> None:
 
 class Notebook(Account):
     @paxos.command
-    def note(self, text: bytes) -> int:
-        return len(text)
+    def note(self, text: bytes) -> bytes:
+        return text
 
 
 @simulated(3, 3, Notebook)
@@ -237,8 +237,12 @@ async def test_large_values_get_new_numbers_after_a_group_has_returned(
     async def propose_in_parts() -> None:
         group = sim.cluster.replicas[0].side(id_)
         assert group is not None
-        group.proposals.large.above = group.proposals.large.part_size = 1000
-        assert await sim.node(1).group("a").propose(Notebook.note(bytes(3000))) == 3000
+        await sim.sleep(1)
+        if (leader := group.engine.leader_id()) != 1:  # the parts are those of the leader's commit
+            await sim.node(leader).group("a").admin.transfer(1)
+        large = group.committer._sender.large
+        large.above = large.part_size = 1000
+        assert await sim.node(1).group("a").propose(Notebook.note(bytes(3000))) == bytes(3000)
 
     await propose_in_parts()
     await sim.node(2).admin.set_voters("a", [2, 3])
