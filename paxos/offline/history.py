@@ -76,7 +76,8 @@ def history(
             if source.skips.decided(id_) is not None:
                 notes.append("skipped" if source.skips.undecided(instance) != id_ else "to be skipped")
             described = describe(machines[machine], value) if machine in machines else None
-            yield HistoryEntry(*id_, time, machine, *(described or (None, None)), value, notes)
+            command, arguments = described or (None, None)
+            yield HistoryEntry(*id_, time, machine, command, arguments, value, notes)
 
 
 @dataclass(slots=True)

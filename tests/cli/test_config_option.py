@@ -59,7 +59,7 @@ def test_one_file_serves_all_commands(run: Run, monkeypatch: pytest.MonkeyPatch)
     def look() -> None:
         assert "green" in run(f"inspect state {CONFIG}")
         assert "77" in run(f"inspect state {CONFIG} --group eu")
-        assert "deposit(" in run(f"inspect history {CONFIG} --group eu")
+        assert "deposit -> 77" in run(f"inspect history {CONFIG} --group eu")
         assert "`paxos sql`" in run(f"inspect state {CONFIG} --group shop", 1)
         run(f"inspect history {CONFIG} --group shop")
 

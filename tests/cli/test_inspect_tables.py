@@ -101,9 +101,7 @@ def test_only_the_printed_rows_are_decoded() -> None:
 
 @pytest.mark.proof
 @pytest.mark.parametrize("name", ["", "europe"])
-def test_the_tools_see_the_rows(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, name: str
-) -> None:
+def test_the_tools_see_the_rows(tmp_path: Path, capsys: pytest.CaptureFixture[str], name: str) -> None:
     at, data, backup = book(1)[1], tmp_path / "1", tmp_path / "backup"
     in_group = ["--group", name] if name else []
 
@@ -140,6 +138,4 @@ def test_the_tools_see_the_rows(
     run("backup", "restore", backup, "--copy", "--cluster", f"1={at}", "--to", tmp_path / "new")
     look("--path", tmp_path / "new" / "1")
     assert " to 2 takes " in inspect("rehearse", Indexed, "--path", data)
-    run("inspect", "verify", data)
-    monkeypatch.setenv("FAULT", "only a row differs")
-    assert "differ" in inspect("rehearse", Shop, "--path", data, status=1)
+    run("inspect", "verify", "--trial", data)

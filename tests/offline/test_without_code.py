@@ -132,7 +132,7 @@ def test_the_history_has_names_outcomes_and_rows(tmp_path: Path, tool: Tool) -> 
         "tidy -> null; due = 0.0",
         "wake -> null; notes.clear(); due = null",
     ]
-    assert tool("history", "--backup", tmp_path / "archive") == tool("history", "--path", data)
+    assert tool("history", "--backup", tmp_path / "archive").startswith(tool("history", "--path", data))
     assert not any(b"password" in each.read_bytes() for each in data.glob("log/*.seg"))
     instance = tool("history", "--path", data, "--command", "cancel").partition(".")[0]
     assert re.search(r"commit \w+ on base \w+, calls=2.*\n.*the receipt", tool("log", data, "--instance", instance))

@@ -209,6 +209,8 @@ def test_an_archive_of_an_older_cluster_fails_to_verify_but_gives_groups(
         shows(tool(f"{back} a&b"), f"The group 'a&b' ... 'acme' before instance {tool.wrong}.\n... --group 'a&b'")
         assert json.loads(tool(f"{back} c --json"))["instances"] == tool.wrong
         assert node.group("c").read(Notes.all()) == [2]
+        node.group("c").execute(Notes.add(9))
+        assert tool("inspect history --group c").endswith("add -> null; items[1] = 9\n")
 
 
 @pytest.mark.proof
