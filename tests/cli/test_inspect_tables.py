@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import math
-import os
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
@@ -66,7 +65,7 @@ class Shop(paxos.Replicated):
 
     @paxos.command(raises=ValueError)
     def deliver(self, name: str, count: int) -> None:
-        self.products.setdefault(name, Product(0)).stock += count + ("FAULT" in os.environ)  # paxos: allow
+        self.products.setdefault(name, Product(0)).stock += count
         self.deliveries += 1
         if count < 0:
             raise ValueError(count)
