@@ -9,7 +9,7 @@ from fuzz.app import CUT
 from paxos.group.system.records import COMMITS_ID
 from paxos.machine.tables.applied import AppliedState
 from proof.commit_nodes import machines_of, restore, saved
-from proof.explore_commits import STORIES, World, variants
+from proof.explore_commits import STORIES, World, log_of, variants
 
 
 @cache
@@ -21,9 +21,7 @@ def seeds() -> list[bytes]:
     """Returns the logs of the explorer's stories."""
     made = []
     for story in variants(*STORIES):
-        world = World()
-        world.do(f"{story}, flow")
-        runs = [values for instance in world.log for id_, values in instance.runs if id_ == COMMITS_ID]
+        runs = [values for instance in log_of(story) for id_, values in instance.runs if id_ == COMMITS_ID]
         made.append(CUT.join([value for values in runs for value in values]))
     return made
 

@@ -370,18 +370,21 @@ def has_no_outcome(answer: object) -> bool:
     return isinstance(answer, RequestEnd) and answer.code != 0
 
 
+@patch.multiple(callers, MOST_CALLERS=MOST_CALLERS, MOST_BATCHES=2 * MOST_CALLERS)
+@patch.object(tentative, "MOST_CALL_BYTES", 2 * PART_BYTES)
+def log_of(story: str) -> list[Instance]:
+    """Plays a story with small limits. Raises Violation."""
+    world = World()
+    world.do(story)
+    world.finish()
+    return world.log
+
+
 def violation_in(steps: Sequence[str]) -> str | None:
-    """Plays a story."""
-    with (
-        patch.multiple(callers, MOST_CALLERS=MOST_CALLERS, MOST_BATCHES=2 * MOST_CALLERS),
-        patch.object(tentative, "MOST_CALL_BYTES", 2 * PART_BYTES),
-    ):
-        try:
-            world = World()
-            world.do(", ".join(steps))
-            world.finish()
-        except Violation as violation:
-            return str(violation)
+    try:
+        log_of(", ".join(steps))
+    except Violation as violation:
+        return str(violation)
     return None
 
 
