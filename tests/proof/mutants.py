@@ -255,10 +255,16 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "refusal-not-remembered",
         "6: a late copy of a refused proposal is proposed",
         "native/protocol/_proposer.pyx:proposer_forwarded",
-        "        if _take(r, o, head.seq):\n            if (r.role == ROLE_LEADER and reason",
-        "        if r.role != ROLE_LEADER or _take(r, o, head.seq):\n"
-        "            if ((r.role == ROLE_LEADER or r.role == 0) and reason",
+        "if _take(r, o, head.seq):",
+        "if r.role != ROLE_LEADER or _take(r, o, head.seq):",
         3000,
+        more=(
+            (
+                "native/protocol/_proposer.pyx:proposer_forwarded",
+                "(r.role == ROLE_LEADER and reason",
+                "((r.role == ROLE_LEADER or r.role == 0) and reason",
+            ),
+        ),
     ),
     Mutant(
         "proposed-after-deadline",
@@ -565,8 +571,8 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "replay-ignores-the-other-machine",
         "16: if one of two state machines needs a replay, the other one gets it, too",
         "group/system/machines.py:_apply_one",
-        "        if instance <= self._last[id_]:\n",
-        "        if False:\n",
+        "instance <= self._last[id_]",
+        "False",
     ),
     Mutant(
         "fast-path-applies-twice",

@@ -12,9 +12,9 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "time-goes-back",
         "37: an older stamp sets the time back",
-        "native/engine/_timeline.pyx:advance",
-        "max(stamp.time, self.time + passed - passed // BRAKE_DIVISOR)",
-        "stamp.time",
+        "native/engine/_timeline.pyx:_agreed_time",
+        "max(wall, before + passed - passed // BRAKE_DIVISOR)",
+        "wall",
         hunt="test group/system/test_time.py::test_the_time_follows_a_majority_and_goes_back_only_at_a_reset",
     ),
     Mutant(
@@ -60,9 +60,9 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "stamp-ignored",
         "37: a stamp does not move the time",
-        "native/engine/_timeline.pyx:advance",
-        "max(stamp.time, self.time + passed - passed // BRAKE_DIVISOR)",
-        "self.time",
+        "native/engine/_timeline.pyx:_agreed_time",
+        "max(wall, before + passed - passed // BRAKE_DIVISOR)",
+        "before",
         hunt="service",
     ),
     Mutant(
@@ -309,8 +309,8 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "refused-command-uses-its-key",
         "38: a command that does not fit the version in force uses up its key",
-        "group/system/keys.py:take",
-        "record.version not in (0, version)",
+        "group/commits/admission.py:keyed",
+        "record.version not in (0, agreed.in_force)",
         "False",
         hunt="test node/cluster/deploy/test_schemas.py::test_calls_during_an_upgrade_are_applied_once_or_leave_their_keys_unused",
     ),
@@ -404,8 +404,8 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "refused-batch-takes-new-keys",
         "39: new keys are added although their batch has expired",
         "group/system/keys.py:take",
-        "usual = refusal is None and ",
-        "usual = ",
+        "at if is_expired else ",
+        "",
         hunt="test group/system/test_key_table.py::test_the_table_follows_its_model",
     ),
     Mutant(
@@ -467,7 +467,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "batch-applied-twice",
         "39: the second copy of a batch is applied",
-        "group/system/_callers.pyx:admit",
+        "group/system/_callers.pyx:earlier",
         "caller.batches.get(number)",
         "None",
         hunt="test node/calls/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
@@ -475,7 +475,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "acknowledged-batch-applied",
         "39: a late copy is applied after its caller has acknowledged the batch",
-        "group/system/_callers.pyx:admit",
+        "group/system/_callers.pyx:earlier",
         "number < caller.watermark",
         "False",
         hunt="test node/calls/test_callers.py::test_an_acknowledged_batch_is_never_applied_again",
@@ -491,7 +491,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "caller-forgotten-during-a-call",
         "39: a caller is forgotten after its shortest call",
-        "group/system/_callers.pyx:admit",
+        "group/system/_callers.pyx:add",
         "max(caller.until, expiry)",
         "expiry",
         hunt="test node/calls/test_callers.py::test_a_late_copy_does_not_look_like_a_new_caller",
@@ -611,9 +611,9 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "skip-misses-a-batch",
         "33: a skipped value in a batch is applied",
-        "group/system/machines.py:_apply_ruled",
-        "(*skips.instances.get(instance, ()), ",
-        "(*(), ",
+        "group/system/machines.py:_apply_unskipped",
+        "step.position(id_, at) in indexes",
+        "False",
         hunt="test node/calls/test_callers.py::test_a_skip_leaves_out_only_its_value_of_a_batch",
     ),
     Mutant(

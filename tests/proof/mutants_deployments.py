@@ -102,7 +102,7 @@ DEPLOYMENTS = (
         "host-error-refuses-a-switch",
         "38: a leader without memory keeps its group at the old code",
         "group/commits/committer.py:_switching",
-        "except TypeError",
+        "except (TypeError, ValueHeld)",
         "except Exception",
         hunt=_REFUSED + "an_error_of_the_host_only_delays_the_switch",
     ),

@@ -29,8 +29,8 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "events-in-the-order-of-the-dict",
         "48: the state machines apply an instance in the order in which a node has listed them",
         "group/system/machines.py:_apply_runs",
-        "sorted(self._machines)",
-        "self._machines",
+        "sorted(self._takers)",
+        "self._takers",
         hunt="test group/events/test_history.py::test_the_events_of_several_state_machines_have_one_order",
     ),
     Mutant(

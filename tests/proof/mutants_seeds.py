@@ -93,8 +93,8 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         "seed-keeps-old-code",
         "73: the tool does not switch to the code in force",
         "group/system/agreed.py:move",
-        "self.goal = goal",
-        "self.goal = version",
+        "self._move_to(position)",
+        "pass",
         hunt="test offline/backups/test_restore_group_simulated.py::test_the_state_gets_the_code_in_force",
     ),
     Mutant(
