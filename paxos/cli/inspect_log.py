@@ -15,19 +15,12 @@ import click
 from paxos.cli.config_option import config_options, data_directory
 from paxos.cli.files import refusing, showing_progress
 from paxos.errors import DamagedLog
-from paxos.group.system import records
-from paxos.offline.log_records import TYPES, WITH_INSTANCE, Record, Value, value_checksum
+from paxos.offline.log_records import TYPES, WITH_INSTANCE, Record, Value, purpose_of, value_checksum
 from paxos.offline.stopped_node import Segment, StoppedNode, System
 from paxos.offline.verify import newest_checkpoint
 
 #: The overview names at most this number of groups.
 GROUPS_SHOWN: Final = 60
-_BESIDE_COMMITS: Final = {
-    records.RECEIPT: "the receipt of a request",
-    records.GiveBack.PREFIX: "gives requests back",
-    records.ValuePart.PREFIX: "a part of a large commit",
-    records.JoinParts.PREFIX: "completes a large commit",
-}
 
 
 @dataclass(frozen=True)
@@ -291,23 +284,13 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
             whose = f"value of node {origin}" if origin else "added by the leader"
             shown = f": {data.hex()}" if options.as_hex else ""
             click.echo(
-                f"  index {at}, checksum {value_checksum(data)}: {whose}, {_purpose(machine, data)}, {len(data)} bytes{shown}"
+                f"  index {at}, checksum {value_checksum(data)}: {whose}, {purpose_of(machine, data)}, {len(data)} bytes{shown}"
             )
     if not options.as_json:
         click.echo(
             f"`paxos inspect history --from {instance} --to {instance}` decodes the commands of a chosen instance"
         )
     return True
-
-
-def _purpose(machine: int, data: bytes) -> str:
-    """Says what a value is for. Only a replay could tell whether a commit is void."""
-    if machine != records.COMMITS_ID:
-        return f"state machine {machine}"
-    if data.startswith(records.Commit.PREFIX) and isinstance(commit := records.decode(data), records.Commit):
-        calls = sum(len(each.outcomes) for each in commit.requests)
-        return f"commit {commit.id.hex()} on base {commit.base.hex()}, calls={calls}"
-    return _BESIDE_COMMITS.get(data[:4], "a commit that cannot be read")
 
 
 def _change(value: Value) -> dict[str, Any]:

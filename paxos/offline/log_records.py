@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from paxos.group.members.member_table import ALPHA, CHANGE, HEAD, ROLES, ROW
+from paxos.group.system import records
 from paxos.native.protocol._codec import checksum
 
 #: The name of each type of record, by its number.
@@ -28,6 +29,12 @@ TYPES: Final = {
 #: Types of records that belong to one instance.
 WITH_INSTANCE: Final = ("accept", "learn", "base")
 KINDS: Final = {0: "no-op", 1: "batch", 2: "change", 3: "leader"}
+_BESIDE_COMMITS: Final = {
+    records.RECEIPT: "the receipt of a request",
+    records.GiveBack.PREFIX: "gives requests back",
+    records.ValuePart.PREFIX: "a part of a large commit",
+    records.JoinParts.PREFIX: "completes a large commit",
+}
 
 _BALLOT: Final = struct.Struct("<QQQII")
 _WATERMARK: Final = struct.Struct("<QII")
@@ -46,6 +53,16 @@ _CHAIN: Final = struct.Struct("<QII")
 def value_checksum(value: bytes) -> str:
     """Returns the checksum of a user's value, as the alarm ``apply-failed`` shows it."""
     return f"{checksum(value):08x}"
+
+
+def purpose_of(machine: int, data: bytes) -> str:
+    """Says what a value is for. Only a replay could tell whether a commit is void."""
+    if machine != records.COMMITS_ID:
+        return f"state machine {machine}"
+    if data.startswith(records.Commit.PREFIX) and isinstance(commit := records.decode(data), records.Commit):
+        calls = sum(len(each.outcomes) for each in commit.requests)
+        return f"commit {commit.id.hex()} on base {commit.base.hex()}, calls={calls}"
+    return _BESIDE_COMMITS.get(data[:4], "a commit that cannot be read")
 
 
 def incarnation_text(high: int, low: int) -> str:
