@@ -19,7 +19,7 @@ import pytest
 
 import deadly
 import paxos
-from commands import printed
+from commands import printed, run
 from deadly import Risky
 from nodes import book
 from paxos.native.engine._running import CallSlots
@@ -150,7 +150,9 @@ def test_skip_covers_the_following_failures_of_its_kind(make_cluster: MakeCluste
     advice = r"paxos (admin skip \d+ \d+ \w+ --group a)"
 
     def obey(text: str, status: int, *more: str) -> str:
-        return printed(status, *re.findall(advice, text)[0].split(), *more, "--at", site.nodes[0].serve)
+        done = run(*re.findall(advice, text)[0].split(), *more, "--at", site.nodes[0].serve)
+        assert done.returncode == status, done.stderr
+        return done.stderr
 
     assert site.until(lambda: site.write("a", "", "before")) == 1
     site.call(lambda client: client.group("a").execute_many([*[b"bug"] * 3, b"", b"other bug"], timeout=DEADLINE))

@@ -126,9 +126,11 @@ class FailureHandler:
         way_out = way_out if resumes_from is None else rescue + way_out
         if isinstance(error, ValueHeld):
             text = f"the state machine has stopped at instance {instance}{which}: {error}"
+            if self._machines.skips.undecided(instance) is None:
+                text += ". A restart lets it try again"
             self._alarms.sound(
                 "apply-failed",
-                "%s. This node applies no values, but still votes. A restart lets it try again; see docs/how-to/repair.md%s",
+                "%s. This node applies no values, but still votes; see docs/how-to/repair.md%s",
                 text, way_out, instance=instance, index=value.index if value else None,
                 checksum=value.checksum if value else None,
             )  # fmt: skip

@@ -64,6 +64,7 @@ async def stop_with_a_row(c: Cluster) -> None:
     await c.nodes[1].group("a").execute(Shop.add(), timeout=DEADLINE)
     await c.nodes[1].group("a").admin.checkpoint()
     await c.nodes[1].execute(Shop.add(), timeout=DEADLINE)
+    await c.nodes[1].admin.checkpoint()
     await c.stop()
 
 
