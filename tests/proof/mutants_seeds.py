@@ -91,10 +91,10 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "seed-keeps-old-code",
-        "73: the tool does not switch to the code in force",
-        "group/system/agreed.py:move",
-        "self._move_to(position)",
-        "pass",
+        "73: the restored group does not switch to the code in force",
+        "offline/backups/restore_group.py:_position_in",
+        "0, tuple(route)",
+        "plan.version, ()",
         hunt="test offline/backups/test_restore_group_simulated.py::test_the_state_gets_the_code_in_force",
     ),
     Mutant(

@@ -142,6 +142,8 @@ class CodeInForce:
                 return step
         if newest > max(now.version, now.refused):
             return self._plan_for(newest)
+        if not self.begun and self.misfit is None:  # this process may give other arguments to __init__
+            return self._plan_for(newest)
         return self._plan_for(now.version) if self.waits else self.taking
 
     @property

@@ -129,3 +129,25 @@ def test_an_upgrade_takes_nothing_from_the_arguments(kind: str) -> None:
 
     with Stores(kind, partial(Store, 2)) as sim:
         sim.run(story())
+
+
+class Stocked(Orders):
+    stock: paxos.Table[int, bytes]
+
+    def __init__(self, size: int) -> None:
+        self.stock[0] = bytes(size)
+
+
+@both_kinds
+def test_other_arguments_help_a_first_state_that_was_too_large(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story() -> None:
+        await sim.begin()
+        with pytest.raises(paxos.NotAvailable):
+            await sim.at(1).execute(Orders.order(1), timeout=1)
+        await sim.restart(1, partial(Stocked, 1))
+        await sim.at(1).execute(Orders.order(100))
+        assert await sim.owed(1) == 100
+
+    monkeypatch.setattr("paxos.machine.tentative.MOST_COMMIT_BYTES", 10_000)
+    with Stores(kind, partial(Stocked, 20_000)) as sim:
+        sim.run(story())
