@@ -198,8 +198,10 @@ def test_each_index_equals_a_sort_of_its_table(seeds: range) -> None:
                 applied.restore(io.BytesIO(stream.getvalue()))
                 leader.applied.apply_changes(leader.changes, max)
                 leader.lead(Real)
-            if rng.random() < 0.01:
+            if rng.random() < 0.03:
                 leader.lead(rng.choice([Bare, Other]))
+                if leader.kind is Other:
+                    assert len(leader.tentative.machine.by_code) == len(model.rows), seed
                 leader.lead(Real)
             for name in INDEXES:
                 assert [*getattr(applied, name).items()] == [*getattr(model, name).items()], (seed, steps)
