@@ -31,7 +31,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "group/system/machines.py:_apply_runs",
         "sorted(self._takers)",
         "self._takers",
-        hunt="test group/events/test_history.py::test_the_events_of_several_state_machines_have_one_order",
+        hunt="test group/events/test_order_of_machines.py::test_state_machines_of_bytes_run_in_the_order_of_their_ids",
     ),
     Mutant(
         "wake-in-the-order-of-the-dict",
@@ -39,7 +39,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:__init__",
         "sorted(machines)",
         "machines",
-        hunt="test group/events/test_history.py::test_the_events_of_several_state_machines_have_one_order",
+        hunt="test group/events/test_order_of_machines.py::test_state_machines_of_bytes_run_in_the_order_of_their_ids",
     ),
     Mutant(
         "query-emits",
