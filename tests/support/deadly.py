@@ -21,11 +21,11 @@ def harm(how: str) -> None:
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
         ctypes.string_at(0)
     elif how == "memory":  # what the kernel does to such a process
-        os.kill(os.getpid(), signal.SIGKILL)  # paxos: allow
+        os.kill(os.getpid(), signal.SIGKILL)
     elif how == "pause":
-        time.sleep(0.6)  # paxos: allow
-        os.kill(os.getpid(), signal.SIGSTOP)  # paxos: allow
-        time.sleep(0.6)  # paxos: allow
+        time.sleep(0.6)
+        os.kill(os.getpid(), signal.SIGSTOP)
+        time.sleep(0.6)
     elif how == "bug":
         raise KeyError(how)
     elif how == "other bug":
@@ -33,7 +33,7 @@ def harm(how: str) -> None:
     elif how == "short":
         sum(range(20_000))
     elif how.isdecimal():
-        time.sleep(int(how))  # paxos: allow
+        time.sleep(int(how))
 
 
 class Risky(paxos.Replicated):

@@ -55,7 +55,7 @@ cdef enum:
     LONGEST_LEAF_BYTES = 0x4000  # bytes, in a new call. Making a Fraction or a URL takes quadratic time
     FEW_KEYS = 64               # so many texts or numbers are cheap to insert, whatever their hashes are
     MEAN_PROBES = 100           # the slots of a dict that a key in a new call may try, on average
-    SET_NEIGHBOURS = 9          # the slots that a set tries after each of those
+    MOST_NEIGHBOURS = 9         # the slots that a set tries after each of those
     MOST_KEY_VALUES = 0x400000  # values
     CACHED_LAYOUTS = 1024       # layouts in a codec
     LONGEST_CACHED_BYTES = 0x4000  # bytes of a layout
@@ -281,7 +281,7 @@ cdef int _check_hashes(Codec codec, object keys, bint in_set) except -1:
 @cython.overflowcheck(False)
 def crowd_together(list hashes not None, bint in_set):
     cdef size_t size = 2 * FEW_KEYS, start, slot, last, rest
-    cdef size_t neighbours = SET_NEIGHBOURS if in_set else 0
+    cdef size_t neighbours = MOST_NEIGHBOURS if in_set else 0
     cdef Py_ssize_t left
     cdef bytearray taken
     while size <= 8 * <size_t>len(hashes):      # each size that the table may have while it grows

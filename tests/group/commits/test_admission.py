@@ -1,4 +1,4 @@
-"""A leader with pending commits decides on callers and keys as the tables of a group of bytes do, which have applied all."""
+"""A leader with pending commits decides on callers and keys as a group of bytes does, which has applied all (rule 88)."""
 
 from __future__ import annotations
 

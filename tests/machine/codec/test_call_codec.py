@@ -215,6 +215,11 @@ def test_callers_and_nodes_have_the_same_limits_but_the_log_has_none(name: str) 
     assert unchecked(box.rows[0]) == unchecked(command_in(Box, data, logged=True).arguments["value"]) == unchecked(bad)
 
 
+def test_a_set_searches_other_slots_than_a_dict() -> None:
+    assert crowd_together([0] * 3000, True)
+    assert not crowd_together(crowded(4096), True)
+
+
 def test_ordinary_keys_do_not_count_as_colliding() -> None:
     for shift in range(0, 130, 6):
         for in_set in False, True:
