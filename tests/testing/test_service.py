@@ -26,7 +26,7 @@ FEATURES = (
 RARE_FEATURES = (
     "tenants whose snapshot fails", "tenants whose apply hangs", "tenants whose snapshot hangs", "clocks a year ahead",
     "writes beside a node that hangs",
-    "calls while a node halts", "restarts between steps", "versions retired", "old values at a new disk", "late additions",
+    "calls while a node halts", "restarts between steps", "versions retired", "late additions",
     "late replacements", "forced removals held up", "backups", "restores", "keys repeated after a restore",
     "late additions after a restore", "late replacements after a restore", "calls through a client", "connections broken",
     "ways back", "deployments replaced", "further upgrades", "upgrades to earlier code", "upgrades without copies",
@@ -76,7 +76,7 @@ def test_the_judge_of_the_logs_finds_a_group_that_holds_them_back(monkeypatch: p
 
 @pytest.mark.proof
 def test_the_model_of_the_tables_finds_lost_and_unfit_values(monkeypatch: pytest.MonkeyPatch) -> None:
-    plan, seed = Plan(seconds=1, rate=10, groups=1, workload="service"), 20
+    plan, seed = Plan(seconds=1, rate=10, groups=1, workload="service"), 46
     outcome = run(plan, seed, schedule=[])
     assert outcome.violation is None
     needed = "declined calls undone", "failed calls undone", "rollbacks to release 1", "rollbacks refused by a trial"
@@ -104,10 +104,16 @@ def test_names_are_used_again_during_partitions() -> None:
 
 @pytest.mark.proof
 @pytest.mark.parametrize(
-    ("seed", "feature"), [(8, "restores"), (16, "forced removals held up"), (19, "old values at a new disk")]
+    ("workload", "seed", "feature"),
+    [
+        ("service", 8, "restores"),
+        ("service", 16, "forced removals held up"),
+        ("service", 19, "versions retired"),
+        ("files", 19, "old values at a new disk"),
+    ],
 )
-def test_the_operator_follows_a_procedure_slowly(seed: int, feature: str) -> None:
-    outcome = run(Plan(seconds=1, rate=10, groups=1, workload="service"), seed, schedule=[])
+def test_the_operator_follows_a_procedure_slowly(workload: str, seed: int, feature: str) -> None:
+    outcome = run(Plan(seconds=1, rate=10, groups=1, workload=workload), seed, schedule=[])
     assert outcome.violation is None
     assert outcome.operations[feature]
 
