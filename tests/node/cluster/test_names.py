@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 import paxos
+from failing import Sum
 from handles import leads
 from marks import proofs
 from paxos.group.group import GroupRuntime
@@ -25,7 +26,7 @@ from ports import free_ports
 from user_machines import Account
 
 
-class ThreadAccount(Account):
+class ThreadSum(Sum):
     own_thread = True
 
 
@@ -42,7 +43,7 @@ class Echo(paxos.StateMachine):
         pass
 
 
-KINDS: dict[str, Any] = {"account": Account, "thread": ThreadAccount, "echo": Echo}
+KINDS: dict[str, Any] = {"account": Account, "thread": ThreadSum, "echo": Echo}
 
 
 def simulate(story: Callable[[SimCluster], Coroutine[Any, Any, None]], nodes: int = 3, **options: Any) -> None:
@@ -59,7 +60,7 @@ async def until(sim: SimCluster, condition: Callable[[], object]) -> None:
 async def shop_on_3_to_5(sim: SimCluster, kind: str = "account") -> paxos.Group:
     """Makes a group whose leader is node 4, with a lease. Returns its handle there."""
     shop = await sim.node(4).create_group("shop", kind=kind, voters=[3, 4, 5])
-    await shop.execute(Account.add(100))
+    await shop.execute(Account.add(100) if kind == "account" else b"100")
     if (leader := await shop.leader()) and leader.node_id != 4:
         await sim.node(leader.node_id).group("shop").admin.transfer(4)
     await until(sim, lambda: leads(shop))
@@ -67,11 +68,12 @@ async def shop_on_3_to_5(sim: SimCluster, kind: str = "account") -> paxos.Group:
     return shop
 
 
-async def works(group: paxos.Group) -> list[object]:
+async def works(group: paxos.Group, kind: str = "account") -> list[object]:
     """Returns the results of all calls that still succeed."""
+    get, add = (Account.get(), Account.add(0)) if kind == "account" else (None, b"0")
     calls: list[Callable[[], Awaitable[object]]] = [
-        lambda: group.read(Account.get(), consistency="lease"), lambda: group.read(Account.get()),
-        lambda: group.propose(Account.add(0)), lambda: group.execute(Account.add(0), timeout=5),
+        lambda: group.read(get, consistency="lease"), lambda: group.read(get),
+        lambda: group.propose(add), lambda: group.execute(add, timeout=5),
     ]  # fmt: skip
     results = []
     for call in calls:
@@ -115,6 +117,7 @@ def test_nodes_that_do_not_hear_of_a_drop_cannot_use_the_group(kind: str) -> Non
 
     async def story(sim: SimCluster) -> None:
         old = await shop_on_3_to_5(sim, kind)
+        assert await works(old, kind) == [100] * 4
         if not leads(sim.node(1)):
             await (sim.leader() or sim.node(1)).admin.transfer(1)
         sim.partition([1, 2], [4, 5])
@@ -123,12 +126,12 @@ def test_nodes_that_do_not_hear_of_a_drop_cannot_use_the_group(kind: str) -> Non
         assert await new.execute(Account.add(1)) == 1
         sim.partition([1, 2, 3], [4, 5])
         assert [group.id for group in await sim.node(4).groups()] == [1]
-        assert await works(old) == []
+        assert await works(old, kind) == []
         for node in (4, 5):
             await sim.crash(node)
             await sim.start(node)
         await sim.sleep(3)
-        assert await works(sim.node(5).group("shop")) == []
+        assert await works(sim.node(5).group("shop"), kind) == []
 
     simulate(story, 5)
 
