@@ -70,7 +70,10 @@ def values(data: bytes) -> None:
 
 
 def tables(data: bytes) -> None:
-    """The input has the schema, the attributes with the list of the tables, and the rows of each table. A checksum of 0 is repaired."""
+    """The input has the schema, the attributes with the list of the tables, and the rows of each table.
+
+    A checksum of 0 is repaired.
+    """
     if _has_known_cost(data) or _may_multiply(data):
         return
     recorded, _, rest = data.partition(CUT)
