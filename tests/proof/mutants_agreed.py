@@ -80,7 +80,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "native/engine/_timeline.pyx:advance",
         "self.steady += passed",
         "self.steady = max(self.steady, stamp.time)",
-        hunt="service",
+        hunt="files",
     ),
     Mutant(
         "new-leader-keeps-its-measurement",
@@ -120,7 +120,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:snapshot",
         "self.in_force",
         "1",
-        hunt="service",
+        hunt="files",
     ),
     Mutant(
         "versions-of-kinds-not-in-checkpoints",
@@ -358,6 +358,14 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/keys.py:take",
         "entry[0] != fingerprint",
         "False",
+        hunt="files",
+    ),
+    Mutant(
+        "key-takes-another-command",
+        "39: a typed call with a used key gets the result of another command",
+        "group/system/keys.py:take_outcomes",
+        "first in (fingerprint, NO_FINGERPRINT)",
+        "True",
         hunt="service",
     ),
     Mutant(
