@@ -42,7 +42,7 @@ cdef void replica_pump(Replica *r, int64_t now) noexcept nogil
 # Begins to hand the leadership over to `node`, or to the most suitable node if `node` is 0.
 # Returns False if this node is not the established leader, or if the node that should take over cannot do so now.
 cdef bint replica_transfer(Replica *r, int64_t now, uint32_t node) noexcept nogil
-# Answers EFFECT_LEADER_BUSY: this node could take over, and run the requests (rule 90).
+# Answers EFFECT_LEADER_BUSY: this node could take over, and run the requests (rule 78).
 cdef void replica_offer(Replica *r, int64_t now) noexcept nogil
 # Proposes a new length of leases in ns. With length 0 there are no leases.
 # Returns False if this node is not the established leader, or if the length is above LEASE_MAX_NS.

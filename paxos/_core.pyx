@@ -249,7 +249,7 @@ cdef void _answer_heartbeat(Replica *r, uint32_t to, const Ballot *ballot, uint6
     # While another leader may hold a lease from this node, this node cannot take over. So it reports priority 0.
     reply.priority = r.options.priority if r.may_lead and not leadership_bound(r, ballot, ballot) else 0
     if r.now < r.spared_until:
-        reply.priority = min(reply.priority, 1)     # or the leadership would come back at once (rule 90)
+        reply.priority = min(reply.priority, 1)     # or the leadership would come back at once (rule 78)
     reply.full = r.disk_full
     frame_end(r, NULL)
 

@@ -53,6 +53,7 @@ from paxos.native.engine.engine_events import (
     ClusterFormed,
     EngineEvent,
     FellBehind,
+    GivenRequest,
     LeaderBusy,
     LeaderChanged,
     LeadershipChosen,
@@ -60,7 +61,6 @@ from paxos.native.engine.engine_events import (
     MembershipChanged,
     PeerMessage,
     ReadAnswer,
-    Request,
 )
 
 #: A checkpoint of a new group waits this many ns for the first instance.
@@ -84,7 +84,6 @@ class GroupRuntime:
     kind: str
     engine: GroupEngine
     state: GroupState
-    alarms: Alarms
     guard: Guard
     tasks: Tasks
     #: The tasks whose steps do not wait for the state machines. Same as ``tasks`` if no method runs on another thread.
@@ -118,6 +117,10 @@ class GroupRuntime:
     def name(self) -> str:
         """The name of the group. The first group has none."""
         return self.state.name
+
+    @property
+    def alarms(self) -> Alarms:
+        return self.guard.alarms
 
     @property
     def node_id(self) -> int:
@@ -385,7 +388,7 @@ class GroupRuntime:
             self.reads.readable(event.index, event.token)
         elif type(event) is PeerMessage:
             self.guard(self.peers.receive, event.node, event.data)
-        elif type(event) is Request:
+        elif type(event) is GivenRequest:
             if self.committer is not None:
                 self.committer.inbox.append(event)
             else:  # this node has other state machines than its group, or could not make them

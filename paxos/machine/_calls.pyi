@@ -83,7 +83,7 @@ class NotUndone(SystemError):
     """A transaction has failed, and its changes may remain. The state machine must not be used again."""
 
 @final
-class Runner:
+class CommandRunner:
     """Runs the commands and timers of one object, each in a transaction and within the time limit.
 
     ``refused(error)`` returns the outcome of a call that does not fit the class. ``failed(what, error)`` gets each undeclared

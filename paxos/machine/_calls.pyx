@@ -171,7 +171,7 @@ class NotUndone(SystemError):
 
 
 @cython.final
-cdef class Runner:
+cdef class CommandRunner:
     """See the stub _calls.pyi."""
 
     cdef Decoder calls
@@ -266,7 +266,7 @@ cdef class Runner:
         return outcome
 
     cdef bytes failure(self, CallPlan plan, error):
-        """Reports an undeclared exception, and returns its outcome (rule 89)."""
+        """Reports an undeclared exception, and returns its outcome (rule 64)."""
         if self.failed is None or ends_process(error):
             raise error
         label = type(self.machine).__name__ if plan is None else plan.label

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 from paxos.errors import ConfigError, InvalidValue, VersionRefused
 from paxos.machine import outcomes
 from paxos.machine._call_limit import CallClock
-from paxos.machine._calls import ANSWERING, Answerer, Runner
+from paxos.machine._calls import ANSWERING, Answerer, CommandRunner
 from paxos.machine.codec.errors import Malformed, MissingResource, NotInForce, Unknown
 from paxos.machine.codec.hints import annotated_names, signature_of
 from paxos.machine.codec.texts import brief
@@ -157,7 +157,9 @@ class Replicated(StateMachine):
         running = _running_of(self)
         if running.applied is not None:
             return running.applied.apply_batch(instance, values)
-        return Runner(self, running.state.rules, running.transaction, partial(unknown_command, self), None).run(values)
+        return CommandRunner(self, running.state.rules, running.transaction, partial(unknown_command, self), None).run(
+            values
+        )
 
     def _paxos_refuse(self, value: bytes) -> None:
         """Raises an error if neither this class nor a frozen copy accepts ``value`` as a command."""

@@ -1,4 +1,4 @@
-"""The state on which a leader runs commands, ahead of the applied one (rules 86 and 89)."""
+"""The state on which a leader runs commands, ahead of the applied one (rules 86 and 64)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from paxos.machine._calls import Runner
+from paxos.machine._calls import CommandRunner
 from paxos.machine.context import Context
 from paxos.machine.declarations import rules_of
 from paxos.machine.replicated import applied_state, first_state, object_beside, unknown_command
@@ -27,7 +27,7 @@ class Tentative:
     The first changes are those that the class itself makes: the state of ``__init__``, another schema, or new indexes.
     Raises TypeError if the data do not fit the class. ``failed(what, error)`` gets each undeclared exception of a command.
 
-    See :class:`Runner` for ``run``, ``wake`` and ``ask``, and :class:`Journal` for the other methods.
+    See :class:`CommandRunner` for ``run``, ``wake`` and ``ask``, and :class:`Journal` for the other methods.
     """
 
     def __init__(
@@ -49,7 +49,7 @@ class Tentative:
                 f"the first rows or the new indexes of {kind.__name__} are larger than {MOST_COMMIT_BYTES:,} bytes. Begin with "
                 "an empty table, and fill it in pages with a command"
             ) from None
-        runner = Runner(self.machine, rules_of(kind), transaction, partial(unknown_command, root), failed)
+        runner = CommandRunner(self.machine, rules_of(kind), transaction, partial(unknown_command, root), failed)
         self.run, self.wake, self.ask = runner.run, runner.wake, runner.ask
         self.take, self.checksum = self._journal.take, self._journal.checksum
 

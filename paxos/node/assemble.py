@@ -27,7 +27,7 @@ from paxos.group.checks.divergence import Divergence
 from paxos.group.checks.skip_vote import Skipping
 from paxos.group.commits.committer import Committer
 from paxos.group.commits.relief import Relief
-from paxos.group.commits.sender import Sender
+from paxos.group.commits.sender import CommitSender
 from paxos.group.events.publisher import Publisher
 from paxos.group.group import GroupRuntime
 from paxos.group.life_cycle.last_resort import LastResort
@@ -286,10 +286,10 @@ class _GroupBuilder:
         publisher = Publisher(engine, applier, reads, leadership, proposals.choice, tasks.background)
         committer = None
         if machines.is_typed:
-            sender, unique = Sender(engine, proposals, self._own[0]), proposals.unique().encode() + platform.salt
+            sender, unique = CommitSender(engine, proposals, self._own[0]), proposals.unique().encode() + platform.salt
             committer = Committer(engine, applier, sender, tasks.background, alarms, unique)
         group = GroupRuntime(
-            id_, kind, engine, state, alarms, guard, tasks, upkeep, peers, proposals, applier, reads, leadership, members,
+            id_, kind, engine, state, guard, tasks, upkeep, peers, proposals, applier, reads, leadership, members,
             checkpoints, divergence, Checks(engine, peers, applier, proposals), skip_vote, last_resort, fetcher, recovery,
             publisher, committer, self._relief,
         )  # fmt: skip

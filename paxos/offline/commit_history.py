@@ -18,7 +18,7 @@ from paxos.machine.codec.errors import Malformed, MissingResource
 from paxos.machine.codec.row_codec import BareCodec
 from paxos.machine.outcomes import for_people
 from paxos.machine.tables._keys import decode_key
-from paxos.machine.tables.applied import Change, read_changes
+from paxos.machine.tables.applied import LoggedChange, read_changes
 from paxos.machine.tables.enum_keys import KeyEnum, with_enums
 from paxos.machine.tables.stored import NO_STATE, StoredState
 from paxos.machine.tables.view import Recorded
@@ -68,7 +68,7 @@ class _Layout:
         self._key_types = {name: with_enums(each.key_type, KeyEnum.with_texts) for name, each in state.tables.items()}
         self._codec = BareCodec(Recorded.decode(state.recorded).forms if state.recorded else {})
 
-    def decode(self, table: str, change: Change) -> RowChange:
+    def decode(self, table: str, change: LoggedChange) -> RowChange:
         if change.kind == "clear":
             return RowChange(change.kind, table)
         key = _read(partial(decode_key, self._key_types[table]) if table else bytes.decode, change.key)

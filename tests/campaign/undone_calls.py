@@ -1,4 +1,4 @@
-"""A part of the workload ``service``: commands and timers that meet an error of the host, or the time limit (rule 89)."""
+"""A part of the workload ``service``: commands and timers that meet an error of the host, or the time limit (rule 64)."""
 
 from __future__ import annotations
 

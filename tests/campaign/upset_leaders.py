@@ -11,7 +11,7 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from paxos.errors import OutcomeUnknown, Refused
-from paxos.group.commits.sender import Sender
+from paxos.group.commits.sender import CommitSender
 from paxos.group.system.records import Quota
 from paxos.group.tasks.completion import NOBODY
 from paxos.testing.cluster import SECOND
@@ -20,7 +20,7 @@ from paxos.testing.simcluster import SimCluster
 
 __all__ = ["upset_leaders"]
 
-#: A leader hands over after one second (rule 90).
+#: A leader hands over after one second (rule 78).
 BLOCKED_SECONDS: Final = 0.05, 0.9, 1.2, 3.0
 
 
@@ -51,15 +51,15 @@ async def _change_bases(sim: SimCluster, groups: Sequence[str], hits: Counter[st
 async def _overtake_commits(sim: SimCluster) -> None:
     """In half of the runs, puts such a record just before some commits. A random time would rarely hit that moment."""
     dice = random.Random(f"overtaken {sim.seed}")
-    share, send = dice.choice([0, 0, 0.05, 0.3]), Sender.send
+    share, send = dice.choice([0, 0, 0.05, 0.3]), CommitSender.send
 
-    def send_late(sender: Sender, *arguments: Any) -> None:
+    def send_late(sender: CommitSender, *arguments: Any) -> None:
         if dice.random() < share:
             with suppress(Refused):
                 sender.proposals.submit_record(NOBODY, Quota(0).encode(), 1)
         send(sender, *arguments)
 
-    with patch.object(Sender, "send", send_late):
+    with patch.object(CommitSender, "send", send_late):
         await asyncio.sleep(sim.seconds - sim.now)
 
 

@@ -100,7 +100,7 @@ class Life:
                 machine.start()
 
     def check_typed_groups(self, found: Mapping[Machine, dict[str, paxos.NodeStatus]]) -> None:
-        """No call and no fault may stop a typed group at a node, or make its rows differ (rule 89)."""
+        """No call and no fault may stop a typed group at a node, or make its rows differ (rule 64)."""
         for machine, statuses in found.items():
             for name in statuses.keys() & TYPED:
                 status, place = statuses[name], f"node {machine.id} in the group {name!r}"

@@ -23,6 +23,8 @@ PUBLIC = {"_replace", "_asdict", "_fields", "_make", "_exit", "_getframe", "_cur
 #: By module: the objects whose attributes it assigns, because they are no parts of the package.
 NO_PARTS = {
     "paxos.machine.deploy.borrowed": {"assignment"},  # a node of a syntax tree
+    "paxos.machine.replicated": {"transaction"},  # of an object that it is making
+    "paxos.machine.tables.stored": {"empty", "rows"},  # the rows that it is making
     "paxos.kv.machine": {"state", "self._state"},  # the data of the service, without methods
     "paxos.offline.recovery.recover": {"found", "report"},  # the report that it is writing
     "paxos.remote.server.tls_transport": {"context"},  # of the standard library

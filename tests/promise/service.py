@@ -67,7 +67,7 @@ class Bank(paxos.Replicated):
 
     @paxos.query
     def books(self) -> tuple[list[Payment], dict[str, Decimal], list[str]]:
-        return [*self.payments.values()], dict(self.balances), list(self.names)
+        return [*self.payments.values()], dict(self.balances), sorted(self.names)
 
 
 KINDS = {
@@ -180,7 +180,7 @@ def _check_bank(bank: paxos.SyncGroup, name: str, cursor: str, restored: bool) -
         with pytest.raises(paxos.Fenced):
             bank.execute(Bank.pay(other), key=f"given up {number}")
     balances = {f"Zoë{name}": Decimal("3.20"), "Ada": Decimal(-3)}
-    assert bank.read(Bank.books(), timeout=DEADLINE) == (paid, balances, list(balances))
+    assert bank.read(Bank.books(), timeout=DEADLINE) == (paid, balances, sorted(balances))
     if restored:  # a restore begins a new epoch
         with pytest.raises(paxos.EventsLost):
             bank.events(after=cursor, timeout=DEADLINE)

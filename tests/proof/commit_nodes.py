@@ -14,13 +14,13 @@ from typing import Any
 import paxos
 from paxos.group.calls.large_values import LargeValueBudget
 from paxos.group.commits.committer import Committer
-from paxos.group.commits.sender import Sender
+from paxos.group.commits.sender import CommitSender
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import Commit, ValuePart
 from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.completion import fail
-from paxos.native.engine.engine_events import Request
+from paxos.native.engine.engine_events import GivenRequest
 
 SECOND = 10**9
 #: The length of a lease, and the delay of a timer.
@@ -130,7 +130,7 @@ class Proposal:
 
 
 class Node:
-    """One process. For its ``Committer`` and its ``Sender``, it plays the engine, the applier and the other parts of a group."""
+    """One process. For its ``Committer`` and its ``CommitSender``, it plays the engine, the applier and the other parts of a group."""
 
     applying = suspended = False
     meter = SimpleNamespace(call_begins=int)
@@ -145,19 +145,19 @@ class Node:
         #: The receipts that the engine has given out under this ballot, and has not proposed yet.
         self.taken: set[bytes] = set()
         #: What the engine has told Python, apart from the instances. A number is a new ``round``.
-        self.events: deque[Request | int] = deque()
+        self.events: deque[GivenRequest | int] = deque()
         self.awaited: dict[int, Any] = {}
         self.timers: list[tuple[float, Callable[[], object]]] = []
         self.alarms: list[tuple[str, BaseException | None]] = []
         self._seqs, self._refused = count(), []
         self.large = SimpleNamespace(budget=LargeValueBudget(0, (), (PART_BYTES, PART_BYTES // 2)))
         self.background, self.lacks_memory = self, False
-        self.committer = Committer(self, self, Sender(self, self, id_), self, self, self.unique().encode())
+        self.committer = Committer(self, self, CommitSender(self, self, id_), self, self, self.unique().encode())
 
     def hear(self) -> None:
         """Gives the events of the engine to Python."""
         while self.events:
-            if isinstance(event := self.events.popleft(), Request):
+            if isinstance(event := self.events.popleft(), GivenRequest):
                 self.committer.inbox.append(event)
             else:
                 self.committer.follow_leader(self.id if event else 0, event)

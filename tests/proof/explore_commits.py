@@ -1,4 +1,4 @@
-"""Explores the commits of a typed group (rules 86 to 89). ``commit_nodes`` has the two nodes, and ``commit_judge`` the checks.
+"""Explores the commits of a typed group (rules 64 and 86 to 88). ``commit_nodes`` has the two nodes, and ``commit_judge`` the checks.
 
 Both nodes may lead at once. The log is worse than a real one: it takes proposals in any order, twice, or never. A *story* is a
 list of steps, and each step names a method ``do_...`` of ``World``. A step that finds nothing to do has no effect. ``Stories``
@@ -23,7 +23,7 @@ from paxos.group.tasks.completion import complete
 from paxos.machine import tentative
 from paxos.machine.tables.applied import AppliedState
 from paxos.machine.tables.stored import stores_in
-from paxos.native.engine.engine_events import Request, RequestEnd
+from paxos.native.engine.engine_events import GivenRequest, RequestEnd
 from paxos.testing import Violation
 from proof.commit_judge import Call, Truth, is_refusal
 from proof.commit_nodes import PART_BYTES, SECOND, Desk, Node, Proposal, machines_of, restore, saved
@@ -237,7 +237,7 @@ class World:
             into, values = r.CALLS_ID if values else r.SYSTEM_ID, [call.head.encode(), *values]
         node.taken.add(receipt)
         wall = self.now + (100 - 20 * node.id) * SECOND
-        node.events.append(Request(0, into, values, receipt, node.applied + 1, wall - node.now()))
+        node.events.append(GivenRequest(0, into, values, receipt, node.applied + 1, wall - node.now()))
 
     def do_record(self, name: str) -> None:
         self.proposed.append(Proposal(RECORDS[name].encode(), []))

@@ -241,7 +241,7 @@ EXPLORED_COMMITS: Final = (
     ),
     _explored(
         "timer-pause-not-committed",
-        "89: the next leader does not know that a timer pauses",
+        "64: the next leader does not know that a timer pauses",
         "group/commits/branch.py:end",
         "if timers.pauses:",
         "if False:",

@@ -1,4 +1,4 @@
-"""Mutants of rules 87 and 90: requests, their receipts, and a busy leader."""
+"""Mutants of rules 87 and 78: requests, their receipts, and a busy leader."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ REQUESTS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "own-command-causes-a-hand-over",
-        "90: a leader asks for relief while it runs a command of the group",
+        "78: a leader asks for relief while it runs a command of the group",
         "native/protocol/_requests.pyx:requests_watch",
         " or r.python_works",
         "",
@@ -81,7 +81,7 @@ REQUESTS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "late-offer-is-taken",
-        "90: a leader hands over although it is no longer busy",
+        "78: a leader hands over although it is no longer busy",
         "native/protocol/_requests.pyx:requests_relieve",
         "r.wants_relief and ",
         "",
@@ -89,7 +89,7 @@ REQUESTS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "relieved-leader-not-spared",
-        "90: a busy node with a high priority gets its group back at once",
+        "78: a busy node with a high priority gets its group back at once",
         "native/protocol/_requests.pyx:requests_relieve",
         "r.now + SPARED_NS",
         "SPARED_NS",
@@ -97,7 +97,7 @@ REQUESTS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "blocked-voter-offers-relief",
-        "90: a voter offers to take over although its thread was blocked just now",
+        "78: a voter offers to take over although its thread was blocked just now",
         "group/commits/relief.py:answer",
         " and now >= self._declines_until",
         "",
@@ -105,7 +105,7 @@ REQUESTS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "commands-look-like-other-work",
-        "90: the engine does not learn that the group's own command runs",
+        "78: the engine does not learn that the group's own command runs",
         "group/commits/committer.py:_commit",
         "set_working(True)",
         "set_working(False)",

@@ -168,7 +168,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "overdue-call-repeated",
-        "89: a retry has a call whose caller has given up",
+        "64: a retry has a call whose caller has given up",
         "group/calls/deadlines.py:still_wanted",
         " if deadline >= since",
         "",
@@ -176,7 +176,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "node-repeats-an-overdue-call",
-        "89: a node repeats a client's mixed batch until its last deadline",
+        "64: a node repeats a client's mixed batch until its last deadline",
         "remote/client/write_attempts.py:call",
         "if self.retry.doubt:",
         "if False:",
@@ -184,15 +184,15 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "deaths-of-commands-counted",
-        "89: a node that has died twice in a command runs no more commands",
+        "64: a node that has died twice in a command runs no more commands",
         "group/applying/deaths.py:count",
-        "call[:2] == (UNLOGGED, VALUE)",
+        "call[:2] == (UNLOGGED_INSTANCE, VALUE)",
         "False",
         hunt=DEADLY + "test_a_deadly_command_ends_with_its_timeout_and_its_neighbour_succeeds",
     ),
     Mutant(
         "timer-acquitted-without-a-run",
-        "89: a commit in which the timer is not due clears its count",
+        "64: a commit in which the timer is not due clears its count",
         "group/applying/deaths.py:run_alone",
         "is_logged or self.is_met",
         "True",
@@ -200,7 +200,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "deadly-timer-tries-again",
-        "89: a deadly timer pauses only as long as one that has raised",
+        "64: a deadly timer pauses only as long as one that has raised",
         "group/commits/timers.py:_pause",
         "isinstance(error, ValueHeld)",
         "False",

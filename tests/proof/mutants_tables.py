@@ -61,7 +61,7 @@ TABLES = (
     ),
     Mutant(
         "short-loop-is-interrupted",
-        "89: the time limit breaks off a clean-up",
+        "64: the time limit breaks off a clean-up",
         "machine/_call_limit.pyx:is_old",
         ">= LEAST_TICKS",
         ">= 1",

@@ -1,6 +1,6 @@
 """Counts how often the process has died in a call, and keeps the node from running this call a third time (rule 17).
 
-A restart by the operator allows one more attempt. Typed commands are not counted, because no log has them (rule 89).
+A restart by the operator allows one more attempt. Typed commands are not counted, because no log has them (rule 64).
 The counts are only hints. Their loss costs more attempts, and they never count as a vote.
 """
 
@@ -18,7 +18,7 @@ import msgspec
 from paxos.errors import group_title
 from paxos.group.system.machines import Machines, ValueHeld
 from paxos.logger import logger
-from paxos.native.engine._running import SIZE, SWITCH, UNLOGGED, VALUE, CallSlots, RunningCall
+from paxos.native.engine._running import SIZE, SWITCH, UNLOGGED_INSTANCE, VALUE, CallSlots, RunningCall
 from paxos.native.log import quarantine_mark
 from paxos.native.log._python_files import Files
 
@@ -77,7 +77,7 @@ class Deaths:
         """Counts the calls that the last process has left in ``memory``. The calls of this process then use it."""
         self.slots, newest = CallSlots(memory), None
         for _, group, call in (calls := self.slots.calls()):
-            if call[:2] == (UNLOGGED, VALUE):
+            if call[:2] == (UNLOGGED_INSTANCE, VALUE):
                 continue
             if group in self.suspects and self.suspects[group].call == call:
                 newest = self.suspects[group]  # an older suspect has run alone, and the process has survived that
@@ -116,7 +116,7 @@ class _Inquiry(msgspec.Struct):
 
     def run_alone(self, work: Callable[..., object], *arguments: object) -> object:
         """Suspects take turns, so that a second death does not count against a call that has only run beside the culprit."""
-        is_logged, self.is_met = self.suspect.call[0] != UNLOGGED, False
+        is_logged, self.is_met = self.suspect.call[0] != UNLOGGED_INSTANCE, False
         has_turn = is_logged and self.deaths.turn.acquire(timeout=self.deaths.patience)  # no commit must wait
         try:
             result = work(*arguments)

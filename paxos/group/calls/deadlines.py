@@ -1,7 +1,7 @@
 """Lets calls with different timeouts share a batch, at a node or at a client (rule 39).
 
 Such a *mixed* batch lasts until its last deadline, so no call fails another one. This module ends the other calls on time.
-Retries leave these calls out, or one that ends the leader's process would go on doing so (rule 89).
+Retries leave these calls out, or one that ends the leader's process would go on doing so (rule 64).
 """
 
 from __future__ import annotations

@@ -92,7 +92,6 @@ class Proposals(Callers):
         "_names",
         "_no_room",
         "_options",
-        "_ran",
         "_rider",
         "_state",
         "_validating",
@@ -126,7 +125,6 @@ class Proposals(Callers):
         self.machines, self.choice = machines, Choice(machines)
         self._options = options
         self._held: _Held | None = None
-        self._ran = -1, -1
         self._late_at = 0  # the time of the next scan for overdue proposals
         self._no_room: str | None = None  # why this node refuses values for the user's state machines
         self._rider: tuple[Completion, bytes] | None = None  # a record to piggyback on the next proposal
@@ -512,13 +510,13 @@ class Proposals(Callers):
 
     def note_run(self, begun: int, ended: int) -> None:
         """Notes when this node has made the commit whose callers it answers next."""
-        self._ran = begun, ended
+        self.slow.note_run(self._state.name, begun, ended)
 
     def slow_write(
         self, caller: object, called: int, moment: int, taken: int, begun: int, ended: int, now: int
     ) -> None:
         if _is_call(caller):
-            ran = self._ran if self._ran[0] >= called else None
+            ran = self.slow.run_since(self._state.name, called)
             course = Course(moment, taken, begun, ended, getattr(caller, "gathered", 0), ran)
             self.slow.answered(self._state.name, "write", called, course, now, alone=self._engine.alone)
 

@@ -130,6 +130,7 @@ class SlowCalls:
         self._calls: deque[tuple[int, SlowCall]] = deque(maxlen=8)
         self._notable: deque[tuple[int, bool, SlowCommand]] = deque(maxlen=64)
         self._commands: deque[tuple[int, SlowCommand]] = deque(maxlen=256)
+        self._last_run = "", -1, -1
         self._simulated = simulated
         self._collections = deque([self._full_collections()], maxlen=2)  # at the last two calls of `end_quiet`
 
@@ -167,6 +168,15 @@ class SlowCalls:
         self._notable.append((ended, apart, command))
         if command.seconds * 1e9 >= self._limit:
             self._commands.append((ended, command))
+
+    def note_run(self, group: str, begun: int, ended: int) -> None:
+        """Notes when this node has made the commit that it applies now."""
+        self._last_run = group, begun, ended
+
+    def run_since(self, group: str, called: int) -> tuple[int, int] | None:
+        """Returns ``Course.ran`` for a call that gets its answer now."""
+        name, begun, ended = self._last_run
+        return (begun, ended) if name == group and begun >= called else None
 
     def answered(self, group: str, kind: str, called: int, course: Course, now: int, *, alone: bool) -> None:
         """Reports a call that has got its result. ``alone``: its group has no other node."""

@@ -22,7 +22,7 @@ DIVERGED_BYTES: Final = 16 << 20
 DIVERGED_DIVISOR: Final = 16
 
 
-class Pending(msgspec.Struct):
+class PendingCommit(msgspec.Struct):
     """What the leader remembers of a commit until it is applied."""
 
     base: bytes
@@ -67,7 +67,7 @@ class Branch:
         self._admission, self._failures = Admission(system), _Failures()
         self._requests: list[r.Answered] = []
         #: The commits that are made, but not applied yet.
-        self.pending: deque[Pending] = deque()
+        self.pending: deque[PendingCommit] = deque()
         self.pending_bytes = 0
         failed = self._failures.setdefault
         self.states = {
@@ -160,7 +160,9 @@ class Branch:
             base, self._tip, self._steady, self._time, due_ns(first), requests, changes, pauses, self.switch
         ).encode()
         claims, failures = self._admission.end_commit(), self._failures.take()
-        self.pending.append(Pending(base, self._tip, self._made_at, now, len(commit), checksums, claims, failures))
+        self.pending.append(
+            PendingCommit(base, self._tip, self._made_at, now, len(commit), checksums, claims, failures)
+        )
         self.pending_bytes += len(commit)
         return commit
 

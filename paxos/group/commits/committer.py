@@ -3,7 +3,7 @@
     any node             the leader                                          each node
     a request  ------->  the engine hands it to `Committer`
                          `Branch` runs its calls on the tentative state
-                         `Sender` proposes the commit, with receipts  ---->  `CommitChain` applies it on its base
+                         `CommitSender` proposes a commit and receipts  --->  `CommitApplier` applies it on its base
     the answer <-----------------------------------------------------------  the receipt finds its caller
 
 Nothing here answers a caller, and no read sees the tentative state. So a leader may drop its branch at any time.
@@ -20,7 +20,7 @@ from typing import Final
 from paxos.alarm import Alarms, ends_process
 from paxos.group.applying.applier import Applier
 from paxos.group.commits.branch import Branch
-from paxos.group.commits.sender import Sender, give_back
+from paxos.group.commits.sender import CommitSender, give_back
 from paxos.group.commits.timers import how_to_resume
 from paxos.group.system.deploy.code_in_force import Plan
 from paxos.group.system.machines import ValueHeld
@@ -28,7 +28,7 @@ from paxos.group.system.records import COMMIT_ID_BYTES, Commit, Switch
 from paxos.group.tasks.background import Background
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._running import SWITCH
-from paxos.native.engine.engine_events import Request
+from paxos.native.engine.engine_events import GivenRequest
 
 #: A commit takes no further request after this many ns or bytes. The disks then work while the leader runs the next one.
 COMMIT_NS: Final = 2_000_000
@@ -37,7 +37,7 @@ COMMIT_BYTES: Final = 128 << 10
 PENDING_BYTES: Final = 16 << 20
 #: A group without commits for this many seconds frees its tentative state.
 IDLE_SECONDS: Final = 10
-#: A leader without the code keeps its requests for so many seconds, so that its engine looks for a voter that has it (rule 90).
+#: A leader without the code keeps its requests for so many seconds, so that its engine looks for a voter that has it (rule 78).
 KEEP_SECONDS: Final = 2
 #: If it finds none, it refuses requests at once. It looks again this many seconds after it began.
 KEEP_EVERY_SECONDS: Final = 10
@@ -55,7 +55,7 @@ class Committer:
         self,
         engine: GroupEngine,
         applier: Applier,
-        sender: Sender,
+        sender: CommitSender,
         background: Background,
         alarms: Alarms,
         unique: bytes,
@@ -64,7 +64,7 @@ class Committer:
         self._background, self._alarms = background, alarms
         self._system, self._agreed = applier.machines.system, applier.machines.agreed
         #: The requests that the engine has handed to this node, in their order.
-        self.inbox: deque[Request] = deque()
+        self.inbox: deque[GivenRequest] = deque()
         self._ids = itertools.count(int.from_bytes(blake2b(unique, digest_size=COMMIT_ID_BYTES - 1).digest()))
         self._branch: Branch | None = None
         self._ballot = 0, 0

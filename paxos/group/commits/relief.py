@@ -1,4 +1,4 @@
-"""Answers a leader that cannot run its calls, and asks which voter could (rule 90).
+"""Answers a leader that cannot run its calls, and asks which voter could (rule 78).
 
 The engine of the leader asks by itself, because its Python code may be blocked. See native/protocol/_requests.
 """

@@ -25,7 +25,7 @@ def give_back(engine: GroupEngine, receipts: list[bytes], *, has_run: bool) -> N
             engine.submit_commit(GiveBack(0 if has_run else len(receipts)).encode(), receipts, _NO_DEADLINE_NS)
 
 
-class Sender:
+class CommitSender:
     """The commits of one group on their way into the log. Use it on the applying thread only."""
 
     def __init__(self, engine: GroupEngine, proposals: Proposals, node_id: int) -> None:

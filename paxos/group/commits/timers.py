@@ -1,6 +1,6 @@
 """Runs the timers of a typed state machine at the leader.
 
-A timer that has raised an exception pauses for a while. One that has ended the process twice pauses until ``Resume`` (rule 89).
+A timer that has raised an exception pauses for a while. One that has ended the process twice pauses until ``Resume`` (rule 64).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from paxos.native.engine._running import NEXT_WAKE, TIMER, RunningCall
 FIRST_PAUSE_SECONDS: Final = 1.0
 LONGEST_PAUSE_SECONDS: Final = 300.0
 #: A pause counts from the beginning of its commit. After the time limit, it must outlast the run, or commands would starve.
-LIMITS_PER_PAUSE: Final = 3
+TIME_LIMIT_FACTOR: Final = 3
 #: The name of the timer of the whole class. While it pauses, each recipe among the bases runs its own, under its own name.
 WHOLE: Final = ""
 _NO_PAUSE: Final = 0.0, 0.0
@@ -121,5 +121,5 @@ class Timers:
         self._failed(f"{type(self._state.machine).__name__}.{method} has raised {type_name(type(error))}", error)
         length = min(2 * self.pauses.get(name, _NO_PAUSE)[1] or FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         if isinstance(error, TimeoutError):
-            length = max(length, LIMITS_PER_PAUSE * (self._state.machine.time_limit or 0))
+            length = max(length, TIME_LIMIT_FACTOR * (self._state.machine.time_limit or 0))
         self.pauses[name] = self._context.steady + length, length

@@ -143,11 +143,14 @@ class Agreed:
         self.is_typed = bool(self.typed.machines)
         self.times = Timeline(self._context, self.is_typed)
         self._context.share(bare, self.times.last_stamp)
-        self._without_code = self.is_typed and not self.code.name
         if self._without_code:
             self.known = 1, NEWEST_VERSION
         #: Whether this is a first group with typed state machines but no schema yet. No values may be proposed to it meanwhile.
         self.unbound = first and self.is_typed
+
+    @property
+    def _without_code(self) -> bool:
+        return self.is_typed and not self.code.name
 
     @property
     def fast_path(self) -> bool:

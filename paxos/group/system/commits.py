@@ -39,7 +39,7 @@ class _System(Protocol):
     results: Results
 
 
-class CommitChain:
+class CommitApplier:
     """Takes the values for ``COMMITS_ID``, as a state machine would. Use it on the applying thread only."""
 
     __slots__ = ("_emit", "_system", "base", "calls", "states", "watchers")

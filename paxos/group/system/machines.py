@@ -11,7 +11,7 @@ from functools import partial
 from paxos.errors import ConfigError, StateMachineFailed, StorageError
 from paxos.group.system.agreed import is_stamp
 from paxos.group.system.answers import DONE, AnswerCode, Runs, Step
-from paxos.group.system.commits import CommitChain
+from paxos.group.system.commits import CommitApplier
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.records import (
     CALLS_ID,
@@ -70,7 +70,7 @@ class Machines(Storage):
         self.system = SystemMachine(machines, last, table, results)
         #: Whether the log of the group has commits in place of values.
         self.is_typed = self.system.agreed.is_typed
-        self._takers: Mapping[int, StateMachine | CommitChain] = (
+        self._takers: Mapping[int, StateMachine | CommitApplier] = (
             {COMMITS_ID: self.system.commits} if self.is_typed else machines
         )
         #: The id of all values, if there is only one.

@@ -17,7 +17,7 @@ from paxos.group.system import records as r
 from paxos.group.system.agreed import Agreed, is_stamp, saved_position
 from paxos.group.system.answers import DONE, LOST, MALFORMED, TAKEN, Answer, Given, GivenMany, Runs, Step
 from paxos.group.system.callers import CallerTable
-from paxos.group.system.commits import CommitChain
+from paxos.group.system.commits import CommitApplier
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.parts import PartTable
 from paxos.group.system.results import Results
@@ -75,7 +75,7 @@ class SystemMachine(StateMachine):
         self.events = EventLog(self.agreed.context, self.results.tally)
         self.callers = CallerTable()
         self.parts = PartTable()
-        self.commits = CommitChain(self.agreed.typed.machines, self)
+        self.commits = CommitApplier(self.agreed.typed.machines, self)
         self.table = table
         #: The values that this state lacks because they were skipped, each with the instance of its first record (rule 34).
         self.skipped: dict[ValueId, int] = {}

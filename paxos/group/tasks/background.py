@@ -71,10 +71,10 @@ class Guard:
     A ``strict`` guard raises the exceptions instead, so that a simulation fails.
     """
 
-    __slots__ = ("_alarms", "_strict")
+    __slots__ = ("_strict", "alarms")
 
     def __init__(self, alarms: Alarms, strict: bool) -> None:
-        self._alarms = alarms
+        self.alarms = alarms
         self._strict = strict
 
     def __call__(self, call: Callable[..., object], *arguments: object) -> None:
@@ -88,7 +88,7 @@ class Guard:
         """Reports an exception. Raises it if it must end the process, as Ctrl-C does."""
         if self._strict or ends_process(error):
             raise error
-        self._alarms.sound("bug", "a bug, please report it: %s raised %r", source, error, error=error)
+        self.alarms.sound("bug", "a bug, please report it: %s raised %r", source, error, error=error)
 
 
 class _Watch:

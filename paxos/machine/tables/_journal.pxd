@@ -3,7 +3,7 @@ from libc.stdint cimport uint8_t, uint64_t
 from paxos.machine.tables._rows cimport Rows
 
 # The kinds of changes, as the log has them. docs/internals/value-format.md explains them.
-cdef enum:
+cdef enum ChangeCode:
     CALL = 1
     TIMER = 2
     SELECT = 3

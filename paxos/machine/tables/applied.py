@@ -88,7 +88,7 @@ class AppliedState(Sections, StateMachine):
                 shares.pop()
 
 
-class Change(NamedTuple):
+class LoggedChange(NamedTuple):
     """One change of a commit, for tools."""
 
     kind: str
@@ -102,13 +102,13 @@ class Change(NamedTuple):
     in_index: bool = False
 
 
-def read_changes(changes: bytes) -> Iterator[Change]:
+def read_changes(changes: bytes) -> Iterator[LoggedChange]:
     """Yields the changes of a commit for one state machine. Raises ValueError."""
     table, in_index = None, False
     for kind, key, value in split_changes(changes):
         if kind == "select":
             table, in_index = key.partition(INDEX_MARK)[0].decode(), INDEX_MARK in key
         elif kind in ("put", "delete", "clear", "zones"):
-            yield Change(kind, key, value, table, in_index)
+            yield LoggedChange(kind, key, value, table, in_index)
         else:
-            yield Change(kind, key, value)
+            yield LoggedChange(kind, key, value)

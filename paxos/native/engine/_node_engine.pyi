@@ -195,7 +195,7 @@ class GroupEngine:
     def submit_one(self, callers: Callers, completion: Any, value: bytes, timeout: float, machine: int) -> bool:
         """The fast path of ``submit`` for one value. Returns False if the caller must use ``submit``. Raises Overloaded."""
     def submit_request(self, into: int, values: Sequence[bytes | bytearray | memoryview], deadline_ns: int) -> int:
-        """Like ``submit``, but the leader does not propose the chunk. Its Python code gets a Request event (rule 87).
+        """Like ``submit``, but the leader does not propose the chunk. Its Python code gets a GivenRequest event (rule 87).
 
         In ``Chosen.settled``, the chunk has one value: its receipt.
         """
@@ -206,7 +206,7 @@ class GroupEngine:
         ValueError above 64 MiB, and Overloaded only if 65,535 chunks have followed one that still waits.
         """
     def set_working(self, works: bool) -> None:
-        """Says that the applying thread begins or ends making a commit of this group. That causes no hand-over (rule 90)."""
+        """Says that the applying thread begins or ends making a commit of this group. That causes no hand-over (rule 78)."""
     def offer_relief(self) -> None:
         """Answers a LeaderBusy event: this node could run the calls now."""
     def admit(self) -> None:

@@ -31,7 +31,7 @@ from paxos.native.log._values cimport chunk_head, chunk_values
 from paxos.alarm import text_of_peer
 from paxos.native.engine.engine_events import (
     AppliedAhead, ChainAnswer, ChainsDiffer, Chosen, ChunkFailed, ClusterFormed, FellBehind, LogMessage, LeaderChanged,
-    LeaderBusy, LeadershipChosen, MembershipChanged, PeerMessage, ReadAnswer, Request,
+    LeaderBusy, LeadershipChosen, MembershipChanged, PeerMessage, ReadAnswer, GivenRequest,
 )
 from paxos.errors import NodeClosed, Overloaded, ValueTooLarge
 
@@ -214,11 +214,11 @@ cdef object proposals_submit_commit(Queues *d, uint32_t group, bytes record, byt
     cdef size_t size = 4 + <size_t>len(record), count = <size_t>len(receipts) // sizeof(Receipt), i
     cdef Receipt receipt
     if count * sizeof(Receipt) != <size_t>len(receipts):
-        raise ValueError("a receipt must be the field `receipt` of a Request")
+        raise ValueError("a receipt must be the field `receipt` of a GivenRequest")
     for i in range(count):          # a malformed chunk would make the log unreadable
         memcpy(&receipt, <const char *>receipts + i * sizeof(Receipt), sizeof(Receipt))
         if receipt.head.count != 1 or not receipt.head.size == <size_t>receipt.length + 4 == sizeof(Receipt) - sizeof(ChunkHead):
-            raise ValueError("a receipt must be the field `receipt` of a Request")
+            raise ValueError("a receipt must be the field `receipt` of a GivenRequest")
     if q.next_seq - q.oldest >= WINDOW_CHUNKS - 1:
         raise Overloaded(f"{q.next_seq - q.oldest} writes have followed one that is still waiting: try again later")
     cdef Value *unit = value_new(VALUE_BATCH, <uint32_t>count + 1, <uint32_t>(sizeof(ChunkHead) + size + count * sizeof(Receipt)))
@@ -271,7 +271,7 @@ cdef object decode(Queues *d, const Event *e):
 
 
 cdef object decode_request(Queues *d, const Event *e):
-    """Converts a request into a Request event. Returns None if the engine has taken the request back (rule 87)."""
+    """Converts a request into a GivenRequest event. Returns None if the engine has taken the request back (rule 87)."""
     cdef list values = []
     cdef ChunkHead head
     cdef Receipt receipt
@@ -292,7 +292,7 @@ cdef object decode_request(Queues *d, const Event *e):
     receipt.values = <uint32_t>len(values)
     receipt.round = e.a
     wall_offset = None if <int64_t>e.b == INT64_MIN else <int64_t>e.b
-    return Request(e.group, into, values, PyBytes_FromStringAndSize(<const char *>&receipt, sizeof(Receipt)), e.instance, wall_offset)
+    return GivenRequest(e.group, into, values, PyBytes_FromStringAndSize(<const char *>&receipt, sizeof(Receipt)), e.instance, wall_offset)
 
 
 cdef object to_python(Queues *d, const Event *e):

@@ -10,7 +10,7 @@ from paxos.machine._checksums import Tally
 from paxos.native.engine._meter import Meter
 from paxos.native.engine._running import RunningCall
 from paxos.native.engine._timeline import Timeline
-from paxos.native.engine.engine_events import Request, Settled
+from paxos.native.engine.engine_events import GivenRequest, Settled
 
 __test__: dict[str, str]
 _E = TypeVar("_E", bound=BaseException)
@@ -67,7 +67,7 @@ class Receiver:
         self, callers: Callers, timeline: Timeline, tally: Tally, commits: object | None, after_values: _AfterValues | None,
         running: RunningCall,
     ) -> None:  # fmt: skip
-        """``tally`` gets all results. ``commits`` is the ``CommitChain`` of a typed group."""
+        """``tally`` gets all results. ``commits`` is the ``CommitApplier`` of a typed group."""
     #: Whether the next chosen instance may take the fast path. False while something else has to happen first.
     fast_path: bool
     #: True while a method of the state machines is running.
@@ -95,7 +95,7 @@ class Receiver:
     after_values: _AfterValues | None
     def timed(self, apply: Callable[[int, _R], _T], instance: int, runs: _R, apart: bool = False) -> _T:
         """Returns ``apply(instance, runs)``, and tells the meter how long it took. ``apart``: on another thread."""
-    def give_requests_to(self, inbox: deque[Request], run: Callable[[int], object]) -> None:
+    def give_requests_to(self, inbox: deque[GivenRequest], run: Callable[[int], object]) -> None:
         """Lets the fast path append requests to ``inbox``, and call ``run`` with the end of the turn while some wait."""
     def timed_calls(self, work: Callable[[_R], _T], argument: _R) -> _T:
         """Returns ``work(argument)``, which runs calls at the leader. Tells the meter of slow commands."""

@@ -38,8 +38,8 @@ from paxos.native.engine import _running, engine_events
 
 cdef uint32_t FIRST_RESERVED_ID = statemachine.FIRST_RESERVED_ID
 cdef uint32_t JSON_KIND = 0x1101    # the first bytes of a JSON-encoded record; see group/system/records.py
-cdef object Request = engine_events.Request, RequestEnd = engine_events.RequestEnd
-cdef int64_t UNLOGGED = _running.UNLOGGED
+cdef object GivenRequest = engine_events.GivenRequest, RequestEnd = engine_events.RequestEnd
+cdef int64_t UNLOGGED_INSTANCE = _running.UNLOGGED_INSTANCE
 cdef Meter UNUSED = Meter()         # a placeholder, so that compiled code need not check for None
 cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
 
@@ -257,7 +257,7 @@ cdef class Receiver:
         timer.longest = 0
         command_timer_use(timer)
         try:
-            result = self.running.run(UNLOGGED, work, (argument,))
+            result = self.running.run(UNLOGGED_INSTANCE, work, (argument,))
         finally:
             command_timer_use(None)
         ended = clock_now(&meter.clock)
@@ -493,7 +493,7 @@ cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict recei
             item = to_python(d, e)
             if item is None:
                 continue
-            if part is None and type(item) is Request:
+            if part is None and type(item) is GivenRequest:
                 receiver = receivers.get(group)
                 if receiver is not None and receiver.fast_path and receiver.inbox is not None:
                     receiver.inbox.append(item)

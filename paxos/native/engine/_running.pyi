@@ -9,7 +9,7 @@ __test__: dict[str, str]
 _T = TypeVar("_T")
 SIZE: Final[int]
 #: Stands for the instance of the calls, timers and switches of a typed class. They run before they are in any log.
-UNLOGGED: Final[int]
+UNLOGGED_INSTANCE: Final[int]
 VALUE: Final[int]
 TIMER: Final[int]
 NEXT_WAKE: Final[int]

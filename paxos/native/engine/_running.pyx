@@ -23,7 +23,7 @@ cdef enum:
     EXIT_BLOCKED = 75
 
 SIZE = (CALL_SLOTS + 1) * sizeof(Slot)
-UNLOGGED = -2
+UNLOGGED_INSTANCE = -2
 cdef double exit_after = INFINITY
 cdef CallSlots UNREAD = CallSlots(bytearray(SIZE))
 

@@ -50,7 +50,7 @@ class ChunkFailed(GroupEvent):
     code: int
 
 
-class Request(GroupEvent):
+class GivenRequest(GroupEvent):
     """A node has called ``submit_request``, and this node leads. The next LeaderChanged ends the request (rule 87)."""
 
     into: int
@@ -64,7 +64,7 @@ class Request(GroupEvent):
 
 
 class LeaderBusy(GroupEvent):
-    """Requests have waited for a second at the leader, which looks for a voter that could run them (rule 90)."""
+    """Requests have waited for a second at the leader, which looks for a voter that could run them (rule 78)."""
 
     leader: int
     #: The time at which the question reached the engine of this node.

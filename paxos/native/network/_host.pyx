@@ -682,7 +682,7 @@ cdef int wait_time(Native *n) noexcept nogil:
 
 
 cdef void watch_commands(Native *n) noexcept nogil:
-    """Keeps the leadership of a group whose own calls take long. Each next leader would need as long (rule 90)."""
+    """Keeps the leadership of a group whose own calls take long. Each next leader would need as long (rule 78)."""
     cdef int64_t working = shared_get(&n.host.queues.working)
     if n.calls == NULL:
         return

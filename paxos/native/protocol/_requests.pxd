@@ -22,7 +22,7 @@ cdef void requests_answered(Replica *r, const Value *commit) noexcept nogil
 # Called when the leader steps down. Removes and returns the oldest unanswered request, or NULL.
 cdef Chunk *requests_recall(Replica *r) noexcept nogil
 
-# Asks for a voter that can take over, if the requests have waited too long (rule 90).
+# Asks for a voter that can take over, if the requests have waited too long (rule 78).
 cdef void requests_watch(Replica *r) noexcept nogil
 # Handles a RELIEVE with `busy`: the question of a leader, or the offer of a voter.
 cdef void requests_relieve(Replica *r, uint32_t index, const Relieve *body) noexcept nogil

@@ -11,7 +11,7 @@ A *receipt* is a small chunk with the head of its request. So the origin takes i
 Calls take effect only through the commit that has their receipt. A leader that steps down refuses the requests whose receipts it
 has not proposed, even if Python has run them. That is safe, because it proposes a receipt only under the ballot of the request.
 
-**A busy leader (rule 90).** If Python makes no commit for a second while requests wait, the leader asks the voters for relief.
+**A busy leader (rule 78).** If Python makes no commit for a second while requests wait, the leader asks the voters for relief.
 Only the Python code of a voter answers, which shows that its thread is free. The leader hands over to the first one.
 """
 from libc.stdint cimport int64_t, uint32_t, uint64_t

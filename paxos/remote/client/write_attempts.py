@@ -139,7 +139,7 @@ class Attempts:
         """Returns the call of an attempt that begins now."""
         self._begun = self.link.loop.time()
         until = self.retry.until
-        if self.retry.doubt:  # the node must not repeat a call whose caller has given up (rule 89)
+        if self.retry.doubt:  # the node must not repeat a call whose caller has given up (rule 64)
             until = next((each for each in self._earlier if each > self._begun), until)
         left, self._cut_short = max(until - self._begun, 0), until < self.retry.until
         timeout = min(left, self._length)

@@ -1,4 +1,4 @@
-"""A typed command, timer or switch ends the process of one leader after the other, but the group comes back (rule 89)."""
+"""A typed command, timer or switch ends the process of one leader after the other, but the group comes back (rule 64)."""
 
 from __future__ import annotations
 

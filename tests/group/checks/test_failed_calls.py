@@ -1,4 +1,4 @@
-"""A bad call or timer of a typed class fails alone, also while nodes are down (rule 89)."""
+"""A bad call or timer of a typed class fails alone, also while nodes are down (rule 64)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from typing_extensions import override
 
 import paxos
 from failing import Bug, Failing
-from paxos.group.system.commits import CommitChain
+from paxos.group.system.commits import CommitApplier
 from paxos.group.system.records import Commit
 from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.recipes import Dict
@@ -270,9 +270,9 @@ def test_a_failed_call_publishes_no_event() -> None:
 @KINDS
 @pytest.mark.parametrize("size", [1, 200_000], ids=["small", "in parts"])
 def test_a_skipped_commit_is_void(options: dict[str, Any], size: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    sim, apply = Banks(**options), CommitChain._apply_commit
+    sim, apply = Banks(**options), CommitApplier._apply_commit
 
-    def apply_and_fail(chain: CommitChain, instance: int, commit: Commit) -> object:
+    def apply_and_fail(chain: CommitApplier, instance: int, commit: Commit) -> object:
         answers = apply(chain, instance, commit)
         if b"poison" in b"".join(commit.changes.values()):
             raise Bug
@@ -296,7 +296,7 @@ def test_a_skipped_commit_is_void(options: dict[str, Any], size: int, monkeypatc
         await sim.restart(1, 2, 3)
         assert (await sim.stopped(), await sim.views()) == ([], {(100, 2)})
 
-    monkeypatch.setattr(CommitChain, "_apply_commit", apply_and_fail)
+    monkeypatch.setattr(CommitApplier, "_apply_commit", apply_and_fail)
     sim.play(story)
 
 

@@ -1,4 +1,4 @@
-"""The changes of a commit lead each node to the leader's state (rule 86), and a bad call leaves none (rule 89)."""
+"""The changes of a commit lead each node to the leader's state (rule 86), and a bad call leaves none (rule 64)."""
 
 from __future__ import annotations
 

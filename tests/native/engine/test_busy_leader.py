@@ -1,4 +1,4 @@
-"""A leader that cannot run its calls hands over, but not because of the group's own command (rule 90)."""
+"""A leader that cannot run its calls hands over, but not because of the group's own command (rule 78)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Requests, receipts and commits (rule 87), and the relief of a busy leader (rule 90), on simulated engines without groups."""
+"""Requests, receipts and commits (rule 87), and the relief of a busy leader (rule 78), on simulated engines without groups."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from frames import COMMITS_ID
 from paxos.errors import Overloaded, ValueTooLarge
-from paxos.native.engine.engine_events import Chosen, ChunkFailed, LeaderBusy, Request
+from paxos.native.engine.engine_events import Chosen, ChunkFailed, GivenRequest, LeaderBusy
 from paxos.testing._sim import SimEngine, World
 
 SECOND = 10**9
@@ -24,7 +24,7 @@ class Node:
         self.group = self.engine.group(0)
         self.commits = True
         self.offers = False
-        self.given: list[Request] = []
+        self.given: list[GivenRequest] = []
         self.questions: list[LeaderBusy] = []
         self.records: list[bytes] = []
         self.outcomes: dict[int, str] = {}
@@ -33,14 +33,14 @@ class Node:
     def request(self, value: bytes, seconds: float = 60) -> int:
         return self.group.submit_request(7, [value], self.group.now() + int(seconds * SECOND))
 
-    def commit(self, *requests: Request, seconds: float = 60) -> int:
+    def commit(self, *requests: GivenRequest, seconds: float = 60) -> int:
         record = b"+".join(request.values[0][:10] for request in requests)
         receipts = [request.receipt for request in requests]
         return self.group.submit_commit(record, receipts, self.group.now() + int(seconds * SECOND))
 
     def drain(self) -> None:
         for event in self.engine.drain(1 << 20):
-            if isinstance(event, Request):
+            if isinstance(event, GivenRequest):
                 self.given.append(event)
                 if self.commits:
                     self.commit(event)
@@ -321,7 +321,7 @@ def test_a_request_that_bypasses_a_deposed_engine_counts_once(world: World, retu
     assert second.records == [b"first", b"lone"]
 
 
-# -- rule 90
+# -- rule 78
 
 
 def test_a_blocked_leader_hands_over_only_to_a_voter_that_offers(world: World) -> None:

@@ -402,7 +402,7 @@ def test_a_mixed_batch_in_doubt_stays_whole(net: Net, group: RemoteGroup, keys: 
     assert second.args == first.args
     second.answer(paxos.Overloaded("full"))
     (third,) = net.requests(0.1)
-    assert values_in(third) == [b"9"], "nobody waits for the other call (rule 89)"
+    assert values_in(third) == [b"9"], "nobody waits for the other call (rule 64)"
     assert keys or third.args[:-1] == first.args[:-2]
     echo(third)
     assert [*map(outcome, calls)] == [OutcomeUnknown, b"9"]

@@ -25,7 +25,7 @@ from paxos.machine.replicated import applied_state, reads_rows, serve_with
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.tables.applied import AppliedState
 from paxos.machine.tentative import Tentative
-from paxos.native.engine._running import SWITCH, UNLOGGED, RunningCall
+from paxos.native.engine._running import SWITCH, UNLOGGED_INSTANCE, RunningCall
 from paxos.native.protocol._codec import checksum
 
 
@@ -205,7 +205,7 @@ class CodeInForce:
 
     def try_switch(self, goal: GroupSchema) -> None:
         """Raises TypeError if the stored data do not fit the code with this schema. Changes nothing."""
-        self.running.run(UNLOGGED, self._try_switch, (goal,))
+        self.running.run(UNLOGGED_INSTANCE, self._try_switch, (goal,))
 
     def _try_switch(self, goal: GroupSchema) -> None:
         self.running.begin(SWITCH, checksum(self._code.name.encode()))  # corrected code gets a new trial
