@@ -138,7 +138,7 @@ def count(tree: Path, *, moved: bool = False) -> dict[str, Row]:
             "--compress-pos=no", f"--callgrind-out-file={folder}/profile", *program, library, env=environment,
         )  # fmt: skip
         texts = [file.read_text() for file in Path(folder).glob("profile.*")]
-    profiles = {re.search(r"Client GivenRequest: (.+)", text)[1]: text for text in texts}
+    profiles = {re.search(r"Client Request: (.+)", text)[1]: text for text in texts}
     rows = {}
     for part, (call, side, modules) in ROWS.items():
         for callers, values in LOADS.items():

@@ -34,7 +34,6 @@ NO_PARTS = {
     "paxos.testing.simulation": {"done"},  # a function
     "paxos.group.calls.slow": {"self.meter"},  # its native part
     "paxos.group.system.results": {"self.tally"},  # its native part
-    "paxos.machine.replicated": {"emitting", "running.emitting"},  # its native part
     "paxos.remote.server.events": {"news"},  # the message that it is writing
     "paxos.group.system.agreed": {"self._context"},  # plain data that the state machines read as `self.paxos`
 }

@@ -1,4 +1,4 @@
-"""Explores the commits of a typed group (rules 64 and 86 to 88). ``commit_nodes`` has the two nodes, and ``commit_judge`` the checks.
+"""Explores the commits of a typed group (rules 64 and 86 to 88). ``commit_nodes`` has the nodes, and ``commit_judge`` the checks.
 
 Both nodes may lead at once. The log is worse than a real one: it takes proposals in any order, twice, or never. A *story* is a
 list of steps, and each step names a method ``do_...`` of ``World``. A step that finds nothing to do has no effect. ``Stories``
