@@ -130,7 +130,7 @@ class Proposal:
 
 
 class Node:
-    """One process. For its ``Committer`` and its ``CommitSender``, it plays the engine, the applier and the other parts of a group."""
+    """One process. For its ``Committer`` and its ``CommitSender``, it plays the engine and the rest of a group."""
 
     applying = suspended = False
     meter = SimpleNamespace(call_begins=int)
