@@ -557,11 +557,14 @@ class Service:
             raise Violation(f"request {request} in group {group!r} has raised, but its caller got a result")
 
     async def _strain_hosts(self) -> None:
-        """Makes calls whose runs meet errors of the host, or take about the time limit."""
+        """Makes calls whose runs meet errors of the host, or take about the time limit. Some follow a crash."""
         sim, dice = self._sim, random.Random(f"strain {self._sim.seed}")
         while sim.now < sim.seconds:
             await asyncio.sleep(dice.expovariate(20 / sim.seconds))
             group, node = dice.choice(self.groups), dice.choice([*sim.code])
+            others = [other for other in sim.code if other != node]
+            if sim.schedule and sim.now < sim.seconds and len(sim.nodes) == len(sim.code) > 2 and dice.random() < 0.3:
+                sim.faults.play([Fault(0, "kill", dice.choice(others), SECOND // 2)])
             await asyncio.gather(*[self._strain(group, node, dice) for _ in range(dice.choice([1, 1, 2]))])
 
     async def _strain(self, group: str, node: int, dice: random.Random) -> None:
