@@ -31,7 +31,12 @@ class Tentative:
     """
 
     def __init__(
-        self, root: StateMachine, kind: type, context: Context, failed: Callable[[str, BaseException], object]
+        self,
+        root: StateMachine,
+        kind: type,
+        context: Context,
+        failed: Callable[[str, BaseException], object],
+        others: int = 0,
     ) -> None:
         applied = applied_state(root).pinned()
         self.machine = object_beside(root, kind, context)
@@ -39,6 +44,7 @@ class Tentative:
         own, transaction = held_by(self.machine), TRANSACTIONS[id(self.machine)]
         stored_names = {name: stored.encode() for stored, name in attribute_names(kind).items()}
         self._journal = transaction.journal = Journal(own.sections(), stored_names, MOST_CALL_BYTES, MOST_COMMIT_BYTES)
+        self.leave_room(others)
         layout = own.layout()
         try:
             self._journal.start_from(
@@ -52,6 +58,10 @@ class Tentative:
         runner = CommandRunner(self.machine, rules_of(kind), transaction, partial(unknown_command, root), failed)
         self.run, self.wake, self.ask = runner.run, runner.wake, runner.ask
         self.take, self.checksum = self._journal.take, self._journal.checksum
+
+    def leave_room(self, others: int) -> None:
+        """Notes how many bytes of the open commit the other state machines of the group have taken."""
+        self._journal.set_limit(max(MOST_COMMIT_BYTES - others, 0))
 
     @property
     def size(self) -> int:

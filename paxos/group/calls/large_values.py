@@ -63,8 +63,8 @@ class LargeValueBudget:
         return PARTS_BESIDE_OTHERS if len(self._groups) > 1 else PARTS_AT_ONCE
 
     def for_commits(self) -> LargeValueBudget:
-        """Returns a budget with the same pace for a leader, which sends one large commit at a time."""
-        return LargeValueBudget(0, self._groups, (self.above, self.part_size))
+        """Returns a budget for a leader, which sends one large commit at a time."""
+        return _CommitBudget(0, self._groups, (self.above, self.part_size))
 
     def take(self, size: int) -> None:
         """Reserves ``size`` bytes, or raises Overloaded. A value is always accepted if no other large value is waiting."""
@@ -76,6 +76,13 @@ class LargeValueBudget:
     def give(self, size: int) -> None:
         with self._lock:
             self._bytes -= size
+
+
+class _CommitBudget(LargeValueBudget):
+    @property
+    def at_once(self) -> int:
+        """All writes of a group wait for its commit. So as many bytes travel together as in a commit without parts."""
+        return max(self.above // self.part_size, PARTS_AT_ONCE)
 
 
 class _Engine(Protocol):

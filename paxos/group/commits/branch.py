@@ -70,9 +70,9 @@ class Branch:
         self.pending: deque[PendingCommit] = deque()
         self.pending_bytes = 0
         failed = self._failures.setdefault
-        self.states = {
-            id_: Tentative(agreed.typed.machines[id_], classes[id_], self._context, failed) for id_ in sorted(classes)
-        }
+        self.states: dict[int, Tentative] = {}
+        for id_ in sorted(classes):
+            self.states[id_] = Tentative(agreed.typed.machines[id_], classes[id_], self._context, failed, self.size())
         pauses = agreed.pauses if switch is None else {}  # new code may have mended a timer
         self._timers = {
             id_: Timers(id_, state, self._context, self._running, pauses.get(id_, {}), failed)
@@ -97,6 +97,11 @@ class Branch:
         """Returns about the bytes of the open commit."""
         return sum([state.size for state in self.states.values()])
 
+    def _share_limit(self, machine: int) -> None:
+        """Call this before a state machine runs. No node could join the parts of a commit beyond the limit."""
+        if len(self.states) > 1:
+            self.states[machine].leave_room(self.size() - self.states[machine].size)
+
     # -- one commit
 
     def begin(self, id_: bytes, now: int, wall: int) -> None:
@@ -107,7 +112,8 @@ class Branch:
         self._steady, self._time = times_after(self._steady, self._time, now - self._made_at, wall)
         self._made_at = now
         self._context.begin(id_, self._time / 1e9, self._steady / 1e9)
-        for timers in self._timers.values() if self.switch is None else ():
+        for machine, timers in self._timers.items() if self.switch is None else ():
+            self._share_limit(machine)
             timers.run()
 
     def run(self, into: int, values: list[bytes]) -> None:
@@ -141,6 +147,7 @@ class Branch:
     def _run(self, machine: int, calls: list[bytes]) -> Sequence[bytes | int]:
         if machine not in self.states:
             raise ValueError(f"a request has calls for state machine {machine}, which this group does not have")
+        self._share_limit(machine)
         return self.states[machine].run(self._running.track(machine, calls))
 
     def end(self, now: int) -> bytes:

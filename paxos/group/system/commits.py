@@ -105,6 +105,7 @@ class CommitApplier:
             self.states[id_].apply_changes(changes, self._emit[id_])
         self.base = commit.id
         system.agreed.take_commit(commit)
+        system.parts.clear()  # they are from earlier leaders, which can no longer remove them
         if commit.changes:
             for id_, state in self.states.items():
                 # Nodes compare results sooner than digests (rule 19). 63-bit numbers are the fastest to checksum.

@@ -75,6 +75,9 @@ class PartTable:
         for node in [node for node, waiting in self._waiting.items() if instance - waiting.used > LIFETIME_INSTANCES]:
             del self._waiting[node]
 
+    def clear(self) -> None:
+        self._waiting.clear()
+
     def add(self, instance: int, record: ValuePart) -> bool:
         """Stores a part. Returns False if its value is too large."""
         node, number = record.node, record.number

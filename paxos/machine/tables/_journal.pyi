@@ -47,6 +47,9 @@ class Journal:
     def diverged(self) -> int:
         """About how many bytes the sections no longer share with the rows that they were copied from."""
 
+    def set_limit(self, most_bytes: int) -> None:
+        """Replaces ``most_bytes``. Call this between two calls."""
+
     def start_from(self, sections: dict[bytes, Rows], layout: bytes | None) -> None:
         """Adds a new layout, if any, and the changes that lead from other ``sections`` of that layout to the own ones."""
 

@@ -143,6 +143,9 @@ cdef class Journal:
         self.most_call_bytes, self.most_bytes, self.most_size = most_call_bytes, most_bytes, most_bytes
         self.buffer, self.large, self.newest, self.assigned = bytearray(), [], {}, []
 
+    def set_limit(self, Py_ssize_t most_bytes):
+        self.most_bytes = self.most_size = most_bytes
+
     def start_from(self, dict sections not None, bytes layout):
         if layout is not None:
             self.add(LAYOUT, b"", layout)
