@@ -19,6 +19,7 @@ from nodes import book
 from paxos.errors import NotAvailable, OutcomeUnknown
 from paxos.group.commits.relief import Relief
 from paxos.native.engine.engine_events import LeaderBusy
+from paxos.node.cluster.balancing import Balancer
 from paxos.testing import SimCluster
 from process_cluster import wait_until
 
@@ -160,3 +161,43 @@ def test_a_closing_leader_hands_over_before_it_waits(tmp_path: Path, monkeypatch
         finally:
             may_stop.set()
         closed.result()
+
+
+def test_a_slow_command_drives_another_group_away_and_both_keep_committing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Tally, "time_limit", 60, raising=False)
+    runs, ends, sleep = threading.Event(), threading.Event(), time.sleep
+
+    def block() -> None:
+        runs.set()
+        ends.wait()
+
+    def share_leader() -> None:
+        for node in nodes[1:]:
+            if node.status().node_id == other.status().leader_id:
+                node.group("other").admin.transfer(before.leader_id, timeout=30)
+        wait_until(lambda: other.status().leader_id == before.leader_id, "one node leads both groups", 30)
+
+    monkeypatch.setattr(time, "sleep", lambda seconds: block() if seconds == 999 else sleep(seconds))
+    monkeypatch.setattr(Balancer, "_give", Mock(return_value=False))
+    with real_nodes(tmp_path, kinds={"tally": Tally}, stuck_limit=60) as nodes, ThreadPoolExecutor() as pool:
+        second = nodes[1]
+        before = second.status()
+        other = second.create_group("other", kind="tally", timeout=30)
+        assert other.execute(Tally.add(), timeout=30) == 1
+        share_leader()
+        slow = pool.submit(second.execute, Tally.add(999), timeout=60)
+        try:
+            assert runs.wait(30)
+            assert other.execute(Tally.add(), timeout=20) == 2
+            assert other.status().leader_id != before.leader_id
+        finally:
+            ends.set()
+        assert slow.result() == 4
+        assert second.status().leadership == before.leadership
+
+        # Now each group gives the other one a reason to leave.
+        share_leader()
+        totals = pool.map(lambda group: [group.execute(Tally.add(1.3), timeout=30) for _ in range(2)], [second, other])
+        assert list(totals) == [[5, 6], [3, 4]]
