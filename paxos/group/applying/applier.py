@@ -315,6 +315,14 @@ class Applier(Receiver):
         else:
             self.failures.apply_failed(instance, error)
 
+    def go_on_after_skip(self, instance: int) -> None:
+        """Applies values again, if the group has stopped only to wait for a skip in ``instance`` (rule 33)."""
+        has_other_cause = self.state.tombstoned or self.state.cause.resumes_from != instance + 1
+        if not has_other_cause and self.machines.end_hold():
+            self._rewinding = True
+            self.state.change(StateChange.RESUME)
+            self.suspend()  # the instances that the group has dropped may have left the log
+
     def check_claim(self, instance: int) -> None:
         """Stops applying if a state machine claims to have applied ``instance``, which was not yet chosen at startup."""
         if instance <= self._claimed:

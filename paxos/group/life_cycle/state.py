@@ -46,7 +46,7 @@ class StateChange(enum.Enum):
     RECOVER = enum.auto()
     FAIL = enum.auto()
     RETRY = enum.auto()  # a full disk has room again
-    RESUME = enum.auto()  # a checkpoint has replaced the failed state
+    RESUME = enum.auto()  # a checkpoint has replaced the failed state, or an awaited skip is decided
     DIVERGE = enum.auto()
     DROP = enum.auto()
     # The following events change only a flag of GroupState, not its State.

@@ -194,6 +194,11 @@ class Agreed:
         # Until it applies its NewEpoch record, a new cluster has the old cluster's state, and cannot know whether it is a copy.
         return ancestors if cluster == signature else ()
 
+    def return_to(self, times: bytes) -> None:
+        """Ends a failure. A failed first group has taken later timestamps, and its node has ignored all news."""
+        self.times.restore(times)
+        self.news = True
+
     def clear_news(self) -> None:
         """Call this when the node has noticed all changes so far."""
         self.news = False

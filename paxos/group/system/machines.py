@@ -91,6 +91,7 @@ class Machines(Storage):
         #: The value that a state machine could not apply. None: there is none, or it is not known.
         self.failed: ValueId | None = None
         self._failed_at: tuple[int, int] | None = None  # the same value as (state machine, index in its batch)
+        self._held_times: bytes | None = None  # the agreed times before an instance that waits for a skip
         #: The failed instance, if all its records were still applied to the table of groups. Otherwise None.
         self.table_at: int | None = None
         #: The ids of the state machines with ``last_applied`` whose last restore has not ended (rule 56).
@@ -126,7 +127,7 @@ class Machines(Storage):
             )
         may_skip = instance <= self.skips.last
         if may_skip and (held := self.skips.undecided(instance)) is not None:
-            self.failed = held
+            self.failed, self._held_times = held, self.agreed.times.save()
             self.results.note_failure(instance, self.results.tally.total)
             self.complete_table(instance, runs)
             raise ValueHeld("this node has agreed to skip the value, but the cluster has not decided yet")
@@ -213,7 +214,15 @@ class Machines(Storage):
 
     def forget_failure(self) -> None:
         """Call this before the group applies values again."""
-        self.failed = self._failed_at = self.table_at = None
+        self.failed = self._failed_at = self.table_at = self._held_times = None
+
+    def end_hold(self) -> bool:
+        """Returns to the state before an instance that has waited for a skip. False: that state is lost."""
+        if self._held_times is None or self.system.is_ahead or self.system.torn:
+            return False
+        self.agreed.return_to(self._held_times)
+        self.forget_failure()
+        return True
 
     def _apply_runs(
         self, instance: int, runs: Runs, apply: Callable[[int, int, list[bytes]], Sequence[object]]

@@ -81,6 +81,8 @@ class SystemMachine(StateMachine):
         self.skipped: dict[ValueId, int] = {}
         #: Whether an exception has interrupted the records of an instance. Only a restore repairs the state then.
         self.torn = False
+        #: Whether ``apply_cluster_records`` has applied a record, so that the state machines are behind this state.
+        self.is_ahead = False
 
     def use_table(self, table: GroupTable) -> None:
         """Applies the records about groups to another table from now on."""
@@ -153,6 +155,7 @@ class SystemMachine(StateMachine):
 
     def _cluster_answer(self, instance: int, record: r.Record | None) -> object:
         if isinstance(record, r.TableRecord | r.Knows | r.Raise | r.Rollback | r.Bind):
+            self.is_ahead = True
             return self._dispatch(instance, record, Step())
         return DONE
 
@@ -244,4 +247,4 @@ class SystemMachine(StateMachine):
         self.results.restore(take)
         self.commits.restore(take)
         self.events.restore(take)
-        self.torn = False
+        self.torn = self.is_ahead = False

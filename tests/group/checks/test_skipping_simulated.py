@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import random
+from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 import paxos
 from campaign.callback import Callback
+from failing import Failing, Fussy, ThreadFussy, fill
 from marks import proofs
+from paxos.group.checks.skip_vote import Skipping
 from paxos.testing.cluster import Cluster, SimReplica
 
 POISON = b"poison"
@@ -139,3 +143,35 @@ def test_skipping_loses_no_acknowledged_value_and_no_node_differs(seed: int, fic
         assert len(first) == len(set(first))
     finally:
         operator.cluster.close()
+
+
+@pytest.mark.parametrize(
+    ("name", "code", "meanwhile"),
+    [("", Fussy, ""), ("shop", ThreadFussy, ""), ("shop", Fussy, "full log"), ("", Fussy, "new group")],
+)
+def test_a_node_that_restarts_before_the_decision_goes_on_by_itself(name: str, code: Any, meanwhile: str) -> None:
+    """But not if its table of groups is ahead of the value."""
+
+    async def story() -> None:
+        await sim.make(name, busy=True)
+        value = await sim.poison(name, 1, 2, 3)
+        with patch.object(Skipping, "_decide", side_effect=paxos.NotAvailable), pytest.raises(paxos.OutcomeUnknown):
+            await sim.at(1, name).admin.skip(*value)
+        await sim.restart(1, 2, 3)
+        await sim.until(lambda: all(sim.failed(node, name) for node in (1, 2, 3)))
+        if meanwhile == "full log":
+            await fill(sim, "busy", 2.5)
+        elif meanwhile == "new group":
+            await sim.node(1).create_group("new", kind="sum", timeout=30)
+        await sim.at(1, name).admin.skip(*value)
+        await sim.sleep(3)
+        asking = {alarm.node_id for alarm in sim.alarms if alarm.kind == "restart-needed"}
+        assert asking == ({1, 2, 3} if meanwhile == "new group" else set())
+        await sim.restart(*asking or [3])  # a replay must give the same state
+        assert await sim.total(1, name) == 100
+        await sim.at(1, name).propose(b"1")
+        assert [await sim.total(node, name) for node in (1, 2, 3)] == [101] * 3
+        await sim.settle()
+
+    with Failing(code) as sim:
+        sim.run(story())

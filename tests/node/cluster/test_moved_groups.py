@@ -223,7 +223,6 @@ def test_the_file_of_skipped_values_stays() -> None:
     async def story(sim: Moving) -> None:
         await sim.begin(1, 2, 3)
         await sim.at(1, "shop").admin.skip(*await sim.poison("shop", 1, 2, 3))
-        await sim.sleep(1)  # all nodes hear of the decision
         await sim.restart(1, 2, 3)
         assert await sim.total(1, "shop") == 100
         await sim.move(2, 3)
