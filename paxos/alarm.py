@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import logging
+import signal
 import threading
 import time
+import traceback
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from types import FrameType
 from typing import Annotated, Final, Literal, NamedTuple, cast
 
 from msgspec import Meta, Struct
@@ -15,7 +18,18 @@ from msgspec import Meta, Struct
 from paxos.errors import WHY_LITTLE_ROOM, error_repr
 from paxos.logger import logger
 
-__all__ = ["HELP", "Alarm", "Alarms", "Help", "Kind", "LastAlarm", "ends_process", "kind_of", "text_of_peer"]
+__all__ = [
+    "HELP",
+    "Alarm",
+    "Alarms",
+    "Help",
+    "Kind",
+    "LastAlarm",
+    "ends_process",
+    "is_from_signal",
+    "kind_of",
+    "text_of_peer",
+]
 
 #: The kinds of alarms. ``HELP`` explains each.
 Kind = Literal[
@@ -212,6 +226,22 @@ def ends_process(error: BaseException) -> bool:
     process would continue, but the node would apply no more values.
     """
     return isinstance(error, SystemExit | KeyboardInterrupt) and threading.current_thread() is threading.main_thread()
+
+
+def is_from_signal(error: BaseException) -> bool:
+    """Like :func:`ends_process`, for a call of a typed class. Its own ``sys.exit()`` would end one leader after the other."""
+    if not ends_process(error):
+        return False
+    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
+    return isinstance(error, KeyboardInterrupt) or any(map(_handles_signal, frames))
+
+
+def _handles_signal(frame: FrameType) -> bool:
+    if any(frame.f_code is getattr(signal.getsignal(each), "__code__", None) for each in signal.Signals):
+        return True
+    # A handler may be wrapped, or may have removed itself. But its last argument is the interrupted frame.
+    last = (each[-1] if type(each) is tuple and each else each for each in frame.f_locals.values())
+    return FrameType in map(type, last)
 
 
 def text_of_peer(data: bytes) -> str:

@@ -15,7 +15,7 @@ from paxos.machine.tables._transaction cimport TableTransaction
 import inspect
 from types import GenericAlias
 
-from paxos.alarm import ends_process
+from paxos.alarm import ends_process, is_from_signal
 from paxos.machine.codec.errors import Malformed, MissingResource, Unstorable
 from paxos.errors import DamagedState
 from paxos.machine import outcomes as _outcomes
@@ -267,7 +267,7 @@ cdef class CommandRunner:
 
     cdef bytes failure(self, CallPlan plan, error):
         """Reports an undeclared exception, and returns its outcome (rule 64)."""
-        if self.failed is None or ends_process(error):
+        if self.failed is None or is_from_signal(error):
             raise error
         label = type(self.machine).__name__ if plan is None else plan.label
         self.failed(f"{label} has raised {type(error).__name__}", error)
@@ -313,6 +313,8 @@ cdef _free_variables(error):
     """The frames of an error and of its causes may hold all memory, or a generator whose `with` must end before the next call."""
     cdef list chain = [error]
     cdef set seen = set()
+    if is_from_signal(error):       # the caller asks again, and needs the variables for that
+        return
     while chain:
         error = chain.pop()
         if error is None or id(error) in seen:

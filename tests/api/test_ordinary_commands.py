@@ -1,10 +1,15 @@
 """A command is ordinary Python (rule 86), but it must not wait for a node."""
 
+import asyncio
 import secrets
+import signal
+import sys
 import uuid
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -64,3 +69,79 @@ def test_a_command_that_calls_a_node_or_a_client_fails_at_once(tmp_path: Path) -
                 node.execute(Shop.call_out(), timeout=DEADLINE)
         GROUPS.clear()
         assert not node.read(Shop.everything())
+
+
+class Trial(paxos.Replicated):
+    begun: datetime
+
+    def __init__(self) -> None:
+        self.begun = datetime.now()
+
+    @paxos.command
+    def begin(self) -> datetime:
+        return self.begun
+
+
+def test_the_first_group_of_a_kind_does_not_get_the_time_of_the_nodes_start(tmp_path: Path) -> None:
+    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), kinds={"trial": Trial}) as node:
+        before = datetime.now()
+        assert node.create_group("ada", kind="trial", timeout=DEADLINE).execute(Trial.begin()) >= before
+
+
+class Leaving(paxos.Replicated):
+    due: float | None = None
+
+    @paxos.command
+    def leave(self) -> None:
+        self.due = 1.0
+        sys.exit()
+
+    @paxos.command
+    def leave_later(self) -> float | None:
+        before, self.due = self.due, 0.0
+        return before
+
+    @paxos.command
+    def meet_signal(self) -> None:
+        signal.raise_signal(signal.SIGUSR1)
+
+    def wake_at(self) -> float | None:
+        return self.due
+
+    def wake(self) -> None:
+        self.leave()
+
+
+def test_sys_exit_fails_only_its_command_or_timer(tmp_path: Path) -> None:
+    async def main() -> None:
+        alarms: asyncio.Queue[paxos.Alarm] = asyncio.Queue()
+        async with await paxos.Node.open(
+            tmp_path, node_id=1, cluster=book(1), state_machine=Leaving, on_alarm=alarms.put_nowait
+        ) as node:
+            with pytest.raises(paxos.CommandFailed, match="SystemExit"):
+                await node.execute(Leaving.leave())
+            assert await node.execute(Leaving.leave_later()) is None
+            while "Leaving.wake has raised SystemExit" not in str(await asyncio.wait_for(alarms.get(), DEADLINE)):
+                pass
+            assert await node.execute(Leaving.leave_later()) == 0.0
+
+    asyncio.run(main())
+
+
+def forgetful_handler(number: int, frame: object) -> None:
+    del number, frame
+    sys.exit()
+
+
+@pytest.mark.parametrize("handler", [forgetful_handler, partial(lambda *_: sys.exit())])
+def test_a_signal_handler_ends_the_process_during_a_command(tmp_path: Path, handler: Any) -> None:
+    async def main() -> None:
+        async with await paxos.Node.open(tmp_path, node_id=1, cluster=book(1), state_machine=Leaving) as node:
+            await node.execute(Leaving.meet_signal())
+
+    before = signal.signal(signal.SIGUSR1, handler)
+    try:
+        with pytest.raises(SystemExit):
+            asyncio.run(main())
+    finally:
+        signal.signal(signal.SIGUSR1, before)

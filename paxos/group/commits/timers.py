@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
-from paxos.alarm import ends_process
+from paxos.alarm import is_from_signal
 from paxos.group.system.machines import ValueHeld
 from paxos.group.system.records import TimerPauses
 from paxos.group.system.timers import NEVER_SECONDS, checked_wake_at, upkeep_bases
@@ -112,7 +112,7 @@ class Timers:
         return not self._is_paused(name)
 
     def _pause(self, name: str, method: str, error: BaseException) -> None:
-        if ends_process(error) or isinstance(error, NotUndone):
+        if is_from_signal(error) or isinstance(error, NotUndone):
             raise error
         if isinstance(error, ValueHeld):
             self._failed(f"the timer of {name or type(self._state.machine).__name__} pauses", error)

@@ -69,7 +69,7 @@ class Kinds:
     def learn(self, kind: str) -> None:
         """Finds out the schemas of a kind, unless they are known. Propagates any exception from the user's factory.
 
-        The schema can be read only from an object. The first group of the kind reuses that object, which saves a factory call.
+        The schema can be read only from an object. If a function has made it, the first group of the kind reuses it.
         """
         if self.codes[kind] is not None:
             return
@@ -122,6 +122,8 @@ class Kinds:
     def make(self, group: int, kind: str, factory: StateMachineFactory) -> dict[int, StateMachine]:
         """Returns the state machines for the group with this id. The simulator replaces this method."""
         spare = self._spare.pop(kind, None) if factory is self._factories.get(kind) else None
+        if all(each is not None and each.commands_of for each in _classes(factory)):
+            spare = None  # its __init__ may have read the clock weeks ago. But a function is called once for each group
         machines = spare or make_machines(factory)
         if not group:
             self._of_first = machines
