@@ -64,7 +64,7 @@ def test_an_attribute_cannot_hide_a_hook() -> None:
         with pytest.raises(TypeError, match=r"App\.digest: .*Use another name$"):
             define(Bank, **body)
     with pytest.raises(paxos.ConfigError, match=r"App\.digest .*Use another name$"):
-        make_machines(define(Bank, __init__=lambda self: setattr(self, "")))
+        make_machines(define(Bank, __init__=lambda self: setattr(self, "digest", "")))
 
 
 def test_a_mixin_cannot_replace_what_runs_the_queries() -> None:
