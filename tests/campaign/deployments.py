@@ -163,7 +163,9 @@ class Deployments:
         self.versions[-1].latest = self._now()
         self._hits["rollbacks to release 1" if previous == 1 else "rollbacks"] += 1
         # Release 1 rightly refuses a disk that has missed the rollback: an older one, or that of a node that was no member.
-        may_miss = previous == 1 and (self._changing or self._sim.disks_go_back)
+        # So does release 2 with tables, which lacks a stored name of release 3.
+        lacks_names = previous == 1 or (previous == 2 and self._sim.tables)
+        may_miss = lacks_names and (self._changing or self._sim.disks_go_back)
         for replica in () if may_miss else self._shuffled():
             await self._pause()
             self._restart(replica, Release(previous, copies=previous == 1))
