@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import logging
 import signal
 import threading
@@ -240,7 +241,9 @@ def _handles_signal(frame: FrameType) -> bool:
     if any(frame.f_code is getattr(signal.getsignal(each), "__code__", None) for each in signal.Signals):
         return True
     # A handler may be wrapped, or may have removed itself. But its last argument is the interrupted frame.
-    last = (each[-1] if type(each) is tuple and each else each for each in frame.f_locals.values())
+    names, rest, _, variables = inspect.getargvalues(frame)
+    arguments = (value for name, value in variables.items() if name in names or name == rest)
+    last = (each[-1] if type(each) is tuple and each else each for each in arguments)
     return FrameType in map(type, last)
 
 

@@ -94,6 +94,7 @@ class Leaving(paxos.Replicated):
     @paxos.command
     def leave(self) -> None:
         self.due = 1.0
+        _frame = sys._getframe()  # as in a helper for logging; that makes no signal handler
         sys.exit()
 
     @paxos.command
