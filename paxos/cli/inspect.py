@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import nullcontext, redirect_stdout
 from dataclasses import asdict, replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -215,14 +216,17 @@ def _lines_of_values(source: GroupSource, since: Moment, before: Moment, app: An
         yield _Line(*place, each.command, _call(each), fields, f"{len(each.value):,} bytes", each.notes)
 
 
-def _lines_of_commits(source: GroupSource, since: Moment, before: Moment) -> Iterator[_Line]:
+def _lines_of_commits(source: GroupSource, since: Moment, before: Moment, *, whole: bool) -> Iterator[_Line]:
+    """Without ``whole``, it formats only enough to fill each line, because a commit may have many megabytes."""
+    shown = partial(to_json, length=None if whole else 4 * CHARS_SHOWN)  # a character has up to 4 bytes
     for instance, index, time, call in committed_calls(source, since, before, _gap):
-        result = to_json(call.result)
-        changes = [each._replace(key=to_json(each.key), row=to_json(each.row)) for each in call.changes]
+        result, size = shown(call.result), f"changes: {len(call.changes):,}"
+        first = call.changes if whole else call.changes[:CHARS_SHOWN]
+        changes = [each._replace(key=shown(each.key), row=shown(each.row)) for each in first]
         outcome = call.error or f"-> {_json_text(result)}"
         text = _printable("; ".join([f"{call.command} {outcome}", *map(_change_text, changes)]).replace("\n", " "))
         fields = {"result": result, "error": call.error, "changes": [each._asdict() for each in changes]}
-        yield _Line(instance, index, time, call.machine, call.command, text, fields, f"changes: {len(changes):,}", [])
+        yield _Line(instance, index, time, call.machine, call.command, text, fields, size, [])
 
 
 def _change_text(change: RowChange) -> str:
@@ -310,7 +314,7 @@ def history_(
         group_before(locations, group, end, progress, since=first) as source,
     ):
         if source.is_typed:
-            lines = _lines_of_commits(source, first, end or BEYOND_ALL_INSTANCES)
+            lines = _lines_of_commits(source, first, end or BEYOND_ALL_INSTANCES, whole=as_json or bool(text))
         else:
             app = app or app_of(source.kind, required=False)
             lines = _lines_of_values(source, first, end or BEYOND_ALL_INSTANCES, app)

@@ -40,27 +40,30 @@ def state_of(machine: StateMachine) -> object:
     return _level(serving(machine))
 
 
-def _level(value: object) -> object:
+def _level(value: object, length: int | None = None) -> object:
     """Converts one level: returns a dict or a list of the value's unconverted parts, or a scalar."""
     if isinstance(value, enum.Enum):
         return stands_for(value) or value.name or value.value
     if isinstance(value, bytes | bytearray | memoryview):
-        return bytes(value).decode("utf-8", "backslashreplace")
+        return bytes(value)[:length].decode("utf-8", "backslashreplace")
     if isinstance(value, float) and not math.isfinite(value):
         return str(value)
     if isinstance(value, int) and value.bit_length() > 10_000:  # Python refuses to print so many decimal digits
         return hex(value)
-    if value is None or isinstance(value, int | float | str):
+    if isinstance(value, str):
+        return value[:length]
+    if value is None or isinstance(value, int | float):
         return value
     if leaf_of(type(value)) is not None or type(value).__module__ == "pydantic.networks":  # such as a URL
         return str(value)
     if isinstance(value, Mapping):
-        named = {_key(key): each for key, each in value.items()}
-        return named if len(named) == len(value) else list(value.items())  # 1 and "1" must not hide each other
+        pairs = list(islice(value.items(), length))
+        named = {_key(key): each for key, each in pairs}
+        return named if len(named) == len(pairs) else pairs  # 1 and "1" must not hide each other
     if isinstance(value, tuple) and hasattr(value, "_fields"):
         return dict(zip(value._fields, value, strict=True))
     if isinstance(value, Sequence | Set | deque | array.array):
-        return list(value)
+        return list(islice(value, length))
     with suppress(Unstorable, TypeError):  # a state machine that takes bytes may hold any object
         if not callable(value) or isinstance(value, StateMachine):
             return _attributes(value)
@@ -91,11 +94,12 @@ def _key(key: object) -> str:
 _Path: TypeAlias = "tuple[_Path, object] | None"
 
 
-def to_json(value: object, depth: int = MOST_LEVELS, rows: int | None = None) -> object:
+def to_json(value: object, depth: int = MOST_LEVELS, rows: int | None = None, length: int | None = None) -> object:
     """Returns a value as dicts, lists, texts and numbers. Parts below ``depth`` levels are only counted.
 
     A shared object appears only at its shallowest position, and the other positions refer to that one. Otherwise objects that
     refer to each other could give more paths than any machine can print. Of each table, only the first ``rows`` are decoded.
+    Texts, bytes and collections are cut after ``length`` items, without a mark.
     """
     top = [value]
     seen: dict[int, tuple[object, _Path]] = {}  # keeps the objects alive, so that their ids are not reused
@@ -106,7 +110,7 @@ def to_json(value: object, depth: int = MOST_LEVELS, rows: int | None = None) ->
             first = dict(islice(part.items(), rows if left > 0 else 0))
             rest = _counted(len(part) - len(first))
             part = first | {"<further rows>": rest} if 0 < len(first) < len(part) else first or rest
-        parent[step] = level = _level(part)
+        parent[step] = level = _level(part, length)
         if not isinstance(level, dict | list) or not level:
             continue
         if id(part) in seen and (len(level) > _REPEATED_PARTS or any(_has_parts(each) for _, each in _items(level))):
@@ -115,7 +119,9 @@ def to_json(value: object, depth: int = MOST_LEVELS, rows: int | None = None) ->
             parent[step] = _counted(len(level))
         else:
             seen.setdefault(id(part), (part, path))
-            waiting.extend((level, at, (path, at), left - 1) for at, each in _items(level) if not _is_plain(each))
+            waiting.extend(
+                (level, at, (path, at), left - 1) for at, each in _items(level) if not _is_plain(each, length)
+            )
     return top[0]
 
 
@@ -127,8 +133,8 @@ def _items(level: dict[Any, object] | list[object]) -> Iterable[tuple[Any, objec
     return level.items() if isinstance(level, dict) else enumerate(level)
 
 
-def _is_plain(value: object) -> bool:
-    return type(value) is str or (type(value) is int and value.bit_length() < 64)
+def _is_plain(value: object, length: int | None) -> bool:
+    return (type(value) is str and length is None) or (type(value) is int and value.bit_length() < 64)
 
 
 def _has_parts(value: object) -> bool:
