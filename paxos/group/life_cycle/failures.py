@@ -63,6 +63,7 @@ class FailureHandler:
     def restore_failed(self, applied: int, checkpoint: int, error: BaseException) -> None:
         """Handles an error that was raised during a restore. ``checkpoint`` is the instance of the checkpoint."""
         self._state.set_table_at(None)  # the table of groups may be only partly restored
+        self._machines.forget_hold()
         retired = isinstance(error, UnknownVersion) and not self._is_too_old(error)
         # After a fault of the disk, the same checkpoint may do: a fetch verifies it, and replaces it if it is damaged.
         resumes_from = checkpoint + 1 if retired else checkpoint if isinstance(error, DamagedCheckpoint) else None

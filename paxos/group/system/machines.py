@@ -216,6 +216,10 @@ class Machines(Storage):
         """Call this before the group applies values again."""
         self.failed = self._failed_at = self.table_at = self._held_times = None
 
+    def forget_hold(self) -> None:
+        """Call this if the state may have changed while it waited for a skip."""
+        self._held_times = None
+
     def end_hold(self) -> bool:
         """Returns to the state before an instance that has waited for a skip. False: that state is lost."""
         if self._held_times is None or self.system.is_ahead or self.system.torn:

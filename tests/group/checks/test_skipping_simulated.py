@@ -13,6 +13,7 @@ import paxos
 from campaign.callback import Callback
 from failing import Failing, Fussy, ThreadFussy, fill
 from marks import proofs
+from paxos.errors import DamagedCheckpoint
 from paxos.group.checks.skip_vote import Skipping
 from paxos.testing.cluster import Cluster, SimReplica
 
@@ -147,10 +148,16 @@ def test_skipping_loses_no_acknowledged_value_and_no_node_differs(seed: int, fic
 
 @pytest.mark.parametrize(
     ("name", "code", "meanwhile"),
-    [("", Fussy, ""), ("shop", ThreadFussy, ""), ("shop", Fussy, "full log"), ("", Fussy, "new group")],
+    [
+        ("", Fussy, ""),
+        ("shop", ThreadFussy, ""),
+        ("shop", Fussy, "full log"),
+        ("", Fussy, "new group"),
+        ("shop", Fussy, "failed restore"),
+    ],
 )
 def test_a_node_that_restarts_before_the_decision_goes_on_by_itself(name: str, code: Any, meanwhile: str) -> None:
-    """But not if its table of groups is ahead of the value."""
+    """But not if its table of groups is ahead of the value, or if a restore may have changed a part of its state."""
 
     async def story() -> None:
         await sim.make(name, busy=True)
@@ -163,10 +170,13 @@ def test_a_node_that_restarts_before_the_decision_goes_on_by_itself(name: str, c
             await fill(sim, "busy", 2.5)
         elif meanwhile == "new group":
             await sim.node(1).create_group("new", kind="sum", timeout=30)
+        elif meanwhile == "failed restore":
+            applier = sim.node(2)._local.runtime.groups.get(name).applier
+            applier.failures.restore_failed(applier.applied, value[0] + 1, DamagedCheckpoint("half read"))
         await sim.at(1, name).admin.skip(*value)
         await sim.sleep(3)
         asking = {alarm.node_id for alarm in sim.alarms if alarm.kind == "restart-needed"}
-        assert asking == ({1, 2, 3} if meanwhile == "new group" else set())
+        assert asking == {"new group": {1, 2, 3}, "failed restore": {2}}.get(meanwhile, set())
         await sim.restart(*asking or [3])  # a replay must give the same state
         assert await sim.total(1, name) == 100
         await sim.at(1, name).propose(b"1")
