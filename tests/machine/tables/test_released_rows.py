@@ -160,7 +160,8 @@ def interpret(shop: Shop, steps: list[Any], hand: list[Any], seen: list[Any]) ->
                 call(getattr(shop, verb), functools.partial(interpret, shop, more, hand, seen))
         except Exception as error:
             # Of several wrong rows, the commit may name any.
-            seen.append("a wrong row" if repr(error).startswith("Shop.rows[", len("TypeError('")) else repr(error))
+            names_row = type(error) is TypeError and str(error).startswith(("Shop.rows[", "Shop.texts["))
+            seen.append("a wrong row" if names_row else repr(error))
 
 
 @pytest.mark.parametrize("seeds", [range(30), *proofs(range(30, 1030))], ids=["300 programs", "10,000 programs"])
