@@ -11,6 +11,7 @@ import tempfile
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -49,8 +50,10 @@ class Nodes:
         self.folder = folder
         self.addresses = [f"unix:{folder}/{node}.sock" for node in NODES]
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.releases: dict[int, Path] = {}
 
     def start(self, node: int, release: Path) -> None:
+        self.releases[node] = release
         self.processes[node] = subprocess.Popen(
             [sys.executable, "-m", "paxos", "run", "node.toml", "--node-id", str(node)],
             cwd=self.folder, env={**os.environ, "PYTHONPATH": str(release)},
@@ -135,6 +138,15 @@ def test_the_next_release_rolls_in_and_out_under_load(nodes: Nodes, tmp_path: Pa
                     each.add(Counter.on(group, name, timeout=DEADLINE).total())
         return found
 
+    def refusal(group: paxos.SyncGroup, key: str | None) -> tuple[int, str] | None:
+        """Returns the leader that has refused the new command, and the words. None: the leader has changed meanwhile."""
+        leader = group.leader(timeout=DEADLINE)
+        with pytest.raises(paxos.VersionRefused, match=r"needs version|no command") as refused:
+            new_counter.on(group, "kept", timeout=DEADLINE).reset(key=key)
+        if leader is None or leader != group.leader(timeout=DEADLINE):
+            return None
+        return leader.node_id, str(refused.value)
+
     with paxos.connect_sync(nodes.addresses) as caller, ThreadPoolExecutor() as threads:
         loads = [Load(group, stop) for group in groups(caller)]
         running = [threads.submit(load.run) for load in loads]
@@ -149,10 +161,10 @@ def test_the_next_release_rolls_in_and_out_under_load(nodes: Nodes, tmp_path: Pa
                 nodes.install(node, release)
                 with nodes.client(node) as client:
                     for group, key in itertools.product(groups(client), [None, "reset"]):
-                        with pytest.raises(
-                            paxos.VersionRefused, match="needs version" if release is newer else "no command"
-                        ):
-                            new_counter.on(group, "kept", timeout=DEADLINE).reset(key=key)
+                        leader, words = wait_until(partial(refusal, group, key), "a leader stays for one call")
+                        # A node that lacks the command refuses it at once. For a key, the leader sends only a code, and no words.
+                        author = leader if release is newer and key is None else node
+                        assert ("needs version" if nodes.releases[author] is newer else "no command") in words
                 assert totals("kept") == [{5}, {5}]
                 let_calls_pass()
             assert not any(each for load in loads for each in load.accepted)
