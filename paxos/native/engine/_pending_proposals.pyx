@@ -285,7 +285,7 @@ cdef object decode_request(Queues *d, const Event *e):
     cdef const uint8_t *p = chunk_head(&head, e.value.data, e.value.data + e.value.size, e.instance)
     chunk_values(&head, p, e.instance, values)
     into = int.from_bytes(values.pop(0), "little")
-    head.size, head.count, head.machine = sizeof(Receipt) - sizeof(ChunkHead), 1, COMMITS_ID
+    head.size, head.count, head.machine = <uint32_t>(sizeof(Receipt) - sizeof(ChunkHead)), 1, COMMITS_ID
     receipt.head = head
     receipt.length = head.size - 4
     receipt.kind = RECEIPT_KIND
