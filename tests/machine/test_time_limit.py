@@ -258,7 +258,7 @@ def test_an_error_at_any_bytecode_leaves_no_trace(releases: bool, stride: int) -
         assert bench.traces() == twin.traces(), position
         if is_past_the_end:
             break
-    assert undone > 800 / stride
+    assert undone > 500 / stride  # the newest Python needs 600 to 800 bytecodes for the call
 
 
 def test_a_recursion_leaves_no_trace_wherever_the_stack_ends() -> None:

@@ -374,7 +374,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/keys.py:abandon",
         "self._store.add(key, NO_FINGERPRINT, until, _ABANDONED, record.user)",
         "pass",
-        hunt="test node/calls/test_keys.py::test_abandon_settles_a_call_that_is_under_way",
+        hunt="test group/system/test_key_table.py::test_an_abandoned_key_outlasts_calls_under_an_earlier_lifetime",
     ),
     Mutant(
         "abandoned-under-a-shorter-lifetime",
