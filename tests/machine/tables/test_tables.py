@@ -258,7 +258,7 @@ def irregular() -> Item:
         Person(name="a", age=0, more=1),
         Person.model_construct(set(), age=2),
         (Point(1), Packed(), Color.RED, Decimal("1.50"), Item),
-        collections.defaultdict(list, {Money(1): [set("ba"), frozenset([Money()])]}),
+        collections.defaultdict(list, {Money(1): [{2, 1}, frozenset([Money()])]}),
         functools.reduce(lambda inner, _: Item(inner), range(105), 0),
     ],
     ids=lambda row: type(row).__name__,
