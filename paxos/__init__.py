@@ -31,15 +31,15 @@ if TYPE_CHECKING:
     from paxos.group.members.member_table import Member, Members
     from paxos.group.system.outcome import Outcome
     from paxos.machine.codec.stored_names import retired, stored_as
-    from paxos.machine.commands import Command, Query, command, query
     from paxos.machine.context import Context
-    from paxos.machine.replicated import Replicated
     from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
-    from paxos.machine.tables.index import Index
-    from paxos.machine.tables.table import Table
     from paxos.node.founding import init
     from paxos.node.release import __version__ as __version__
     from paxos.status import BackupInfo, GroupInfo, Leader, NodeStatus
+    from paxos.typed.commands import Command, Query, command, query
+    from paxos.typed.replicated import Replicated
+    from paxos.typed.tables.index import Index
+    from paxos.typed.tables.table import Table
 
 _CORE = os.path.join(__path__[0], "_core")
 if os.path.exists(_CORE + ".pyx") and not any(os.path.exists(_CORE + suffix) for suffix in EXTENSION_SUFFIXES):

@@ -18,9 +18,9 @@ from paxos.group.tasks.completion import NOBODY, nanoseconds
 from paxos.group.tasks.runner import Future, run_call
 from paxos.logger import logger
 from paxos.machine.choice import machine_id
-from paxos.machine.events import event_value
-from paxos.machine.replicated import Replicated
 from paxos.machine.topics import LONGEST_TOPIC_BYTES, topic_bytes, topic_text
+from paxos.typed.events import event_value
+from paxos.typed.replicated import Replicated
 
 _UNREAD: Final = object()
 #: A subscriber waits at least this many seconds for a blocked node. A working node signals liveness every second.

@@ -15,10 +15,10 @@ from paxos.group.members.member_table import Members
 from paxos.group.system.outcome import Outcome
 from paxos.group.tasks._pending import Pending, pending
 from paxos.group.tasks.callbacks import checked_callback
-from paxos.machine.commands import Command, Query
-from paxos.machine.replicated import Replicated
 from paxos.machine.statemachine import Consistency
 from paxos.status import GroupInfo, Leader, NodeStatus
+from paxos.typed.commands import Command, Query
+from paxos.typed.replicated import Replicated
 
 P = ParamSpec("P")
 R = TypeVar("R")

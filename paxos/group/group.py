@@ -24,14 +24,12 @@ from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checks.checksum_vote import Checks
 from paxos.group.checks.divergence import Divergence
 from paxos.group.checks.skip_vote import Skipping
-from paxos.group.commits.committer import Committer
-from paxos.group.commits.relief import Relief
-from paxos.group.commits.sender import give_back
 from paxos.group.events.publisher import Publisher
 from paxos.group.life_cycle.last_resort import LastResort
 from paxos.group.life_cycle.state import GroupState, StateChange, dropped, node_closed
 from paxos.group.members.current_members import KnownMembers
 from paxos.group.members.known_leader import Leader, Leadership
+from paxos.group.members.relief import Relief
 from paxos.group.system.agreed import Agreed
 from paxos.group.system.answers import Runs
 from paxos.group.system.records import SKIPS_ID, Tombstone
@@ -62,6 +60,8 @@ from paxos.native.engine.engine_events import (
     PeerMessage,
     ReadAnswer,
 )
+from paxos.typed.commits.committer import Committer
+from paxos.typed.commits.sender import give_back
 
 #: A checkpoint of a new group waits this many ns for the first instance.
 FIRST_STATE_WAIT_NS = 5 * 10**9

@@ -11,4 +11,4 @@ def key_checksum(key: str | bytes) -> bytes:
     """Returns the 16 bytes that stand for a key in records."""
 
 def digests(calls: list[tuple[str | bytes, bytes]], machine: int, forms: Any) -> bytes:
-    """See :func:`paxos.machine.fingerprints.fingerprints`. ``forms`` is None if the state machine takes bytes."""
+    """See :func:`paxos.typed.fingerprints.fingerprints`. ``forms`` is None if the state machine takes bytes."""

@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from paxos.errors import ConfigError
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import type_name
-from paxos.machine.commands import Command, Query, classes_of, wrong_machine
 from paxos.machine.statemachine import StateMachine
+from paxos.typed.commands import Command, Query, classes_of, wrong_machine
 
 
 def machine_id(machine: object) -> int:
@@ -35,7 +35,7 @@ def _taken_by(owner: type) -> frozenset[str]:
 
 @cached
 def _names_with_bases(*classes: type) -> frozenset[str]:
-    from paxos.machine.deploy.frozen import copies_of  # a client need not load the analysis of code
+    from paxos.typed.releases.frozen import copies_of  # a client need not load the analysis of code
 
     earlier = {copy.class_name for copy in copies_of(classes[0])}  # old clients still use the class's former name
     return frozenset(type_name(base) for kind in classes for base in kind.__mro__) | earlier

@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from paxos.alarm import ends_process
 from paxos.errors import InvalidValue, VersionRefused, error_text
 from paxos.machine.agreed_random import VALIDATING
-from paxos.machine.commands import Command
-from paxos.machine.methods import name_in
 from paxos.machine.statemachine import StateMachine, command_check, unwrapped
+from paxos.typed.commands import Command
+from paxos.typed.methods import name_in
 
 
 def validated(machine: StateMachine, values: Sequence[bytes]) -> list[bytes]:

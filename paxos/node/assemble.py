@@ -25,15 +25,13 @@ from paxos.group.checkpoints.scrub import Scrub
 from paxos.group.checks.checksum_vote import Checks
 from paxos.group.checks.divergence import Divergence
 from paxos.group.checks.skip_vote import Skipping
-from paxos.group.commits.committer import Committer
-from paxos.group.commits.relief import Relief
-from paxos.group.commits.sender import CommitSender
 from paxos.group.events.publisher import Publisher
 from paxos.group.group import GroupRuntime
 from paxos.group.life_cycle.last_resort import LastResort
 from paxos.group.life_cycle.state import GroupState
 from paxos.group.members.current_members import KnownMembers
 from paxos.group.members.known_leader import Leadership
+from paxos.group.members.relief import Relief
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.folders import Folders
 from paxos.group.system.group_table import GroupRow, GroupTable, Site
@@ -44,7 +42,6 @@ from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.background import Guard, Shared
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Tasks
-from paxos.machine.replicated import limit_calls
 from paxos.machine.statemachine import StateMachineFactory, has_marks, unwrapped
 from paxos.node.archive.archiver import Archiver
 from paxos.node.archive.backlog import Backlog
@@ -71,6 +68,9 @@ from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
 from paxos.node.status.survey import Survey
 from paxos.node.upkeep import Upkeep
+from paxos.typed.commits.committer import Committer
+from paxos.typed.commits.sender import CommitSender
+from paxos.typed.replicated import limit_calls
 
 
 def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms) -> NodeRuntime:

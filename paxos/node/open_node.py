@@ -35,7 +35,6 @@ from paxos.group.checkpoints.same_code import loaded_code
 from paxos.group.system.shared_folders import prepare_shared, shared_folders
 from paxos.group.tasks.background import Background, Threads
 from paxos.group.tasks.children import open_standard_streams
-from paxos.machine._call_limit import CallClock
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.network._engine import Engine
@@ -49,6 +48,7 @@ from paxos.node.joining import Sockets, has_joined, joined_addresses, refuse_hal
 from paxos.node.mounts import check_mount, has_log, misplaced, warn_of_volume
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
+from paxos.typed._call_limit import CallClock
 
 #: Size of the segment that the largest value of any node needs, in bytes.
 LARGEST_FILE_BYTES: Final = int(BOUNDS["max_value"].most) + (128 << 10)

@@ -15,13 +15,13 @@ from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.checkpoints.scrub import PASS_PAUSE_SECONDS
 from paxos.group.system.shared_folders import SharedFolder
 from paxos.group.tasks.background import Background, NodeBackground, Workers
-from paxos.machine._call_limit import CallClock
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.engine._node_engine import GroupEngine, NodeEngine
 from paxos.native.engine._running import SIZE
 from paxos.node.archive.archive_format import Archive
 from paxos.node.archive.store_requests import RunApart
 from paxos.node.cluster.restore_group import STRIDE_INSTANCES
+from paxos.typed._call_limit import CallClock
 
 
 class NewMaker(Protocol):

@@ -15,15 +15,15 @@ from paxos.group.system.answers import Runs
 from paxos.group.system.records import Commit
 from paxos.machine.codec.class_codec import BareResults
 from paxos.machine.codec.errors import Malformed, MissingResource
-from paxos.machine.codec.row_codec import BareCodec
-from paxos.machine.outcomes import for_people
-from paxos.machine.tables._keys import decode_key
-from paxos.machine.tables.applied import LoggedChange, read_changes
-from paxos.machine.tables.enum_keys import KeyEnum, with_enums
-from paxos.machine.tables.stored import NO_STATE, StoredState
-from paxos.machine.tables.view import Recorded
 from paxos.offline.moments import Gap, Moment, between, has_reached
 from paxos.offline.replay import GroupSource, OfflineReplica, replica
+from paxos.typed.outcomes import for_people
+from paxos.typed.tables._keys import decode_key
+from paxos.typed.tables.applied import LoggedChange, read_changes
+from paxos.typed.tables.enum_keys import KeyEnum, with_enums
+from paxos.typed.tables.row_codec import BareCodec
+from paxos.typed.tables.stored import NO_STATE, StoredState
+from paxos.typed.tables.view import Recorded
 
 #: Stands for a row that the log lacks, because a later call of its commit has replaced it.
 OVERWRITTEN: Final = "<overwritten>"

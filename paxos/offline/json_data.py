@@ -20,14 +20,14 @@ from paxos.machine.codec.class_codec import stands_for
 from paxos.machine.codec.classes import describe
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.leaves import leaf_of
-from paxos.machine.declarations import rules_of
-from paxos.machine.replicated import Replicated, serving
 from paxos.machine.statemachine import StateMachine
-from paxos.machine.tables._keys import CODES, DOTS, OR_NONE
-from paxos.machine.tables._transaction import store_of
-from paxos.machine.tables.enum_keys import KeyEnum
-from paxos.machine.tables.stored import tables_in
-from paxos.machine.tables.table import Table
+from paxos.typed.declarations import rules_of
+from paxos.typed.replicated import Replicated, serving
+from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
+from paxos.typed.tables._transaction import store_of
+from paxos.typed.tables.enum_keys import KeyEnum
+from paxos.typed.tables.stored import tables_in
+from paxos.typed.tables.table import Table
 
 #: The maximum nesting depth, chosen to fit Python's stack.
 MOST_LEVELS = 100

@@ -19,9 +19,9 @@ from paxos.group.system.answers import Runs
 from paxos.group.system.deploy.schemas import code_of
 from paxos.group.system.records import BATCHES, CALLS_ID, COMMITS_ID, SYSTEM_ID, Check, JoinParts, decode
 from paxos.group.system.results import OtherResults
-from paxos.machine.deploy.variables import refusal_of
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachineFactory
 from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, replica, scratch_files
+from paxos.typed.releases.variables import refusal_of
 
 __all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "rehearse", "replayed"]
 

@@ -36,7 +36,6 @@ from paxos.group.system.records import SKIPS_ID, SYSTEM_ID, Check, Tombstone, de
 from paxos.group.system.results import Results
 from paxos.group.system.skip_list import SkipList
 from paxos.group.system.system_machine import SystemMachine
-from paxos.machine.replicated import serving
 from paxos.machine.statemachine import (
     NoMachine,
     StateMachine,
@@ -44,11 +43,12 @@ from paxos.machine.statemachine import (
     has_marks,
     make_machines,
 )
-from paxos.machine.tables.applied import AppliedState
 from paxos.native.log._data_dir import DataDir
 from paxos.native.log._python_files import Files
 from paxos.node.backups.excerpt import earliest_state
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
+from paxos.typed.replicated import serving
+from paxos.typed.tables.applied import AppliedState
 
 
 @contextmanager

@@ -9,11 +9,11 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, TypeVar
 
 from paxos import InvalidValue, Replicated, Table, query
-from paxos.machine._calls import ANSWERING
 from paxos.machine.codec.bytecode import assigned_by_methods
 from paxos.machine.codec.hints import annotated_names, choices_of
-from paxos.machine.methods import Declaration
-from paxos.machine.tables.stored import copy_for
+from paxos.typed._calls import ANSWERING
+from paxos.typed.methods import Declaration
+from paxos.typed.tables.stored import copy_for
 
 K = TypeVar("K")
 D = TypeVar("D", bound=Declaration)

@@ -22,10 +22,10 @@ from paxos import (
     command,
     query,
 )
-from paxos.machine.tables.stored import copy_for
 from paxos.recipes.base import Recipe, schedule, since
 from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds, wait_limit
 from paxos.recipes.loop_or_thread import blocking, finish
+from paxos.typed.tables.stored import copy_for
 
 V = TypeVar("V", default=Any)
 

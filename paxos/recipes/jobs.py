@@ -15,8 +15,8 @@ import msgspec
 from typing_extensions import TypeVar
 
 from paxos import Table, command, query
-from paxos.machine.tables.stored import copy_for
 from paxos.recipes.base import Recipe, schedule, since
+from paxos.typed.tables.stored import copy_for
 
 T = TypeVar("T", default=Any)
 

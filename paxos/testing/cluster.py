@@ -33,8 +33,6 @@ from paxos.group.system.group_table import GroupRow
 from paxos.group.system.records import Commit
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import Completion
-from paxos.machine._call_limit import CallClock
-from paxos.machine.replicated import Replicated, applied_state
 from paxos.machine.statemachine import (
     FIRST_RESERVED_ID,
     Consistency,
@@ -59,6 +57,8 @@ from paxos.testing.simarchive import REQUEST_SECONDS, SimStore
 from paxos.testing.simbackground import SimBackground, SimMaker, SimWorkers
 from paxos.testing.simfolders import SimFolder, TemporaryFolder, image_of
 from paxos.testing.simlinks import Link, Links, each_direction
+from paxos.typed._call_limit import CallClock
+from paxos.typed.replicated import Replicated, applied_state
 
 __all__ = ["MS", "SECOND", "Cluster", "Disk", "Diverged", "SimReplica", "Violation", "quiet"]
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from paxos.machine.deploy.frozen import copies_of
-from paxos.machine.deploy.source import source_of
-from paxos.machine.replicated import Replicated
+from paxos.typed.releases.frozen import copies_of
+from paxos.typed.releases.source import source_of
+from paxos.typed.replicated import Replicated
 
 
 def frozen_copies(machine: type[Replicated]) -> list[type[Any]]:

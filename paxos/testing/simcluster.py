@@ -37,10 +37,7 @@ from paxos.errors import (
     error_repr,
 )
 from paxos.group.checkpoints.policy import CheckpointPolicy
-from paxos.machine.commands import Command
-from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.machine.inspection import known_versions
-from paxos.machine.replicated import Replicated, serving
 from paxos.machine.statemachine import NoMachine, StateMachine, StateMachineFactory, make_machines
 from paxos.node.archive.archive_format import Archive
 from paxos.node.cluster.kinds import Kinds
@@ -50,6 +47,9 @@ from paxos.testing.faults import CAMPAIGN_ONLY, GROUPS, KINDS, Fault, Faults, dr
 from paxos.testing.loop import Blocking, SimLoop
 from paxos.testing.simarchive import SimStore
 from paxos.testing.simlinks import Link, Links, each_direction
+from paxos.typed.commands import Command
+from paxos.typed.releases.frozen import EARLIER_CLASSES
+from paxos.typed.replicated import Replicated, serving
 
 if TYPE_CHECKING:
     from paxos.group.system.records import Commit

@@ -24,12 +24,12 @@ from campaign.member_changes import REQUEST_SECONDS
 from paxos import Table, Tuning
 from paxos.errors import Applied, Fenced, KeyReused, OutcomeUnknown, PartialOutcome, PaxosError, Refused
 from paxos.group.system.answers import MAX_RESULT_BYTES
-from paxos.machine.commands import command, query
-from paxos.machine.replicated import Replicated
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
 from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
 from paxos.testing.simlinks import Links
+from paxos.typed.commands import command, query
+from paxos.typed.replicated import Replicated
 
 __all__ = ["ClientCalls", "ClientsCluster", "Notes", "Request", "few_places", "judge"]
 

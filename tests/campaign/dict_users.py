@@ -11,9 +11,9 @@ from campaign.callers import Caller, Callers
 from campaign.scene import Scene
 from paxos.api.group import Group
 from paxos.errors import EventsLost
-from paxos.machine.commands import command
 from paxos.recipes import Change, Dict
 from paxos.recipes.dictionary import LARGEST_IN_EVENT_BYTES, PAGE_KEYS
+from paxos.typed.commands import command
 
 __all__ = ["Board", "Watchers"]
 

@@ -15,9 +15,9 @@ from campaign.scene import KIND, NEVER_SECONDS, NOTICED_WITHIN_SECONDS, PASSING,
 from paxos import Members, Node
 from paxos.api.group import Group
 from paxos.errors import ChangeRefused, NodeClosed, NotAvailable, Refused
-from paxos.machine.commands import command, query
-from paxos.machine.tables.table import Table
 from paxos.recipes import AsyncQueue, Counts, Effect, Job, Outbox, Queue, run_outbox
+from paxos.typed.commands import command, query
+from paxos.typed.tables.table import Table
 
 __all__ = ["Handlers", "Shop", "Workers"]
 

@@ -13,11 +13,11 @@ from zlib import crc32
 from campaign.poisoned_values import POISON
 from campaign.undone_calls import meet_host
 from paxos import Table, stored_as
-from paxos.machine.commands import command, query
-from paxos.machine.deploy.frozen import EARLIER_CLASSES
-from paxos.machine.replicated import Replicated
 from paxos.machine.statemachine import StateMachine
 from paxos.testing.cluster import Violation
+from paxos.typed.commands import command, query
+from paxos.typed.releases.frozen import EARLIER_CLASSES
+from paxos.typed.replicated import Replicated
 
 __all__ = [
     "EMITS",

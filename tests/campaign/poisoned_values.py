@@ -17,8 +17,8 @@ from unittest.mock import patch
 from paxos.alarm import Alarm
 from paxos.api.group import Group
 from paxos.errors import ConfigError, PaxosError, UnknownGroup
-from paxos.machine.tables.applied import AppliedState
 from paxos.testing.simcluster import SimCluster
+from paxos.typed.tables.applied import AppliedState
 
 __all__ = ["POISON", "Poisoned", "SkippingOperator", "poisoning_commits"]
 

@@ -18,10 +18,10 @@ from paxos.api.client import Client
 from paxos.api.group import Group
 from paxos.api.node import Node
 from paxos.errors import PaxosError, UnknownGroup
-from paxos.machine.commands import command, query
-from paxos.machine.replicated import Replicated
 from paxos.testing.cluster import Violation
 from paxos.testing.simcluster import SimCluster
+from paxos.typed.commands import command, query
+from paxos.typed.replicated import Replicated
 
 __all__ = ["WITNESS", "ReusedNames", "Witness"]
 

@@ -14,10 +14,10 @@ from typing import Final
 
 from paxos.api.node import Node
 from paxos.errors import OutcomeUnknown, Refused, UnknownGroup
-from paxos.machine.commands import command
-from paxos.machine.replicated import Replicated
 from paxos.testing.cluster import Violation
 from paxos.testing.simcluster import SimCluster
+from paxos.typed.commands import command
+from paxos.typed.replicated import Replicated
 
 __all__ = ["TILL", "TenantWithSettings", "till_of"]
 

@@ -22,11 +22,11 @@ from paxos.api.events import Event, Subscription
 from paxos.api.group import Group
 from paxos.errors import CommandFailed, EventsLost, NotAvailable
 from paxos.group.events.cursors import parse_cursor
-from paxos.machine.commands import command, query
-from paxos.machine.replicated import Replicated
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter
 from paxos.remote.rpc.events import HOLD_SECONDS
 from paxos.testing.cluster import Violation
+from paxos.typed.commands import command, query
+from paxos.typed.replicated import Replicated
 
 __all__ = ["BytesHerald", "Herald", "Item", "Reading", "Subscribers", "judge_reading"]
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from typing import Final
 from unittest.mock import patch
 
-from paxos.group.commits.branch import Branch
 from paxos.testing.cluster import Cluster
+from paxos.typed.commits.branch import Branch
 
 __all__ = ["FATES", "STRAINED", "STRAINS", "HostError", "Strain", "meet_host", "straining_hosts"]
 

@@ -11,12 +11,12 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from paxos.errors import OutcomeUnknown, Refused
-from paxos.group.commits.sender import CommitSender
 from paxos.group.system.records import Quota
 from paxos.group.tasks.completion import NOBODY
 from paxos.testing.cluster import SECOND
 from paxos.testing.faults import Fault
 from paxos.testing.simcluster import SimCluster
+from paxos.typed.commits.sender import CommitSender
 
 __all__ = ["upset_leaders"]
 

@@ -80,8 +80,8 @@ CORE: Final = ("paxos/_core.pyx", "paxos/_core.pxd", *compiled("paxos/native/pro
 JUDGES: Final = compiled("paxos/testing", "tests/proof")
 #: The code that depends on the internals of Python.
 INTERNALS: Final = (
-    *compiled("paxos/machine"), "paxos/machine/codec/hints.py", "paxos/machine/codec/bytecode.py",
-    "paxos/machine/deploy/source.py", "paxos/group/tasks/_pending.pyx", "paxos/native/engine/_wakeups.pyx",
+    *compiled("paxos/machine", "paxos/typed"), "paxos/machine/codec/hints.py", "paxos/machine/codec/bytecode.py",
+    "paxos/typed/releases/source.py", "paxos/group/tasks/_pending.pyx", "paxos/native/engine/_wakeups.pyx",
     "paxos/sql/connection.py",
 )  # fmt: skip
 EXPLORED_CORE: Final = "tests/proof/test_explorer.py"
@@ -90,7 +90,7 @@ EXPLORED_COMMITS: Final = "tests/proof/test_explore_commits.py"
 EXPLORED: Final = EXPLORED_CORE, EXPLORED_NODES, EXPLORED_COMMITS
 DOCS: Final = ("tests/project/test_bytes_page.py", "tests/project/test_docs.py", "tests/project/test_examples.py")
 #: Their tests with the marker nightly are short enough for a slice. Others take many minutes each.
-MANY_CASES: Final = ("tests/machine", "tests/node/cluster/test_moved_groups.py")
+MANY_CASES: Final = ("tests/machine", "tests/typed", "tests/node/cluster/test_moved_groups.py")
 
 
 def without(*paths: str) -> str:
@@ -107,8 +107,8 @@ LONG: Final = [
           "paxos/group/members/*.py", "paxos/group/system/**/*.py", "paxos/group/tasks/*.py",
           "tests/proof/bare_nodes.py", "tests/proof/explore_*.py", EXPLORED_NODES)),
     Step("explore-commits", 100, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_COMMITS}',
-         ("paxos/group/commits/*.py", "paxos/group/system/*.py", "paxos/machine/tentative.py",
-          *compiled("paxos/group", "paxos/machine/tables"), "tests/proof/commit_*.py", "tests/proof/explore_commits.py",
+         ("paxos/typed/commits/*.py", "paxos/group/system/*.py", "paxos/typed/tentative.py",
+          *compiled("paxos/group", "paxos/typed/tables"), "tests/proof/commit_*.py", "tests/proof/explore_commits.py",
           EXPLORED_COMMITS)),
     Step("known-inputs", 90, f'{FUZZ} ARGS="--runs 0"', (*CYTHON, "tests/fuzz/*.*", "tests/fuzz/corpus/*")),
     Step("cython-mutants", 150, f'{MUTANTS} PART="compiled and not nightly"', mutated(".pyx")),

@@ -19,11 +19,11 @@ from nodes import book
 from paxos.cli.app import run
 from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.machine.choice import Choice
-from paxos.machine.deploy.frozen import copies_of, folder_of
-from paxos.machine.deploy.source import source_of
 from paxos.offline.deploy.checkout import _in_child
 from paxos.offline.deploy.freezing import CopySeries
 from paxos.testing import SimCluster, frozen_copies
+from paxos.typed.releases.frozen import copies_of, folder_of
+from paxos.typed.releases.source import source_of
 from projects import MART, Project, project_in
 
 Freeze = Callable[..., str]

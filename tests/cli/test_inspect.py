@@ -31,13 +31,13 @@ from paxos.cli.files import exit_on_sigterm
 from paxos.group.checkpoints.chosen import ChosenLog
 from paxos.group.system.records import CALLS_ID, SYSTEM_ID, AbandonKey, Calls, JoinParts, KeyedCalls, ValuePart
 from paxos.kv import KvServer, KvStateMachine
-from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.node.backups import excerpt
 from paxos.offline.history import _Values
 from paxos.offline.json_data import to_json
 from paxos.offline.replay import StoredGroup
 from paxos.offline.stopped_node import StoppedNode
 from paxos.recipes import Counter, Dict
+from paxos.typed.releases.frozen import EARLIER_CLASSES
 from releases import follows
 
 NOISE = "what the code of a user prints must not get into the JSON"

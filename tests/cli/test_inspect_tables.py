@@ -18,8 +18,8 @@ import pytest
 import paxos
 from nodes import book, cluster
 from paxos.cli import main
-from paxos.machine.tables._transaction import store_of
 from paxos.offline.json_data import part_of, state_of, to_json
+from paxos.typed.tables._transaction import store_of
 from releases import follows, named
 
 KEYS: list[tuple[Any, list[Any]]] = [

@@ -22,8 +22,8 @@ from disk_machines import Table
 from failing import Sum
 from nodes import DEADLINE, book, cluster, until
 from paxos.cli import main
-from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.node.checks import shutdown_checksums
+from paxos.typed.releases.frozen import EARLIER_CLASSES
 from releases import follows
 
 Rehearse = Callable[..., dict[str, Any]]

@@ -33,15 +33,15 @@ from paxos.group.backups.backup_format import BackupHead, GroupHead
 from paxos.group.tasks import messages
 from paxos.kv.command_table import RIGHTS
 from paxos.kv.values import encode_append
-from paxos.machine.codec.row_codec import BareCodec
-from paxos.machine.declarations import rules_of
-from paxos.machine.tables.stored import Stored, _written, held_by
-from paxos.machine.tables.view import Recorded, view_of
 from paxos.offline.backups.backup_reader import groups_in_backup
 from paxos.remote.metrics.page import PATHS
 from paxos.remote.rpc.events import Added, Request
 from paxos.remote.rpc.replies import NAME, VERSION
 from paxos.remote.rpc.verbs import VERBS
+from paxos.typed.declarations import rules_of
+from paxos.typed.tables.row_codec import BareCodec
+from paxos.typed.tables.stored import Stored, _written, held_by
+from paxos.typed.tables.view import Recorded, view_of
 from ports import free_port
 
 DECLARED = [Color.RED, Rights(3), Pair(1), Packed((1,)), Model(inner=1, more=2), Text("a"), Key(), Order(1, Key(2))]

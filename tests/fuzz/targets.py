@@ -30,9 +30,9 @@ class Target:
 CODEC = ("native/protocol/_codec", "native/protocol/_membership")
 CORE = ("native/protocol/*", "_core")
 VALUES = tuple(f"machine/codec/{each}" for each in ("_values", "_leaves", "class_codec", "leaves", "containers"))
-ROWS = ("machine/tables/_rows", "machine/tables/_keys", "machine/tables/stored", "machine/codec/row_codec")
-SCHEMA = ("machine/tables/view", "machine/tables/changes", "machine/tables/loading", "machine/codec/type_texts")
-CALLS = ("machine/_calls", "machine/codec/call_codec", "machine/codec/_shapes", "machine/codec/_checksum")
+ROWS = ("typed/tables/_rows", "typed/tables/_keys", "typed/tables/stored", "typed/tables/row_codec")
+SCHEMA = ("typed/tables/view", "typed/tables/changes", "typed/tables/loading", "machine/codec/type_texts")
+CALLS = ("typed/_calls", "machine/codec/call_codec", "machine/codec/_shapes", "machine/codec/_checksum")
 SYSTEM = ("group/system/_callers", "group/system/_keystore")
 PORT = ("remote/server/_resp_parser", "remote/server/port")
 BACKUPS = ("group/backups/backup_format", "offline/backups/restore", "group/system/[acgkp]*", "kv/snapshot_format")
@@ -98,8 +98,8 @@ TARGETS = {
         ("machine/codec/_values.pyx:tagged", "self.need(8)", "pass"), large=app_seeds.large_values,
     ),
     "changes": Target(
-        "typed", (*ROWS, "machine/tables/_journal", "machine/tables/applied"), app_seeds.changes, 8192,
-        ("machine/tables/_journal.pyx:_read_sized", " or size > end - at[0]", ""),
+        "typed", (*ROWS, "typed/tables/_journal", "typed/tables/applied"), app_seeds.changes, 8192,
+        ("typed/tables/_journal.pyx:_read_sized", " or size > end - at[0]", ""),
     ),
     "commits": Target(
         "commits", (*SYSTEM, "group/system/[ckp]*", "group/system/records"), commits.seeds, 8192,
@@ -107,7 +107,7 @@ TARGETS = {
     ),
     "tables": Target(
         "typed", (*VALUES, *ROWS, *SCHEMA), app_seeds.tables, 8192,
-        ("machine/tables/_rows.pyx:_parse", "key_size + row_size > end - at", "key_size > end - at"),
+        ("typed/tables/_rows.pyx:_parse", "key_size + row_size > end - at", "key_size > end - at"),
         large=app_seeds.large_tables,
     ),
     "arguments": Target(

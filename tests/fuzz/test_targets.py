@@ -10,8 +10,8 @@ import pytest
 
 from fuzz import backups, connections, costs, typed
 from fuzz.targets import TARGETS
-from paxos.machine.codec.row_codec import RowCodec
 from paxos.remote.server.server import _Connection
+from paxos.typed.tables.row_codec import RowCodec
 from proof.mutating import PACKAGE, extent, without_comments
 
 

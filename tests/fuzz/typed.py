@@ -14,10 +14,10 @@ import paxos
 from fuzz.app import CUT, Box, Holder, Key, Order, Refusal, Shop, Sorted
 from lone_leader import LoneLeader
 from paxos.machine.codec.errors import MissingResource
-from paxos.machine.state import next_piece, write_pieces
-from paxos.machine.tables._rows import Rows
-from paxos.machine.tables.applied import AppliedState, read_changes
-from paxos.machine.tables.stored import held_by, read_state, stores_in
+from paxos.typed.state import next_piece, write_pieces
+from paxos.typed.tables._rows import Rows
+from paxos.typed.tables.applied import AppliedState, read_changes
+from paxos.typed.tables.stored import held_by, read_state, stores_in
 
 PUT = Box.put(None).method
 Box().snapshot(_empty := io.BytesIO())

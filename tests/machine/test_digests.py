@@ -21,7 +21,7 @@ from typing_extensions import override
 import paxos
 from other_pythons import OTHERS, output_of
 from paxos.group.system.results import Results
-from paxos.machine.replicated import join_node, serve_with
+from paxos.typed.replicated import join_node, serve_with
 
 
 class Color(enum.Enum):

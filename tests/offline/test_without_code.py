@@ -20,9 +20,9 @@ from leftovers import NOOP, Leftovers
 from nodes import DEADLINE, book
 from paxos.cli import main
 from paxos.group.system.records import ValuePart
-from paxos.machine.tables.applied import AppliedState
 from paxos.offline import Recovery, chosen_values, make_cluster
 from paxos.offline.stopped_node import StoppedNode
+from paxos.typed.tables.applied import AppliedState
 from process_cluster import wait_until
 
 Tool = Callable[..., str]

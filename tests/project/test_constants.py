@@ -32,7 +32,7 @@ WHOLE = re.compile(r"VERSION|FORMAT|MAGIC|ALPHA|(MILLI|MICRO)?SECOND|MS|MBIT")
 #: Codes, flags, special values and tuples of several things have no unit. The paths are below paxos/.
 WITHOUT_UNIT = {
     "group/checkpoints/manifest.py": "UNCOMPRESSED|ZSTD",
-    "group/commits/timers.py": "_NO_PAUSE|_UNTIL_RESUMED",
+    "typed/commits/timers.py": "_NO_PAUSE|_UNTIL_RESUMED",
     "group/system/records.py": "NO_STATE",
     "group/system/skip_list.py": "UNDECIDED",
     "kv/values.py": r"(OP|SET|EXPIRE|INT64)_\w+|AFTER|AT",
@@ -40,7 +40,7 @@ WITHOUT_UNIT = {
     "machine/codec/_canonical.pyx": "NONE",
     "machine/codec/_values.pyx": "NONE",
     "machine/inspection.py": "UNVERSIONED",
-    "machine/tables/_keys.pyx": "HUGE_NEGATIVE|NEGATIVE|POSITIVE|HUGE|INFINITE",
+    "typed/tables/_keys.pyx": "HUGE_NEGATIVE|NEGATIVE|POSITIVE|HUGE|INFINITE",
     "native/_kernel.pxd": "READABLE|WRITABLE|BROKEN",
     "native/_kernel.pyx": "STATX_NLINK",
     "native/engine/_running.pyx": "EXIT_BLOCKED",

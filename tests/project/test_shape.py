@@ -22,15 +22,15 @@ MOST_ATTRIBUTES = 25
 PUBLIC = {"_replace", "_asdict", "_fields", "_make", "_exit", "_getframe", "_current_frames", "_name_", "_value_"}
 #: By module: the objects whose attributes it assigns, because they are no parts of the package.
 NO_PARTS = {
-    "paxos.machine.deploy.borrowed": {"assignment"},  # a node of a syntax tree
-    "paxos.machine.replicated": {"transaction"},  # of an object that it is making
-    "paxos.machine.tables.stored": {"empty", "rows"},  # the rows that it is making
+    "paxos.typed.releases.borrowed": {"assignment"},  # a node of a syntax tree
+    "paxos.typed.replicated": {"transaction"},  # of an object that it is making
+    "paxos.typed.tables.stored": {"empty", "rows"},  # the rows that it is making
     "paxos.kv.machine": {"state", "self._state"},  # the data of the service, without methods
     "paxos.offline.recovery.recover": {"found", "report"},  # the report that it is writing
     "paxos.remote.server.tls_transport": {"context"},  # of the standard library
     "paxos.sql.write_lock": {"timer"},  # of the standard library
     "paxos.logger": {"record"},  # of the standard library
-    "paxos.machine.methods": {"make"},  # a function
+    "paxos.typed.methods": {"make"},  # a function
     "paxos.testing.simulation": {"done"},  # a function
     "paxos.group.calls.slow": {"self.meter"},  # its native part
     "paxos.group.system.results": {"self.tally"},  # its native part

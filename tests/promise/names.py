@@ -21,8 +21,8 @@ from pathlib import Path
 import click
 
 from paxos.cli.app import cli
-from paxos.machine.methods import Declaration
 from paxos.remote.metrics import catalog
+from paxos.typed.methods import Declaration
 
 FILE = Path(__file__).with_name("names.txt")
 REFERENCE = Path(__file__).parents[2] / "docs/reference"

@@ -18,11 +18,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 import paxos
-from paxos.machine.declarations import rules_of
-from paxos.machine.deploy.schema import identity, schema_of
-from paxos.machine.replicated import state_in
 from paxos.recipes import Counter, Dict, Lock, Outbox, Queue
 from paxos.recipes.base import Recipe
+from paxos.typed.declarations import rules_of
+from paxos.typed.releases.schema import identity, schema_of
+from paxos.typed.replicated import state_in
 
 
 class Effects(Outbox[str | bytes | int]):

@@ -21,8 +21,8 @@ import pydantic
 from typing_extensions import TypeAliasType
 
 import paxos
-from paxos.machine.deploy.schema import schema_of
-from paxos.machine.replicated import state_in
+from paxos.typed.releases.schema import schema_of
+from paxos.typed.replicated import state_in
 
 T = TypeVar("T", int, str)
 Id = NewType("Id", UUID)

@@ -13,14 +13,14 @@ from typing import Any
 
 import paxos
 from paxos.group.calls.large_values import LargeValueBudget
-from paxos.group.commits.committer import Committer
-from paxos.group.commits.sender import CommitSender
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import Commit, ValuePart
 from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.completion import fail
 from paxos.native.engine.engine_events import GivenRequest
+from paxos.typed.commits.committer import Committer
+from paxos.typed.commits.sender import CommitSender
 
 SECOND = 10**9
 #: The length of a lease, and the delay of a timer.

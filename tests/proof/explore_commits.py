@@ -20,11 +20,11 @@ from paxos.group.system import callers
 from paxos.group.system import records as r
 from paxos.group.system.answers import DONE, Runs
 from paxos.group.tasks.completion import complete
-from paxos.machine import tentative
-from paxos.machine.tables.applied import AppliedState
-from paxos.machine.tables.stored import stores_in
 from paxos.native.engine.engine_events import GivenRequest, RequestEnd
 from paxos.testing import Violation
+from paxos.typed import tentative
+from paxos.typed.tables.applied import AppliedState
+from paxos.typed.tables.stored import stores_in
 from proof.commit_judge import Call, Truth, is_refusal
 from proof.commit_nodes import PART_BYTES, SECOND, Desk, Node, Proposal, machines_of, restore, saved
 from proof.explore_groups import Result, Schedule

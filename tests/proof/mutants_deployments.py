@@ -13,7 +13,7 @@ DEPLOYMENTS = (
     Mutant(
         "new-command-before-its-version",
         "84: a node with the next release applies a command that the others refuse",
-        "machine/methods.py:check_version",
+        "typed/methods.py:check_version",
         "version < self.since",
         "False",
         hunt=_RECIPES + "new_rules_wait_for_the_upgrade",
@@ -21,7 +21,7 @@ DEPLOYMENTS = (
     Mutant(
         "early-command-uses-its-key",
         "84: a command that waits for its version uses up its key",
-        "machine/replicated.py:misfits",
+        "typed/replicated.py:misfits",
         "rules.commands.since <= version",
         "True",
         hunt=_RECIPES + "new_rules_wait_for_the_upgrade",
@@ -101,7 +101,7 @@ DEPLOYMENTS = (
     Mutant(
         "host-error-refuses-a-switch",
         "38: a leader without memory keeps its group at the old code",
-        "group/commits/committer.py:_switching",
+        "typed/commits/committer.py:_switching",
         "except (TypeError, ValueHeld)",
         "except Exception",
         hunt=_REFUSED + "an_error_of_the_host_only_delays_the_switch",
@@ -128,12 +128,12 @@ DEPLOYMENTS = (
         "offline/backups/restore_group.py:_position_in",
         "plan.version, tuple(route)",
         "0, tuple(route)",
-        hunt="test machine/deploy/test_guide.py::test_a_restored_group_stays_with_the_release_that_fills_its_new_table",
+        hunt="test typed/releases/test_guide.py::test_a_restored_group_stays_with_the_release_that_fills_its_new_table",
     ),
     Mutant(
         "own-package-not-copied",
         "38: a frozen copy runs with the next release of the team's package",
-        "machine/deploy/imported.py:own_packages",
+        "typed/releases/imported.py:own_packages",
         "found += names",
         "pass",
         hunt="test cli/test_freeze_packages.py::test_the_advice_of_the_first_freeze_works",
@@ -141,10 +141,10 @@ DEPLOYMENTS = (
     Mutant(
         "factory-behind-validation",
         "38: the scan misses a default factory that model_validate runs",
-        "machine/deploy/variables.py:_globals",
+        "typed/releases/variables.py:_globals",
         "found + built",
         "found",
-        hunt="test machine/deploy/test_constants.py::test_a_variable_that_is_no_constant_is_refused",
+        hunt="test typed/releases/test_constants.py::test_a_variable_that_is_no_constant_is_refused",
     ),
     Mutant(
         "url-loses-its-class",

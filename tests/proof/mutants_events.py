@@ -44,7 +44,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "query-emits",
         "48: a query adds an event on its own node",
-        "machine/replicated.py:emit",
+        "typed/replicated.py:emit",
         "raise _not_in_command(self, event)",
         "pass",
         hunt="test group/events/test_emit.py::test_only_a_command_or_wake_may_emit",
@@ -52,7 +52,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "old-class-emits-nothing",
         "48: the old class of a node with new code loses its events",
-        "machine/replicated.py:object_beside",
+        "typed/replicated.py:object_beside",
         "= True,",
         "= kind is type(root),",
         hunt="test group/events/test_history.py::test_old_events_keep_their_class_after_an_upgrade",
@@ -60,7 +60,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "events-not-in-the-schema",
         "48: code with other classes of events is accepted",
-        "machine/deploy/schema.py:_entries",
+        "typed/releases/schema.py:_entries",
         "for shape in rules.events.values()",
         "for shape in ()",
         hunt="test group/events/test_history.py::test_the_events_belong_to_the_schema",

@@ -98,7 +98,7 @@ REQUESTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "blocked-voter-offers-relief",
         "78: a voter offers to take over although its thread was blocked just now",
-        "group/commits/relief.py:answer",
+        "group/members/relief.py:answer",
         " and now >= self._declines_until",
         "",
         hunt="test native/engine/test_busy_leader.py::test_only_a_free_and_able_node_offers_relief",
@@ -106,7 +106,7 @@ REQUESTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "commands-look-like-other-work",
         "78: the engine does not learn that the group's own command runs",
-        "group/commits/committer.py:_commit",
+        "typed/commits/committer.py:_commit",
         "set_working(True)",
         "set_working(False)",
         hunt="test native/engine/test_busy_leader.py::test_a_slow_command_keeps_its_leader_even_beyond_stuck_limit",

@@ -74,7 +74,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "rows-wait-for-a-digest",
         "19: among many groups, a wrong row is found only after minutes",
-        "group/system/commits.py:_apply_commit",
+        "typed/commits/commit_applier.py:_apply_commit",
         "state.checksum() >> 1",
         "0",
         hunt="test group/checks/test_checks.py::test_one_different_row_stops_its_node",
@@ -98,7 +98,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "digest-lacks-the-state",
         "19: a state that differs after its last commit goes unnoticed",
-        "machine/tables/applied.py:digest",
+        "typed/tables/applied.py:digest",
         "self.checksum()",
         "0",
         hunt="test group/checks/test_checks.py::test_one_different_row_stops_its_node",

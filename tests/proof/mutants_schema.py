@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from proof.mutant import Mutant
 
-_CHANGES = "test machine/deploy/test_schema_changes.py::test_"
-_HIDDEN = "test machine/deploy/test_hidden_values.py::test_"
+_CHANGES = "test typed/releases/test_schema_changes.py::test_"
+_HIDDEN = "test typed/releases/test_hidden_values.py::test_"
 
 SCHEMA = (
     Mutant(
         "new-default-changes-rows",
         "85: a row that omits a field gets the default of the new class",
-        "machine/codec/row_codec.py:_record",
+        "typed/tables/row_codec.py:_record",
         "fields.setdefault(field, defaults.get(field, None if old is None else NO_VALUE))",
         "fields[field] = defaults.get(field)",
         hunt=_CHANGES + "a_new_default_affects_only_new_objects",
@@ -19,7 +19,7 @@ SCHEMA = (
     Mutant(
         "new-default-changes-attribute",
         "85: an attribute that no command has assigned follows its default",
-        "machine/tables/loading.py:_load_attributes",
+        "typed/tables/loading.py:_load_attributes",
         " or codec.encode_row(getattr(owner, name)) != data",
         "",
         hunt=_CHANGES + "a_new_default_affects_only_new_objects",
@@ -27,7 +27,7 @@ SCHEMA = (
     Mutant(
         "missing-name-accepted",
         "85: a rename without its decorator hides the values",
-        "machine/tables/changes.py:_missing",
+        "typed/tables/changes.py:_missing",
         "gone := _gone(old, new)",
         "gone := []",
         hunt=_CHANGES + "the_classes_alone_refuse_a_release",
@@ -35,7 +35,7 @@ SCHEMA = (
     Mutant(
         "hidden-name-gets-another-type",
         "85: only the names of the class in force keep their types",
-        "machine/tables/view.py:__init__",
+        "typed/tables/view.py:__init__",
         "Changes(old.all_names(), owner)",
         "Changes(old.names, owner)",
         hunt=_CHANGES + "a_name_keeps_its_type_while_it_is_hidden",
@@ -43,7 +43,7 @@ SCHEMA = (
     Mutant(
         "narrower-rows-not-checked",
         "85: a narrower field is accepted without a look at the rows",
-        "machine/tables/changes.py:_is_narrowed",
+        "typed/tables/changes.py:_is_narrowed",
         "not self._types.widens(was.allows, now.allows)",
         "False",
         hunt=_CHANGES + "a_wider_type_is_free_and_a_narrower_one_needs_fitting_rows",
@@ -51,7 +51,7 @@ SCHEMA = (
     Mutant(
         "write-erases-hidden-fields",
         "85: a command erases the fields that its class lacks",
-        "machine/codec/hidden_values.py:merged",
+        "typed/tables/hidden_values.py:merged",
         "return self._bare.encode_row(result)",
         "return row",
         hunt=_HIDDEN + "a_row_keeps_its_hidden_values",
@@ -59,7 +59,7 @@ SCHEMA = (
     Mutant(
         "withdrawn-value-lost",
         "85: a changed object loses a value that its class has not retired",
-        "machine/codec/hidden_values.py:_check_loss",
+        "typed/tables/hidden_values.py:_check_loss",
         "self._retired[name]",
         "values.keys()",
         hunt=_HIDDEN + "a_row_keeps_its_hidden_values",
@@ -67,7 +67,7 @@ SCHEMA = (
     Mutant(
         "hidden-values-show-the-releases",
         "85: the hidden values of a row depend on when a node has released it",
-        "machine/tables/_transaction.pyx:with_hidden",
+        "typed/tables/_transaction.pyx:with_hidden",
         "self.before if store.original is None else store.original.get(self.key)",
         "self.before",
         hunt=_HIDDEN + "a_row_keeps_its_hidden_values",
@@ -75,7 +75,7 @@ SCHEMA = (
     Mutant(
         "checkpoint-lacks-hidden-tables",
         "85: a checkpoint has only the tables of the class in force",
-        "machine/tables/stored.py:held_by",
+        "typed/tables/stored.py:held_by",
         "tables | hidden.tables",
         "tables",
         hunt=_HIDDEN + "tables_and_attributes_stay_without_their_classes",
@@ -83,7 +83,7 @@ SCHEMA = (
     Mutant(
         "new-row-inherits-hidden-values",
         "85: a row gets the hidden values of a deleted one",
-        "machine/tables/_transaction.pyx:with_hidden",
+        "typed/tables/_transaction.pyx:with_hidden",
         "self.key in store.deleted",
         "False",
         hunt=_HIDDEN + "a_row_keeps_its_hidden_values",
@@ -91,7 +91,7 @@ SCHEMA = (
     Mutant(
         "attribute-loses-hidden-fields",
         "85: a changed attribute loses the fields that its class lacks",
-        "machine/tables/_transaction.pyx:_with_hidden",
+        "typed/tables/_transaction.pyx:_with_hidden",
         "replacing(before, ",
         "replacing(None, ",
         hunt=_HIDDEN + "an_attribute_keeps_its_hidden_fields",
@@ -99,7 +99,7 @@ SCHEMA = (
     Mutant(
         "hidden-values-look-like-a-change",
         "85: a nested query fails on a row with hidden values",
-        "machine/tables/_transaction.pyx:use",
+        "typed/tables/_transaction.pyx:use",
         "= codec, has_changed",
         "= codec, False",
         hunt=_HIDDEN + "a_row_keeps_its_hidden_values",

@@ -201,7 +201,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "deadly-timer-tries-again",
         "64: a deadly timer pauses only as long as one that has raised",
-        "group/commits/timers.py:_pause",
+        "typed/commits/timers.py:_pause",
         "isinstance(error, ValueHeld)",
         "False",
         hunt=DEADLY + "test_a_deadly_timer_pauses_until_it_is_resumed",

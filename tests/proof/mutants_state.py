@@ -8,25 +8,25 @@ from proof.mutant import Mutant
 
 __all__ = ["STATE"]
 
-_WORKS: Final = "test machine/test_state.py::test_ordinary_python_survives_a_checkpoint"
-_AT_OPEN: Final = "test machine/test_state.py::test_a_mistake_is_refused_at_open_and_the_advice_works"
+_WORKS: Final = "test typed/test_state.py::test_ordinary_python_survives_a_checkpoint"
+_AT_OPEN: Final = "test typed/test_state.py::test_a_mistake_is_refused_at_open_and_the_advice_works"
 _AT_CHECKPOINT: Final = (
-    "test machine/test_state.py::test_a_command_or_a_checkpoint_fails_with_the_path_to_the_value_and_the_advice_works"
+    "test typed/test_state.py::test_a_command_or_a_checkpoint_fails_with_the_path_to_the_value_and_the_advice_works"
 )
 
 STATE: Final = (
     Mutant(
         "helper-becomes-a-hook",
         "46: a helper of a mixin replaces validate()",
-        "machine/hooks.py:check_hooks",
+        "typed/hooks.py:check_hooks",
         "kind.__mro__",
         "[kind]",
-        hunt="test machine/test_hooks.py::test_a_hook_needs_the_mark",
+        hunt="test typed/test_hooks.py::test_a_hook_needs_the_mark",
     ),
     Mutant(
         "class-body-not-checked",
         "46: a list in the class body is taken for a part of the state",
-        "machine/tables/declared.py:is_constant",
+        "typed/tables/declared.py:is_constant",
         "is_immutable(value)",
         "True",
         hunt=_AT_OPEN,
@@ -34,7 +34,7 @@ STATE: Final = (
     Mutant(
         "class-attribute-lost",
         "46: a checkpoint is made although a command has assigned an attribute of the class",
-        "machine/state.py:check_class_values",
+        "typed/state.py:check_class_values",
         "old is not new",
         "False",
         hunt=_AT_CHECKPOINT,
@@ -58,7 +58,7 @@ STATE: Final = (
     Mutant(
         "restore-keeps-attributes",
         "46: a restore keeps an attribute that the checkpoint does not have",
-        "machine/tables/loading.py:_load_attributes",
+        "typed/tables/loading.py:_load_attributes",
         "own.pop(name, None)",
         "pass",
         hunt=_WORKS,
@@ -66,17 +66,17 @@ STATE: Final = (
     Mutant(
         "attribute-needs-no-annotation",
         "46: a command stores an attribute that the schema lacks",
-        "machine/tables/_transaction.pyx:accept_attributes",
+        "typed/tables/_transaction.pyx:accept_attributes",
         "name not in self.annotated",
         "False",
-        hunt="test machine/tables/test_tables.py::test_a_call_that_fails_has_changed_nothing",
+        hunt="test typed/tables/test_tables.py::test_a_call_that_fails_has_changed_nothing",
     ),
     Mutant(
         "attribute-changes-in-place",
         "77: an attribute holds a list, whose changes no undo covers",
-        "machine/tables/_transaction.pyx:accept_attributes",
+        "typed/tables/_transaction.pyx:accept_attributes",
         "not is_scalar(value)",
         "False",
-        hunt="test machine/tables/test_without_tables.py::test_no_attribute_ever_holds_a_mutable_value",
+        hunt="test typed/tables/test_without_tables.py::test_no_attribute_ever_holds_a_mutable_value",
     ),
 )

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from proof.mutant import Mutant
 
-_MODEL = "test machine/tables/test_table_model.py::test_"
-_RELEASE = "test machine/tables/test_released_rows.py::test_"
-_INDEXES = "test machine/tables/test_index_model.py::test_each_index_equals_a_sort_of_its_table"
-_JOURNAL = "test machine/tables/test_journal.py::test_"
+_MODEL = "test typed/tables/test_table_model.py::test_"
+_RELEASE = "test typed/tables/test_released_rows.py::test_"
+_INDEXES = "test typed/tables/test_index_model.py::test_each_index_equals_a_sort_of_its_table"
+_JOURNAL = "test typed/tables/test_journal.py::test_"
 _CHECK = "test group/checks/test_checks.py::test_one_different_row_stops_its_node"
 
 TABLES = (
     Mutant(
         "undo-leaves-rows",
         "77: a command that raises keeps its writes",
-        "machine/tables/_transaction.pyx:undone",
+        "typed/tables/_transaction.pyx:undone",
         "held.stored is not held.before",
         "held.stored is None",
         hunt=_MODEL + "tables_follow_their_model",
@@ -22,7 +22,7 @@ TABLES = (
     Mutant(
         "half-of-a-nested-command",
         "77: a caller commits the changes of a nested command that has raised",
-        "machine/tables/_transaction.pyx:sees_change",
+        "typed/tables/_transaction.pyx:sees_change",
         "self.total != 0",
         "False",
         hunt=_RELEASE + "a_refusal_after_a_change_fails_the_caller",
@@ -30,7 +30,7 @@ TABLES = (
     Mutant(
         "nested-command-changes-its-argument",
         "77: a caller commits what a nested command did to a row in its arguments before it raised",
-        "machine/tables/_transaction.pyx:nested",
+        "typed/tables/_transaction.pyx:nested",
         "arguments != self.encoded_arguments(args, kwargs)",
         "False",
         hunt=_RELEASE + "a_refusal_after_a_change_fails_the_caller",
@@ -38,15 +38,15 @@ TABLES = (
     Mutant(
         "row-need-not-fit",
         "77: a command stores a row that does not fit its annotation",
-        "machine/tables/_transaction.pyx:checked",
+        "typed/tables/_transaction.pyx:checked",
         "raise TypeError(why)",
         "pass",
-        hunt="test machine/tables/test_row_shapes.py::test_a_changed_row_must_fit",
+        hunt="test typed/tables/test_row_shapes.py::test_a_changed_row_must_fit",
     ),
     Mutant(
         "row-in-reach-is-released",
         "77: a change through a part of a released row is lost",
-        "machine/tables/_transaction.pyx:_is_in_reach",
+        "typed/tables/_transaction.pyx:_is_in_reach",
         "outside != 0",
         "references(<PyObject *>held.row) > 3",
         hunt=_RELEASE + "no_outcome_depends_on_when_rows_are_released",
@@ -54,7 +54,7 @@ TABLES = (
     Mutant(
         "undo-leaves-released-rows",
         "77: a command that raises keeps the rows that it has released",
-        "machine/tables/_transaction.pyx:keep_original",
+        "typed/tables/_transaction.pyx:keep_original",
         "self.original is None",
         "False",
         hunt=_RELEASE + "no_outcome_depends_on_when_rows_are_released",
@@ -62,15 +62,15 @@ TABLES = (
     Mutant(
         "short-loop-is-interrupted",
         "64: the time limit breaks off a clean-up",
-        "machine/_call_limit.pyx:is_old",
+        "typed/_call_limit.pyx:is_old",
         ">= LEAST_TICKS",
         ">= 1",
-        hunt="test machine/test_interruptions.py::test_each_cleanup_has_run_after_an_interruption",
+        hunt="test typed/test_interruptions.py::test_each_cleanup_has_run_after_an_interruption",
     ),
     Mutant(
         "index-misses-held-rows",
         "79: a command does not see its own changes in an index",
-        "machine/tables/_transaction.pyx:entries",
+        "typed/tables/_transaction.pyx:entries",
         "self.transaction.is_open()",
         "False",
         hunt=_INDEXES,
@@ -78,7 +78,7 @@ TABLES = (
     Mutant(
         "index-misses-released-rows",
         "79: a released row keeps its old entries",
-        "machine/tables/_transaction.pyx:release",
+        "typed/tables/_transaction.pyx:release",
         "self.reindex(moves)",
         "pass",
         hunt=_INDEXES,
@@ -86,7 +86,7 @@ TABLES = (
     Mutant(
         "undo-leaves-entries",
         "79: a command that raises keeps its entries",
-        "machine/tables/_transaction.pyx:undo",
+        "typed/tables/_transaction.pyx:undo",
         "(<Entries>index).undo()",
         "pass",
         hunt=_INDEXES,
@@ -94,7 +94,7 @@ TABLES = (
     Mutant(
         "loop-meets-moved-rows",
         "79: a loop meets a row again at its new place",
-        "machine/tables/_transaction.pyx:scan_index",
+        "typed/tables/_transaction.pyx:scan_index",
         "index.rows.copy()",
         "index.rows",
         hunt=_INDEXES,
@@ -102,7 +102,7 @@ TABLES = (
     Mutant(
         "duplicate-is-committed",
         "79: two rows may have the same key in a unique index",
-        "machine/tables/_entries.pyx:move",
+        "typed/tables/_entries.pyx:move",
         "self.suspects.add(new_head)",
         "pass",
         hunt=_INDEXES,
@@ -110,7 +110,7 @@ TABLES = (
     Mutant(
         "other-index-is-kept",
         "79: new code takes the entries of an index with other fields",
-        "machine/tables/stored.py:indexes_for",
+        "typed/tables/stored.py:indexes_for",
         "sorts_by(spec)",
         "next(iter(unused), None)",
         hunt=_INDEXES,
@@ -118,7 +118,7 @@ TABLES = (
     Mutant(
         "event-before-the-commit",
         "77: a command that raises has emitted its events",
-        "machine/replicated.py:emit",
+        "typed/replicated.py:emit",
         "transaction.defer(",
         "(lambda action: action())(",
         hunt=_MODEL + "tables_follow_their_model",
@@ -126,7 +126,7 @@ TABLES = (
     Mutant(
         "pinned-block-changes",
         "77: a later command changes a row in a checkpoint",
-        "machine/tables/_rows.pyx:swap",
+        "typed/tables/_rows.pyx:swap",
         "references(<PyObject *>block) > 3",
         "False",
         hunt=_MODEL + "rows_follow_a_dict_and_their_copies_stay",
@@ -134,7 +134,7 @@ TABLES = (
     Mutant(
         "digest-lacks-tables",
         "77: a row that differs from the start goes unnoticed",
-        "machine/tables/_journal.pyx:checksum",
+        "typed/tables/_journal.pyx:checksum",
         "if rows.count:",
         "if not name:",
         hunt=_CHECK,
@@ -142,15 +142,15 @@ TABLES = (
     Mutant(
         "restore-trusts-its-rows",
         "77: a restore takes rows that do not have their checksum",
-        "machine/tables/stored.py:read_state",
+        "typed/tables/stored.py:read_state",
         "rows.checksum != checksum",
         "False",
-        hunt="test machine/tables/test_tables.py::test_a_checkpoint_and_a_restore_find_a_damaged_row",
+        hunt="test typed/tables/test_tables.py::test_a_checkpoint_and_a_restore_find_a_damaged_row",
     ),
     Mutant(
         "journal-keeps-a-failed-call",
         "77: the changes of a failed call reach the log",
-        "machine/tables/_journal.pyx:undo",
+        "typed/tables/_journal.pyx:undo",
         "self.used_before",
         "self.used",
         hunt=_JOURNAL + "any_exception_fails_only_its_call",
@@ -158,7 +158,7 @@ TABLES = (
     Mutant(
         "undo-keeps-the-section",
         "77: after a failed call, rows go to the wrong table",
-        "machine/tables/_journal.pyx:undo",
+        "typed/tables/_journal.pyx:undo",
         "self.used_before, None",
         "self.used_before, self.selected",
         hunt=_JOURNAL + "a_call_beyond_the_limit_fails_alone",
@@ -166,7 +166,7 @@ TABLES = (
     Mutant(
         "large-row-replaces-another-table",
         "77: a large row is lost if another table gets one under the same key",
-        "machine/tables/_journal.pyx:put",
+        "typed/tables/_journal.pyx:put",
         "(rows, key)",
         "(None, key)",
         hunt=_JOURNAL + "a_commit_has_only_the_last_large_row_that_counts",
@@ -174,7 +174,7 @@ TABLES = (
     Mutant(
         "zones-are-not-logged",
         "77: the next leader mixes times with and without a zone",
-        "machine/tables/_journal.pyx:add_zones",
+        "typed/tables/_journal.pyx:add_zones",
         "rows.zones != before",
         "False",
         hunt=_JOURNAL + "the_applied_state_equals_a_plain_object",
@@ -182,7 +182,7 @@ TABLES = (
     Mutant(
         "long-call-logs-no-deletion",
         "77: a long transaction deletes rows only at the leader",
-        "machine/tables/_rows.pyx:changes_since",
+        "typed/tables/_rows.pyx:changes_since",
         "yield _between(old.entry.key, old.entry.row), None",
         "pass",
         hunt=_JOURNAL + "two_copies_of_rows_differ_as_their_dicts_do",
@@ -190,7 +190,7 @@ TABLES = (
     Mutant(
         "deleted-attribute-is-not-logged",
         "77: an attribute is deleted only at the leader",
-        "machine/tables/_transaction.pyx:_write_attributes",
+        "typed/tables/_transaction.pyx:_write_attributes",
         "transaction.journal.assign(name, None)",
         "pass",
         hunt=_JOURNAL + "the_applied_state_equals_a_plain_object",
@@ -198,7 +198,7 @@ TABLES = (
     Mutant(
         "refused-attribute-stays",
         "77: the leader keeps an attribute that was too large for the log",
-        "machine/tables/_transaction.pyx:_write_attributes",
+        "typed/tables/_transaction.pyx:_write_attributes",
         "transaction.names, transaction.values, transaction.kept = names, values, kept",
         "pass",
         hunt=_JOURNAL + "a_call_beyond_the_limit_fails_alone",
@@ -206,7 +206,7 @@ TABLES = (
     Mutant(
         "view-keeps-old-attributes",
         "77: queries do not see an assigned attribute",
-        "machine/tables/applied.py:_show_attributes",
+        "typed/tables/applied.py:_show_attributes",
         "self._shown is not None",
         "False",
         hunt=_JOURNAL + "the_applied_state_equals_a_plain_object",

@@ -22,10 +22,10 @@ import paxos
 from cancelling import at_every_await, cancel_at
 from marks import proofs
 from nodes import book
-from paxos.machine.tables.stored import tables_in
 from paxos.recipes import Counts, DeadLetter, Dict, Lock, Queue
 from paxos.recipes.jobs import MOST_WAKES, TICKET_SECONDS
 from paxos.testing import SimCluster, simulate
+from paxos.typed.tables.stored import tables_in
 from process_cluster import wait_until
 
 QUIET: dict[str, Any] = {"seeds": 1, "faults": "none", "check_results": False}

@@ -25,9 +25,9 @@ import pydantic
 import pytest
 
 from marks import nightly
-from paxos.machine.state import write_pieces
-from paxos.machine.tables.applied import _FORMAT, _HEAD
-from paxos.machine.tables.stored import StoredState, write_state
+from paxos.typed.state import write_pieces
+from paxos.typed.tables.applied import _FORMAT, _HEAD
+from paxos.typed.tables.stored import StoredState, write_state
 
 PARIS = ZoneInfo("Europe/Paris")
 #: No two of them are the same, but many are equal.

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from paxos.machine.context import Context
-from paxos.machine.events import event_value
-from paxos.machine.replicated import applied_state, join_node, serve_with
-from paxos.machine.tentative import Tentative
+from paxos.typed.events import event_value
+from paxos.typed.replicated import applied_state, join_node, serve_with
+from paxos.typed.tentative import Tentative
 
 
 class LoneLeader:

@@ -37,7 +37,7 @@ def build(folder: Path) -> Path:
     """Makes the package in ``folder``, and returns this folder, for PYTHONPATH."""
     package = shutil.copytree(TOP / "paxos", folder / "paxos")
     (package / "recipes/counter.py").write_text(_counter_text())
-    replicated = package / "machine/replicated.py"
+    replicated = package / "typed/replicated.py"
     text, count = re.subn(r"(?m)^    _paxos_versions = .*\n", VERSIONS, replicated.read_text())
     assert count == 1
     replicated.write_text(text)

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from paxos.machine.deploy.imported import FROZEN
+from paxos.typed.releases.imported import FROZEN
 
 
 class Project:

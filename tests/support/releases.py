@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from paxos.machine.deploy.frozen import EARLIER_CLASSES
+from paxos.typed.releases.frozen import EARLIER_CLASSES
 
 C = TypeVar("C", bound=type)
 

@@ -10,10 +10,10 @@ import types
 from typing import Any
 
 from lone_leader import LoneLeader
-from paxos.machine.replicated import _empty_object, join_node
-from paxos.machine.tables._transaction import TRANSACTIONS
-from paxos.machine.tables.changes import Changes
-from paxos.machine.tables.names import names_of
+from paxos.typed.replicated import _empty_object, join_node
+from paxos.typed.tables._transaction import TRANSACTIONS
+from paxos.typed.tables.changes import Changes
+from paxos.typed.tables.names import names_of
 
 HEAD = """
 from __future__ import annotations

@@ -84,8 +84,8 @@ def test_the_model_of_the_tables_finds_lost_and_unfit_values(monkeypatch: pytest
     assert [name for name in needed if not outcome.operations[name]] == []
     for place, bug, finding in [
         ("paxos.recipes.Outbox.add_effect", lambda machine, item: None, "effects"),
-        ("paxos.machine.codec.row_codec.RowCodec.keep_hidden", lambda codec, before, row: row, "accounts"),
-        ("paxos.machine.tables.loading._Check.table", lambda *arguments: False, "row of a wider type"),
+        ("paxos.typed.tables.row_codec.RowCodec.keep_hidden", lambda codec, before, row: row, "accounts"),
+        ("paxos.typed.tables.loading._Check.table", lambda *arguments: False, "row of a wider type"),
     ]:
         with monkeypatch.context() as patch:
             patch.setattr(place, bug)

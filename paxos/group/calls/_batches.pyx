@@ -12,14 +12,14 @@ from paxos.native.engine._call_head cimport CALLS, CALLS_KIND, SYSTEM, CallHead
 from paxos.native.engine._receiver cimport Callers
 from paxos.native.engine._timeline cimport Timeline
 from paxos.group.calls._caller cimport Numbers, Series, Ticket, deliver
-from paxos.machine._calls cimport EncodedCall
+from paxos.typed._calls cimport EncodedCall
 
 import asyncio
 from threading import current_thread, main_thread
 from time import sleep
 
 from paxos.errors import PaxosError, Refused
-from paxos.machine import commands
+from paxos.typed import commands
 from paxos.group.system import answers
 from paxos.group.tasks.completion import nanoseconds
 

@@ -25,12 +25,12 @@ from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import NOBODY, ChunkCompletion, Completion, Many, cuts, fail, nanoseconds
 from paxos.group.tasks.runner import Future
 from paxos.machine.choice import Choice
-from paxos.machine.methods import label_of
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachine, command_check, stores_state, validates
 from paxos.machine.validation import validated
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._receiver import Callers, raw_size
 from paxos.native.engine.engine_events import UNKNOWN_CODE
+from paxos.typed.methods import label_of
 
 #: The code for a proposal with a skipped value. The engine itself never reports this code.
 SKIPPED_CODE: Final = -1

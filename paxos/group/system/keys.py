@@ -204,7 +204,7 @@ class KeyTable:
             outcomes[at] = asked[_key_at(digests, at)] if outcome is AnswerCode.NOT_KEPT else outcome
         return answer_of([outcomes[at] for at in range(len(outcomes))])
 
-    # -- in a typed group, the leader decides: see paxos.group.commits.admission
+    # -- in a typed group, the leader decides: see paxos.typed.commits.admission
 
     def kept_until(self, key: bytes) -> int:
         """Returns the time until which a key is kept, or -1."""

@@ -11,7 +11,6 @@ from functools import partial
 from paxos.errors import ConfigError, StateMachineFailed, StorageError
 from paxos.group.system.agreed import is_stamp
 from paxos.group.system.answers import DONE, AnswerCode, Runs, Step
-from paxos.group.system.commits import CommitApplier
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.records import (
     CALLS_ID,
@@ -29,11 +28,12 @@ from paxos.group.system.skip_list import SkipList, ValueId, record_in, value_of
 from paxos.group.system.storage import Storage
 from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.statemachine import StateMachine, stores_state, unwrapped
-from paxos.machine.tables.stored import tables_in
 from paxos.machine.topics import Unfit
 from paxos.native.engine._receiver import json_records
 from paxos.native.engine._running import TIMER, VALUE, TrackedValues
 from paxos.native.protocol._codec import checksum
+from paxos.typed.commits.commit_applier import CommitApplier
+from paxos.typed.tables.stored import tables_in
 
 
 class ValueHeld(StateMachineFailed):

@@ -41,7 +41,7 @@ EVENT_LOG_BYTES: Final = 1 << 20, 256 << 20
 
 #: The id of a member, and its incarnation as 32 hexadecimal digits.
 Incarnation = tuple[int, str]
-#: The schemas of the typed state machines of a group for one version, by their ids; see :mod:`paxos.machine.deploy.schema`.
+#: The schemas of the typed state machines of a group for one version, by their ids; see :mod:`paxos.typed.releases.schema`.
 GroupSchema = dict[int, dict[str, str]]
 
 _Unsigned32 = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
@@ -248,7 +248,7 @@ class Answered(msgspec.Struct, array_like=True, gc=False):
 
 
 class Commit(msgspec.Struct, array_like=True, gc=False):
-    """What the leader has computed from the state ``base``; see :mod:`paxos.group.system.commits`. Times are in ns."""
+    """What the leader has computed from the state ``base``; see :mod:`paxos.typed.commits.commit_applier`. Times are in ns."""
 
     PREFIX: ClassVar[bytes] = _prefix(25)
 

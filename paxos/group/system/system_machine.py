@@ -17,7 +17,6 @@ from paxos.group.system import records as r
 from paxos.group.system.agreed import Agreed, is_stamp, saved_position
 from paxos.group.system.answers import DONE, LOST, MALFORMED, TAKEN, Answer, Given, GivenMany, Runs, Step
 from paxos.group.system.callers import CallerTable
-from paxos.group.system.commits import CommitApplier
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.parts import PartTable
 from paxos.group.system.results import Results
@@ -29,6 +28,7 @@ from paxos.machine.statemachine import (
     StateMachine,
     read_exactly,
 )
+from paxos.typed.commits.commit_applier import CommitApplier
 
 #: The version of the snapshot.
 VERSION: Final = 14

@@ -93,7 +93,7 @@ def is_foreign(kind: type) -> bool:
         return getattr(sys.modules.get(kind.__module__), kind.__name__, None) is kind or package == "builtins"
     if package == "pydantic" and "__pydantic_core_schema__" in vars(kind):
         return getattr(sys.modules[kind.__module__], kind.__name__, None) is kind
-    return package in ("pydantic", "pydantic_core", "msgspec") or kind.__module__ == "paxos.machine.tables.table"
+    return package in ("pydantic", "pydantic_core", "msgspec") or kind.__module__ == "paxos.typed.tables.table"
 
 
 @cached
@@ -145,7 +145,7 @@ def is_table(hint: Any) -> bool:
 
 def own_classes(kind: type) -> list[type]:
     """Returns the user's classes among a class and its bases, the bases first."""
-    library = ("paxos.machine.statemachine", "paxos.machine.replicated")
+    library = ("paxos.machine.statemachine", "paxos.typed.replicated")
     return [each for each in kind.__mro__[::-1] if not is_foreign(each) and each.__module__ not in library]
 
 

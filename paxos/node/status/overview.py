@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from paxos.alarm import HELP, Help, Limit, kind_of
 from paxos.errors import IF_MAJORITY_LOST, NodeClosed, group_title, listed, no_cluster_advice
 from paxos.group.calls.slow import CAUSES
-from paxos.group.commits.timers import how_to_resume
 from paxos.group.members.group_members import ENOUGH_VOTERS, staying_voters
 from paxos.group.members.member_table import Member, node_names
 from paxos.group.members.placement import Placement
@@ -30,6 +29,7 @@ from paxos.node.cluster.groups import Groups
 from paxos.node.runtime import NodeRuntime
 from paxos.node.status.survey import DEADLY_TIMER, FAILED, HANGS, MAX_LAG_INSTANCES, NO_VOTE, printable
 from paxos.status import GroupInfo
+from paxos.typed.commits.timers import how_to_resume
 
 #: Seconds to wait for the members that have a connection.
 WAIT_SECONDS: Final = 2.0

@@ -15,11 +15,9 @@ from paxos.alarm import LIMITS, LastAlarm, text_of_peer
 from paxos.errors import NodeClosed
 from paxos.group.calls.slow import SWITCH
 from paxos.group.checkpoints.policy import CheckpointPolicy
-from paxos.group.commits.timers import awaits_resume
 from paxos.group.group import GroupRuntime
 from paxos.group.members.member_table import node_names
 from paxos.group.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts, LinkFact
-from paxos.machine.deploy.schema import CODE
 from paxos.native.network.obstacles import OTHER_CLUSTER_CODE
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
 from paxos.node.cluster.groups import Groups
@@ -28,6 +26,8 @@ from paxos.node.cluster.timestamps import FAR_AHEAD_SECONDS
 from paxos.node.release import __version__
 from paxos.node.status.limits import fullest
 from paxos.node.status.room_to_grow import Room
+from paxos.typed.commits.timers import awaits_resume
+from paxos.typed.releases.schema import CODE
 
 #: A group counts as caught up while at most this number of chosen instances is not applied.
 MAX_LAG_INSTANCES: Final = 1000

@@ -11,7 +11,6 @@ from paxos.group.system.deploy.schemas import Schemas
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.group.system.records import RARE, SKIPS_ID, Skip
 from paxos.group.system.skip_list import UNDECIDED
-from paxos.machine.deploy.schema import CODE
 from paxos.native.log._python_files import Files
 from paxos.offline.backups.archive_catalog import Catalog
 from paxos.offline.backups.archive_reader import ArchiveSource, HistoryLimit, fetch_values, runs_of
@@ -21,6 +20,7 @@ from paxos.offline.recovery.new_cluster import Origin, SalvagedGroup
 from paxos.offline.recovery.recoverable_values import beyond_lost_nodes
 from paxos.offline.recovery.survivors import Checkpoint
 from paxos.offline.replay import cluster_state
+from paxos.typed.releases.schema import CODE
 
 
 class ArchivedCluster:

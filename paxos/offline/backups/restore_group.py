@@ -20,7 +20,6 @@ from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import Cut, Writing, has_checkpoints
 from paxos.group.system.deploy.code_in_force import Position
 from paxos.group.system.records import SYSTEM_ID, GroupSchema, NewEpoch
-from paxos.machine.deploy.schema import stored_names
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.node.cluster.restore_group import SeedPlan
 from paxos.offline.rehearsal import Rehearsal, replayed
@@ -31,6 +30,7 @@ from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
 from paxos.remote.rpc.login import Login
 from paxos.remote.rpc.verbs import VERBS
+from paxos.typed.releases.schema import stored_names
 
 #: The timeout of one call, in seconds.
 CALL_SECONDS: Final = 10.0

@@ -14,10 +14,10 @@ from pathlib import Path
 import msgspec
 
 from paxos.errors import ConfigError, error_text
-from paxos.machine.deploy.imported import file_of, is_installed, own_packages
-from paxos.machine.deploy.variables import mistakes_in
 from paxos.offline.deploy.extract import Extract
 from paxos.offline.deploy.freezing import proven_files, typed_machines
+from paxos.typed.releases.imported import file_of, is_installed, own_packages
+from paxos.typed.releases.variables import mistakes_in
 
 
 def _run(*words: str | Path, folder: Path, failure: str) -> str:

@@ -14,14 +14,14 @@ import msgspec
 
 from paxos.errors import ConfigError
 from paxos.machine.codec.hints import is_type
-from paxos.machine.declarations import rules_of
-from paxos.machine.deploy.borrowed import Borrowed, definition_of
-from paxos.machine.deploy.constants import Constants, Variable, is_settings_class
-from paxos.machine.deploy.frozen import INIT, CopyFacts, text_checksum
-from paxos.machine.deploy.program import Module, NameTarget, is_instrument, parts_of
-from paxos.machine.deploy.source import ROOTS, CodePiece, Reach, source_of
-from paxos.machine.deploy.syntax import DEFINITIONS, assignments, is_cached_result, lines_of, text_of, writes_of
-from paxos.machine.deploy.variables import checked_constants, mistakes_in
+from paxos.typed.declarations import rules_of
+from paxos.typed.releases.borrowed import Borrowed, definition_of
+from paxos.typed.releases.constants import Constants, Variable, is_settings_class
+from paxos.typed.releases.frozen import INIT, CopyFacts, text_checksum
+from paxos.typed.releases.program import Module, NameTarget, is_instrument, parts_of
+from paxos.typed.releases.source import ROOTS, CodePiece, Reach, source_of
+from paxos.typed.releases.syntax import DEFINITIONS, assignments, is_cached_result, lines_of, text_of, writes_of
+from paxos.typed.releases.variables import checked_constants, mistakes_in
 
 _HEAD: Final = """\
 # Written by `paxos freeze`. Commit this file, and do not edit it.

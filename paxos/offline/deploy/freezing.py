@@ -15,14 +15,6 @@ from paxos.errors import ConfigError, DamagedBackup, error_text, listed
 from paxos.machine.codec.classes import describe, own_classes, type_name
 from paxos.machine.codec.hints import annotated_names
 from paxos.machine.codec.stored_names import stored_name
-from paxos.machine.declarations import ClassRules
-from paxos.machine.deploy.frozen import INIT, JOIN, Package, folder_of, packages_in, series_of
-from paxos.machine.deploy.imported import is_installed, is_standard, own_packages
-from paxos.machine.deploy.schema import CODE, Schema, check_release, differences, identity, schema_of
-from paxos.machine.deploy.source import outline_of
-from paxos.machine.deploy.variables import checked_constants, refusal_of
-from paxos.machine.replicated import new_object, state_in
-from paxos.machine.state import StateSpec
 from paxos.machine.statemachine import StateMachine, StateMachineFactory, make_machines
 from paxos.node.archive.archive_format import Archive
 from paxos.offline.backups.archive_catalog import Catalog, choose_cluster, is_archive
@@ -30,6 +22,14 @@ from paxos.offline.backups.backup_reader import group_in_backup
 from paxos.offline.deploy.extract import Extract
 from paxos.offline.stopped_node import silent
 from paxos.status import GroupInfo
+from paxos.typed.declarations import ClassRules
+from paxos.typed.releases.frozen import INIT, JOIN, Package, folder_of, packages_in, series_of
+from paxos.typed.releases.imported import is_installed, is_standard, own_packages
+from paxos.typed.releases.schema import CODE, Schema, check_release, differences, identity, schema_of
+from paxos.typed.releases.source import outline_of
+from paxos.typed.releases.variables import checked_constants, refusal_of
+from paxos.typed.replicated import new_object, state_in
+from paxos.typed.state import StateSpec
 
 _ABOUT: Final = (
     '"""Frozen copies of state machines, written by `paxos freeze`. Deploy them with the rest of the code."""\n'

@@ -16,7 +16,6 @@ from paxos.group.system.outcome import required_key
 from paxos.group.tasks.callbacks import NextChange
 from paxos.group.tasks.completion import Completion, Then, ThenEach, nanoseconds
 from paxos.machine.choice import class_names, machine_id
-from paxos.machine.commands import Command, Query, method_for, value_bytes
 from paxos.machine.statemachine import check_consistency
 from paxos.remote.client import writes
 from paxos.remote.client.admin_calls import Watch, ask
@@ -26,6 +25,7 @@ from paxos.remote.client.link import Call, TargetGroup
 from paxos.remote.rpc.replies import MAX_VALUE_BYTES
 from paxos.remote.rpc.verbs import VERBS
 from paxos.status import Leader
+from paxos.typed.commands import Command, Query, method_for, value_bytes
 
 _MOST_VALUES: Final = 90_000  # values in one call
 _VERB_OF_METHOD: Final = {verb.method: name for name, verb in VERBS.items()}

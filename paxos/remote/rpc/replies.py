@@ -15,8 +15,8 @@ import hiredis
 from paxos import errors
 from paxos.config import BOUNDS
 from paxos.errors import Applied, Overloaded, PartialOutcome, PaxosError, error_repr, error_text
-from paxos.machine import outcomes
 from paxos.machine.codec.class_codec import ClassCodec
+from paxos.typed import outcomes
 
 #: Version of the calls in :mod:`paxos.remote.server.server`. A client sends it first.
 VERSION: Final = 10
@@ -153,7 +153,7 @@ class Outcomes(list[object]):
 
 
 class Raised(Exception):
-    """Carries an exception that ``read`` of a state machine has raised, in the form of :mod:`paxos.machine.outcomes`.
+    """Carries an exception that ``read`` of a state machine has raised, in the form of :mod:`paxos.typed.outcomes`.
 
     That exception may have any class, even one of this library. So it stays packed until the call has ended.
     """

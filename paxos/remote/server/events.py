@@ -15,10 +15,10 @@ from paxos.group.events.publisher import Arrival
 from paxos.group.group import GroupRuntime
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import Completion, complete, complete_with
-from paxos.machine.events import names_of
 from paxos.machine.topics import LONGEST_TOPIC_BYTES
 from paxos.remote.rpc.events import HOLD_SECONDS, MOST_NEW_FEEDS, Added, FeedNews, News, Request, read_request
 from paxos.remote.server.budgets import SUBSCRIPTION_SECONDS, Account, Budget
+from paxos.typed.events import names_of
 
 #: The feeds of one connection accept no more events while they buffer this many bytes.
 MOST_HELD_BYTES: Final = 32 << 20

@@ -15,12 +15,12 @@ from paxos.group.group import GroupRuntime
 from paxos.group.system.callers import client_name
 from paxos.group.system.records import KeyedCalls
 from paxos.group.tasks.completion import FOREVER_NS
-from paxos.machine.replicated import misfits
 from paxos.node.calls.execute import HEAD_BYTES, checked, send_batch
 from paxos.node.calls.expiry import Expiry, Proposing
 from paxos.node.calls.keyed import send_abandon, send_keyed
 from paxos.remote.rpc.replies import NAME, Limits, Outcomes
 from paxos.remote.server.users import User
+from paxos.typed.replicated import misfits
 
 #: A node refuses an expiry that is more than this many ns away. Otherwise a client could pin memory on all nodes for ever.
 #: The limit is higher than any client asks for, because the nodes and the client only estimate the steady time.

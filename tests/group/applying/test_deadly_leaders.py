@@ -13,10 +13,10 @@ from typing_extensions import override
 import paxos
 from failing import Failing
 from marks import proofs
-from paxos.machine.tentative import Tentative
 from paxos.node.cluster.deploy.trials import Trials
 from paxos.node.status.overview import take_overview
 from paxos.recipes import Dict
+from paxos.typed.tentative import Tentative
 from releases import follows
 
 #: The classes call this with the name of each place that they pass.

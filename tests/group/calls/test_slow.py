@@ -14,9 +14,9 @@ import pytest
 import paxos
 from paxos.cli import status
 from paxos.group.calls.slow import PARTS, SlowCall, Slowness
-from paxos.machine.tentative import Tentative
 from paxos.node.status.overview import take_overview
 from paxos.testing import SimCluster
+from paxos.typed.tentative import Tentative
 
 DELAY = 0.25
 NS = int(DELAY * 1e9)
@@ -289,7 +289,7 @@ def test_a_slow_switch_is_no_slow_command(monkeypatch: pytest.MonkeyPatch) -> No
         assert overview.slow[0].text.startswith("node 1: the switch to other code in the main state machine took")
         assert "only once" in overview.slow[0].advice
 
-    monkeypatch.setattr("paxos.group.commits.branch.Tentative", prepare)
+    monkeypatch.setattr("paxos.typed.commits.branch.Tentative", prepare)
     with SimCluster(Bank, nodes=1, slow_call=0.2) as sim:
         sim.run(story())
 

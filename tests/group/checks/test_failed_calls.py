@@ -18,11 +18,11 @@ from typing_extensions import override
 
 import paxos
 from failing import Bug, Failing
-from paxos.group.system.commits import CommitApplier
 from paxos.group.system.records import Commit
-from paxos.machine.deploy.frozen import EARLIER_CLASSES
 from paxos.recipes import Dict
 from paxos.testing import SimCluster, Violation
+from paxos.typed.commits.commit_applier import CommitApplier
+from paxos.typed.releases.frozen import EARLIER_CLASSES
 
 lacking = Mock(return_value="")
 

@@ -28,10 +28,10 @@ from emitting import (
     taken,
 )
 from nodes import DEADLINE, book, until
-from paxos.machine.deploy.schema import differences, schema_of
-from paxos.machine.replicated import state_in
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.testing import SimCluster
+from paxos.typed.releases.schema import differences, schema_of
+from paxos.typed.replicated import state_in
 from releases import named
 
 

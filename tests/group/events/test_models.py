@@ -20,10 +20,10 @@ from paxos.group.events.cursors import cursor_text, origin_of, parse_cursor
 from paxos.group.events.event_log import EventLog
 from paxos.group.events.feeds import FEED_BYTES, Entry, Feed, size_of
 from paxos.machine._checksums import Tally
-from paxos.machine.declarations import rules_of
-from paxos.machine.events import encoded
 from paxos.machine.statemachine import read_exactly
 from paxos.machine.topics import Unfit
+from paxos.typed.declarations import rules_of
+from paxos.typed.events import encoded
 
 ORIGIN = origin_of("g", 1)
 

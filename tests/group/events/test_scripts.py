@@ -11,13 +11,13 @@ from types import SimpleNamespace
 import pytest
 
 import paxos
-from paxos.machine import events
+from paxos.typed import events
 from sources import TOP
 
 SCRIPT = """
 import multiprocessing
 import paxos
-from paxos.machine.events import loaded_class
+from paxos.typed.events import loaded_class
 
 class Seats(paxos.Replicated):
     pass

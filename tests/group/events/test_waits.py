@@ -17,8 +17,8 @@ from paxos.api.events import Subscription, SyncSubscription
 from paxos.api.waiting import _finish
 from paxos.group.events.cursors import cursor_text, origin_of
 from paxos.group.events.feeds import Feed
-from paxos.machine.declarations import rules_of
-from paxos.machine.events import encoded
+from paxos.typed.declarations import rules_of
+from paxos.typed.events import encoded
 
 ORIGIN = origin_of("g", 1)
 

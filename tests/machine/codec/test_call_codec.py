@@ -38,12 +38,12 @@ from marks import nightly, proofs
 from paxos.machine.codec._values import crowd_together
 from paxos.machine.codec.containers import CONTAINERS
 from paxos.machine.codec.leaves import LEAVES, leaf_of
-from paxos.machine.commands import command_in
-from paxos.machine.declarations import rules_of
-from paxos.machine.fingerprints import fingerprints
-from paxos.machine.tables.applied import read_changes
 from paxos.recipes import Dict
 from paxos.testing import SimCluster
+from paxos.typed.commands import command_in
+from paxos.typed.declarations import rules_of
+from paxos.typed.fingerprints import fingerprints
+from paxos.typed.tables.applied import read_changes
 
 MODULUS = sys.hash_info.modulus
 Tree = TypeAliasType("Tree", "int | list[Tree] | Sequence[Tree]")

@@ -19,9 +19,9 @@ from drawn_values import LEAVES, STYLES, Arguments, Drawn, Values, restored, rou
 from other_pythons import OTHERS, output_of
 from paxos.machine.codec._checksum import Checksum
 from paxos.machine.codec.class_codec import ClassCodec
-from paxos.machine.codec.row_codec import BareCodec, RowCodec
-from paxos.machine.declarations import rules_of
-from paxos.machine.tables._transaction import store_of
+from paxos.typed.declarations import rules_of
+from paxos.typed.tables._transaction import store_of
+from paxos.typed.tables.row_codec import BareCodec, RowCodec
 from same_values import difference, reachable
 
 #: Hypothesis shrinks the classes and the leaves. A seed decides the rest, which needs thousands of choices.

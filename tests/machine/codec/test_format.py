@@ -30,8 +30,8 @@ from paxos.machine.codec._checksum import Checksum
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.classes import type_name
 from paxos.machine.codec.texts import exact
-from paxos.machine.tables._rows import Rows
-from paxos.machine.tables.stored import held_by
+from paxos.typed.tables._rows import Rows
+from paxos.typed.tables.stored import held_by
 from same_values import difference
 
 

@@ -19,11 +19,11 @@ import pytest
 import paxos
 from drawn_values import STYLES, Arguments, Drawn, restored, rounds, snapshot_with
 from paxos.machine.codec.errors import Malformed, MissingResource
-from paxos.machine.codec.row_codec import BareCodec, class_id
-from paxos.machine.declarations import rules_of
-from paxos.machine.outcomes import refused
-from paxos.machine.tables._transaction import store_of
-from paxos.machine.tables.stored import held_by
+from paxos.typed.declarations import rules_of
+from paxos.typed.outcomes import refused
+from paxos.typed.tables._transaction import store_of
+from paxos.typed.tables.row_codec import BareCodec, class_id
+from paxos.typed.tables.stored import held_by
 
 INT, STR, BYTES, TUPLE, LIST, DICT, OBJECT, LEAF, CLASS, SHARED, AGAIN = (
     bytes([tag]) for tag in (0x83, 0x86, 0x87, 0x88, 0x89, 0x8A, 0x8B, 0x8C, 0x8E, 0x8F, 0x90)

@@ -21,7 +21,7 @@ from paxos.machine.codec._objects import attributes
 from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.errors import Malformed
 from paxos.machine.codec.leaves import Leaf, zone_bytes, zone_from
-from paxos.machine.codec.row_codec import RowCodec
+from paxos.typed.tables.row_codec import RowCodec
 
 LEAF = 0x8C
 SAFETY = SafeUUID.unknown, SafeUUID.safe, SafeUUID.unsafe

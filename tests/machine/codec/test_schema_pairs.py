@@ -17,10 +17,10 @@ from hypothesis import strategies as st
 import paxos
 from drawn_values import module_of, rounds
 from paxos.machine.context import Context
-from paxos.machine.deploy.schema import check_release, differences, schema_of
-from paxos.machine.replicated import applied_state, join_node, serve_with, serving, state_in
-from paxos.machine.tentative import Tentative
 from paxos.testing import SimCluster
+from paxos.typed.releases.schema import check_release, differences, schema_of
+from paxos.typed.replicated import applied_state, join_node, serve_with, serving, state_in
+from paxos.typed.tentative import Tentative
 
 #: The values of each plain type. The first two may be defaults.
 VALUES: dict[str, list[object]] = {

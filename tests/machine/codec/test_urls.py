@@ -18,8 +18,8 @@ from paxos.testing import SimCluster
 PROGRAM = """
 import dataclasses, io, typing, paxos, pydantic
 from pydantic import %s as Site, PostgresDsn
-from paxos.machine.deploy.schema import schema_of
-from paxos.machine.replicated import state_in
+from paxos.typed.releases.schema import schema_of
+from paxos.typed.replicated import state_in
 
 HOME = pydantic.TypeAdapter(Site).validate_python("https://a.b")
 

@@ -17,7 +17,7 @@ import pytest
 import paxos
 from nodes import book
 from paxos.errors import NotAvailable, OutcomeUnknown
-from paxos.group.commits.relief import Relief
+from paxos.group.members.relief import Relief
 from paxos.native.engine.engine_events import LeaderBusy
 from paxos.node.cluster.balancing import Balancer
 from paxos.testing import SimCluster

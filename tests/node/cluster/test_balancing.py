@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from marks import proofs
-from paxos.group.commits.relief import Relief
+from paxos.group.members.relief import Relief
 from paxos.group.tasks.messages import Appointed, SpareMe
 from paxos.node.cluster import balancing
 from paxos.status import Leader
@@ -52,7 +52,7 @@ def test_the_offers_of_each_second(leaders: str, case: Any, expected: str, monke
         "GIVE_AGAIN_NS": 3 * S,
     }.items():
         monkeypatch.setattr(balancing, name, value)
-    monkeypatch.setattr("paxos.group.commits.relief.SPARED_NS", 5 * S)
+    monkeypatch.setattr("paxos.group.members.relief.SPARED_NS", 5 * S)
 
     def group(name: str, leader: int) -> Any:
         def transfer(to: int, forced: bool) -> None:

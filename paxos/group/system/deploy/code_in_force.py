@@ -21,12 +21,12 @@ from paxos.group.system.records import GroupSchema, Switch
 from paxos.logger import logger
 from paxos.machine.context import Context
 from paxos.machine.inspection import known_versions
-from paxos.machine.replicated import applied_state, reads_rows, serve_with
 from paxos.machine.statemachine import StateMachine
-from paxos.machine.tables.applied import AppliedState
-from paxos.machine.tentative import Tentative
 from paxos.native.engine._running import SWITCH, UNLOGGED_INSTANCE, RunningCall
 from paxos.native.protocol._codec import checksum
+from paxos.typed.replicated import applied_state, reads_rows, serve_with
+from paxos.typed.tables.applied import AppliedState
+from paxos.typed.tentative import Tentative
 
 
 class Plan(NamedTuple):

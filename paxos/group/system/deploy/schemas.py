@@ -18,15 +18,15 @@ from msgspec.structs import replace
 from paxos.errors import ConfigError, SchemaDiffers, kind_title, listed
 from paxos.group.system.records import GroupSchema
 from paxos.logger import logger
-from paxos.machine.deploy.frozen import copies_of
-from paxos.machine.deploy.imported import file_of, is_standard
-from paxos.machine.deploy.schema import CODE, Schema, check_release, differences, identity, schema_of
-from paxos.machine.replicated import new_object, state_in
-from paxos.machine.state import StateSpec
 from paxos.machine.statemachine import StateMachine
 from paxos.native.log import quarantine_mark
 from paxos.native.log._python_files import Files
 from paxos.native.protocol._codec import checksum
+from paxos.typed.releases.frozen import copies_of
+from paxos.typed.releases.imported import file_of, is_standard
+from paxos.typed.releases.schema import CODE, Schema, check_release, differences, identity, schema_of
+from paxos.typed.replicated import new_object, state_in
+from paxos.typed.state import StateSpec
 
 #: The kind of the first group.
 FIRST: Final = ""

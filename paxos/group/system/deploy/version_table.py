@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from paxos.errors import kind_title, listed
 from paxos.group.system.deploy.schemas import FIRST, NO_SCHEMAS, Release, Schemas, Version
 from paxos.group.system.records import GroupSchema, Incarnation, Knows, Raise, Rollback
-from paxos.machine.deploy.schema import CODE, identity
 from paxos.machine.inspection import UNVERSIONED, Span
+from paxos.typed.releases.schema import CODE, identity
 
 
 class VersionTable:

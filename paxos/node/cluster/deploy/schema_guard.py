@@ -21,10 +21,10 @@ from paxos.group.system.deploy.schemas import BYTES, NO_SCHEMAS, LiveCode, Schem
 from paxos.group.system.records import Bind, Knows
 from paxos.group.tasks.runner import Tasks
 from paxos.logger import logger
-from paxos.machine.deploy.frozen import lacks_own_copy
-from paxos.machine.deploy.variables import refusal_of, warn_if_unchecked
 from paxos.machine.statemachine import StateMachine
 from paxos.node.cluster.kinds import Kinds
+from paxos.typed.releases.frozen import lacks_own_copy
+from paxos.typed.releases.variables import refusal_of, warn_if_unchecked
 
 #: Seconds for which only the leader tries to bind the first schema, and the time limit of one attempt.
 ATTEMPT_SECONDS: Final = 0.5

@@ -23,11 +23,11 @@ from failing import Failing, Sum, copied, fill
 from marks import proofs
 from nodes import DEADLINE, book
 from paxos.cli import admin
-from paxos.machine.deploy import schema
-from paxos.machine.replicated import state_in
 from paxos.node.cluster.deploy import deployment
 from paxos.node.cluster.timestamps import Timestamps
 from paxos.testing import SimCluster
+from paxos.typed.releases import schema
+from paxos.typed.replicated import state_in
 from releases import follows
 
 BANK = """

@@ -20,10 +20,10 @@ from failing import Bug, Failing
 from marks import proofs
 from nodes import DEADLINE, book
 from paxos.cli import main
-from paxos.machine.tentative import Tentative
 from paxos.node.cluster.deploy.trials import Trials
 from paxos.node.cluster.groups import Groups
 from paxos.offline.backups.restore_group import GroupRestore
+from paxos.typed.tentative import Tentative
 from releases import follows
 
 

@@ -23,10 +23,10 @@ from paxos.group.system.deploy import schemas
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.machines import Machines
 from paxos.group.system.skip_list import SkipList
-from paxos.machine.deploy.schema import CODE
 from paxos.node.backups import backup_stream
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.testing import SimCluster, simulate
+from paxos.typed.releases.schema import CODE
 from releases import follows
 from support.alarm_causes import causes
 from support.failing import Failing

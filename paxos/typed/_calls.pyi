@@ -1,0 +1,130 @@
+from collections.abc import Callable, Iterable
+from types import GenericAlias
+from typing import Any, Generic, TypeVar, final
+
+from typing_extensions import disjoint_base
+
+from paxos.machine.codec._shapes import Shape
+from paxos.machine.codec._values import Codec
+from paxos.machine.codec.class_codec import ClassCodec
+from paxos.machine.codec.errors import Malformed
+from paxos.typed.declarations import ClassRules
+from paxos.typed.methods import Method
+from paxos.typed.tables._transaction import TableTransaction
+
+_T = TypeVar("_T")
+_R_co = TypeVar("_R_co", covariant=True)
+
+#: The queries that are running, by the id of their state machine.
+ANSWERING: dict[int, Method]
+
+@disjoint_base
+class EncodedCall:
+    """A method with its encoded arguments: the base class of commands and queries."""
+
+    def __init__(self, method: Method, data: bytes) -> None: ...
+    @property
+    def method(self) -> Method: ...
+    @property
+    def data(self) -> bytes: ...
+
+@final
+class Query(EncodedCall, Generic[_R_co]):
+    """A call of a query, ready for ``node.read(Bank.balance("alice"))``."""
+
+    def __class_getitem__(cls, item: Any, /) -> GenericAlias: ...
+
+@disjoint_base
+class MethodOrMaker:
+    """A descriptor. An instance gets ``self._bound(machine)``. A class gets ``self._maker(owner)``, which is cached."""
+
+    def __get__(self, machine: Any, owner: type | None = None, /) -> Any: ...
+
+def usual_maker(
+    method: object, makes: type, encode: Callable[..., bytes], form: Any, count: int, general: Callable[..., object]
+) -> Callable[..., Any]:
+    """Returns a fast function that builds a call from ``count`` valid positional arguments. It falls back on ``general``."""
+
+def usual_reader(decode: Callable[[bytes], Any], general: Callable[[object], Any]) -> Callable[[object], Any]:
+    """Returns a fast function that decodes a plain result. For any other outcome, it falls back on ``general``."""
+
+@final
+class CallPlan:
+    """How to read and run the calls with one ``head``. For ``wanted``, see :meth:`Codec.decode_arguments`."""
+
+    def __init__(
+        self,
+        head: bytes,
+        method: Any,
+        wanted: tuple[str | None, ...],
+        names: tuple[str, ...],
+        shapes: tuple[Shape, ...],
+        run: Callable[..., object],
+    ) -> None: ...
+    @property
+    def method(self) -> Any: ...
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The names in the head that are parameters of the method."""
+
+    @property
+    def run(self) -> Callable[..., object]:
+        """Takes the state machine, and a value for each of ``names``."""
+
+@disjoint_base
+class Decoder:
+    """Decodes calls. Any thread may use it. A subclass defines ``new_plan(head)`` and ``refusal(plan, misfit)``."""
+
+    def __init__(self, codec: Codec, limited: Codec) -> None: ...
+    def decode(self, call: bytes, logged: bool = False) -> tuple[CallPlan, list[Any]]:
+        """Returns the plan and the arguments. Raises Malformed if the call does not fit. Only new calls have limits."""
+
+class NotUndone(SystemError):
+    """A transaction has failed, and its changes may remain. The state machine must not be used again."""
+
+@final
+class CommandRunner:
+    """Runs the commands and timers of one object, each in a transaction and within the time limit.
+
+    ``refused(error)`` returns the outcome of a call that does not fit the class. ``failed(what, error)`` gets each undeclared
+    exception of a command. Without ``failed``, :meth:`run` raises it.
+    """
+
+    def __init__(
+        self,
+        machine: object,
+        rules: ClassRules,
+        transaction: TableTransaction,
+        refused: Callable[[Malformed], bytes],
+        failed: Callable[[str, BaseException], object] | None,
+    ) -> None: ...
+    def run(self, calls: Iterable[bytes]) -> list[bytes]:
+        """Returns an outcome for each call. After an exception, a leader must drop the object."""
+
+    def wake(self, name: str, call: Callable[[], object]) -> None:
+        """Runs a timer. Raises its exception after the undo, or NotUndone."""
+
+    def ask(self, call: Callable[[], _T]) -> _T:
+        """Runs ``wake_at`` like a query."""
+
+@final
+class Answerer:
+    """Runs the queries of one class. ``calls`` decodes them, and ``results`` encodes their results.
+
+    ``check(root, query)`` raises an error if a query of another class does not suit ``root``. ``refused(root, error)``
+    returns the outcome of a query that the class lacks, or raises an error.
+    """
+
+    def __init__(
+        self,
+        calls: Decoder,
+        results: ClassCodec,
+        check: Callable[[Any, object], None],
+        refused: Callable[[Any, Malformed], bytes],
+        transaction: TableTransaction,
+    ) -> None: ...
+    def answer(self, root: object, machine: object, queries: Iterable[object]) -> list[object]:
+        """Returns a copy of the result for each Query, and the encoded outcome for each query in bytes.
+
+        ``root`` is the state machine that the node created, and ``machine`` is the object of the code in force.
+        """

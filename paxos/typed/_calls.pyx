@@ -1,0 +1,406 @@
+# cython: language_level=3
+"""The work that is done for each call of a command or a query. See the stub _calls.pyi."""
+cimport cython
+from cpython.bytes cimport PyBytes_FromStringAndSize
+from cpython.object cimport PyObject
+from cpython.sequence cimport PySequence_Fast_ITEMS
+from libc.stdint cimport int64_t
+from libc.string cimport memchr, memcmp
+from paxos.machine.codec._shapes cimport first_misfit
+from paxos.typed._call_limit cimport CallLimit
+from paxos.machine._command_timer cimport CommandTimer, command_timer_used
+from paxos.typed.tables._journal cimport CALL, TIMER, Journal
+from paxos.typed.tables._transaction cimport TableTransaction
+
+import inspect
+from types import GenericAlias
+
+from paxos.alarm import ends_process, is_from_signal
+from paxos.machine.codec.errors import Malformed, MissingResource, Unstorable
+from paxos.errors import DamagedState
+from paxos.typed import outcomes as _outcomes
+
+cdef extern from "Python.h":
+    object PyObject_Vectorcall(object function, PyObject **arguments, size_t count, PyObject *names)
+
+cdef dict answering = {}
+ANSWERING = answering
+
+cdef enum:
+    CACHED_PLANS = 1024         # plans
+    LONGEST_HEAD_BYTES = 0x10000
+    LONGEST_CACHED_BYTES = 0x800  # bytes of a head
+
+
+# A query lives as long as its read. Objects from the free list do not trigger the garbage collector, which would
+# otherwise run during each burst of reads.
+@cython.freelist(2048)
+cdef class EncodedCall:
+    """See the stub _calls.pyi."""
+
+    def __init__(self, method, bytes data not None):
+        self.method, self.data = method, data
+
+    def __reduce__(self):
+        return type(self), (self.method, self.data)
+
+    def __repr__(self):
+        return self.method.shown(self.data)
+
+
+@cython.final
+cdef class Query(EncodedCall):
+    """A call of a query, ready for ``node.read(Bank.balance("alice"))``."""
+
+    @classmethod
+    def __class_getitem__(cls, item, /):
+        return GenericAlias(cls, item)
+
+
+cdef class MethodOrMaker:
+    """See the stub _calls.pyi."""
+
+    cdef dict makers
+
+    def __cinit__(self):
+        self.makers = {}
+
+    def __get__(self, machine, owner):
+        if machine is not None:
+            return self._bound(machine)
+        maker = self.makers.get(owner)
+        if maker is None:
+            maker = self.makers[owner] = self._maker(owner)
+        return maker
+
+
+def usual_maker(method, type makes not None, encode, form, Py_ssize_t count, general):
+    head, shapes, defaults = form.head, form.shapes, form.defaults
+
+    def make(*values, **named):
+        if named or len(values) != count:
+            return general(*values, **named)
+        try:
+            data = encode(head, values, defaults)
+        except Unstorable:
+            data = None
+        if data is None or first_misfit(shapes, values, len(<bytes>data)) is not None:
+            return general(*values)
+        cdef EncodedCall call = <EncodedCall?>makes.__new__(makes)
+        call.method, call.data = method, data
+        return call
+
+    return make
+
+
+def usual_reader(decode, general):
+    def result(data):
+        if type(data) is bytes:
+            try:
+                return decode(data)
+            except (Malformed, MissingResource):
+                pass
+        return general(data)
+
+    return result
+
+
+@cython.final
+cdef class CallPlan:
+    """See the stub _calls.pyi."""
+
+    cdef bytes head, name
+    cdef str label
+    cdef bint is_of_later_version
+    cdef tuple wanted, shapes
+    cdef readonly object method, names, run
+
+    def __init__(self, bytes head not None, method, tuple wanted not None, names, tuple shapes not None, run):
+        self.head, self.method, self.wanted, self.names, self.shapes, self.run = head, method, wanted, names, shapes, run
+        self.label = f"{method.owner.__name__}.{method.name}"
+        self.name = method.name.encode()
+        self.is_of_later_version = method.since > 1
+
+
+cdef class Decoder:
+    """See the stub _calls.pyi."""
+
+    cdef object decode_arguments, decode_call
+    cdef dict plans
+    cdef CallPlan last
+
+    def __init__(self, codec, limited):
+        self.decode_arguments, self.decode_call = codec.decode_arguments, limited.decode_call
+        self.plans = {}
+
+    cdef CallPlan plan_for(self, bytes call):
+        cdef CallPlan plan = self.last
+        cdef const char *start = call
+        if plan is not None and len(call) >= len(plan.head) and memcmp(start, <const char *>plan.head, len(plan.head)) == 0:
+            return plan
+        cdef const char *end = <const char *>memchr(start, ord(")"), min(len(call), <Py_ssize_t>LONGEST_HEAD_BYTES))
+        head = PyBytes_FromStringAndSize(start, 0 if end == NULL else end + 1 - start)
+        plan = self.plans.get(head)
+        if plan is None:
+            if len(self.plans) >= CACHED_PLANS:
+                self.plans.clear()
+            plan = <CallPlan?>self.new_plan(head)
+            if len(head) <= LONGEST_CACHED_BYTES:
+                self.plans[head] = plan
+        self.last = plan
+        return plan
+
+    cdef list arguments(self, CallPlan plan, bytes call, bint is_new):
+        cdef list values
+        if is_new:
+            values = self.decode_call(call, len(plan.head), plan.wanted, plan.names, plan.shapes)
+        else:
+            values = self.decode_arguments(call, len(plan.head), plan.wanted)
+        misfit = first_misfit(plan.shapes, values, len(call) if is_new else -1)
+        if misfit is not None:
+            raise self.refusal(plan, misfit)
+        return values
+
+    def decode(self, bytes call not None, bint logged=False):
+        cdef CallPlan plan = self.plan_for(call)
+        return plan, self.arguments(plan, call, not logged)
+
+
+class NotUndone(SystemError):
+    """A transaction has failed, and its changes may remain. The state machine must not be used again."""
+
+
+@cython.final
+cdef class CommandRunner:
+    """See the stub _calls.pyi."""
+
+    cdef Decoder calls
+    cdef TableTransaction transaction
+    cdef Journal journal
+    cdef object machine, results, encode, refused, failed
+
+    def __init__(self, machine, rules, TableTransaction transaction not None, refused, failed):
+        self.machine, self.transaction, self.journal = machine, transaction, transaction.journal
+        self.calls, self.results, self.encode = rules.commands, rules.results, rules.results.encode_result
+        self.refused, self.failed = refused, failed
+
+    def run(self, calls):
+        cdef list outcomes = [], values
+        cdef CallPlan plan, timed = None
+        cdef CommandTimer command_timer = command_timer_used()
+        cdef int64_t begun = 0 if command_timer is None else command_timer.now(command_timer.context), count = 0
+        if command_timer is not None:
+            command_timer.present_row = None    # `wake` may have left a stale entry
+        for call in calls:
+            if type(call) is not bytes:
+                call = bytes(memoryview(call))
+            plan = None
+            try:
+                plan = self.calls.plan_for(<bytes>call)
+                if plan is not timed:
+                    if count and command_timer is not None:
+                        begun = command_timer.record(timed.label, count, begun)
+                    timed, count = plan, 0
+                count += 1
+                if plan.is_of_later_version:
+                    plan.method.check_version(self.machine.paxos.version)
+                values = self.calls.arguments(plan, <bytes>call, False)
+                values.insert(0, self.machine)
+            except BaseException as error:
+                self.mark(plan)
+                outcomes.append(self.counted(self.refused(error)) if isinstance(error, Malformed) else self.failure(plan, error))
+                continue
+            self.mark(plan)
+            outcomes.append(self.outcome(plan, values))
+        if count and command_timer is not None:
+            command_timer.record(timed.label, count, begun)
+        return outcomes
+
+    cdef inline int mark(self, CallPlan plan) except -1:
+        return 0 if self.journal is None else self.journal.begin(CALL, b"" if plan is None else plan.name)
+
+    cdef bytes outcome(self, CallPlan plan, list values):
+        """Runs a command in a transaction. A result that cannot be sent undoes the command."""
+        cdef CallLimit limit = self.transaction.limit
+        cdef bytes outcome
+        self.transaction.begin(self.machine)
+        try:
+            try:
+                limit.start()
+                result = PyObject_Vectorcall(plan.run, PySequence_Fast_ITEMS(values), <size_t>len(values), NULL)
+                try:
+                    outcome = self.encode(result)
+                except Unstorable as unstorable:
+                    outcome = _outcomes.of_command(result, unstorable, self.results)
+            finally:
+                limit.stop()
+            if self.journal is not None:
+                self.journal.count(len(outcome))
+            self.transaction.commit(self.machine)
+        except BaseException as error:
+            result = outcome = None
+            self.undo(plan.label, error)
+            if isinstance(error, plan.method.raises) and error is not limit.error:
+                return self.declared(plan, error)
+            return self.failure(plan, error)
+        return outcome
+
+    cdef undo(self, label, error):
+        try:
+            _free_variables(error)
+            if not self.transaction.is_open():
+                raise RuntimeError("it has already ended")
+            self.transaction.undo(self.machine)
+            if self.transaction.checksum() != self.transaction.checksum_before:
+                raise RuntimeError("the sums of its tables differ")
+        except Exception as failure:
+            raise NotUndone(f"{label} could not be undone: {failure!r}") from failure
+
+    cdef bytes declared(self, CallPlan plan, error):
+        try:
+            outcome = _outcomes.raised(error, self.results)
+            if self.journal is not None:
+                self.journal.count(len(outcome))
+        except Exception as unsendable:
+            return self.failure(plan, unsendable)
+        return outcome
+
+    cdef bytes failure(self, CallPlan plan, error):
+        """Reports an undeclared exception, and returns its outcome (rule 64)."""
+        if self.failed is None or is_from_signal(error):
+            raise error
+        label = type(self.machine).__name__ if plan is None else plan.label
+        self.failed(f"{label} has raised {type(error).__name__}", error)
+        return self.counted(_outcomes.failed(error, self.results))
+
+    cdef bytes counted(self, bytes outcome):
+        """No limit refuses these short outcomes, because each call needs one."""
+        if self.journal is not None:
+            self.journal.size += len(outcome)
+        return outcome
+
+    def wake(self, str name not None, call):
+        (<Journal?>self.journal).begin(TIMER, name.encode())
+        self.transaction.begin(self.machine)
+        try:
+            self.limited(call)
+            self.transaction.commit(self.machine)
+        except BaseException as error:
+            self.undo(f"{type(self.machine).__name__}.wake", error)
+            raise
+
+    def ask(self, call):
+        self.transaction.begin_query(self.machine)
+        try:
+            result = self.limited(call)
+            self.transaction.check_query(self.machine, "wake_at")
+        except BaseException as error:
+            _free_variables(error)
+            raise
+        finally:
+            self.transaction.end_query(self.machine)
+        return result
+
+    cdef limited(self, call):
+        try:
+            self.transaction.limit.start()
+            return call()
+        finally:
+            self.transaction.limit.stop()
+
+
+cdef _free_variables(error):
+    """The frames of an error and of its causes may hold all memory, or a generator whose `with` must end before the next call."""
+    cdef list chain = [error]
+    cdef set seen = set()
+    if is_from_signal(error):       # the caller asks again, and needs the variables for that
+        return
+    while chain:
+        error = chain.pop()
+        if error is None or id(error) in seen:
+            continue
+        traceback = error.__traceback__
+        while traceback is not None:
+            frame, traceback = traceback.tb_frame, traceback.tb_next
+            if not frame.f_code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):     # spare the tasks of the host
+                try:
+                    frame.clear()
+                except RuntimeError:
+                    pass            # the frame still runs
+        seen.add(id(error))
+        chain += [error.__cause__, error.__context__]
+
+
+cdef inline bint needs_no_copy(value) noexcept:
+    kind = type(value)
+    return value is None or kind is bytes or kind is int or kind is str or kind is float or kind is bool
+
+
+@cython.final
+cdef class Answerer:
+    """See the stub _calls.pyi."""
+
+    cdef Decoder calls
+    cdef TableTransaction transaction
+    cdef object results, encode, check, refused
+
+    def __init__(self, Decoder calls not None, results, check, refused, TableTransaction transaction not None):
+        self.transaction = transaction
+        self.calls, self.results, self.encode, self.check, self.refused = calls, results, results.encode_result, check, refused
+
+    def answer(self, root, machine, queries):
+        cdef list answers = []
+        for query in queries:
+            if isinstance(query, bytes):        # from another process
+                answers.append(self.run(root, machine, query, None))
+                continue
+            if type(query) is not Query or (<Query>query).method.owner is not type(root):
+                self.check(root, query)
+            answers.append(self.run(root, machine, (<Query?>query).data, (<Query>query).method))
+        return answers
+
+    cdef run(self, root, machine, bytes call, method):
+        """Returns the result for a local caller, which passes `method`. For a remote caller, returns the encoded outcome."""
+        cdef CallPlan plan
+        cdef list values
+        try:
+            plan = self.calls.plan_for(call)
+            values = self.calls.arguments(plan, call, method is None)       # the encoder has checked a local query
+        except Malformed as error:
+            outcome = self.refused(root, error)
+            return outcome if method is None else method.result(outcome)
+        cdef object number = <size_t><void *>machine        # same as id(machine)
+        self.transaction.begin_query(machine)
+        answering[number] = plan.method
+        cdef CallLimit limit = None if self.transaction.thread else self.transaction.limit
+        try:
+            try:
+                if limit is not None:
+                    limit.start()
+                if self.transaction.unreadable:
+                    raise TypeError(min(self.transaction.unreadable.values()))
+                if len(values) == 1:
+                    result = plan.run(machine, values[0])
+                else:
+                    result = plan.run(machine, *values)
+                self.transaction.check_query(machine, plan.label)
+                if method is not None and needs_no_copy(result):
+                    return result
+                try:
+                    outcome = self.encode(result)
+                except Unstorable as error:
+                    outcome = _outcomes.of_query(result, error, self.results)
+            finally:
+                if limit is not None:
+                    limit.stop()
+        except BaseException as error:
+            _free_variables(error)
+            if ends_process(error) or isinstance(error, DamagedState):
+                raise
+            if method is not None and isinstance(machine, method.owner):    # the caller cannot catch a frozen copy's classes
+                raise
+            outcome = _outcomes.raised_by_query(error, self.results)
+        finally:
+            del answering[number]
+            self.transaction.end_query(machine)
+        return outcome if method is None else method.result(outcome)

@@ -1,0 +1,227 @@
+"""Commands and queries: the typed calls of a :class:`paxos.Replicated`.
+
+A method with ``@paxos.command`` changes the state, and a method with ``@paxos.query`` reads it. On the class, such a method
+makes a typed value for :meth:`paxos.Group.execute` or :meth:`paxos.Node.read`. On an instance, it is the plain method. So
+commands can call each other, and unit tests need no node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Generic, ParamSpec, TypeVar, overload
+
+from paxos.errors import InvalidValue
+from paxos.machine.codec.classes import type_name
+from paxos.machine.codec.errors import Malformed, MissingResource
+from paxos.machine.statemachine import NoMachine, StateMachine, command_check, unwrapped
+from paxos.typed._calls import ANSWERING, EncodedCall, MethodOrMaker, Query
+from paxos.typed.declarations import rules_of
+from paxos.typed.methods import Declaration, Method
+from paxos.typed.tables.binding import bind
+
+__all__ = [
+    "Command",
+    "Query",
+    "classes_of",
+    "command",
+    "command_in",
+    "method_for",
+    "query",
+    "takes_calls_of",
+    "value_bytes",
+    "with_copies",
+    "wrong_machine",
+]
+
+P = ParamSpec("P")
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+
+
+class Command(EncodedCall, Generic[R_co]):
+    """A call of a command, ready for ``node.execute(Bank.transfer("alice", "bob", 10))``."""
+
+    __slots__ = ()
+
+    data: bytes
+    """The bytes that are proposed. You may also propose them yourself, for example after another process has sent
+    them. You then get the result in encoded form."""
+
+    @staticmethod
+    def decode(kind: type[StateMachine], data: bytes) -> Command[Any]:
+        """Returns the command of the class ``kind`` that has these bytes, for example in :meth:`StateMachine.validate`.
+
+        Raises InvalidValue if the bytes are not a command of this class or of one of its frozen copies, or if they exceed the
+        limits of arguments.
+        """
+        return command_in(kind, data, logged=False)
+
+    @property
+    def name(self) -> str:
+        """The name of the method."""
+        return self.method.name
+
+    @property
+    def arguments(self) -> dict[str, Any]:
+        """Copies of the arguments that the caller has given, by name."""
+        return self.method.arguments(self.data)
+
+
+def command_in(kind: type[StateMachine], data: bytes, *, logged: bool) -> Command[Any]:
+    """Like :meth:`Command.decode`. The limits of arguments do not apply to a ``logged`` call."""
+    errors = []
+    for each in with_copies(kind, bytes(data).partition(b"(")[0].decode(errors="replace")):
+        try:
+            return Command(rules_of(each).commands.decode(data, logged)[0].method, data)
+        except (Malformed, MissingResource) as error:
+            errors.append(error)
+    raise InvalidValue(f"{data[:40]!r} is not a command of {kind.__name__}: {errors[0]}")
+
+
+class _Descriptor(Declaration, MethodOrMaker, Generic[P, R]):
+    """Called on the class, this method returns a description of the call. Called on an object, it runs as a plain method."""
+
+    _makes: ClassVar[type]
+
+    def __init__(
+        self, function: Callable[Concatenate[Any, P], R], raises: tuple[type[BaseException], ...] = ()
+    ) -> None:
+        super().__init__(function, raises)
+
+    def _maker(self, owner: type) -> Callable[..., Any]:
+        """Returns the function that makes a typed value, for calls such as ``Bank.transfer("alice", "bob", 10)``."""
+        name = next(name for base in owner.__mro__ for name, found in vars(base).items() if found is self)
+        return rules_of(owner).method(name).maker(self._makes)
+
+    def _bound(self, machine: object) -> object:
+        if ANSWERING and not self.is_query and id(machine) in ANSWERING:
+            raise TypeError(
+                f"the query {ANSWERING[id(machine)].what} calls the command {self.function.__name__}. A query "
+                "must not change the state. Make it a command"
+            )
+        bind(machine)  # a state machine in a row is decoded without __new__, and must behave the same
+        return self.in_transaction.__get__(machine)
+
+
+class CommandMethod(_Descriptor[P, R]):
+    _makes = Command
+    is_query = False
+
+    if TYPE_CHECKING:
+
+        @overload
+        def __get__(self, machine: None, owner: type | None = None, /) -> Callable[P, Command[R]]: ...
+        @overload
+        def __get__(self, machine: object, owner: type | None = None, /) -> Callable[P, R]: ...
+        def __get__(self, machine: Any, owner: type | None = None, /) -> Any: ...
+
+
+class QueryMethod(_Descriptor[P, R]):
+    _makes = Query
+    is_query = True
+
+    if TYPE_CHECKING:
+
+        @overload
+        def __get__(self, machine: None, owner: type | None = None, /) -> Callable[P, Query[R]]: ...
+        @overload
+        def __get__(self, machine: object, owner: type | None = None, /) -> Callable[P, R]: ...
+        def __get__(self, machine: Any, owner: type | None = None, /) -> Any: ...
+
+
+def with_copies(owner: type, command: str | None = None) -> Iterator[type]:
+    """Yields a class, then loads and yields its frozen copies, newest first. Skips copies that lack ``command``, if given."""
+    from paxos.typed.releases.frozen import copies_of  # a client need not load the analysis of code
+
+    yield owner
+    yield from (copy.load() for copy in reversed(copies_of(owner)) if command is None or command in copy.commands)
+
+
+def classes_of(owner: type) -> list[type]:
+    """Returns a class, and then its earlier releases that callers in this process may use, as in the simulator."""
+    from paxos.typed.releases.frozen import EARLIER_CLASSES
+
+    return [owner, *EARLIER_CLASSES.get(owner, ())]
+
+
+def takes_calls_of(owner: type, caller: type) -> bool:
+    """Whether the class ``owner`` accepts calls of ``caller``. True if ``caller`` is a base or another version of ``owner``."""
+    if issubclass(owner, caller) or type_name(owner) == type_name(caller):
+        return True
+    return any(issubclass(own, other) for own in classes_of(owner) for other in classes_of(caller))
+
+
+def wrong_machine(call: str, machine: StateMachine) -> TypeError:
+    """Returns the error for a command or query that a state machine does not accept."""
+    owner = machine.commands_of
+    why = f"the state machine {'takes bytes' if owner is None else f'is a {owner.__name__}'}"
+    if isinstance(unwrapped(machine), NoMachine):
+        why = NoMachine.WHY
+    return TypeError(f"{call} has done nothing, because {why}")
+
+
+def value_bytes(value: object) -> bytes:
+    """Converts a raw value (not a command) to bytes. Raises TypeError if it has a wrong type."""
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    if isinstance(value, str):
+        raise TypeError(f"a value must be bytes, not the str {value[:40]!r}: encode it, or use a paxos.Replicated")
+    raise TypeError(
+        f"a value must be bytes or a command, not {value!r:.80}. To get a command, call the method on the class of your "
+        "paxos.Replicated, as in Bank.deposit('alice', 1)"
+    )
+
+
+def method_for(call: Command[Any] | Query[Any], machine: StateMachine | None) -> Method:
+    """Returns the method of a command. Raises an error if the state machine does not accept this command."""
+    if not isinstance(call, Command):
+        raise TypeError(f"{call!r} is a query: give it to read(), not to execute()")
+    method = call.method
+    if machine is None or machine.commands_of is method.owner:
+        return method  # without a state machine, the group refuses the call
+    owner = machine.commands_of
+    if owner is None or not takes_calls_of(owner, method.owner):
+        raise wrong_machine(repr(call), machine)
+    command_check(machine)(call.data)
+    return method
+
+
+@overload
+def command(function: Callable[Concatenate[Any, P], R], /) -> CommandMethod[P, R]: ...
+@overload
+def command(
+    *, raises: type[Exception] | tuple[type[Exception], ...] = ()
+) -> Callable[[Callable[Concatenate[Any, P], R]], CommandMethod[P, R]]: ...
+def command(function: Any = None, /, *, raises: Any = ()) -> Any:
+    """Makes a method of a :class:`Replicated` a command, which changes the state.
+
+    The parameters and the result need annotations. The command gets exact copies of the arguments, but a part that occurs
+    twice arrives as two objects.
+
+    The leader runs the command, and the log holds its changes. It may run again after a change of the leader, and only one run
+    counts. So it may use the clock and chance, but must have no effect outside the state. It must not wait for I/O, or call a
+    node or a client.
+
+    :param raises: your domain exceptions, which the caller gets. For any other exception, the caller gets
+        :exc:`CommandFailed`, and the leader raises an alarm. A command that raises has changed nothing.
+    """
+    declared = raises if isinstance(raises, tuple) else (raises,)
+    if not all(isinstance(each, type) and issubclass(each, BaseException) for each in declared):
+        raise TypeError(f"raises={raises!r} must be a class of exceptions, or a tuple of such classes")
+    for each in declared:  # a signal can raise these in any command
+        if each is BaseException or issubclass(each, KeyboardInterrupt | SystemExit):
+            raise TypeError(
+                f"raises={each.__name__}: KeyboardInterrupt and SystemExit end a process, so they cannot be the outcome of a "
+                "command. Declare a class that is derived from Exception"
+            )
+    if function is not None:
+        return CommandMethod(function, declared)
+    return lambda function: CommandMethod(function, declared)
+
+
+def query(function: Callable[Concatenate[Any, P], R], /) -> QueryMethod[P, R]:
+    """Makes a method of a :class:`Replicated` a query, which reads the state and must not change it.
+
+    The parameters and the result need annotations. The caller of ``read`` gets a copy of the result.
+    """
+    return QueryMethod(function)

@@ -1,0 +1,181 @@
+"""The tentative state of a leader, and the commits that lead to it from the applied state (rules 86 and 88)."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from paxos.group.system import records as r
+from paxos.group.system.system_machine import SystemMachine
+from paxos.group.system.timers import NEVER_SECONDS, due_ns, has_timers
+from paxos.machine.context import CommitContext
+from paxos.native.engine._timeline import times_after
+from paxos.typed.commits.admission import Admission, Claims
+from paxos.typed.commits.timers import Timers
+from paxos.typed.tentative import Tentative
+
+#: The tentative state shares its blocks anew when so many bytes of them, and 1/DIVERGED_DIVISOR of all, exist twice.
+DIVERGED_BYTES: Final = 16 << 20
+DIVERGED_DIVISOR: Final = 16
+
+
+class PendingCommit(msgspec.Struct):
+    """What the leader remembers of a commit until it is applied."""
+
+    base: bytes
+    id: bytes
+    made_at: int
+    """The reading of the leader's clock from which the times of the commit come, in ns."""
+    ended_at: int
+    size: int
+    checksums: list[int]
+    claims: Claims
+    failures: dict[str, BaseException]
+    """The first undeclared exception for each text such as "Bank.pay has raised KeyError"."""
+
+
+class _Failures(dict[str, BaseException]):
+    def take(self) -> dict[str, BaseException]:
+        taken = dict(self)
+        self.clear()
+        return taken
+
+
+class Branch:
+    """Runs ``classes`` on a copy of the applied state. Raises TypeError if the stored data do not fit them.
+
+    ``since`` is a reading of this node's clock in ns, from when it made or applied the last commit. With a ``switch``, the branch
+    makes only the commit for that. A commit needs one call of ``begin``, any number of ``run``, and one of ``end``.
+    """
+
+    __slots__ = (
+        "_admission", "_context", "_failures", "_made_at", "_requests", "_running", "_steady", "_system", "_time", "_timers",
+        "_tip", "pending", "pending_bytes", "states", "switch",
+    )  # fmt: skip
+
+    def __init__(
+        self, system: SystemMachine, classes: Mapping[int, type], since: int, switch: r.Switch | None = None
+    ) -> None:
+        agreed = system.agreed
+        self._system, self._running, self.switch = system, agreed.typed.running, switch
+        self._tip, self._made_at = system.commits.base, since
+        self._steady, self._time = agreed.times.steady, agreed.times.time
+        self._context = CommitContext(agreed.context, agreed.context.version if switch is None else switch.number)
+        self._admission, self._failures = Admission(system), _Failures()
+        self._requests: list[r.Answered] = []
+        #: The commits that are made, but not applied yet.
+        self.pending: deque[PendingCommit] = deque()
+        self.pending_bytes = 0
+        failed = self._failures.setdefault
+        self.states: dict[int, Tentative] = {}
+        for id_ in sorted(classes):
+            self.states[id_] = Tentative(agreed.typed.machines[id_], classes[id_], self._context, failed, self.size())
+        pauses = agreed.pauses if switch is None else {}  # new code may have mended a timer
+        self._timers = {
+            id_: Timers(id_, state, self._context, self._running, pauses.get(id_, {}), failed)
+            for id_, state in self.states.items()
+            if has_timers(classes[id_])
+        }
+
+    def is_broken(self) -> bool:
+        """Whether something else was applied, so that all commits of this branch are void."""
+        return self._system.commits.base != (self.pending[0].base if self.pending else self._tip)
+
+    def wastes_memory(self) -> bool:
+        """Whether so many blocks differ from those of the applied state that a new branch should share them again."""
+        for id_, state in self.states.items():
+            if state.diverged > DIVERGED_BYTES:
+                size = self._system.commits.states[id_].size()
+                if DIVERGED_BYTES < size < DIVERGED_DIVISOR * state.diverged:
+                    return True
+        return False
+
+    def size(self) -> int:
+        """Returns about the bytes of the open commit."""
+        return sum([state.size for state in self.states.values()])
+
+    def _share_limit(self, machine: int) -> None:
+        """Call this before a state machine runs. No node could join the parts of a commit beyond the limit."""
+        if len(self.states) > 1:
+            self.states[machine].leave_room(self.size() - self.states[machine].size)
+
+    # -- one commit
+
+    def begin(self, id_: bytes, now: int, wall: int) -> None:
+        """Lets the time pass, and runs the timers. ``now`` must be read after all requests of the commit have arrived.
+
+        ``wall`` is the time that the clocks of a majority have reached, in ns since 1970, or 0.
+        """
+        self._steady, self._time = times_after(self._steady, self._time, now - self._made_at, wall)
+        self._made_at = now
+        self._context.begin(id_, self._time / 1e9, self._steady / 1e9)
+        for machine, timers in self._timers.items() if self.switch is None else ():
+            self._share_limit(machine)
+            timers.run()
+
+    def run(self, into: int, values: list[bytes]) -> None:
+        """Runs the calls of one request, as far as their callers and keys allow. Raises ValueError if it is not valid."""
+        record = r.decode(values[0]) if into in (r.SYSTEM_ID, r.CALLS_ID) else None
+        if type(record) is r.Calls:
+            calls = values[1:] or [record.value]
+            refusal = self._admission.batch(record, self._steady)
+            outcomes = self._run(record.machine, calls) if refusal is None else [refusal] * len(calls)
+            answered = r.Answered(record.machine, values[0][: r.Calls.LAYOUT.size], outcomes)
+        elif type(record) is r.KeyedCalls:
+            answered = self._run_keyed(record, values)
+        elif type(record) is r.AbandonKey:
+            answered = r.Answered(0, values[0], [self._admission.abandon(record, self._steady)])
+        elif type(record) is r.Stamp:
+            answered = r.Answered(0, b"", [])
+        else:
+            answered = r.Answered(into, b"", self._run(into, values))
+        self._requests.append(answered)
+
+    def _run_keyed(self, record: r.KeyedCalls, values: list[bytes]) -> r.Answered:
+        calls = values[1:] or [record.rest[r.KeyedCalls.CALL_BYTES :]]
+        head_bytes = r.KeyedCalls.LAYOUT.size + r.KeyedCalls.CALL_BYTES * len(calls)
+        if len(values[0]) < head_bytes:
+            raise ValueError(f"a request has {len(calls)} calls, but fewer keys")
+        refusals = self._admission.keyed(record, self._steady, calls)
+        results = iter(self._run(record.machine, [call for at, call in enumerate(calls) if at not in refusals]))
+        outcomes = [refusals.get(at) or next(results) for at in range(len(calls))]
+        return r.Answered(record.machine, values[0][:head_bytes], outcomes)
+
+    def _run(self, machine: int, calls: list[bytes]) -> Sequence[bytes | int]:
+        if machine not in self.states:
+            raise ValueError(f"a request has calls for state machine {machine}, which this group does not have")
+        self._share_limit(machine)
+        return self.states[machine].run(self._running.track(machine, calls))
+
+    def end(self, now: int) -> bytes:
+        """Returns the bytes of the commit, and adds it to ``pending``."""
+        first, pauses, changes, checksums = NEVER_SECONDS, {}, {}, []
+        for machine, timers in self._timers.items():
+            first = min(first, timers.due())
+            if timers.pauses:
+                pauses[machine] = dict(timers.pauses)
+        for machine, state in self.states.items():
+            if data := state.take():
+                changes[machine] = data
+            checksums.append(state.checksum())
+        base, self._tip = self._tip, self._context.commit_id
+        requests, self._requests = self._requests, []
+        commit = r.Commit(
+            base, self._tip, self._steady, self._time, due_ns(first), requests, changes, pauses, self.switch
+        ).encode()
+        claims, failures = self._admission.end_commit(), self._failures.take()
+        self.pending.append(
+            PendingCommit(base, self._tip, self._made_at, now, len(commit), checksums, claims, failures)
+        )
+        self.pending_bytes += len(commit)
+        return commit
+
+    def confirm(self) -> bool:
+        """Call this when the first pending commit was applied. Returns whether it has led to the expected rows."""
+        commit, applied = self.pending.popleft(), self._system.commits.states
+        self.pending_bytes -= commit.size
+        self._admission.release(commit.claims)
+        return commit.checksums == [applied[id_].checksum() for id_ in self.states]

@@ -1,0 +1,251 @@
+"""The leader of a typed group runs the calls of all nodes, and proposes commits (rule 86).
+
+    any node             the leader                                          each node
+    a request  ------->  the engine hands it to `Committer`
+                         `Branch` runs its calls on the tentative state
+                         `CommitSender` proposes a commit and receipts  --->  `CommitApplier` applies it on its base
+    the answer <-----------------------------------------------------------  the receipt finds its caller
+
+Nothing here answers a caller, and no read sees the tentative state. So a leader may drop its branch at any time.
+"""
+
+from __future__ import annotations
+
+import itertools
+import logging
+from collections import deque
+from hashlib import blake2b
+from typing import Final
+
+from paxos.alarm import Alarms, ends_process
+from paxos.group.applying.applier import Applier
+from paxos.group.system.deploy.code_in_force import Plan
+from paxos.group.system.machines import ValueHeld
+from paxos.group.system.records import COMMIT_ID_BYTES, Commit, Switch
+from paxos.group.tasks.background import Background
+from paxos.native.engine._node_engine import GroupEngine
+from paxos.native.engine._running import SWITCH
+from paxos.native.engine.engine_events import GivenRequest
+from paxos.typed.commits.branch import Branch
+from paxos.typed.commits.sender import CommitSender, give_back
+from paxos.typed.commits.timers import how_to_resume
+
+#: A commit takes no further request after this many ns or bytes. The disks then work while the leader runs the next one.
+COMMIT_NS: Final = 2_000_000
+COMMIT_BYTES: Final = 128 << 10
+#: The leader runs no calls while its pending commits have more bytes. Short calls may change many rows.
+PENDING_BYTES: Final = 16 << 20
+#: A group without commits for this many seconds frees its tentative state.
+IDLE_SECONDS: Final = 10
+#: A leader without the code keeps its requests for so many seconds, so that its engine looks for a voter that has it (rule 78).
+KEEP_SECONDS: Final = 2
+#: If it finds none, it refuses requests at once. It looks again this many seconds after it began.
+KEEP_EVERY_SECONDS: Final = 10
+#: The same failure of a call raises its alarm at most once in this many ns.
+QUIET_NS: Final = 60 * 10**9
+
+
+class Committer:
+    """Makes the commits of one typed group while this node leads it. Use it on the applying thread only.
+
+    ``unique`` differs from that of each other committer, also in a copy of the data directory.
+    """
+
+    def __init__(
+        self,
+        engine: GroupEngine,
+        applier: Applier,
+        sender: CommitSender,
+        background: Background,
+        alarms: Alarms,
+        unique: bytes,
+    ) -> None:
+        self._engine, self._applier, self._sender = engine, applier, sender
+        self._background, self._alarms = background, alarms
+        self._system, self._agreed = applier.machines.system, applier.machines.agreed
+        #: The requests that the engine has handed to this node, in their order.
+        self.inbox: deque[GivenRequest] = deque()
+        self._ids = itertools.count(int.from_bytes(blake2b(unique, digest_size=COMMIT_ID_BYTES - 1).digest()))
+        self._branch: Branch | None = None
+        self._ballot = 0, 0
+        self._since, self._restores = engine.now(), applier.restores  # when the applied time was known to have passed
+        self._keeps_since: int | None = None
+        self._watches_idle = False
+        self._alarmed: dict[str, int] = {}
+        self._system.commits.watchers.append(self._note_applied)
+        applier.give_requests_to(self.inbox, self.run)
+
+    @property
+    def is_able(self) -> bool:
+        """Whether this node could run calls now, if it were the leader."""
+        return self._has_state() and self._agreed.typed.plan() is not None
+
+    def _has_state(self) -> bool:
+        applier = self._applier
+        return not (applier.applying or applier.suspended or applier.state.stopped or applier.state.needs_checkpoint)
+
+    def follow_leader(self, leader: int, round_: int) -> None:
+        """Forgets all requests if the ballot has changed. The engine has then passed them on to the next leader."""
+        if self._ballot != (leader, round_):
+            self._ballot, self._keeps_since = (leader, round_), None
+            self.inbox.clear()
+            self.drop_branch()
+
+    def drop_branch(self) -> None:
+        """Forgets the tentative state. Its pending commits may still turn out valid."""
+        self._branch = None
+
+    def _note_restore(self) -> None:
+        """The time of a checkpoint counts from now on, because it may be newer than all that this node has applied."""
+        if self._restores != self._applier.restores:
+            self._since, self._restores = self._engine.now(), self._applier.restores
+            self.drop_branch()
+
+    # -- making commits
+
+    def run(self, until: int) -> None:
+        """Makes commits for the waiting requests, up to the time ``until`` in ns. Call this after each event of the group."""
+        self._note_restore()
+        while self.inbox and not self._applier.state.closed:
+            if self._applier.state.stopped:
+                self._give_back()
+            elif not self._has_state() or self._sender.is_busy or self.inbox[0].after > self._applier.applied + 1:
+                return
+            elif (plan := self._agreed.typed.plan()) is None:
+                if self._awaits_relief():
+                    return
+                self._give_back()
+            elif not self._applier.timed_calls(self._commit, plan):
+                return
+            elif self.inbox and self._engine.now() >= until:
+                self._engine.poke()
+                return
+
+    def _awaits_relief(self) -> bool:
+        """Returns whether the requests should wait for another leader, because this one lacks the code."""
+        now = self._engine.now()
+        if self._keeps_since is None or now - self._keeps_since >= KEEP_EVERY_SECONDS * 10**9:
+            self._keeps_since = now
+            self._background.later(KEEP_SECONDS + 0.1, self._engine.poke)
+        return now - self._keeps_since < KEEP_SECONDS * 10**9
+
+    def _give_back(self) -> None:
+        give_back(self._engine, [request.receipt for request in self.inbox], has_run=False)
+        self.inbox.clear()
+        self.drop_branch()
+
+    def _commit(self, plan: Plan) -> bool:
+        """Makes one commit. Returns False if it must wait for the pending ones."""
+        receipts: list[bytes] = []
+        self._engine.set_working(True)
+        try:
+            if (branch := self._branch_for(plan)) is None:
+                return False
+            self._fill(branch, receipts)
+            ended = self._sender.proposals.meter.call_begins(self._engine.now())  # the wait for the log begins now
+            self._sender.send(branch.end(ended), receipts, self.drop_branch)
+        except BaseException as error:  # not an error of a call, which is its outcome
+            give_back(self._engine, receipts, has_run=True)
+            self._give_back()
+            if ends_process(error):
+                raise
+            self._report(f"the leader could not make a commit, because of {type(error).__name__}", error)
+        finally:
+            self._engine.set_working(False)
+        return True
+
+    def _branch_for(self, plan: Plan) -> Branch | None:
+        branch, agreed = self._branch, self._agreed
+        must_switch = plan.version != agreed.in_force or not agreed.typed.begun
+        if branch is not None and not branch.is_broken():
+            if not (must_switch or branch.switch is not None or branch.wastes_memory()):
+                return branch if branch.pending_bytes <= PENDING_BYTES else None
+            if branch.pending:
+                return None
+        del branch  # so its blocks are free before the next branch needs memory
+        self.drop_branch()
+        self._branch = self._switching(plan) if must_switch else Branch(self._system, plan.classes, self._since)
+        agreed.typed.running.end()
+        if not self._watches_idle:
+            self._watches_idle = True
+            self._background.later(IDLE_SECONDS, self._free_if_idle)
+        return self._branch
+
+    def _switching(self, plan: Plan) -> Branch:
+        """Returns the branch for the first state of the group, or for a switch to other code."""
+        try:
+            self._agreed.typed.running.begin(SWITCH, plan.version)
+            return Branch(self._system, plan.classes, self._since, Switch(plan.version, plan.number, False))
+        except (TypeError, ValueHeld) as error:
+            self._agreed.typed.note_misfit(error)
+            return Branch(self._system, {}, self._since, Switch(plan.version, plan.number, True))
+
+    def _fill(self, branch: Branch, receipts: list[bytes]) -> None:
+        """Runs timers and requests. Adds the receipt of each request that it takes."""
+        inbox, now, offset = self.inbox, self._engine.now(), self.inbox[-1].wall_offset
+        branch.begin(next(self._ids).to_bytes(COMMIT_ID_BYTES), now, 0 if offset is None else now + offset)
+        while branch.switch is None:
+            request = inbox.popleft()
+            receipts.append(request.receipt)
+            branch.run(request.into, request.values)
+            if not inbox or inbox[0].after > self._applier.applied + 1:
+                break
+            if self._engine.now() - now >= COMMIT_NS or branch.size() >= COMMIT_BYTES:
+                break
+
+    def _free_if_idle(self) -> None:
+        left = IDLE_SECONDS - (self._engine.now() - self._since) / 1e9
+        if self._branch is not None and (left > 0 or self._branch.pending):
+            self._background.later(max(left, 1), self._free_if_idle)
+        else:
+            self._watches_idle = False
+            self.drop_branch()
+
+    # -- applied commits
+
+    def _note_applied(self, instance: int, commit: Commit, is_valid: bool) -> None:
+        branch = self._branch
+        if commit.switch is not None:
+            self._engine.poke()  # else the node would not notice, after the fast path
+        if not is_valid:
+            # Only an own commit counts. After a break, the void commits of the branch before are still to come.
+            if branch is not None and any([each.id == commit.id for each in branch.pending]):
+                self.drop_branch()
+        elif branch is not None and branch.pending and branch.pending[0].id == commit.id:
+            self._confirm(branch, instance)
+        else:
+            self._since, self._restores = self._engine.now(), self._applier.restores
+
+    def _confirm(self, branch: Branch, instance: int) -> None:
+        own = branch.pending[0]
+        self._since = own.made_at
+        self._sender.proposals.note_run(own.made_at, own.ended_at)
+        if not branch.confirm():
+            self.drop_branch()
+            self._alarms.sound(
+                "tentative-differs",
+                "after instance %d, the rows on which this leader runs commands differ from those that it has applied. It goes "
+                "on from the applied rows. Check the memory of this machine, and report this as a bug",
+                instance, instance=instance,
+            )  # fmt: skip
+        for what, error in own.failures.items():
+            self._report(what, error, instance)
+
+    def _report(self, what: str, error: BaseException, instance: int | None = None) -> None:
+        now = self._engine.now()
+        if now - self._alarmed.get(what, now - QUIET_NS) < QUIET_NS:
+            return
+        self._alarmed[what] = now
+        if instance is None:
+            text = f"{what}: {error}. Nothing was changed, and the callers try again"
+        elif isinstance(error, ValueHeld):
+            text = f"{what}: {error}. Commands go on. {how_to_resume(self._applier.state.name)}"
+        else:
+            text = (
+                f"{what} at instance {instance}. The nodes go on. The call has changed nothing. Deploy a correction, or declare "
+                "the exception with raises="
+            )
+        self._alarms.sound(
+            "command-failed", "%s; see docs/how-to/repair.md. This alarm comes at most once in a minute", text,
+            level=logging.ERROR, instance=instance, error=error,
+        )  # fmt: skip

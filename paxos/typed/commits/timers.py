@@ -1,0 +1,125 @@
+"""Runs the timers of a typed state machine at the leader.
+
+A timer that has raised an exception pauses for a while. One that has ended the process twice pauses until ``Resume`` (rule 64).
+"""
+
+from __future__ import annotations
+
+import shlex
+import zlib
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final
+
+from paxos.alarm import is_from_signal
+from paxos.group.system.machines import ValueHeld
+from paxos.group.system.records import TimerPauses
+from paxos.group.system.timers import NEVER_SECONDS, checked_wake_at, upkeep_bases
+from paxos.machine.codec.classes import type_name
+from paxos.machine.context import Context
+from paxos.native.engine._running import NEXT_WAKE, TIMER, RunningCall
+from paxos.typed._calls import NotUndone
+from paxos.typed.tentative import Tentative
+
+#: The pause after a timer's first exception, in seconds of steady time. Each later pause doubles, up to the longest.
+FIRST_PAUSE_SECONDS: Final = 1.0
+LONGEST_PAUSE_SECONDS: Final = 300.0
+#: A pause counts from the beginning of its commit. After the time limit, it must outlast the run, or commands would starve.
+TIME_LIMIT_FACTOR: Final = 3
+#: The name of the timer of the whole class. While it pauses, each recipe among the bases runs its own, under its own name.
+WHOLE: Final = ""
+_NO_PAUSE: Final = 0.0, 0.0
+_UNTIL_RESUMED: Final = NEVER_SECONDS, 0.0
+
+
+def awaits_resume(pauses: Mapping[int, TimerPauses]) -> bool:
+    """Whether a timer of a group pauses until an operator resumes it."""
+    return any(_UNTIL_RESUMED in each.values() for each in pauses.values())
+
+
+def how_to_resume(group: str) -> str:
+    return f"Deploy a correction. Or remove the cause, and run `paxos admin resume --group {shlex.quote(group)}`"
+
+
+class Timers:
+    """The timers of one tentative state. ``failed`` gets a text such as "Bank.wake has raised KeyError", and the exception."""
+
+    __slots__ = ("_context", "_failed", "_id", "_phase", "_running", "_state", "pauses")
+
+    def __init__(
+        self,
+        id_: int,
+        state: Tentative,
+        context: Context,
+        running: RunningCall,
+        pauses: TimerPauses,
+        failed: Callable[[str, BaseException], object],
+    ) -> None:
+        self._state, self._context, self._failed = state, context, failed
+        self._id, self._running = id_, running
+        self._phase = NEXT_WAKE  # TIMER after a wake() in this commit, because its changes may make wake_at() deadly
+        self.pauses = dict(pauses)
+
+    def _parts(self) -> list[Any]:
+        """Returns the bases whose timers run in place of the whole one."""
+        machine = self._state.machine
+        if self._context.paused:
+            return upkeep_bases(machine)
+        return [*getattr(machine, "_paxos_timers", ())] if WHOLE in self.pauses else []
+
+    def run(self) -> None:
+        """Runs the timers whose time has come. Call this at the beginning of each commit."""
+        self._phase = NEXT_WAKE
+        if not self._context.paused and self._run(WHOLE, type(self._state.machine)):
+            self.pauses.clear()
+        for base in self._parts():
+            if self._run(base.__name__, base):
+                self.pauses.pop(base.__name__, None)
+
+    def due(self) -> float:
+        """Returns the steady time of the next timer. Call this at the end of each commit."""
+        first = NEVER_SECONDS if self._context.paused else self._due(WHOLE, type(self._state.machine))
+        for base in self._parts():
+            first = min(first, self._due(base.__name__, base))
+        return first
+
+    def _is_paused(self, name: str) -> bool:
+        return name in self.pauses and self._context.steady < self.pauses[name][0]
+
+    def _begin(self, name: str) -> None:
+        """Notes the timer for the next process. Raises ValueHeld if two processes have died in it."""
+        self._running.begin(self._phase, zlib.crc32(name.encode(), self._id))
+
+    def _due(self, name: str, owner: Any) -> float:
+        if not self._is_paused(name):  # else each commit could wait for the time limit of an endless wake_at()
+            machine = self._state.machine
+            try:
+                self._begin(name)
+                return checked_wake_at(machine, self._state.ask(partial(owner.wake_at, machine)))
+            except BaseException as error:
+                self._pause(name, "wake_at", error)
+        return self.pauses[name][0]
+
+    def _run(self, name: str, owner: Any) -> bool:
+        """Runs one timer if it is due. Returns False if it pauses."""
+        if self._due(name, owner) <= self._context.steady:
+            self._phase = TIMER
+            try:
+                self._begin(name)
+                self._state.wake("wake", partial(owner.wake, self._state.machine))
+            except BaseException as error:
+                self._pause(name, "wake", error)
+        return not self._is_paused(name)
+
+    def _pause(self, name: str, method: str, error: BaseException) -> None:
+        if is_from_signal(error) or isinstance(error, NotUndone):
+            raise error
+        if isinstance(error, ValueHeld):
+            self._failed(f"the timer of {name or type(self._state.machine).__name__} pauses", error)
+            self.pauses[name] = _UNTIL_RESUMED
+            return
+        self._failed(f"{type(self._state.machine).__name__}.{method} has raised {type_name(type(error))}", error)
+        length = min(2 * self.pauses.get(name, _NO_PAUSE)[1] or FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        if isinstance(error, TimeoutError):
+            length = max(length, TIME_LIMIT_FACTOR * (self._state.machine.time_limit or 0))
+        self.pauses[name] = self._context.steady + length, length

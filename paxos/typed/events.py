@@ -1,0 +1,102 @@
+"""The events of a typed state machine: their classes, and their bytes."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import sys
+from collections.abc import Callable, Sequence
+from typing import Final, TypeAlias
+
+from paxos.errors import VersionRefused
+from paxos.machine.codec.classes import type_name
+from paxos.machine.codec.errors import Unstorable
+from paxos.machine.codec.texts import path_to
+from paxos.machine.statemachine import StateMachine
+from paxos.machine.topics import Unfit, checked_data, checked_topic
+from paxos.typed import outcomes
+from paxos.typed.commands import classes_of, with_copies
+from paxos.typed.declarations import ClassRules, own_events, rules_of, subclasses
+
+#: ``record(topic, data)`` adds an event to the log of a group.
+Record: TypeAlias = Callable[[bytes, bytes], None]
+#: The (module, name) of a state machine class, followed by those of its bases.
+ClassNames: TypeAlias = Sequence[tuple[str, str]]
+
+_SCRIPT: Final = "__main__", "__mp_main__"
+
+
+def encoded(rules: ClassRules, topic: object, event: object) -> tuple[bytes, bytes]:
+    """Returns the bytes of a topic and of an event. Raises Unfit."""
+    name = checked_topic(topic)
+    if type(event) not in rules.events:
+        kinds = *own_events(rules.owner), type(event)  # a base, such as a recipe, may have classes that are not public
+        wanted = " | ".join(["None" if each is type(None) else each.__name__ for each in kinds])
+        raise Unfit(
+            f"has a class that is not declared. Write `emits = {wanted}` into the body of {rules.owner.__name__}"
+        )
+    try:
+        data = rules.results.encode_result(event)
+    except Unstorable as error:
+        raise Unfit(f"cannot be stored: event{path_to(error.value, event)} {error}") from None
+    return name, checked_data(data)
+
+
+def event_value(owner: type, data: bytes) -> object:
+    """Returns the value of an event of a class. Raises VersionRefused or TypeError if it cannot be read.
+
+    Upgrades do not convert past events. So an old event that does not fit the live classes is decoded with a frozen copy.
+    """
+    readers = rules_of(owner).readers
+    try:
+        return outcomes.of_event(data, readers)
+    except VersionRefused:
+        for kind in itertools.islice(with_copies(owner), 1, None):
+            with contextlib.suppress(VersionRefused):  # an older copy may fit
+                return outcomes.of_event(data, [rules_of(kind).results])
+        raise
+
+
+def names_of(owner: type) -> ClassNames:
+    """Returns the names by which a client finds a class, for :func:`loaded_class`."""
+    bases = dict.fromkeys(base for kind in classes_of(owner) for base in kind.__mro__ if "emits" in dir(base))
+    return [(base.__module__, type_name(base)) for base in bases]
+
+
+def loaded_class(names: ClassNames) -> type:
+    """Returns the first of these classes that this process has loaded. It imports nothing. Raises TypeError.
+
+    Calls identify a class by its name alone. So the module matters only if several classes have the same name.
+    """
+    loaded: list[type] = [
+        kind for kind in dict.fromkeys(subclasses(StateMachine)) if getattr(kind, "commands_of", None) is kind
+    ]
+    for module, name in names:
+        named = [kind for kind in loaded if type_name(kind) == name]
+        # Prefer an imported module to the same file run as a script: uvicorn imports the script again and runs that copy.
+        imported = {_file(kind) for kind in named if kind.__module__ not in _SCRIPT} - {None}
+        named = [kind for kind in named if kind.__module__ not in _SCRIPT or _file(kind) not in imported]
+        near = [kind for kind in named if kind.__module__ == module]
+        near = near or [kind for kind in named if module in _SCRIPT or kind.__module__ in _SCRIPT]
+        named = near or named
+        # Prefer the class that the module holds now: a reload, or a decorator that adds slots, leaves a stale class behind.
+        named = [kind for kind in named if getattr(sys.modules.get(kind.__module__), kind.__name__, 0) is kind] or named
+        newest = [kind for kind in named if not any(kind in _older(other) for other in named)]
+        if len(newest) == 1:
+            return newest[0]
+        if newest:
+            raise TypeError(f"this process has several classes {name}. Give the right one to events() as machine=")
+    raise TypeError(
+        f"this process has not loaded the class {names[0][1] if names else 'of the state machine'}, which declares the "
+        "event. Import it"
+    )
+
+
+def _file(kind: type) -> str | None:
+    path = getattr(sys.modules.get(kind.__module__), "__file__", None)
+    return os.path.realpath(path) if isinstance(path, str) else None
+
+
+def _older(kind: type) -> list[type]:
+    return classes_of(kind)[1:]

@@ -1,0 +1,82 @@
+"""The fingerprint of a request. It is compared between calls with the same key, so it must match for equal requests (rule 39).
+
+The fingerprint is computed from the bytes of a call, not from its objects. So it is the same on nodes that run different code.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from functools import lru_cache
+from typing import Final
+
+import msgspec
+
+from paxos.machine._fingerprints import digests
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.call_codec import MAX_NAME_CHARS
+from paxos.machine.codec.class_codec import ClassCodec, read_layout
+from paxos.machine.codec.classes import FIELDS_SET, describe, type_name
+from paxos.machine.codec.errors import Malformed, Unknown
+from paxos.typed.declarations import rules_of
+
+_CACHED_ENTRIES: Final = 256  # entries in each cache (call heads, layouts)
+_LONGEST_CACHED_BYTES: Final = 1 << 14  # a longer head or layout is not cached
+_label: Final = msgspec.msgpack.encode
+
+#: The key of a call, and its value as it was before ``validate``.
+Request = tuple[str | bytes, bytes]
+_Labels = tuple[bytes | None, ...]
+
+
+class _Forms:
+    """Provides the encoded names from which the canonical form of a call is built, for one class."""
+
+    def __init__(self, codec: ClassCodec) -> None:
+        self._codec = codec
+        self._known_head = lru_cache(_CACHED_ENTRIES)(self._head)
+        self._known_layout = lru_cache(_CACHED_ENTRIES)(self._layout)
+
+    def head_of(self, head: bytes) -> tuple[bytes, _Labels]:
+        return (self._known_head if len(head) <= _LONGEST_CACHED_BYTES else self._head)(head)
+
+    def layout_of(self, text: bytes) -> tuple[bytes, int | None, _Labels]:
+        return (self._known_layout if len(text) <= _LONGEST_CACHED_BYTES else self._layout)(text)
+
+    @staticmethod
+    def _head(head: bytes) -> tuple[bytes, _Labels]:
+        name, _, names = head.decode("latin-1").removesuffix(")").partition("(")
+        return _label(name), tuple(_label(each) for each in names.split(",") if each)
+
+    def _layout(self, text: bytes) -> tuple[bytes, int | None, _Labels]:
+        try:
+            name, fields, names, _ = read_layout(text)
+        except (msgspec.DecodeError, UnicodeError) as error:
+            raise Malformed(f"a layout is not valid: {error}") from error
+        if any(len(each) > MAX_NAME_CHARS for each in (name, *fields, *(names or ()))):  # refused calls come here, too
+            raise Malformed("a name is too long")
+        # Ignore pydantic's set of given fields: a retry may pass a field that the first call left at its default.
+        labels = tuple(None if each == FIELDS_SET else _label(each) for each in (fields if names is None else names))
+        equal = type_name(set) if name == type_name(frozenset) else name
+        return _label(equal), self._together(name), labels
+
+    def _together(self, name: str) -> int | None:
+        try:
+            kind = self._codec.class_named(name.encode())
+        except Unknown:
+            return None  # do not fail: the key may have a stored outcome. Assume the usual case: not a container
+        if (container := describe(kind).container) is None:
+            return None
+        return 0 if issubclass(kind, OrderedDict) else container.keys
+
+
+@cached
+def _forms_of(owner: type) -> _Forms:
+    return _Forms(rules_of(owner).commands.codec)
+
+
+def fingerprints(machine: int, owner: type | None, requests: list[Request]) -> bytes:
+    """Returns 32 bytes for each request to a state machine: the checksum of the key, and the fingerprint of the value.
+
+    ``owner`` is the class that defines the commands, or None if the state machine takes raw bytes.
+    """
+    return digests(requests, machine, None if owner is None else _forms_of(owner))

@@ -1,0 +1,345 @@
+"""The parameters of commands and queries, and their calls in bytes.
+
+A call is a head such as ``transfer(source,target,amount)``, followed by an encoded value for each name in the head. The bytes do
+not depend on the class that made the call. So another version of the class accepts the call if the names and the values fit.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from enum import Enum
+from types import GenericAlias
+from typing import Any, ClassVar, Final, NamedTuple, get_args, get_origin
+
+from msgspec import Struct
+
+from paxos.errors import Applied, DuplicateKey, InvalidValue
+from paxos.machine.codec._shapes import Misfit, Shape, first_misfit
+from paxos.machine.codec.annotations import Annotations, AnnotationSite
+from paxos.machine.codec.call_codec import CallCodec
+from paxos.machine.codec.class_codec import ClassCodec
+from paxos.machine.codec.classes import is_immutable
+from paxos.machine.codec.errors import Malformed, NotInForce, Undeclared, Unknown, Unstorable
+from paxos.machine.codec.hints import annotations_of, is_unpacked, signature_of
+from paxos.machine.codec.texts import brief, path_text, path_to, with_class
+from paxos.typed import outcomes
+from paxos.typed._calls import CallPlan, Decoder, Query, usual_maker, usual_reader
+from paxos.typed.tables._transaction import TRANSACTIONS
+
+_NO_DEFAULT: Final = inspect.Parameter.empty
+
+
+def in_transaction(function: Callable[..., object], *, is_query: bool) -> Callable[..., object]:
+    """Wraps a method so that it runs in a transaction. An object of a mixin alone, as in a unit test, has none."""
+
+    @functools.wraps(function)
+    def method(machine: object, /, *args: Any, **kwargs: Any) -> object:
+        if (transaction := TRANSACTIONS.get(id(machine))) is None:
+            return function(machine, *args, **kwargs)
+        return (transaction.ask if is_query else transaction.call)(function, machine, args, kwargs)
+
+    return method
+
+
+class Declaration:
+    """A method with ``@command`` or ``@query``."""
+
+    is_query: ClassVar[bool]
+
+    def __init__(self, function: Callable[..., object], raises: tuple[type[BaseException], ...]) -> None:
+        self.function = self.__wrapped__ = function
+        self.in_transaction = in_transaction(function, is_query=self.is_query)
+        self.raises = raises
+        #: For a command of a recipe: the first version of the recipes that has it. Otherwise 0.
+        self.since = 0
+        self.__doc__ = function.__doc__
+
+
+class Parameter(Struct, frozen=True):
+    name: str
+    shape: Shape
+    default: object
+    by_name: bool
+    """Whether the parameter has no position of its own: it is keyword-only, ``*args`` or ``**kwargs``."""
+
+    @property
+    def required(self) -> bool:
+        return self.default is _NO_DEFAULT
+
+
+class Signature:
+    """The parameters and the result of a method. It declares their classes in ``annotations``. Raises TypeError."""
+
+    def __init__(self, owner: type, name: str, declaration: Declaration, annotations: Annotations) -> None:
+        self.what = what = f"{owner.__name__}.{name}"
+        function = inspect.unwrap(declaration.function)
+        if not inspect.isfunction(function):
+            raise TypeError(f"{what} must be a plain method, not a {type(declaration.function).__name__}")
+        if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"{what} must be a plain method, not `async def`")
+        if inspect.isgeneratorfunction(declaration.function) and not declaration.is_query:
+            raise TypeError(f"{what} must be a plain method, not a generator. Return a list")
+        hints = annotations_of(function, owner)
+        everything = list(signature_of(function).parameters.values())
+        written = everything[1:]
+        self.binding = inspect.Signature(written)
+        self.parameters: dict[str, Parameter] = {}
+        #: The names of ``*args`` and of ``**kwargs``, or None. In a call, each is one argument: a tuple, or a dict.
+        self.more_values: str | None = None
+        self.more_named: str | None = None
+        for each in written:
+            if each.name not in hints:
+                raise TypeError(f"{what}: annotate the parameter {each.name!r}, for example {each.name}: int")
+            hint, default = hints[each.name], each.default
+            site = AnnotationSite(f"the parameter {each.name} of {what}", False, in_command=not declaration.is_query)
+            if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) and is_unpacked(hint):
+                raise TypeError(f"{what}: {each} is not possible here: name each parameter, and annotate it")
+            if each.kind is each.VAR_POSITIONAL:
+                self.more_values, default = each.name, ()
+                shape = annotations.shape(GenericAlias(tuple, (hint, ...)), site)
+            elif each.kind is each.VAR_KEYWORD:
+                self.more_named, default = each.name, {}
+                shape = _without_names(annotations.shape(GenericAlias(dict, (str, hint)), site), everything)
+            else:
+                shape = annotations.shape(hint, site)
+            if default is None:  # `note: str = None`
+                shape = annotations.or_none(shape)
+            self.parameters[each.name] = Parameter(each.name, shape, default, each.kind >= each.VAR_POSITIONAL)
+        if "return" not in hints:
+            raise TypeError(f"{what}: annotate the result, for example -> None")
+        result = hints["return"]
+        if declaration.is_query and (get_origin(result) or result) in (Iterator, Generator):
+            result = GenericAlias(list, get_args(result)[:1] or Any)  # the node sends the items
+        self.result = annotations.shape(result, AnnotationSite(f"the result of {what}", False))
+
+
+def _without_names(shape: Shape, parameters: Sequence[inspect.Parameter]) -> Shape:
+    """Makes the shape of ``**kwargs`` reject parameter names: a key such as "self" would make the call fail."""
+    taken = sorted(each.name for each in parameters if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY))
+    if not taken:
+        return shape
+    return Shape(f"{shape.text} without {', '.join(taken)}").limited(shape, frozenset(taken).isdisjoint)
+
+
+class _Form(NamedTuple):
+    """The data shared by all calls of a method that pass the same parameters."""
+
+    head: bytes
+    names: tuple[str, ...]
+    shapes: tuple[Shape, ...]
+    defaults: tuple[bytes | None, ...] | None
+
+
+class Method:
+    """A command or a query of a class. ``codec`` is for its arguments, and ``readers`` are for its result."""
+
+    def __init__(
+        self,
+        owner: type,
+        name: str,
+        declaration: Declaration,
+        signature: Signature,
+        codec: CallCodec,
+        readers: Sequence[ClassCodec],
+    ) -> None:
+        self.owner, self.name, self.what = owner, name, signature.what
+        self.function, self.raises = declaration.function, (*declaration.raises, DuplicateKey)
+        self.since = declaration.since
+        self._in_transaction = declaration.in_transaction
+        self._declared = None if declaration.is_query else self.raises
+        self.signature = signature
+        self.codec = codec
+        self._readers = readers
+        #: Decodes an outcome of this method. If the outcome is an exception, raises it.
+        self.result = usual_reader(readers[0].decode_result, self._outcome)
+        self._forms: dict[tuple[str, ...], _Form] = {}
+
+    def check_version(self, version: int) -> None:
+        """Raises NotInForce if this version of the recipes lacks the command (rule 84)."""
+        if version < self.since:
+            raise NotInForce(f"it needs version {self.since} of the recipes, but the group has version {version}")
+
+    def _form(self, names: tuple[str, ...]) -> _Form:
+        if names not in self._forms:
+            given = [self.signature.parameters[name] for name in names]
+            defaults = tuple(None if each.required else self.codec.encoded_default(each.default) for each in given)
+            head = f"{self.name}({','.join(names)})".encode()
+            self._forms[names] = _Form(
+                head, names, tuple(each.shape for each in given), defaults if any(defaults) else None
+            )
+        return self._forms[names]
+
+    def maker(self, makes: type) -> Callable[..., Any]:
+        """Returns a function that takes the arguments of a call, and returns a Command or a Query.
+
+        It raises TypeError if the call does not fit the signature, and InvalidValue for a bad argument.
+        """
+        parameters, encode, owner = self.signature.parameters, self.codec.encode_call, self.owner
+        count = -1 if any(each.by_name for each in parameters.values()) else len(parameters)
+        orders: dict[tuple[object, ...], tuple[_Form, list[int]]] = {}
+        is_variadic = self.signature.more_values or self.signature.more_named
+
+        def general(*values: Any, **named: Any) -> object:
+            if values and isinstance(values[0], owner):  # a subclass calls the method of its base
+                return self._in_transaction(*values, **named)
+            if is_variadic:
+                bound = self._bound(values, named)
+                form, values = self._form(tuple(bound)), tuple(bound.values())
+            else:
+                if (key := (len(values), *named)) not in orders:
+                    orders[key] = self._order(len(values), tuple(named))
+                form, order = orders[key]
+                values += tuple(named.values())
+                values = tuple([values[index] for index in order])
+            try:
+                data = encode(form.head, values, form.defaults)
+            except Unstorable as error:
+                raise self._invalid(self._where(form, values, error)) from None
+            if (misfit := first_misfit(form.shapes, values, len(data))) is not None:
+                raise self._invalid(_misfit_text(form.names, misfit))
+            return makes(self, data)
+
+        make = usual_maker(self, makes, encode, self._form(tuple(parameters)), count, general)
+        make.__name__, make.__qualname__, make.__doc__ = self.name, self.what, self.function.__doc__
+        return make
+
+    def _order(self, count: int, names: tuple[str, ...]) -> tuple[_Form, list[int]]:
+        """Returns the form of a call with ``count`` positional values and the keywords ``names``, and each parameter's index."""
+        bound = self._bound(range(count), {name: count + at for at, name in enumerate(names)})
+        return self._form(tuple(bound)), list(bound.values())
+
+    def _bound(self, values: Sequence[object], named: Mapping[str, object]) -> Mapping[str, Any]:
+        try:
+            return self.signature.binding.bind(*values, **named).arguments
+        except TypeError as error:
+            raise TypeError(f"{self.what}: {error}") from None
+
+    def _where(self, form: _Form, values: tuple[object, ...], error: Unstorable) -> str:
+        for name, shape, value in zip(form.names, form.shapes, values, strict=True):
+            try:
+                self.codec.encode_call(b"", (value,), None)
+            except Unstorable as own:
+                return f"the argument {name}{path_to(own.value, value)} {self._why(own, shape)}"
+        return f"the call {error}"
+
+    def _why(self, error: Unstorable, shape: Shape) -> str:
+        """Explains why an argument cannot be stored. The advice differs for a recipe, whose annotations users cannot change."""
+        if not isinstance(error, Undeclared):
+            return str(error)
+        name, base = error.kind.__name__, next(each for each in self.owner.__mro__ if self.name in vars(each))
+        if shape.text == "Any" and vars(base).get("__parameters__"):
+            return (
+                f"needs the class {name}, which {self.owner.__name__} does not name. Name it in a subclass, as in "
+                f"`class Mine({base.__name__}[{name}])`, and use that subclass for the nodes and for the call"
+            )
+        return f"{error}, or give the `.value` of the member" if isinstance(error.value, Enum) else str(error)
+
+    def _invalid(self, why: str) -> InvalidValue:
+        return InvalidValue(f"{self.what}: {why}. Nothing was written")
+
+    def _outcome(self, data: object) -> Any:
+        if type(data) is not bytes:
+            kind = TypeError if self._declared is None else Applied
+            raise kind(f"{self.what} got the result {brief(data)}, which does not come from a paxos.Replicated")
+        return outcomes.decoded(data, self.what, self._readers, self._declared)
+
+    def arguments(self, data: bytes) -> dict[str, Any]:
+        """Returns copies of the arguments in a valid call, by name."""
+        plan, values = CallDecoder("method", {self.name: self}, self.codec).decode(data, logged=True)
+        return dict(zip(plan.names, values, strict=True))
+
+    def shown(self, data: bytes) -> str:
+        """Returns a call as Python code."""
+        return f"{self.what}({', '.join(f'{name}={_shown(value)}' for name, value in self.arguments(data).items())})"
+
+
+def _shown(value: object) -> str:
+    try:
+        return repr(value)
+    except ValueError:  # repr() refuses integers of more than 4,300 digits
+        return brief(value)
+
+
+def _misfit_text(names: Sequence[str], misfit: Misfit) -> str:
+    index, *steps = misfit.path
+    return f"the argument {names[index]}{path_text(steps)} must be {misfit.expected}, but is {with_class(misfit.value)}"
+
+
+def parsed_head(head: bytes) -> tuple[str, list[str]]:
+    """Returns the name of the method and the names of the parameters. Raises Malformed."""
+    name, _, inner = head.decode("utf-8", "replace").removesuffix(")").partition("(")
+    names = inner.split(",") if inner else []
+    if not all(map(str.isidentifier, (name, *names))) or len(set(names)) < len(names) or b"(" not in head:
+        raise Malformed("it does not begin with the name of a method")
+    return name, names
+
+
+def name_in(call: bytes) -> str:
+    """Returns the name of the method in a valid call."""
+    return call[: call.index(b"(")].decode()
+
+
+def label_of(owner: type | None, query: object) -> str | None:
+    """Returns a name such as ``Bank.balance`` for a query of this class. The name never has arbitrary text from the caller."""
+    data = query.data if isinstance(query, Query) else query
+    if owner is None or not isinstance(data, bytes):
+        return None
+    name = data.partition(b"(")[0].decode(errors="replace")
+    return f"{owner.__name__}.{name}" if any(name in vars(base) for base in owner.__mro__) else None
+
+
+class CallDecoder(Decoder):
+    """Decodes the calls of the commands of a class, or of its queries. ``noun`` says which."""
+
+    def __init__(self, noun: str, methods: Mapping[str, Method], codec: CallCodec) -> None:
+        super().__init__(codec.logged, codec)
+        self.methods = methods
+        #: The first version of the recipes that has all these methods.
+        self.since = max((each.since for each in methods.values()), default=0)
+        self._noun = noun
+        self.codec = codec.logged
+
+    @staticmethod
+    def refusal(plan: CallPlan, misfit: Misfit) -> Malformed:
+        return Malformed(_misfit_text(plan.names, misfit))
+
+    def new_plan(self, head: bytes) -> CallPlan:
+        name, given = parsed_head(head)
+        if name not in self.methods:
+            raise Unknown(f"there is no {self._noun} {name:.80}")
+        method = self.methods[name]
+        parameters = method.signature.parameters
+        if missing := [each.name for each in parameters.values() if each.required and each.name not in given]:
+            raise Unknown(f"the argument {missing[0]} is missing")
+        names = tuple(each for each in given if each in parameters)
+        wanted = tuple(None if each in parameters else f"parameter {each:.80}" for each in given)
+        direct = names == tuple(parameters) and not any(each.by_name for each in parameters.values())
+        run = method.function if direct else self._runner(method, names)
+        return CallPlan(head, method, wanted, names, tuple(parameters[each].shape for each in names), run)
+
+    def _runner(self, method: Method, names: tuple[str, ...]) -> Callable[..., object]:
+        parameters, codec = method.signature.parameters.values(), self.codec
+        defaults = {each.name: each.default for each in parameters if each.name not in names}
+        # A command may put a default such as [] into the state. So each call gets a copy.
+        copied = {
+            name: codec.encode_arguments(b"", (default,), None)
+            for name, default in defaults.items()
+            if not is_immutable(default) or type(default) is frozenset
+        }
+        ordered = [each.name for each in parameters if not each.by_name]
+        more_values, more_named = method.signature.more_values, method.signature.more_named
+
+        def run(machine: object, *values: object) -> object:
+            named: dict[str, Any] = defaults | dict(zip(names, values, strict=True))
+            for name, data in copied.items():
+                (named[name],) = codec.decode_arguments(data, 0, (None,))
+            positional = [named.pop(name) for name in ordered]
+            if more_values is not None:
+                positional += named.pop(more_values)
+            if more_named is not None:
+                named |= named.pop(more_named)
+            return method.function(machine, *positional, **named)
+
+        return run

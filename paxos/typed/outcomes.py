@@ -1,0 +1,350 @@
+"""The outcome of a command in bytes: its result, its exception, or the reason why it did not run.
+
+A plain result is just an encoded value. Any other outcome begins with a mark and a letter.
+"""
+
+from __future__ import annotations
+
+import builtins
+import contextlib
+import itertools
+import sys
+from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Sequence, ValuesView
+from types import MappingProxyType
+from typing import Any, Final
+
+from paxos.errors import Applied, CommandFailed, VersionRefused, error_text
+from paxos.machine.codec._values import hashable
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.class_codec import ClassCodec
+from paxos.machine.codec.classes import slots_in, type_name
+from paxos.machine.codec.errors import Malformed, MissingResource, Unknown, Unstorable
+from paxos.machine.codec.texts import path_to
+from paxos.typed.releases.imported import FROZEN, is_standard, original
+from paxos.typed.tables.table import SortedMapping
+
+_MARK: Final = b"\xc1"  # no value begins with this byte
+_RAISED, _REFUSED, _UNSENDABLE, _FAILED = b"e", b"r", b"u", b"t"
+_HEAD_BYTES: Final = 2
+_GROUP_LEVELS: Final = 8  # levels of exception groups
+_LARGEST_ERROR_BYTES: Final = 1 << 20  # the exception of a query may have the whole state in it
+_LARGEST_FAILURE_BYTES: Final = 4000  # small, because the outcome is stored for retries of the call
+_MAIN: Final = "__main__", "__mp_main__"
+_BUILT_IN: Final = {name: kind for name, kind in vars(builtins).items() if name.endswith("Error")}
+_ITERATOR: Final = b"i"
+_MOST_ITEMS: Final = 10_000_000  # items; a generator may be infinite
+#: Results that are views of other data, by their letter: the class, what the node sends, and how the caller rebuilds the view.
+_VIEWS: Final[dict[bytes, tuple[type, Callable[[Any], object], Callable[[Any], object]]]] = {
+    b"k": (KeysView, list, lambda keys: dict.fromkeys(hashable(keys)).keys()),
+    b"w": (ValuesView, list, lambda values: dict(enumerate(values)).values()),
+    b"p": (ItemsView, list, lambda pairs: {hashable([key])[0]: value for key, value in pairs}.items()),
+    b"m": (MappingProxyType, dict, MappingProxyType),
+    b"d": (SortedMapping, lambda table: dict(table.items()), dict),
+}
+
+
+def _outcome(letter: bytes, rest: bytes) -> bytes:
+    return _MARK + letter + rest
+
+
+def refused(why: str) -> bytes:
+    """Returns the outcome of a command that does not fit the version in force."""
+    return _outcome(_REFUSED, why.encode("utf-8", "replace"))
+
+
+def _of_view(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
+    """Returns the outcome for a result that the codec has refused. A view, such as ``keys()``, is sent as its content."""
+    for letter, (kind, content, _) in _VIEWS.items():
+        if isinstance(result, kind):
+            return _of_content(letter, content(result), codec)
+    return _unsendable(result, error)
+
+
+def of_command(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
+    """Like :func:`_of_view`, but raises TypeError for a result that cannot be sent. It runs before the transaction commits."""
+    outcome = _of_view(result, error, codec)
+    if outcome[_HEAD_BYTES - 1 : _HEAD_BYTES] == _UNSENDABLE:
+        raise TypeError(outcome[_HEAD_BYTES:].decode()) from None
+    return outcome
+
+
+def of_query(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
+    """Like :func:`_of_view`, but also exhausts an iterator now, before the state can change."""
+    if not isinstance(result, Iterator):
+        return _of_view(result, error, codec)
+    items = list(itertools.islice(result, _MOST_ITEMS + 1))
+    if len(items) > _MOST_ITEMS:
+        return _unsendable(None, Unstorable(None, f"yields more than {_MOST_ITEMS:,} items. Return a part of them"))
+    return _of_content(_ITERATOR, items, codec)
+
+
+def _of_content(letter: bytes, content: object, codec: ClassCodec) -> bytes:
+    try:
+        data = codec.encode_result(content)
+    except Unstorable as error:
+        return _unsendable(content, error)
+    return _outcome(letter, data)
+
+
+def _unsendable(result: object, error: Unstorable) -> bytes:
+    return _outcome(_UNSENDABLE, f"its result{path_to(error.value, result)} {error}".encode("utf-8", "replace"))
+
+
+def failed(error: BaseException, codec: ClassCodec) -> bytes:
+    """Returns the outcome of a command that has raised an undeclared exception."""
+    try:
+        return _bounded(_FAILED, error, codec, _LARGEST_FAILURE_BYTES, 300)
+    except Exception as other:  # for example, no memory is left for a copy of its arguments
+        plain = RuntimeError(f"its {type(error).__name__} cannot be sent, because of a {type(other).__name__}")
+        return _bounded(_FAILED, plain, codec, _LARGEST_FAILURE_BYTES, 300)
+
+
+def raised(error: BaseException, codec: ClassCodec) -> bytes:
+    """Returns the outcome of a command that has raised a declared exception."""
+    return _outcome(_RAISED, codec.encode_result(_parts(error, codec, _GROUP_LEVELS)))
+
+
+def raised_by_query(error: BaseException, codec: ClassCodec) -> bytes:
+    """Like :func:`raised`, for the query of a client."""
+    return _bounded(_RAISED, error, codec, _LARGEST_ERROR_BYTES, 1000)
+
+
+def _bounded(letter: bytes, error: BaseException, codec: ClassCodec, largest: int, characters: int) -> bytes:
+    """Cuts an exception of more than ``largest`` bytes down to its classes and the first ``characters`` of its text."""
+    parts = _parts(error, codec, _GROUP_LEVELS)
+    data = codec.encode_result(parts)
+    if len(data) > largest:
+        text = error_text(error)[:characters]
+        data = codec.encode_result((parts[0], text, [codec.encode_result(text)], {}, None))
+    return _outcome(letter, data)
+
+
+def _parts(error: BaseException, codec: ClassCodec, levels: int) -> tuple[object, ...]:
+    """Returns the classes, the text, the arguments, the attributes and the members of an exception."""
+
+    def sendable(value: object) -> bytes:
+        try:
+            return codec.encode_result(value)
+        except Unstorable:
+            return codec.encode_result(error_text(value) if isinstance(value, BaseException) else _shown(value))
+
+    attributes = dict(vars(error))
+    for name, slot in _slots(type(error)).items():
+        if slot.__objclass__ is AttributeError and name == "obj":  # set by Python; may be the whole state
+            continue
+        with contextlib.suppress(AttributeError):  # the slot has no value
+            if (value := slot.__get__(error)) is not None or slot.__objclass__.__module__ != "builtins":
+                attributes[name] = value
+    members = None
+    if isinstance(error, BaseExceptionGroup):
+        members = [_parts(each, codec, levels - 1) for each in error.exceptions] if levels else []
+    arguments = error.args[:1] if members is not None else error.args
+    named = {name: sendable(value) for name, value in attributes.items() if type(name) is str}
+    return [*_class_names(type(error))], error_text(error), [*map(sendable, arguments)], named, members
+
+
+@cached
+def _class_names(kind: type) -> list[tuple[str, str]]:
+    return [(original(each.__module__), type_name(each)) for each in kind.__mro__ if issubclass(each, BaseException)]
+
+
+def _shown(value: object) -> str:
+    try:
+        return repr(value)
+    except Exception:  # a bug in a __repr__ must not hide the exception
+        return f"<{type(value).__name__}>"
+
+
+@cached
+def _slots(kind: type) -> dict[str, Any]:
+    """Returns the attributes of an exception that are not in its dict, such as ``errno``."""
+    skipped = (BaseException, BaseExceptionGroup)
+    return {name: slot for name, slot in slots_in(kind.__mro__).items() if slot.__objclass__ not in skipped}
+
+
+class _NoResult(Exception):
+    """A call has run, but its outcome cannot be delivered. The message completes a sentence after "has run, but"."""
+
+    @property
+    def for_reader(self) -> type[Exception]:
+        """The exception class to raise when a query's result or an event cannot be read."""
+        return VersionRefused if isinstance(self.__cause__, Unknown) else TypeError
+
+
+def decoded(
+    data: bytes, what: str, codecs: Sequence[ClassCodec], declared: Sequence[type[BaseException]] | None
+) -> Any:
+    """Returns the result in an outcome, or raises its exception. It uses the first codec that knows the classes.
+
+    ``declared`` lists the exceptions of a command, and is None for a query. If the outcome cannot be delivered, this raises
+    Applied for a command. A query has changed nothing, so it gets VersionRefused or TypeError.
+    """
+    try:
+        return _decoded(data, what, codecs, declared)
+    except _NoResult as why:
+        raise (why.for_reader if declared is None else Applied)(f"{what} has run, but {why}") from None
+
+
+def for_people(data: bytes, codec: ClassCodec) -> tuple[object, str | None]:
+    """Returns the result of a command and None, or None and the text of its failure. It needs no class of an exception."""
+    letter = data[_HEAD_BYTES - 1 : _HEAD_BYTES] if data[:1] == _MARK else b""
+    if letter in (_REFUSED, _UNSENDABLE):
+        return None, data[_HEAD_BYTES:].decode("utf-8", "replace")
+    try:
+        value = codec.decode_result(data, _HEAD_BYTES if letter else 0)
+    except (Malformed, MissingResource) as error:
+        value = f"<{len(data)} bytes that this process cannot read: {error}>"
+    if letter not in (_RAISED, _FAILED):
+        return value, None
+    if not _are_parts(value, _GROUP_LEVELS, set()):
+        return None, "raised an exception that this process cannot read"
+    (_, name), text = value[0][0], value[1]
+    return None, f"raised {name}{text and ': '}{text}"
+
+
+def of_event(data: bytes, codecs: Sequence[ClassCodec]) -> Any:
+    """Returns the value of an event, which is encoded like a result. Raises VersionRefused or TypeError."""
+    try:
+        return _value(data, 0, codecs, "the event")
+    except _NoResult as why:
+        raise why.for_reader(str(why)) from None
+
+
+def _decoded(
+    data: bytes, what: str, codecs: Sequence[ClassCodec], declared: Sequence[type[BaseException]] | None
+) -> Any:
+    if data[:1] != _MARK:
+        return _value(data, 0, codecs)
+    letter = data[_HEAD_BYTES - 1 : _HEAD_BYTES]
+    if letter == _ITERATOR or letter in _VIEWS:
+        items = _value(data, _HEAD_BYTES, codecs)
+        try:
+            if type(items) is not (dict if letter in b"md" else list):  # a forged range could fill the memory
+                raise TypeError(f"its items are a {type(items).__name__}")
+            return (each for each in items) if letter == _ITERATOR else _VIEWS[letter][2](items)
+        except Exception as error:
+            raise _NoResult(f"this process cannot read its result: {error}") from error
+    if letter in (_RAISED, _FAILED):
+        parts = _value(data, _HEAD_BYTES, codecs)
+        if not _are_parts(parts, _GROUP_LEVELS, set()):
+            raise _NoResult("this process cannot read its exception")
+        raise _exception(parts, codecs, declared) if letter == _RAISED else _failure(parts, what, codecs)
+    text = data[_HEAD_BYTES:].decode("utf-8", "replace")
+    if letter == _REFUSED:
+        raise VersionRefused(f"{what} {text}")
+    raise _NoResult(text)
+
+
+def _value(data: bytes, start: int, codecs: Sequence[ClassCodec], what: str = "its result") -> Any:
+    for index, codec in enumerate(codecs):
+        try:
+            return codec.decode_result(data, start)
+        except (Malformed, MissingResource) as error:
+            if not isinstance(error, Unknown) or index == len(codecs) - 1:
+                advice = (
+                    ". Run the code of the cluster's version in this process, and call the nodes' own class, not its base class"
+                ) * isinstance(error, Unknown)
+                raise _NoResult(f"this process cannot read {what}: {error}{advice}") from error
+    raise AssertionError("there is no codec")
+
+
+def _are_parts(parts: Any, levels: int, seen: set[int]) -> bool:
+    """Whether a decoded value is a possible result of :func:`_parts`. A real result never holds the same list twice."""
+    if type(parts) is not tuple or [*map(type, parts[:4])] != [list, str, list, dict] or len(parts) != 5:
+        return False
+    classes, _, arguments, attributes, members = parts
+    if levels < 0 or not classes or id(classes) in seen or not (members is None or type(members) is list):
+        return False
+    seen.add(id(classes))
+    return (
+        all(type(each) is tuple and [*map(type, each)] == [str, str] for each in classes)
+        and {*map(type, attributes)} <= {str}
+        and {*map(type, [*arguments, *attributes.values()])} <= {bytes}
+        and all(_are_parts(each, levels - 1, seen) for each in members or ())
+    )
+
+
+def _family(classes: Iterable[type[BaseException]]) -> Iterator[type[BaseException]]:
+    for kind in classes:
+        yield kind
+        # A caller gets the classes of the live code, unless it has made its call with a frozen class.
+        is_frozen = str(kind.__module__).startswith(FROZEN)
+        yield from _family(
+            each for each in kind.__subclasses__() if is_frozen or not str(each.__module__).startswith(FROZEN)
+        )
+
+
+def _may_be(kind: type[BaseException], module: str) -> bool:
+    """Whether a local class may represent a query's exception of the same name. Excludes those that would exit the process."""
+    if issubclass(kind, SystemExit | KeyboardInterrupt | _NoResult):
+        return False
+    own = str(kind.__module__)
+    if own.partition(".")[0] == module.partition(".")[0] and not is_standard(own):
+        return True  # another release of the user's package may have the class in another module
+    # A file that one process runs as a script may be an imported module in the other process.
+    return own == module or any(
+        script in _MAIN and other.partition(".")[0] not in sys.stdlib_module_names - {*_MAIN}
+        for script, other in ((own, module), (module, own))
+    )
+
+
+def _is_replaced(kind: type) -> bool:
+    """Whether the module of a class is gone, or was imported again and has another class under its name."""
+    module = sys.modules.get(kind.__module__)
+    return module is None or getattr(module, kind.__qualname__, kind) is not kind
+
+
+def _exception(
+    parts: Any, codecs: Sequence[ClassCodec], declared: Sequence[type[BaseException]] | None
+) -> BaseException:
+    """Makes an exception of the class that was raised, or else of its nearest base. It calls no ``__init__`` of the user.
+
+    It only uses exception classes that this process has loaded, and imports nothing.
+    """
+
+    def value(data: bytes) -> object:
+        try:
+            return _value(data, 0, codecs)
+        except _NoResult as error:  # use a placeholder rather than lose the whole exception
+            return f"<{error}>"
+
+    classes, text, arguments, attributes, members = parts
+    arguments = [*map(value, arguments)]
+    if members is not None:
+        arguments.append([_exception(each, codecs, None if declared is None else [Exception]) for each in members])
+    family = [*_family([BaseException] if declared is None else declared)]
+    for index, (module, name) in enumerate(classes):
+        named = [kind for kind in family if type_name(kind) == name and (declared is not None or _may_be(kind, module))]
+        for kind in sorted(
+            named, key=lambda kind: (not _may_be(kind, module), _is_replaced(kind), kind.__module__ != module)
+        ):
+            try:
+                return _made(
+                    kind, arguments if index == 0 else [text], {key: value(each) for key, each in attributes.items()}
+                )
+            except (TypeError, ValueError, AttributeError, OverflowError):
+                continue  # a compiled class may need more than its arguments
+    raise _NoResult(f"it has raised {classes[0][1]}: {text}. This process does not know that class")
+
+
+def _failure(parts: Any, what: str, codecs: Sequence[ClassCodec]) -> CommandFailed:
+    """Returns the error for an undeclared exception."""
+    (module, name), text = parts[0][0], parts[1]
+    error = CommandFailed(f"{what} has raised {name}{text and ': '}{text}. Nothing was changed")
+    known = _BUILT_IN.get(name, Exception) if module == "builtins" else Exception  # a search of all classes is slow
+    with contextlib.suppress(_NoResult):  # the cause is optional: the message already names the exception
+        error.__cause__ = _exception(parts, codecs, [known])
+    return error
+
+
+def _made(kind: type[BaseException], arguments: list[Any], attributes: dict[str, Any]) -> BaseException:
+    built_in: Any = next(each for each in kind.__mro__ if each.__module__ == "builtins")
+    error: BaseException = built_in.__new__(kind, *arguments)
+    BaseException.args.__set__(error, tuple(arguments))  # type: ignore[attr-defined]
+    slots = _slots(kind)
+    for name, value in attributes.items():
+        if name in slots:
+            slots[name].__set__(error, value)
+        else:
+            vars(error)[name] = value
+    return error

@@ -1,0 +1,461 @@
+"""State machines with typed methods instead of bytes; see :mod:`paxos.typed.commands`."""
+
+from __future__ import annotations
+
+import contextlib
+import weakref
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
+
+from paxos.errors import ConfigError, InvalidValue, VersionRefused
+from paxos.machine.codec.errors import Malformed, MissingResource, NotInForce, Unknown
+from paxos.machine.codec.hints import annotated_names, signature_of
+from paxos.machine.codec.texts import brief
+from paxos.machine.context import Context, attach
+from paxos.machine.inspection import NEWEST_VERSION
+from paxos.machine.statemachine import (
+    SnapshotReader,
+    SnapshotWriter,
+    StateMachine,
+)
+from paxos.machine.topics import Unfit
+from paxos.typed import outcomes
+from paxos.typed._call_limit import CallClock
+from paxos.typed._calls import ANSWERING, Answerer, CommandRunner
+from paxos.typed.commands import Command, Query, takes_calls_of
+from paxos.typed.declarations import ClassRules, rules_of
+from paxos.typed.events import encoded, event_value
+from paxos.typed.hooks import check_hooks
+from paxos.typed.methods import Declaration, name_in
+from paxos.typed.releases.arguments import new_like
+from paxos.typed.releases.imported import note_files
+from paxos.typed.state import StateSpec, state_of
+from paxos.typed.tables._rows import Rows
+from paxos.typed.tables._transaction import TRANSACTIONS, TableTransaction
+from paxos.typed.tables.applied import AppliedState
+from paxos.typed.tables.binding import bind
+from paxos.typed.tables.declared import check_state
+from paxos.typed.tables.loading import load, scans_rows
+from paxos.typed.tables.stored import StoredState, held_by, stores_in
+
+M = TypeVar("M", bound=StateMachine)
+
+
+class Replicated(StateMachine):
+    """The base class of state machines with typed methods.
+
+    The state consists of tables and of immutable attributes, such as numbers and tuples. Annotate each in the class body. Mark
+    the methods that change the state with :func:`command`, and those that read it with :func:`query`:
+
+    >>> from paxos import Table, command
+    >>> class Bank(Replicated):
+    ...     accounts: Table[str, int]
+    ...
+    ...     @command
+    ...     def deposit(self, account: str, amount: int) -> int:
+    ...         self.accounts[account] = self.accounts.get(account, 0) + amount
+    ...         return self.accounts[account]
+    >>> Bank.deposit("alice", 10)
+    Bank.deposit(account='alice', amount=10)
+    >>> Bank().deposit("alice", 10)
+    10
+
+    The leader runs the commands, and all nodes store their changes. So a command may use the clock, chance and any library. It
+    may run again, and only one run counts; see :func:`command`.
+
+    **A command that raises has changed nothing.** So a dict, a list or another mutable attribute is refused: use a
+    :class:`Table`, whose rows may have them. To store a state yourself, derive your class from :class:`StateMachine` instead.
+
+    **Hooks.** To replace a method of this class, such as ``validate``, mark yours with
+    ``typing_extensions.override`` or ``typing.override``. Otherwise the definition of the class raises TypeError.
+
+    **New code.** The cluster records a checksum of the code, and only the code in force runs commands. For a rolling deployment,
+    ``paxos freeze`` keeps a copy of that code. A release may add to the schema, and gives no stored value another meaning.
+    A rename needs :func:`stored_as`, and a removal needs :func:`retired`. See docs/how-to/change-your-code.md.
+    """
+
+    emits: ClassVar[Any] = ()
+    """The classes of the events that :meth:`emit` takes, as in ``emits = Booked | Cancelled``. They belong to the schema. A class
+    inherits the events of its bases."""
+
+    own_packages: ClassVar[tuple[str, ...]] = ()
+    """Installed packages that count as your own code, as in ``own_packages = ("shop_models",)``. The checksum and the frozen
+    copies then have all that the class uses of them. So a release can change their classes."""
+
+    time_limit: ClassVar[float | None] = 10.0
+    """The seconds after which a node interrupts a command, a query or a timer, or None for no limit. The command
+    is undone, and fails with :exc:`CommandFailed`. The query raises TimeoutError. Frozen copies use the live value."""
+
+    # The versions of the rules of all recipes together (rule 84). CONTRIBUTING.md shows how to add one.
+    # Each typed class has them, because a user's release may add or remove a recipe.
+    _paxos_versions = (1,)
+
+    if not TYPE_CHECKING:
+        # Lets a pydantic model reach its refusal. Pydantic would first ask for annotations of the commands.
+        model_config = MappingProxyType({"ignored_types": (Declaration,)})
+
+        def __new__(cls, /, *args, **kwargs):
+            machine = super().__new__(cls)
+            if args or kwargs:
+                if cls.__init__ is object.__init__:
+                    raise TypeError(f"{cls.__name__}() takes no arguments")
+                _arguments[id(machine)] = args, kwargs
+                weakref.finalize(machine, _arguments.pop, id(machine)).atexit = False
+            bind(machine)
+            return machine
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
+        cls.commands_of = cls
+        note_files(cls)
+        check_state(cls)
+        check_hooks(cls, Replicated)
+        has_numbers = isinstance(vars(cls).get("versions"), tuple | range)
+        if has_numbers and "versions" not in annotated_names(cast("type", cls)):
+            raise TypeError(
+                f"{cls.__name__} needs no `versions`, because the cluster notices changed code by itself. Remove the line; see "
+                "docs/how-to/change-your-code.md"
+            )
+
+    def emit(self, topic: str, event: object) -> None:
+        """Tells the subscribers of a topic about a change; see :meth:`Group.events`. Call it in a command, or in ``wake``.
+
+        The subscribers get a copy of ``event``, after the instance has been applied. Without a node, the event goes to
+        ``self.paxos.emitted``. A command that raises emits nothing.
+
+        :param topic: text of up to 8 KiB, such as ``f"seats/{seat}"``. Subscribers select topics by prefix.
+        :param event: an object of a class in :attr:`emits`, of up to 256 KiB.
+        :raises TypeError: the topic or the event is bad, or the call is outside a command and ``wake``.
+        """
+        transaction = TRANSACTIONS[id(self)]
+        if id(self) in ANSWERING or (transaction.has_node and not transaction.is_open()):
+            raise _not_in_command(self, event)
+        name, data = _encoded_event(rules_of(type(self)), topic, event)
+        if transaction.has_node:
+            transaction.emit(name, data)
+        else:
+            transaction.defer(partial(self.paxos.emitted.append, (topic, event_value(type(self), data))))
+
+    def _paxos_check(self) -> None:
+        """Raises ConfigError if the class has a mistake, or if checkpoints would lose a part of this new object."""
+        super()._paxos_check()
+        try:
+            _check_time_limit(self)
+            _check_own_thread(self)
+            if id(self) not in _running:
+                _start(self, newest=True)
+        except TypeError as error:
+            raise ConfigError(str(error)) from error
+
+    def apply_batch(self, instance: int, values: Sequence[bytes]) -> Sequence[object]:
+        """Runs encoded commands on an object without a node, and returns their encoded outcomes."""
+        if not values:
+            return []
+        running = _running_of(self)
+        if running.applied is not None:
+            return running.applied.apply_batch(instance, values)
+        return CommandRunner(self, running.state.rules, running.transaction, partial(unknown_command, self), None).run(
+            values
+        )
+
+    def _paxos_refuse(self, value: bytes) -> None:
+        """Raises an error if neither this class nor a frozen copy accepts ``value`` as a command."""
+        if (error := _misfit(rules_of(type(self)), value)) is None:
+            return
+        in_force = serving(self).commands_of
+        if in_force is not None and in_force is not type(self) and _misfit(rules_of(in_force), value) is None:
+            return
+        # Accept calls for older code too: a caller may retry a key from before the upgrade, and must get the stored outcome.
+        with contextlib.suppress(InvalidValue, ConfigError):
+            Command.decode(type(self), value)
+            return
+        name = type(self).__name__
+        if isinstance(error, Unknown):
+            raise VersionRefused(
+                f"the call of {name_in(value)} does not fit the code of {name} on this node: {error}. The caller may run "
+                "the code of another version. Nothing was written"
+            )
+        raise _no_command(name, value, error)
+
+    def read(self, query: Any) -> object:
+        return self.read_batch((query,))[0]
+
+    def read_batch(self, queries: Sequence[Any]) -> Sequence[object]:
+        running = _running.get(id(self)) or _running_of(self)
+        applied = running.applied
+        if applied is not None and not applied.is_shown and applied.has_layout:
+            return applied.read_batch(queries)
+        if running.view is None:  # the usual case
+            return running.answerer.answer(self, self, queries)
+        return _running_of(running.view).answerer.answer(self, running.view, queries)
+
+    def snapshot(self, writer: SnapshotWriter) -> Callable[[], object] | None:
+        running = _running_of(self)
+        running.state.check_class_values(running.class_values)
+        write = applied_state(self).snapshot(writer)
+        if running.applied is not None:
+            return write
+        write()  # a unit test has no other thread for this
+        return None
+
+    def restore(self, reader: SnapshotReader) -> None:
+        if (applied := _running_of(self).applied) is not None:
+            applied.restore(reader)
+            return
+        (state := AppliedState()).restore(reader)
+        try:
+            load(self, state.pinned())
+        except (TypeError, Malformed, OverflowError, RecursionError) as error:  # all but the first need forged bytes
+            raise ValueError(f"the state in the checkpoint does not fit {type(self).__name__}: {error}") from None
+
+    def digest(self) -> str:
+        """Returns a checksum of the attributes and the tables. It reads no row. The nodes compare it every few seconds."""
+        return applied_state(self).digest()
+
+
+class _Running:
+    """The library's bookkeeping for one state machine. It is stored outside the object, whose attributes are the state."""
+
+    __slots__ = ("answerer", "applied", "class_values", "is_new", "state", "transaction", "view")
+
+    def __init__(self, state: StateSpec, transaction: TableTransaction) -> None:
+        self.state, self.transaction = state, transaction
+        self.answerer = Answerer(state.rules.queries, state.rules.results, _check_query, _unknown_query, transaction)
+        self.class_values = state.class_values()
+        #: None: this object has no node.
+        self.applied: AppliedState | None = None
+        #: The object of a frozen class that answers queries in place of this one, or None.
+        self.view: Replicated | None = None
+        #: Whether this object still has the state that its factory gave it.
+        self.is_new = True
+
+
+_running: Final[dict[int, _Running]] = {}  # by the id of the object
+#: Maps id(object) to the arguments of its ``__init__``, if any. They are reused to construct objects of frozen classes.
+_arguments: Final[dict[int, tuple[tuple[Any, ...], dict[str, Any]]]] = {}
+
+
+def _start(machine: Replicated, *, newest: bool) -> _Running:
+    """Checks and prepares a state machine. Raises TypeError."""
+    kind = type(machine)
+    bind(machine)
+    TRANSACTIONS[id(machine)].accept_attributes(machine)
+    state = state_of(kind, newest=newest)
+    if not state.rules.commands.methods:
+        raise TypeError(f"{kind.__name__} has no commands: mark the methods that change its state with @paxos.command")
+    running = _running[id(machine)] = _Running(state, TRANSACTIONS[id(machine)])
+    weakref.finalize(machine, _running.pop, id(machine), None).atexit = False
+    return running
+
+
+def _running_of(machine: Replicated) -> _Running:
+    return _running.get(id(machine)) or _start(machine, newest=False)
+
+
+def _check_time_limit(machine: Replicated) -> None:
+    name, seconds = type(machine).__name__, getattr(type(machine), "time_limit", 0)
+    if "time_limit" in rules_of(type(machine)).hints:
+        raise TypeError(f"{name}.time_limit limits the time of calls. Annotate it as ClassVar, or use another name")
+    if seconds is not None and not (type(seconds) in (int, float) and seconds > 0):
+        raise TypeError(f"{name}.time_limit is {seconds!r}. Give the seconds that a call may take (above 0), or None")
+
+
+def _check_own_thread(machine: Replicated) -> None:
+    if machine.own_thread:
+        raise TypeError(
+            f"{type(machine).__name__} sets own_thread, but commands run on the thread of the node. Remove the line, and do "
+            "slow work outside of commands, for example through an outbox"
+        )
+
+
+def limit_calls(root: StateMachine, clock: CallClock) -> None:
+    """Puts the ``time_limit`` of a state machine in force. Only a node does so."""
+    if isinstance(root, Replicated) and root.time_limit is not None:
+        _running_of(root).transaction.limit.enforce(clock, root.time_limit)
+
+
+# -- events
+
+
+def _encoded_event(rules: ClassRules, topic: str, event: object) -> tuple[bytes, bytes]:
+    try:
+        return encoded(rules, topic, event)
+    except Unfit as why:
+        raise TypeError(f"the event {brief(event)} of {rules.owner.__name__} {why}") from None
+
+
+def _not_in_command(machine: Replicated, event: object) -> TypeError:
+    query = ANSWERING.get(id(machine))
+    who = f"code outside the commands of {type(machine).__name__}" if query is None else f"the query {query.what}"
+    return TypeError(
+        f"{who} emits {brief(event)}. All nodes must have the same events, so only a command or wake() may call emit()"
+    )
+
+
+# -- the code in force
+
+
+def join_node(root: StateMachine) -> None:
+    """Gives a typed state machine an empty applied state. From now on, only commits and restores change what it shows."""
+    if isinstance(root, Replicated) and (running := _running_of(root)).applied is None:
+        running.applied, running.transaction.has_node = AppliedState(), True
+
+
+def applied_state(machine: StateMachine) -> AppliedState:
+    """Returns the applied state of a typed state machine. For an object without a node, that is a copy of its own state."""
+    if isinstance(machine, AppliedState):
+        return machine
+    assert isinstance(machine, Replicated)
+    return _running_of(machine).applied or AppliedState(held_by(machine).copy())
+
+
+def state_in(machine: StateMachine) -> StateSpec:
+    """Returns the description of the state of a typed state machine."""
+    assert isinstance(machine, Replicated)
+    return _running_of(machine).state
+
+
+def serving(machine: M) -> M:
+    """Returns the object that shows the state, perhaps of a frozen class. Without one, it returns the applied state."""
+    running = _running.get(id(machine))
+    if running is None or running.applied is None or not running.applied.has_layout:
+        return machine
+    if not running.applied.is_shown:
+        return cast("M", running.applied)
+    return machine if running.view is None else cast("M", running.view)
+
+
+def new_object(root: StateMachine, kind: type) -> Replicated:
+    """Returns a new object of a live or frozen class, with the arguments of ``root``. Raises TypeError."""
+    new: Any = new_like(kind, type(root), *_named_arguments(root))
+    _start(new, newest=False)
+    return cast("Replicated", new)
+
+
+def _named_arguments(root: StateMachine) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Returns the arguments of an object, by name if possible. Another release may have them in another order."""
+    args, kwargs = _arguments.get(id(root), ((), {}))
+    parameters = list(signature_of(type(root).__init__).parameters.values())[1 : len(args) + 1] if args else []
+    if any(each.kind is not each.POSITIONAL_OR_KEYWORD for each in parameters):
+        return args, kwargs
+    return (), {each.name: value for each, value in zip(parameters, args, strict=True)} | kwargs
+
+
+def first_state(root: StateMachine, kind: type) -> StoredState:
+    """Returns the state with which a group of the class ``kind`` begins. Raises TypeError."""
+    return held_by(root if kind is type(root) and _running[id(root)].is_new else new_object(root, kind))
+
+
+def object_beside(root: StateMachine, kind: type, context: Context) -> Replicated:
+    """Returns an object without a state for the group of ``root``, with the same time limit."""
+    attach(machine := _empty_object(kind), context)
+    transaction = _running_of(machine).transaction
+    transaction.has_node, transaction.limit = True, TRANSACTIONS[id(root)].limit
+    return machine
+
+
+def serve_with(root: StateMachine, kind: type | None) -> None:
+    """Lets an object of ``kind`` answer queries from the applied state. None: the node lacks the code. Raises TypeError.
+
+    That object is ``root`` itself if possible, because the program may hold it.
+    """
+    applied = applied_state(root)
+    if not isinstance(root, Replicated) or not applied.has_layout or type(serving(root)) is kind:
+        return
+    running = _running_of(root)
+    running.view, running.is_new = None, False
+    applied.show_in(None)
+    if kind is type(root):
+        applied.show_in(root)
+        return
+    for store in stores_in(root).values():
+        store.load(Rows())  # its class could misread later rows
+    if kind is not None:
+        running.view = object_beside(root, kind, root.paxos)
+        _running_of(running.view).applied = applied
+        applied.show_in(running.view)
+
+
+def reads_rows(root: StateMachine, kind: type) -> bool:
+    """Whether a switch to ``kind`` may take long."""
+    try:
+        return scans_rows(_empty_object(kind), applied_state(root).pinned())
+    except TypeError:
+        return False  # the class is refused by its types alone
+
+
+def _empty_object(kind: type[Replicated]) -> Replicated:
+    """Returns an object for a stored state. Its ``__init__`` does not run."""
+    bind(machine := object.__new__(kind))
+    return machine
+
+
+def _not_in_force(root: StateMachine, error: Exception, outcome: str) -> str:
+    if type(serving(root)) is not type(root) or isinstance(error, NotInForce):
+        advice = "When all nodes have the new code, `paxos admin upgrade` or admin.upgrade() puts it in force"
+    else:
+        advice = "The caller may run the code of another version. New code needs `paxos admin upgrade`"
+    return f"does not fit the code in force: {error}. {outcome}. {advice}"
+
+
+def refusal(root: StateMachine, kind: type, value: bytes, version: int) -> Exception | None:
+    """Returns the error for a value that the class in force does not accept in this version of the recipes, or None."""
+    if (error := _misfit(rules_of(kind), value, version)) is None:
+        return None
+    own = _misfit(rules_of(type(root)), value)
+    if own is not None and not isinstance(own, Unknown):
+        return _no_command(type(root).__name__, value, own)
+    return VersionRefused(f"{name_in(value)} {_not_in_force(root, error, 'Nothing was changed')}")
+
+
+def _no_command(name: str, value: bytes, error: Exception) -> InvalidValue:
+    return InvalidValue(f"{value[:40]!r} is not a command of {name}: {error}. Make a command with {name}.method(...)")
+
+
+def misfits(kind: type, values: list[bytes], version: int = NEWEST_VERSION) -> set[int]:
+    """Returns the indexes of the commands that a class does not accept in this version of the recipes."""
+    rules = rules_of(kind)
+    try:
+        deque(map(rules.commands.decode, values), 0)  # usually all fit, and this needs no loop in Python
+        if rules.commands.since <= version:
+            return set()
+    except (Malformed, MissingResource):
+        pass
+    return {at for at, value in enumerate(values) if _misfit(rules, value, version) is not None}
+
+
+def _misfit(rules: ClassRules, value: bytes, version: int = NEWEST_VERSION) -> Exception | None:
+    try:
+        rules.commands.decode(value)[0].method.check_version(version)
+    except (Malformed, MissingResource) as error:
+        return error
+    return None
+
+
+# -- queries
+
+
+def _check_query(root: Replicated, query: object) -> None:
+    name = type(root).__name__
+    if isinstance(query, Command):
+        raise TypeError(f"{query!r} is a command: give it to execute(), not to read()")
+    if not isinstance(query, Query):
+        raise TypeError(f"{name} answers queries such as {name}.method(...), not a {type(query).__name__}")
+    if not takes_calls_of(type(root), query.method.owner):
+        raise TypeError(f"{query!r} was asked, but the state machine is a {name}")
+
+
+def unknown_command(root: StateMachine, error: Malformed) -> bytes:
+    """Returns the outcome of a call that the class in force does not accept."""
+    return outcomes.refused(_not_in_force(root, error, "Nothing was changed"))
+
+
+def _unknown_query(root: Replicated, error: Malformed) -> bytes:
+    if serving(root) is root:
+        if not isinstance(error, Unknown):
+            raise InvalidValue(f"{type(root).__name__} refuses the query: {error}. Nothing was read") from None
+        raise TypeError(f"{type(root).__name__} has no such query: {error}") from None
+    return outcomes.refused(_not_in_force(root, error, "Nothing was read"))

@@ -1,0 +1,239 @@
+"""The state of a typed state machine: what it may contain, and its bytes in a checkpoint (rule 46)."""
+
+from __future__ import annotations
+
+import enum
+import inspect
+import struct
+import sys
+from collections.abc import Iterable
+from typing import Final
+
+from paxos.machine.codec.annotations import MODEL_BASES, AnnotationSite
+from paxos.machine.codec.bytecode import assigned_by_methods
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.classes import (
+    describe,
+    is_foreign,
+    own_classes,
+    type_name,
+)
+from paxos.machine.codec.errors import IN_THE_BODY
+from paxos.machine.codec.hints import resolved
+from paxos.machine.codec.leaves import LEAVES
+from paxos.machine.inspection import of_library
+from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
+from paxos.typed.declarations import ClassRules, rules_of, subclasses, unnamed_subclasses
+from paxos.typed.tables.declared import class_attributes, dropped_annotations, is_constant, why_refused
+
+_SIZE: Final = struct.Struct("<I")  # of a piece
+_LARGEST_PIECE_BYTES: Final = 8 << 20
+#: A value of one of these classes needs no annotation.
+_PLAIN: Final = (
+    int,
+    float,
+    str,
+    bytes,
+    list,
+    tuple,
+    dict,
+    *(leaf.kind for leaf in LEAVES if isinstance(leaf.kind, type)),
+)
+
+
+class StateSpec:
+    """The state of the objects of one class. Raises TypeError if checkpoints would lose a part of it."""
+
+    def __init__(self, rules: ClassRules) -> None:
+        self.rules, owner = rules, rules.owner
+        #: The annotations that belong to the schema, and those of all classes that may be stored.
+        self.logged, self.stored = rules.logged, rules.stored
+        #: The attributes of classes that a command might assign by mistake, with their classes.
+        self._in_classes = [each for kind in (owner, *self.stored.in_state) for each in class_attributes(kind)]
+        _check_caches(owner)
+        for base, name in self._in_classes:
+            if not is_constant(value := vars(base)[name]):
+                raise TypeError(
+                    f"{base.__name__}.{name} is a {type(value).__name__} in the class body, so all objects share it, and a "
+                    f"checkpoint would lose its changes. Set `self.{name} = ...` in __init__ instead. If no command changes it, "
+                    f"annotate it as ClassVar{_or_replace(base, owner)}"
+                )
+
+    def class_values(self) -> tuple[object, ...]:
+        """Returns the values of the class-level attributes, which checkpoints do not store."""
+        return tuple([vars(base).get(name) for base, name in self._in_classes])
+
+    def check_class_values(self, before: tuple[object, ...]) -> None:
+        """Raises TypeError if a class attribute was reassigned since :meth:`class_values` returned ``before``."""
+        for (base, name), old, new in zip(self._in_classes, before, self.class_values(), strict=True):
+            if old is not new:
+                raise TypeError(
+                    f"{base.__name__}.{name} was assigned on the class, so a checkpoint would lose it. Keep it in an attribute "
+                    f"of the {self.rules.owner.__name__} object. If no command uses it, annotate it as ClassVar"
+                )
+
+
+def write_pieces(writer: SnapshotWriter, stream: Iterable[bytes]) -> None:
+    """Writes a stream of bytes for :func:`next_piece`."""
+    for data in stream:
+        for start in range(0, len(data), _LARGEST_PIECE_BYTES):
+            piece = data[start : start + _LARGEST_PIECE_BYTES]
+            writer.write(_SIZE.pack(len(piece)))
+            writer.write(piece)
+    writer.write(_SIZE.pack(0))
+
+
+def next_piece(reader: SnapshotReader, name: str) -> bytes:
+    """Returns the next piece of the state of the class ``name``, or no bytes after the last one."""
+    (size,) = _SIZE.unpack(read_exactly(reader, _SIZE.size, f"the values of {name}"))
+    if size > _LARGEST_PIECE_BYTES:
+        raise ValueError(f"the checkpoint has a piece of {size} bytes; the limit is {_LARGEST_PIECE_BYTES}")
+    return read_exactly(reader, size, f"the values of {name}") if size else b""
+
+
+_state: Final = cached(StateSpec)
+
+
+def state_of(owner: type, *, newest: bool) -> StateSpec:
+    """Returns the StateSpec of a class. Raises TypeError if the class has a mistake.
+
+    ``newest`` is False for an old class, which its author can no longer change.
+    """
+    state = _state(rules := rules_of(owner))
+    if newest:
+        _check_assignments(rules)
+        _check_abstract(state)
+        _check_subclasses(rules)
+        _check_constructors(state)
+        _check_nested(state)
+    return state
+
+
+@cached
+def _check_assignments(rules: ClassRules) -> None:
+    """Raises TypeError if a method assigns an attribute without an annotation. A rare command would fail only much later."""
+    owner = rules.owner
+    for base in [each for each in own_classes(owner) if not of_library(each)]:
+        for name in [*assigned_by_methods(base), *dict(dropped_annotations(base))]:
+            default = inspect.getattr_static(owner, name, None)
+            if name not in rules.hints and not hasattr(default, "__set__"):
+                raise TypeError(why_refused(owner, name, default))
+
+
+def _check_abstract(state: StateSpec) -> None:
+    """Raises TypeError if an annotation names a protocol or an abstract class, but none of the classes that implement it."""
+    for kind, site in sorted(state.rules.known.abstract, key=lambda each: not each[1].in_command):
+        known = state.rules.logged if site.in_command else state.stored if site.in_state else state.rules.known
+        if _implementing(kind, [*_PLAIN, *known.classes]):
+            continue
+        if type_name(kind) in MODEL_BASES:
+            raise TypeError(
+                f"{site} could not hold any {type_name(kind)}: a node makes only classes that annotations name. Write your "
+                "own classes there, as in `Mail | Sms`"
+            )
+        near = [*subclasses(kind), *_classes_beside(kind), *_classes_beside(state.rules.owner)]
+        if names := list(dict.fromkeys(each.__name__ for each in _implementing(kind, filter(_is_data, near)))):
+            raise TypeError(
+                f"{site} could not hold any {kind.__name__}: a node makes only classes that annotations name. Write "
+                f"`{' | '.join(names)}` in place of {kind.__name__} there"
+            )
+
+
+def _check_nested(state: StateSpec) -> None:
+    """Raises TypeError if the state may hold a state machine with events or a timer. Nodes ignore both when it is nested."""
+    owner = state.rules.owner
+    for kind in state.stored.in_state:
+        if kind is not owner and issubclass(kind, StateMachine):
+            has_events = any(vars(base).get("emits") for base in kind.__mro__)
+            if has_events or kind.wake_at is not StateMachine.wake_at:
+                raise TypeError(
+                    f"the state of {owner.__name__} holds a {kind.__name__}, which has events or a timer. A node serves these "
+                    f"only for the state machines of a group. Derive {owner.__name__} from {kind.__name__}, or write "
+                    f"`state_machine={{0: {owner.__name__}, 1: {kind.__name__}}}`"
+                )
+
+
+def _check_subclasses(rules: ClassRules) -> None:
+    """Raises TypeError if a command's parameter is annotated with a class, but the command would refuse one of its subclasses.
+
+    Subclasses are implied for the state, but not for arguments: the stored schema alone decides whether a node accepts a command.
+    """
+    for kind, site in rules.logged.in_commands.items():
+        # Skip the subclasses that a query names: they are probably not meant for commands.
+        unnamed = unnamed_subclasses(kind, {**rules.logged.classes, **rules.asked.classes}, rules.owner)
+        # Skip classes that a function or pydantic creates at run time: they must not keep a node from opening.
+        found = [each for each in _implementing(kind, unnamed) if each.__qualname__.replace(".", "").isidentifier()]
+        if names := list(dict.fromkeys(each.__name__ for each in found)):
+            raise TypeError(
+                f"{site} could not hold any {' or '.join(names)}: a node makes only classes that annotations name. Write "
+                f"`{' | '.join([kind.__name__, *names])}` in place of {kind.__name__} there. If neither a call nor the "
+                "state has such a subclass, you can move it to another module instead"
+            )
+
+
+@cached
+def _check_constructors(state: StateSpec) -> None:
+    """Raises TypeError if ``__init__`` of a class in the state annotates an attribute with a type that a checkpoint would refuse.
+
+    This reads the source: Python drops annotations inside methods, and a new state machine may hold no object of the class yet.
+    """
+    for kind in state.stored.in_state:
+        for base in () if issubclass(kind, enum.Enum) else own_classes(kind):
+            for name, text in dropped_annotations(base):
+                if name in describe(kind).fields or name in describe(kind).skipped:
+                    continue
+                what, trial = f"{base.__name__}.{name}", state.stored.copy()
+                try:
+                    hint = resolved(text, base.__module__, {}, what)
+                except TypeError:  # the unresolved name may be local, or exist only for type checkers
+                    continue
+                trial.shape(hint, AnnotationSite(what, True))
+                if new := [each for each in trial.classes if each not in state.stored.classes and _is_data(each)]:
+                    raise TypeError(
+                        f"{what} could not hold any {new[0].__name__}: a checkpoint contains only annotated classes. Write "
+                        f"`{name}: {text}` {IN_THE_BODY}"
+                    )
+
+
+def _implementing(kind: type, classes: Iterable[type]) -> list[type]:
+    """Returns the classes whose objects fit a protocol or an abstract class. For a protocol, only methods are checked."""
+    concrete = [each for each in classes if not (inspect.isabstract(each) or getattr(each, "_is_protocol", False))]
+    if not getattr(kind, "_is_protocol", False):
+        return [each for each in concrete if issubclass(each, kind)]
+    methods = {name for base in own_classes(kind) for name, found in vars(base).items() if inspect.isfunction(found)}
+    return [each for each in concrete if all(any(name in vars(base) for base in each.__mro__) for name in methods)]
+
+
+def _classes_beside(kind: type) -> list[type]:
+    """Returns the classes that the module of a class defines or imports."""
+    found = list(getattr(sys.modules.get(kind.__module__), "__dict__", {}).values())
+    return [each for each in found if isinstance(each, type)]
+
+
+def _is_data(kind: type) -> bool:
+    """Whether a message may suggest a class for an annotation."""
+    return not is_foreign(kind) and not issubclass(kind, StateMachine)
+
+
+def _or_replace(kind: type, owner: type) -> str:
+    """Returns the advice for a mistake in a class of another package, such as SortedDict."""
+    package = kind.__module__.partition(".")[0]
+    if is_foreign(kind) or kind in owner.__mro__ or package == owner.__module__.partition(".")[0]:
+        return ""
+    return f". If you cannot change the class {kind.__name__} of {package}, replace it with plain data, such as a dict or a list"
+
+
+def _check_caches(owner: type) -> None:
+    description = describe(owner)
+    for name in sorted(description.cached):
+        raise TypeError(
+            f"{owner.__name__}.{name} is a cached_property, which would be out of date after a change. Use a property"
+        )
+    for base in own_classes(owner):
+        for name, found in vars(base).items():
+            if hasattr(inspect.unwrap(found, stop=lambda each: hasattr(each, "cache_clear")), "cache_clear") and not (
+                isinstance(found, staticmethod | classmethod)
+            ):
+                raise TypeError(
+                    f"{base.__name__}.{name} has a cache, which would be out of date after a change. Remove the decorator"
+                )

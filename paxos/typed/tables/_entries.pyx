@@ -1,0 +1,146 @@
+# cython: language_level=3, overflowcheck=False
+"""The entries of an index (rule 79). See the stub _entries.pyi.
+
+An *entry* is a key of `Rows`. It begins with its *head*, the encoded fields of a row, and ends with the encoded key of that row.
+Its value is the length of that key. A unique index has the same entries, because a command may have duplicates until it ends.
+"""
+cimport cython
+from paxos.machine.codec._objects cimport int_bytes
+from paxos.typed.tables._journal cimport Journal
+from paxos.typed.tables._keys cimport decode_key, encode_key
+from paxos.typed.tables._rows cimport Rows
+
+from datetime import datetime
+
+from paxos.errors import DuplicateKey
+from paxos.typed.tables._keys import has_datetimes
+
+cdef enum:
+    MOST_SWAPS = 1024  # a longer transaction pins the entries instead, which takes a time in proportion to their number
+
+
+cdef bytes row_key(bytes entry, bytes value):
+    cdef Py_ssize_t size = value[0] if len(value) == 1 else int.from_bytes(value, "little")
+    return entry[max(len(entry) - size, 0):]
+
+
+@cython.final
+cdef class Entries:
+    """See the stub _entries.pyi."""
+
+    def __init__(self, spec, Rows rows=None):
+        self.spec, self.fields, self.key_type, self.is_unique = spec, spec.fields, spec.key_type, spec.unique
+        self.moments = tuple([at for at, each in enumerate(spec.key_type) if has_datetimes(each)])
+        self.swaps, self.suspects = [], set()
+        if rows is None:
+            rows = Rows()
+            rows.zones = (0, 0) * len(spec.fields)
+        self.rows, self.original_zones = rows, rows.zones
+
+    cdef bytes head(self, tuple values):
+        """Returns None if a row with these values has no entry. An absent row has no values. Raises TypeError or ValueError."""
+        if self.is_unique:
+            for value in values:
+                if value is None:
+                    return None
+        return encode_key(self.key_type, values) if values else None
+
+    cdef int move(self, bytes key, tuple old, bytes old_head, tuple new, bytes new_head) except -1:
+        if old_head == new_head:
+            return 0
+        if old_head is not None:
+            self.remove(key, old_head)
+            self.count_zones(old, -1)
+        if new_head is not None:
+            if self.is_unique and self.keys_at(new_head):
+                self.suspects.add(new_head)
+            self.swap(new_head + key, int_bytes(len(key)))
+            self.count_zones(new, 1)
+        return 0
+
+    cdef int remove(self, bytes key, bytes head) except -1:
+        if self.swap(head + key, None) is not None:
+            return 0
+        # A row stores a local time, but its entry has the moment. New rules for the time zone have moved that moment.
+        found = self.rows.after(b"", True)
+        while found is not None and row_key(found[0], found[1]) != key:
+            found = self.rows.after(found[0], False)
+        if found is None:
+            raise SystemError(f"{self.spec.title} lacks the entry of a row")        # rule 17
+        self.swap(found[0], None)
+        return 0
+
+    cdef bytes swap(self, bytes entry, bytes value):
+        if self.original is None:
+            self.swaps.append((entry, self.rows.get(entry), value))
+            if len(self.swaps) > MOST_SWAPS:
+                self.original = self.undone(self.rows.copy())
+        return self.rows.swap(entry, value)
+
+    cdef int count_zones(self, tuple values, int step) except -1:
+        for at in self.moments:
+            if isinstance(values[at], datetime):
+                zones = [*self.rows.zones]
+                zones[2 * at + (values[at].tzinfo is not None)] += step
+                self.rows.zones = tuple(zones)
+        return 0
+
+    cdef list keys_at(self, bytes head):
+        cdef list keys = []
+        found = self.rows.after(head, True)
+        while len(keys) < 2 and found is not None and (<bytes>found[0]).startswith(head):
+            keys.append(found[0][len(head):])
+            found = self.rows.after(found[0], False)
+        return keys
+
+    cdef int check(self, location) except -1:
+        """Raises DuplicateKey or TypeError if no transaction may end with these entries. `location` names a row by its key."""
+        for at in self.moments:
+            if self.rows.zones[2 * at] and self.rows.zones[2 * at + 1]:
+                raise TypeError(f"{self.spec.title} cannot sort its rows, because `{self.fields[at]}` would have a time zone in "
+                                "only some of them. Give a zone to all, or to none")
+        for head in sorted(self.suspects):
+            if len(keys := self.keys_at(head)) > 1:
+                values = decode_key(self.key_type, head)
+                shown = " and ".join([f"{name}={value!r:.100}" for name, value in zip(self.fields, values)])
+                raise DuplicateKey(
+                    f"{self.spec.title} is unique, but {location(keys[0])} and {location(keys[1])} would both have {shown}. "
+                    "Give one of them another value", self.spec.name, self.spec.key_of(values)
+                )
+        return 0
+
+    cdef int clear(self) except -1:
+        if self.original is None:
+            self.original = self.undone(self.rows.copy())
+        self.rows.become(Rows())
+        self.rows.zones = (0, 0) * len(self.fields)
+        return 0
+
+    cdef int write_to(self, Journal journal, bint is_cleared) except -1:
+        if self.original is None:
+            for entry, _, value in self.swaps:
+                journal.put(self.rows, entry, value)
+        else:
+            journal.add_rows(self.rows, None if is_cleared else self.original)
+        return journal.add_zones(self.rows, self.original_zones)
+
+    cdef Rows undone(self, Rows rows):
+        for entry, value, _ in reversed(self.swaps):
+            rows.swap(entry, value)
+        return rows
+
+    cdef int undo(self) except -1:
+        if self.original is None:
+            self.undone(self.rows)
+        else:
+            self.rows.become(self.original)
+        self.rows.zones = self.original_zones
+        return 0
+
+    cdef int end(self) except -1:
+        self.original, self.original_zones = None, self.rows.zones
+        if self.swaps:
+            self.swaps = []
+        if self.suspects:
+            self.suspects.clear()
+        return 0

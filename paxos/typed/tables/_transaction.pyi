@@ -1,0 +1,137 @@
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final, Self, TypeVar, final
+
+from typing_extensions import disjoint_base
+
+from paxos.machine.codec._shapes import Shape
+from paxos.typed._call_limit import CallLimit
+from paxos.typed.tables._entries import Entries
+from paxos.typed.tables._journal import Journal
+from paxos.typed.tables._keys import RangeEnd
+from paxos.typed.tables._rows import Rows
+from paxos.typed.tables.index import IndexSpec
+from paxos.typed.tables.row_codec import RowCodec
+from paxos.typed.tables.stored import StoredState
+
+_T = TypeVar("_T")
+
+#: By the id of each typed state machine.
+TRANSACTIONS: Final[dict[int, TableTransaction]]
+
+@final
+class RowStore:
+    """The storage behind a table. ``name`` looks like ``Shop.products``."""
+
+    rows: Final[Rows]
+    codec: Final[RowCodec]
+    name: Final[str]
+    key_type: Final[Any]
+    specs: Final[dict[str, IndexSpec]]
+    indexes: Final[list[Entries]]
+    def __init__(
+        self, transaction: TableTransaction, name: str, stored_name: str, key_type: Any, key_text: str, shape: Shape,
+        specs: Iterable[IndexSpec],
+    ) -> None: ...  # fmt: skip
+    def load(self, rows: Rows, indexes: Iterable[Entries] = ()) -> None:
+        """Replaces the content, which no undo brings back. An open transaction must not have used a row of the table."""
+
+    def build_indexes(self) -> None:
+        """Builds the missing indexes, outside a transaction. Raises DuplicateKey, TypeError or ValueError."""
+
+    def entries(self, spec: IndexSpec) -> Entries:
+        """Returns an index, with the changes of this thread's transaction. Equal declarations share one index.
+
+        A view builds a missing index for each use, because no commit would keep it up to date.
+        """
+
+    def clear(self) -> None: ...
+    def location(self, encoded: bytes) -> str: ...
+    def encoded(self, key: object, is_bound: bool = False, is_prefix: bool = False) -> bytes: ...
+    def scan(
+        self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool, stop: RangeEnd | None
+    ) -> Iterator[Any]:
+        """Yields keys, rows, pairs of both, or None, from ``low`` on and before ``high``. Skips the gaps of ``stop``."""
+
+    def scan_index(
+        self,
+        spec: IndexSpec,
+        low: bytes,
+        high: bytes | None,
+        reverse: bool,
+        keys: bool,
+        rows: bool,
+        stop: RangeEnd | None,
+    ) -> Iterator[Any]: ...
+
+@disjoint_base
+class BaseTable:
+    """The compiled methods of :class:`paxos.Table`."""
+
+    def __new__(cls, store: RowStore) -> Self: ...
+    def __len__(self) -> int: ...
+    def __contains__(self, key: object, /) -> bool: ...
+    def __getitem__(self, key: Any, /) -> Any: ...
+    def __setitem__(self, key: Any, row: Any, /) -> None: ...
+    def __delitem__(self, key: Any, /) -> None: ...
+
+def store_of(table: BaseTable) -> RowStore: ...
+
+@final
+class TableTransaction:
+    """The transactions of one state machine, one after the other.
+
+    ``refusal(name, value)`` returns the message for an attribute that is not ``annotated``, or that can change in place.
+
+    It keeps no reference to the state machine, because that would keep the state machine alive for ever.
+    """
+
+    codec: Final[RowCodec]
+    hidden: StoredState
+    """The recorded schema, and the attributes and tables that the class lacks."""
+    kept: dict[str, bytes]
+    """The bytes of each attribute whose objects may have hidden fields. A commit keeps them up to date."""
+    unreadable: dict[str, str]
+    """In a view: the message for each attribute that this process cannot decode. Queries fail while there is one."""
+    has_node: bool
+    """If True, only :meth:`begin` opens a transaction, and no table changes outside of one."""
+    journal: Journal | None
+    limit: CallLimit
+    least_room: int
+    """About how many bytes of rows are held between two releases. Only tests change it. Below 0, each use of a row releases."""
+    def __init__(self, codec: RowCodec, annotated: frozenset[str], refusal: Callable[[str, object], str]) -> None: ...
+    @property
+    def tables(self) -> dict[str, Any]: ...
+    def use(self, codec: RowCodec, has_changed: bool) -> None:
+        """Replaces the codec, also in the tables. ``has_changed``: another class may have written the rows."""
+
+    def is_open(self) -> bool: ...
+    def emit(self, topic: bytes, data: bytes) -> None:
+        """Writes an event of the open transaction to the journal."""
+
+    def close(self) -> None:
+        """Lets go of the tables, so that their memory does not wait for the garbage collector."""
+
+    def checksum(self) -> int:
+        """Returns a checksum of all rows of all tables. It reads no row."""
+
+    def accept_attributes(self, machine: object) -> int:
+        """Saves the current attributes for :meth:`undo` to restore. Raises TypeError if one is mutable or not annotated."""
+
+    def begin(self, machine: object) -> int:
+        """Opens a transaction for this thread."""
+
+    def commit(self, machine: object) -> int:
+        """Stores the rows, and runs the deferred actions. After an exception, call :meth:`undo`."""
+
+    def undo(self, machine: object) -> int: ...
+    def run(self, machine: object, call: Callable[[], _T]) -> _T:
+        """Calls a function in a new transaction."""
+
+    def call(self, function: Callable[..., _T], machine: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> _T:
+        """Calls a command as a method: within the open transaction, or in a new one."""
+
+    def ask(self, function: Callable[..., _T], machine: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> _T:
+        """Calls a query as a method."""
+
+    def defer(self, action: Callable[[], object]) -> None:
+        """Calls a function after the commit, or at once outside of a command."""

@@ -1,0 +1,114 @@
+"""The state that the commits of a group have made. It needs no class of the user (rule 86)."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from paxos.errors import UnknownVersion
+from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
+from paxos.typed.state import next_piece, write_pieces
+from paxos.typed.tables._journal import ATTRIBUTES, Sections, split_changes
+from paxos.typed.tables._rows import Rows
+from paxos.typed.tables.loading import ShownAttributes, show
+from paxos.typed.tables.stored import INDEX_MARK, NO_STATE, StoredState, read_state, write_state
+
+_FORMAT: Final = 5  # of the snapshots
+_HEAD: Final = struct.Struct("<I")  # the format
+_TITLE: Final = "a typed state machine"
+
+
+class AppliedState(Sections, StateMachine):
+    """The state of one typed state machine, as bytes. It is empty until a commit or a snapshot gives it a layout."""
+
+    def __init__(self, state: StoredState = NO_STATE) -> None:
+        self._hold(state)
+
+    def _hold(self, state: StoredState) -> None:
+        self.sections = state.sections() if state.recorded else {}
+        self._state = state._replace(assigned={})  # their section has the attributes
+        self.has_layout = bool(state.recorded)
+        self.show_in(None)
+
+    def _present(self) -> StoredState:
+        attributes = self.sections.get(ATTRIBUTES, Rows()).changes_since(Rows())
+        return self._state._replace(assigned={name.decode(): data for name, data in attributes if data})
+
+    def pinned(self) -> StoredState:
+        """Returns a snapshot without copying rows. Later commits do not change it."""
+        return self._present().copy()
+
+    def show_in(self, view: object | None) -> None:
+        """Lets an object share the rows and follow the attributes, until the next layout or restore. Raises TypeError."""
+        self._shown: ShownAttributes | None = None if view is None else show(view, self._present())
+        self.is_shown = view is not None
+
+    # -- apply_changes() calls these methods
+
+    def _lay_out(self, layout: bytes) -> None:
+        self._hold(self._present().laid_out(layout))
+
+    def _show_attributes(self, stored_names: Iterable[str]) -> None:
+        if self._shown is not None:
+            for name in stored_names:
+                self._shown.update(name, self.sections[ATTRIBUTES].get(name.encode()))
+
+    # -- as a state machine
+
+    def apply(self, instance: int, value: bytes) -> object:
+        raise TypeError(f"instance {instance} has a plain value for a typed state machine, which only commits change")
+
+    def read(self, query: Any) -> object:
+        raise UnknownVersion("this node lacks the code in force, so it answers no query. Ask another node")
+
+    def digest(self) -> str:
+        """Returns the checksum as a text."""
+        return f"{self.checksum():016x}"
+
+    def snapshot(self, writer: SnapshotWriter) -> Callable[[], object]:
+        writer.write(_HEAD.pack(_FORMAT))
+        return partial(write_state, self.pinned(), partial(write_pieces, writer))
+
+    def restore(self, reader: SnapshotReader) -> None:
+        self._free_rows()  # first, so that the old and the new rows need no memory at the same time
+        (number,) = _HEAD.unpack(read_exactly(reader, _HEAD.size, f"the values of {_TITLE}"))
+        if number != _FORMAT:
+            raise ValueError(f"the state in the checkpoint has format {number}; this release knows {_FORMAT}")
+        self._hold(read_state(partial(next_piece, reader, _TITLE)))
+
+    def _free_rows(self) -> None:
+        self.show_in(None)
+        for rows in self.sections.values():
+            # Freeing a gigabyte in one step would keep the GIL from the event loop. Loops in Python let other threads run.
+            shares = [*rows.shares()]
+            rows.become(Rows())
+            while shares:
+                shares.pop()
+
+
+class LoggedChange(NamedTuple):
+    """One change of a commit, for tools."""
+
+    kind: str
+    """One of call, timer, put, delete, clear, zones, event and layout."""
+    key: bytes
+    """The key of a row, the topic of an event, or the name of an attribute, a command or a timer."""
+    value: bytes
+    """A row, an event or a layout. A put has no bytes if a later call of its commit replaces the row."""
+    table: str | None = None
+    """For put, delete, clear and zones: the stored name of the table, or "" for the attributes."""
+    in_index: bool = False
+
+
+def read_changes(changes: bytes) -> Iterator[LoggedChange]:
+    """Yields the changes of a commit for one state machine. Raises ValueError."""
+    table, in_index = None, False
+    for kind, key, value in split_changes(changes):
+        if kind == "select":
+            table, in_index = key.partition(INDEX_MARK)[0].decode(), INDEX_MARK in key
+        elif kind in ("put", "delete", "clear", "zones"):
+            yield LoggedChange(kind, key, value, table, in_index)
+        else:
+            yield LoggedChange(kind, key, value)

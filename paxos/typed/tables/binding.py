@@ -1,0 +1,60 @@
+"""Gives a new state machine its tables, and lets its methods run in transactions."""
+
+from __future__ import annotations
+
+import inspect
+import weakref
+from functools import partial
+
+from paxos.machine.codec._shapes import Shape
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.classes import describe
+from paxos.machine.codec.stored_names import stored_name
+from paxos.machine.statemachine import StateMachine
+from paxos.typed.declarations import rules_of
+from paxos.typed.methods import in_transaction
+from paxos.typed.tables._transaction import TRANSACTIONS, RowStore, TableTransaction
+from paxos.typed.tables.declared import indexes_of, key_hint, key_type, row_hint, text_of, why_refused
+from paxos.typed.tables.names import shapes_of
+from paxos.typed.tables.stored import StoredState
+from paxos.typed.tables.table import Table
+from paxos.typed.tables.view import view_of
+
+
+@cached
+def row_shapes(owner: type) -> dict[str, Shape]:
+    """Returns the shape of the rows of each table."""
+    hints = rules_of(owner).hints
+    return {name: shapes_of(owner).shape(row_hint(hints[name])) for name in sorted(describe(owner).tables)}
+
+
+def bind(machine: object) -> None:
+    """Gives a state machine its transaction and its empty tables, once. Raises TypeError if its class has a mistake."""
+    if (
+        id(machine) in TRANSACTIONS or getattr(owner := type(machine), "commands_of", None) is None
+    ):  # None: a mixin alone
+        return
+    rules, view = rules_of(owner), view_of(owner, b"")
+    transaction = TableTransaction(view.codec, frozenset(rules.hints), partial(why_refused, owner))
+    transaction.hidden = StoredState(view.recorded, {}, {}, {})
+    for name, shape in row_shapes(owner).items():
+        keys, title = key_hint(rules.hints[name]), f"{owner.__name__}.{name}"
+        indexes = [each for each in indexes_of(owner) if each.table == name]
+        store = RowStore(transaction, title, stored_name(owner, name), key_type(keys), text_of(keys), shape, indexes)
+        store.build_indexes()
+        vars(machine)[name] = transaction.tables[name] = Table(store)
+    TRANSACTIONS[id(machine)] = transaction
+    weakref.finalize(machine, _forget, id(machine)).atexit = False
+    for name in "__init__", "wake":
+        _wrap(next(base for base in owner.__mro__ if name in vars(base)), name)
+
+
+def _forget(id_: int) -> None:
+    TRANSACTIONS.pop(id_).close()
+
+
+@cached
+def _wrap(base: type, name: str) -> None:
+    """Wraps an undecorated method in a transaction, so it can change rows in place, even in a unit test."""
+    if inspect.isfunction(method := vars(base)[name]) and base is not StateMachine:
+        setattr(base, name, in_transaction(method, is_query=False))

@@ -1,0 +1,192 @@
+"""Compares the stored names of two releases: which changes are refused, and which depend on the rows (rule 85)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from paxos.errors import listed
+from paxos.machine.codec.classes import type_name
+from paxos.machine.codec.type_texts import ANY, TypeOrder
+from paxos.typed.declarations import rules_of
+from paxos.typed.tables.names import (
+    ATTRIBUTE,
+    ENUM,
+    FLAGS,
+    HASHED,
+    ITEMS,
+    ROOT,
+    TYPED_DICT,
+    Names,
+    StoredClass,
+    StoredPart,
+    names_of,
+    stored_by_value,
+)
+from paxos.typed.tables.row_codec import Form
+
+
+class Changes:
+    """The changes from the ``old`` names to those of the class ``owner``."""
+
+    def __init__(self, old: Names, owner: type) -> None:
+        stored = rules_of(owner).stored
+        self._old, self._new, self._types = old, names_of(owner), TypeOrder([*stored.classes, *stored.fields])
+        self._titles = {type_name(kind): kind.__name__ for kind in (*stored.classes, *stored.fields)}
+        self._titles[ROOT] = owner.__name__
+
+    def _pairs(self) -> list[tuple[str, StoredClass, StoredClass]]:
+        return [(self._titles[name], old, self._new[name]) for name, old in self._old.items() if name in self._new]
+
+    def check_release(self) -> None:
+        """Raises TypeError if the class may not follow the old one. A rollback needs only :meth:`check_types`."""
+        found = [*self._other_types()]
+        for title, old, new in self._pairs():
+            if old.in_state and old.sort == new.sort and old.sort not in (ENUM, FLAGS):
+                found += [*_missing(title, old, new)] or _without_default(title, old, new)
+        self._refuse(found)
+
+    def check_types(self) -> None:
+        """Raises TypeError if an old name has an incompatible type."""
+        self._refuse([*self._other_types()])
+
+    def _refuse(self, reasons: list[str]) -> None:
+        if reasons:
+            raise TypeError(".\n".join([*self.renames(), *reasons]))
+
+    def renames(self) -> Iterator[str]:
+        """Yields the advice for each class and each member that may have been renamed."""
+        gone = {name: each.sort for name, each in self._old.items() if name not in self._new and each.in_state}
+        for name, sort in gone.items():
+            if added := [
+                self._titles[each] for each in self._new if each not in self._old and self._new[each].sort == sort
+            ]:
+                yield f'If you have renamed {name} to {" or ".join(added)}, write @paxos.stored_as("{name}") above that class'
+        for title, old, new in self._pairs():
+            if old.sort == new.sort and old.sort in (ENUM, FLAGS) and (rename := _rename(old, new)):
+                yield f"If you have renamed a member, write {rename} above {title}"
+
+    def _other_values(self) -> Iterator[str]:
+        traits = {trait for each in self._old.values() if each.in_state for trait in each.traits}
+        for kind in sorted(self._old.keys() & self._new.keys()):
+            owners = {each.default: name for name, each in self._old[kind].parts.items()}
+            for name, now in self._new[kind].parts.items():
+                if stored_by_value(kind, now.default) in traits and owners.get(now.default, name) != name:
+                    yield (
+                        f"{self._titles[kind]}.{now.name} has the value {now.default}, which a model with use_enum_values "
+                        f"stores for {owners[now.default]}. Give it an unused value"
+                    )
+
+    def _other_types(self) -> Iterator[str]:
+        yield from self._other_values()
+        for title, old, new in self._pairs():
+            if old.sort != new.sort:
+                yield f"{title} is stored as {old.sort}, and cannot become {new.sort}. Give the new class another name"
+                continue
+            bits = {each.sort: name for name, each in old.parts.items() if old.sort == FLAGS}
+            for name, now in new.parts.items() if old.in_state else ():
+                was, where = (
+                    old.parts.get(name, now),
+                    f"each item of {title}" if name == ITEMS else f"{title}.{now.name}",
+                )
+                if bits.get(now.sort, name) != name:
+                    yield f"{where} is {now.sort}, which stands for {bits[now.sort]} in the stored data. Give it an unused value"
+                elif was.sort != now.sort:
+                    yield f"{where} is stored as {was.sort}, and cannot become {now.sort}. {_another_name(name)}"
+                elif not self._types.overlaps(was.type, now.type):
+                    yield f"{where} is stored as `{was.type}`, and cannot become `{now.type}`. {_another_name(name)}"
+
+    # -- what depends on the rows
+
+    def narrowed_classes(self, forms: Mapping[str, Form]) -> set[str]:
+        """Returns the classes whose stored objects may not fit. ``forms`` are the recorded ones, without the new fields."""
+        found = {*self.validated_fields()}
+        for name in self._old.keys() - {ROOT}:
+            old, new = self._old[name], self._new.get(name)
+            if new is None or self._is_narrowed(old, new, forms.get(name, Form())):
+                found.add(name)
+        return found | (forms.keys() & self._new.keys() - self._old.keys())  # these return from an earlier release
+
+    def validated_fields(self) -> dict[str, list[str]]:
+        """Returns the fields whose annotation is narrower, although their validator lets a command store any type."""
+        found: dict[str, list[str]] = {}
+        for kind in self._old.keys() & self._new.keys() - {ROOT}:
+            for name, now in self._new[kind].parts.items():
+                if now.allows == ANY and not self._types.widens(self._old[kind].parts.get(name, now).type, now.type):
+                    found.setdefault(kind, []).append(now.name)
+        return found
+
+    def _is_narrowed(self, old: StoredClass, new: StoredClass, form: Form) -> bool:
+        if not {*old.traits} <= {*new.traits} or (old.is_open and not new.is_open):
+            return True
+        is_whole = old.sort in (ENUM, FLAGS, TYPED_DICT)
+        # Two keys of a dict may differ only in the field that is gone.
+        if (is_whole or HASHED in new.traits) and not old.parts.keys() <= new.parts.keys():
+            return True
+        for name, now in new.parts.items():
+            if (was := old.parts.get(name)) is None:
+                # Objects may have this name from an earlier release, or as a further attribute.
+                if not now.default or name in form.fields or name in old.retired or old.is_open:
+                    return True
+            elif not self._types.widens(was.allows, now.allows) or (is_whole and was.default not in ("", now.default)):
+                return True
+        return False
+
+    def narrowed_parts(self, classes: set[str]) -> set[str]:
+        """Returns the attributes and tables in which any value may not fit. ``classes`` are the narrowed ones."""
+        old, new = self._old[ROOT].parts, self._new[ROOT].parts
+        if any(self._old[each].sort == TYPED_DICT for each in classes & self._old.keys()):
+            return {*new}  # the bytes of a dict do not show its class
+        return {name for name in new if name not in old or not self._types.widens(old[name].allows, new[name].allows)}
+
+
+def _another_name(name: str) -> str:
+    if name == ITEMS:
+        return "Allow both types, as in `Old | New`, and replace the items with commands"
+    return "Keep it, add another name for the new type, and fill that with a command"
+
+
+def _gone(old: StoredClass, new: StoredClass) -> list[str]:
+    return [name for name in old.parts if name not in (*new.parts, *new.retired, ITEMS)]
+
+
+def _rename(old: StoredClass, new: StoredClass) -> str:
+    """Returns the decorator for the names that are gone, if the class has also added names. Pairs only what is unambiguous."""
+    added = [each for name, each in new.parts.items() if name not in (*old.parts, ITEMS)]
+    gone = {name: old.parts[name] for name in _gone(old, new)}
+
+    def alike(one: StoredPart, others: list[StoredPart]) -> list[str]:
+        return [each.name for each in others if (each.sort, each.type) == (one.sort, one.type)]
+
+    pairs = []
+    for name, part in gone.items():
+        is_clear = len(alike(part, added)) == len(alike(part, [*gone.values()])) == 1
+        pairs.append(f'{alike(part, added)[0] if is_clear else "NEW_NAME"}="{name}"')
+    return f"@paxos.stored_as({', '.join(pairs)})" if added and gone and old.sort != TYPED_DICT else ""
+
+
+def _missing(title: str, old: StoredClass, new: StoredClass) -> Iterator[str]:
+    def retire(names: list[str]) -> str:
+        return '@paxos.retired("' + '", "'.join(names) + '")'
+
+    if gone := _gone(old, new):
+        rename = _rename(old, new)
+        yield (
+            f"{title} lacks the stored name{'s' if gone[1:] else ''} {listed(gone)}. "
+            + (f"For a rename that keeps the meaning and the unit, write {rename} above the class. " if rename else "")
+            + f"For a removal, write {retire(gone)} above the class. The values then stay stored"
+        )
+    if forgotten := [name for name in old.retired if name not in (*new.parts, *new.retired)]:
+        yield f"{title} needs {retire(forgotten)} again, so that no later release gets these stored values by chance"
+
+
+def _without_default(title: str, old: StoredClass, new: StoredClass) -> Iterator[str]:
+    for name, part in new.parts.items():
+        if name in old.parts or name in old.retired or part.default:
+            continue
+        if part.sort == ATTRIBUTE:
+            yield (
+                f"{title}.{part.name} is new, and __init__ runs only for a new group. Give it a constant default in the body of "
+                f"the class: `{part.name}: {part.type} = ...`"
+            )
+        elif not part.is_annotated:
+            yield f"{title}.{part.name} is new, and no constructor runs for a stored object. Annotate it, with a constant default"

@@ -1,0 +1,372 @@
+"""Refuses a class if a transaction could not undo every change of its state (rule 77)."""
+
+from __future__ import annotations
+
+import ast
+import collections.abc as abc
+import contextlib
+import dataclasses
+import enum
+import inspect
+import itertools
+import logging
+import random
+import re
+import struct
+import typing
+from collections.abc import Collection, Iterator, Mapping
+from typing import Annotated, Any, Final, Literal, get_args, get_origin
+
+import typing_extensions
+
+from paxos.machine.codec._shapes import Shape
+from paxos.machine.codec.annotations import STANDS_FOR, Annotations, AnnotationSite
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.classes import (
+    MISPLACED_TABLE,
+    TABLE,
+    class_constants,
+    describe,
+    is_foreign,
+    is_immutable,
+    is_table,
+    is_value,
+    name_of_member,
+    object_annotations,
+    own_classes,
+    type_name,
+)
+from paxos.machine.codec.errors import IN_THE_BODY, Unstorable
+from paxos.machine.codec.hints import alias_value, annotations_of, choices_of, is_alias, is_type, parsed, resolved
+from paxos.machine.codec.stored_names import stored_name
+from paxos.machine.inspection import of_library
+from paxos.machine.statemachine import StateMachine
+from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
+from paxos.typed.tables.enum_keys import KeyEnum
+from paxos.typed.tables.index import Index, IndexSpec, declared_indexes
+
+_OWN_STORAGE: Final = "snapshot", "restore", "open_files", "last_applied"
+#: Attributes that configure a state machine. They are not part of the state.
+SETTINGS: Final = frozenset({"own_thread", "commands_of", "emits", "own_packages"})
+#: Attributes that abc, namedtuple and pydantic put into classes.
+_OF_LIBRARIES: Final = frozenset(
+    {"_abc_impl", "_field_defaults", "model_config", "model_fields", "model_computed_fields"}
+)
+_MUTABLE: Final = abc.Mapping, abc.MutableSequence, abc.MutableSet, random.Random
+#: The objects of these modules belong to one process.
+_OF_THE_PROCESS: Final = "logging", "threading", "_thread", "socket", "sqlite3", "_io"
+_NO_UNDO: Final = "can change in place, so a command that raises could not be undone"
+
+
+def _bare(hint: Any) -> Any:
+    """Returns an annotation without the qualifiers that say nothing about its class."""
+    if get_origin(hint) in (Annotated, Final):
+        return _bare(get_args(hint)[0])
+    if is_alias(hint):
+        return _bare(alias_value(hint))
+    return _bare(hint.__supertype__) if isinstance(hint, typing.NewType) else hint
+
+
+def text_of(hint: Any) -> str:
+    """Returns an annotation as its author might write it."""
+    text = hint.__name__ if isinstance(hint, type) else str(hint)
+    return re.sub(r"[\w<>]+\.(?=[\w<])|~", "", text).replace("NoneType", "None")
+
+
+def key_hint(table: Any) -> Any:
+    """Returns the ``K`` of an annotation ``Table[K, V]``."""
+    parts = get_args(_bare(table))
+    return parts[0] if len(parts) == 2 else Any
+
+
+def row_hint(table: Any) -> Any:
+    """Returns the ``V`` of an annotation ``Table[K, V]``."""
+    return get_args(_bare(table))[1]
+
+
+def key_type(hint: Any) -> Any:
+    """Returns the key type for an annotation, or None if a table cannot have such keys."""
+    choices = _key_choices(hint)
+    found = [_plain_key_type(each) for each in choices if each is not type(None)]
+    if not found or None in found or any(each != found[0] for each in found):
+        return None
+    return [found[0], OR_NONE] if type(None) in choices else found[0]
+
+
+def _key_choices(hint: Any) -> list[Any]:
+    if get_origin(hint := _bare(hint)) is Literal:
+        return [*map(type, get_args(hint))]
+    choices = choices_of(hint)
+    return [each for choice in choices for each in _key_choices(choice)] if len(choices) > 1 else [hint]
+
+
+def _plain_key_type(hint: Any) -> Any:
+    if get_origin(hint) is tuple:
+        parts = [DOTS if each is ... else key_type(each) for each in get_args(hint)]
+        return parts if parts and None not in parts else None
+    if isinstance(hint, type) and issubclass(hint, enum.Enum) and not issubclass(hint, enum.Flag) and len(hint):
+        return KeyEnum(type_name(hint), {name_of_member(each): each for each in hint})
+    return CODES.get(STANDS_FOR.get(type_name(hint), hint)) if isinstance(hint, type) else None
+
+
+def table_shape(annotations: Annotations, hint: Any, site: AnnotationSite) -> Shape:
+    """Like :meth:`Annotations.shape`, but for an attribute that is a table."""
+    return Shape(f"{TABLE}[{', '.join(annotations.shape(each, site).text for each in get_args(_bare(hint)))}]")
+
+
+def check_state(owner: type) -> None:
+    """Raises TypeError if a class has another state than tables and immutable attributes, or a mistake in them."""
+    mistake = None
+    # A forward reference may not resolve yet. The first use of the class checks again, and reports any that remain.
+    with contextlib.suppress(TypeError):
+        mistake = next(_mistakes_in(owner), None)
+    if mistake is not None:
+        raise TypeError(mistake)
+
+
+def _mistakes_in(owner: type) -> Iterator[str]:
+    for base in [each for each in owner.__mro__ if not of_library(each)]:
+        for name in [each for each in _OWN_STORAGE if each in vars(base)]:
+            yield (
+                f"{base.__name__} defines {name}(), but the library stores the state of a paxos.Replicated. Remove or rename "
+                "it. To store a state yourself, derive the class from paxos.StateMachine; see docs/how-to/snapshots.md"
+            )
+        if vars(base).get("__slots__"):
+            yield f"{owner.__name__} must be an ordinary class: no pydantic model, and no class with slots"
+    yield from _mistakes_of_indexes(owner)
+    hints = object_annotations(owner)
+    for name in [each for each in hints if each not in SETTINGS]:
+        yield from _mistakes_of_attribute(owner, name, hints[name])
+    for base, name in class_attributes(owner):
+        kind = type(value := vars(base)[name])
+        is_field = kind.__module__.partition(".")[0] in ("dataclasses", "attr")  # its decorator has not run yet
+        if not (is_field or is_constant(value)):
+            yield (
+                f"{base.__name__}.{name} is a {kind.__name__}, which {_NO_UNDO}. {_instead(owner, name, kind)}. If no command "
+                f"changes it, write `{name}: ClassVar = ...`"
+            )
+
+
+def class_attributes(kind: type) -> Iterator[tuple[type, str]]:
+    """Yields the data in the bodies of a class and its bases, except for class constants and settings."""
+    if issubclass(kind, enum.Enum) or is_foreign(kind):
+        return
+    apart = class_constants(kind) | _OF_LIBRARIES | (SETTINGS if issubclass(kind, StateMachine) else frozenset())
+    for base in own_classes(kind):
+        for name, value in vars(base).items():
+            is_code = callable(value) or hasattr(type(value), "__get__")
+            if not is_code and name not in apart and not (name.startswith("__") and name.endswith("__")):
+                yield base, name
+
+
+def is_constant(value: object) -> bool:
+    """Whether a value may stand in the body of a class, where all objects share it."""
+    return is_type(value) or is_immutable(value)
+
+
+def _mistakes_of_attribute(owner: type, name: str, hint: Any) -> Iterator[str]:
+    where = f"{owner.__name__}.{name}"
+    if is_table(hint):
+        if key_type(key_hint(hint)) is None:
+            yield (
+                f"{where} cannot have the keys `{text_of(key_hint(hint))}`. Write `paxos.Table[KEY, ROW]`, where KEY is one of "
+                f"{', '.join(each.__name__ for each in CODES)}, an enum with members, `KEY | None`, or a tuple such as "
+                "tuple[str, int]. For a Flag, use int, and give its `.value`"
+            )
+        if _names_table(get_args(_bare(hint))):
+            yield f"a row of {where} {MISPLACED_TABLE}"
+        if isinstance(getattr(owner, name, None), Mapping):
+            yield f"{where} is a table, which begins empty. Remove its value, and add any first rows in __init__"
+        if (field := _dataclass_field(owner, name)) and field.init:
+            yield f"{where} is a table, which __init__ cannot take. Write `{name}: paxos.{text_of(hint)} = field(init=False)`"
+    elif _names_table(get_args(hint)):
+        yield f"{where} {MISPLACED_TABLE}"
+    elif _is_mutable(hint, []):
+        yield f"{where} is `{text_of(hint)}`, which {_NO_UNDO}. {_instead(owner, name, hint)}"
+
+
+def _dataclass_field(owner: type, name: str) -> dataclasses.Field[Any] | None:
+    found = vars(owner).get(name)  # until the decorator has run
+    return found if isinstance(found, dataclasses.Field) else getattr(owner, "__dataclass_fields__", {}).get(name)
+
+
+def _names_table(hints: tuple[Any, ...]) -> bool:
+    return any(is_table(each) or _names_table(get_args(each)) for each in hints)
+
+
+def _is_mutable(hint: Any, seen: list[Any]) -> bool:
+    """Whether an annotation names a mutable class. If it only allows one, as ``Any`` does, each commit checks the value."""
+    if hint in seen or get_origin(hint) in (Literal, type):
+        return False
+    seen.append(hint)
+    hint = _bare(hint)
+    kind, parts = get_origin(hint) or hint, [*get_args(hint)]
+    if isinstance(kind, type) and len(choices_of(hint)) == 1 and not issubclass(kind, enum.Enum):
+        if issubclass(kind, _MUTABLE) or kind is abc.Callable or _is_open_value(kind):  # type: ignore[comparison-overlap]
+            return True
+        (known := Annotations()).shape(kind, AnnotationSite(kind.__name__, False))
+        if kind in known.classes and not known.abstract:
+            parts += describe(kind).fields.values()
+            if not is_value(kind):
+                return True
+    return any(_is_mutable(each, seen) for each in parts)
+
+
+def _is_open_value(kind: type) -> bool:
+    """Whether a class looks immutable, as a subclass of str does, but its objects take attributes."""
+    return issubclass(kind, tuple | frozenset | str | bytes | int | float) and bool(kind.__dictoffset__)
+
+
+# -- advice
+
+
+def _instead(owner: type, name: str, hint: Any) -> str:
+    """Says what to write in place of a mutable attribute."""
+    hint = next(_bare(each) for each in choices_of(_bare(hint)) if each is not type(None))
+    kind = found if isinstance(found := get_origin(hint) or hint, type) else object
+    parts = [*map(text_of, get_args(hint))]
+
+    def table(key: str, row: str) -> str:
+        field = " = field(init=False)" if dataclasses.is_dataclass(owner) or _dataclass_field(owner, name) else ""
+        return f"Write `{name}: paxos.Table[{key}, {row}]{field}` in the class body, and assign nothing: a table begins empty"
+
+    if kind is random.Random:
+        return "Remove it, and use self.paxos.random"
+    if kind in (re.Pattern, struct.Struct):
+        return "Make it a constant of the module or of the class"
+    if kind is bytearray:
+        return f"Write `{name}: bytes = b''` in the class body"
+    if _is_open_value(kind):
+        return f"Write `__slots__ = ()` in the body of {kind.__name__}"
+    if issubclass(kind, abc.Mapping) and is_foreign(kind):
+        return table(*[*(parts or ["KEY", "ROW"]), "int"][:2])  # a Counter names only its keys
+    if issubclass(kind, abc.Set):
+        return table(parts[0] if parts else "KEY", "None")
+    if issubclass(kind, abc.Sequence) and is_foreign(kind):
+        return f"{table('int', parts[0] if parts else 'ROW')}. For a few items, use a tuple of frozen objects or plain values"
+    if "__call__" in dir(kind) or kind.__module__ in _OF_THE_PROCESS:
+        return "Keep a logger, a lock or a connection in the module. In place of a callback, emit an event"
+    return f"Use a frozen class with immutable fields, or store it as a row. {table('str', text_of(hint))}"
+
+
+def why_refused(owner: type, name: str, value: object) -> str:
+    """Returns the message for an attribute that has no annotation in the class body, or whose value can change in place."""
+    where, hint = f"{owner.__name__}.{name}", type(value)
+    if name in object_annotations(owner) and name not in SETTINGS:
+        return f"It {_NO_UNDO}. {_instead(owner, name, hint)}"
+    if any(name in vars(base) for base in owner.__mro__ if of_library(base)):
+        return f"{where} is assigned on the object, but the library reads it from the class. Use another name"
+    for base in own_classes(owner):
+        with contextlib.suppress(KeyError, TypeError):  # an unresolved name may exist only for type checkers
+            hint = resolved(dict(dropped_annotations(base))[name], base.__module__, {}, where)
+    if (
+        inspect.isroutine(value)
+        or isinstance(value, logging.Logger | re.Pattern | struct.Struct)
+        or not is_immutable(value)
+        or _is_mutable(hint, [])
+    ):
+        advice = _instead(owner, name, hint)
+    else:
+        default = f" = {getattr(owner, name)!r:.80}" if name in dir(owner) else " = None" if value is None else ""
+        advice = f"Write `{name}: {'TYPE | None' if hint is type(None) else text_of(hint)}{default}` there"
+    return f"{where} has no annotation {IN_THE_BODY}. {advice}"
+
+
+def dropped_annotations(kind: type) -> Iterator[tuple[str, str]]:
+    """Yields the name and the annotation of each ``self.name: annotation`` in ``__init__``, if its source is available."""
+    try:
+        source = inspect.getsource(vars(kind)["__init__"])
+        tree = parsed(f"if True:\n{source}" if source[0].isspace() else source)
+    except (KeyError, OSError, TypeError, SyntaxError):
+        return
+    for node in ast.walk(tree):
+        match node:
+            case ast.AnnAssign(target=ast.Attribute(value=ast.Name(id="self"), attr=name), annotation=hint):
+                private = name.startswith("__") and not name.endswith("__")
+                yield f"_{kind.__name__.lstrip('_')}{name}" if private else name, ast.unparse(hint)
+
+
+# -- indexes
+
+
+@cached
+def indexes_of(owner: type) -> list[IndexSpec]:
+    """Returns the indexes of a class that has passed :func:`check_state`."""
+    return [
+        index._replace(
+            key_type=[key_type(_fields(owner, index)[name]) for name in index.fields],
+            stored_fields=_stored_fields(owner, index),
+        )
+        for index in declared_indexes(owner)
+    ]
+
+
+def _stored_fields(owner: type, index: IndexSpec) -> tuple[tuple[str, ...], ...]:
+    rows = [get_origin(_bare(each)) or _bare(each) for each in _row_choices(owner, index)]
+    return tuple(
+        tuple(sorted(f"{type_name(kind)}.{stored_name(kind, name)}" for kind in rows)) for name in index.fields
+    )
+
+
+def check_indexed_fields(owner: type, stored: Collection[type]) -> None:
+    """Raises TypeError if a class of rows, or a subclass, computes a field of an index. Its bytes would not give its entry."""
+    for index in indexes_of(owner):
+        rows = {get_origin(_bare(each)) or _bare(each) for each in _row_choices(owner, index)}
+        for kind, name in itertools.product([each for each in stored if rows.intersection(each.__mro__)], index.fields):
+            getter = getattr(found := inspect.getattr_static(kind, name, None), "__get__", None)
+            if name not in _fields_of(kind) or isinstance(found, property) or inspect.ismethod(getter):
+                raise TypeError(
+                    f"{index.title} cannot sort by {kind.__name__}.{name}, which is not stored. Make it a plain field"
+                )
+
+
+def _row_choices(owner: type, index: IndexSpec) -> tuple[Any, ...]:
+    return choices_of(_bare(row_hint(object_annotations(owner)[index.table])))
+
+
+def _fields(owner: type, index: IndexSpec) -> dict[str, Any]:
+    """Returns the annotations of the stored fields that all classes of the rows have in common."""
+    first, *others = map(_fields_of, _row_choices(owner, index))
+    return {
+        name: hint
+        for name, hint in first.items()
+        if all(key_type(each.get(name, Any)) == key_type(hint) for each in others)
+    }
+
+
+def _fields_of(hint: Any) -> Mapping[str, Any]:
+    kind = get_origin(_bare(hint)) or _bare(hint)
+    if typing_extensions.is_typeddict(kind):
+        return annotations_of(kind, kind)
+    with contextlib.suppress(Unstorable):
+        if isinstance(kind, type) and not issubclass(kind, enum.Enum):
+            return describe(kind).fields
+    return {}
+
+
+def _mistakes_of_indexes(owner: type) -> Iterator[str]:
+    hints, indexes = object_annotations(owner), {each.name: each for each in declared_indexes(owner)}
+    for name, hint in hints.items():
+        if name in indexes or (get_origin(hint) or hint) is Index:
+            yield f'{owner.__name__}.{name} is an index. Write `{name} = paxos.Index[ROW]("TABLE", "FIELD")`, unannotated'
+    tables = [name for name, hint in hints.items() if is_table(hint) and key_hint(hint) is not Any]
+    for index in indexes.values():
+        if index.table not in tables:
+            yield f"{index.title} needs the table {index.table!r}, but the class has {', '.join(tables) or 'none'}"
+            continue
+        fields = _fields(owner, index)
+        for name in index.fields:
+            if name not in fields:
+                yield (
+                    f"{index.title} needs the field {name!r}, but the rows of {index.table} have only these in common: "
+                    f"{', '.join(fields) or 'none'}. To sort by another value, store it in an annotated field of the row"
+                )
+            elif key_type(fields[name]) is None:
+                yield f"{index.title} cannot sort by {name}: a key cannot be `{text_of(fields[name])}`. See help(paxos.Table)"
+            elif _stores_enum_values(_row_choices(owner, index), fields[name]):
+                yield f"{index.title} cannot sort by {name}, which holds no member of its enum. Remove use_enum_values"
+
+
+def _stores_enum_values(rows: tuple[Any, ...], field: Any) -> bool:
+    has_enum = any(isinstance(each, enum.EnumType) for each in _key_choices(field))
+    return has_enum and any(getattr(each, "model_config", {}).get("use_enum_values") for each in rows)

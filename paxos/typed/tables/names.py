@@ -1,0 +1,201 @@
+"""Describes each stored name of a state machine: its attributes and tables, and the fields and members of its classes."""
+
+from __future__ import annotations
+
+import enum
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, TypeVar, get_args
+
+import msgspec
+from typing_extensions import is_typeddict
+
+from paxos.machine.codec.annotations import AnnotationSite
+from paxos.machine.codec.caching import cached
+from paxos.machine.codec.classes import EXTRA, describe, is_foreign, model_slots, private_defaults, type_name
+from paxos.machine.codec.stored_names import check_stored_names, members_of, retired_of, stored_name
+from paxos.machine.codec.texts import exact
+from paxos.machine.codec.type_texts import ANY, without_aliases
+from paxos.typed.declarations import rules_of
+from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
+from paxos.typed.tables.declared import key_hint, key_type, row_hint
+from paxos.typed.tables.row_codec import attributes_of, base_of
+from paxos.typed.tables.row_shapes import RowShapes
+
+#: Stands for the class of the state machine, so that it can be renamed at any time.
+ROOT: Final = ""
+#: Stands for the type arguments of its bases, such as ``Mail`` in ``Queue[Mail]``.
+ITEMS: Final = "[items]"
+ATTRIBUTE, FIELD, TYPED_DICT, ENUM, FLAGS = "an attribute", "a field", "a TypedDict", "an enum", "an enum of flags"
+#: The trait of a class whose objects can be keys by their content.
+HASHED: Final = "hashed"
+_SITE: Final = AnnotationSite("", True)
+
+
+class StoredPart(msgspec.Struct, frozen=True, array_like=True):
+    """An attribute, a table, a field or a member."""
+
+    name: str
+    """Its name in the code."""
+    sort: str
+    """What no release may change, such as the type of the keys."""
+    type: str = ANY
+    allows: str = ANY
+    """The type of what a command can store there. A validator or a default may allow more than the annotation."""
+    default: str = ""
+    """Identifies the constant default of a field, or the value of a member. Empty if there is none."""
+    is_annotated: bool = True
+
+
+class StoredClass(msgspec.Struct, frozen=True, array_like=True):
+    """A class, or the state machine itself. It has neither the order of the fields nor the style of the class."""
+
+    sort: str
+    parts: dict[str, StoredPart]
+    """By stored name."""
+    retired: list[str] = []
+    in_state: bool = True
+    """Whether the annotations of the state allow this class. Otherwise only calls and events have it."""
+    is_open: bool = False
+    """Whether its objects may have any further attributes."""
+    traits: list[str] = []
+    """The other facts that make an object fit, such as its bases. If one is gone, the objects need a check."""
+
+
+#: By the stored name of the class.
+Names = dict[str, StoredClass]
+
+
+@cached
+def shapes_of(owner: type) -> RowShapes:
+    """Returns the shapes that the rows of a state machine must have."""
+    return RowShapes(rules_of(owner).stored)
+
+
+@cached
+def names_of(owner: type) -> Names:
+    """Returns the stored names of a state machine. Raises TypeError if a class has a wrong decorator."""
+    rules = rules_of(owner)
+    check_stored_names(owner, rules.hints)
+    for kind in [each for each in rules.known.classes if not is_foreign(each)]:
+        check_stored_names(kind, members_of(kind) if issubclass(kind, enum.Enum) else attributes_of(kind))
+    in_state = {*rules.stored.in_state, *rules.stored.classes_in(rules.attributes.values())}
+    if any(map(_is_open, in_state)):
+        in_state |= rules.stored.classes.keys()
+    names = {ROOT: StoredClass("", _by_stored_name(owner, owner, _attributes(owner)), sorted(retired_of(owner)))}
+    for kind in [each for each in {**rules.stored.classes, **rules.stored.fields} if not is_foreign(each)]:
+        if issubclass(kind, enum.Enum):
+            sort, parts = FLAGS if issubclass(kind, enum.Flag) else ENUM, _members(kind)
+        elif is_typeddict(kind):
+            sort, parts = TYPED_DICT, _keys(owner, kind)
+        else:
+            sort, parts = f"a class derived from {base_of(kind)}" if base_of(kind) else "a class", _fields(owner, kind)
+        names[type_name(kind)] = StoredClass(
+            sort, _by_stored_name(owner, kind, parts), sorted(retired_of(kind)), kind in in_state or sort == FLAGS,
+            _is_open(kind), sorted(_traits(owner, kind)),
+        )  # fmt: skip
+    return dict(sorted(names.items()))
+
+
+def _by_stored_name(owner: type, kind: type, parts: Iterator[StoredPart]) -> dict[str, StoredPart]:
+    declared, allowed = rules_of(owner).stored.aliases, shapes_of(owner).aliases
+    return {
+        stored_name(kind, each.name): msgspec.structs.replace(
+            each, type=without_aliases(each.type, declared), allows=without_aliases(each.allows, declared | allowed)
+        )
+        for each in sorted(parts, key=lambda each: each.name)
+    }
+
+
+def _attributes(owner: type) -> Iterator[StoredPart]:
+    rules, description = rules_of(owner), describe(owner)
+    for name, hint in rules.hints.items():
+        if name in description.tables:
+            sort, row = f"a table with the keys `{_key_text(key_type(key_hint(hint)))}`", row_hint(hint)
+            yield StoredPart(name, sort, rules.stored.shape(row, _SITE).text, shapes_of(owner).shape(row).text)
+        else:
+            yield StoredPart(
+                name, ATTRIBUTE, rules.attributes[name].text, shapes_of(owner).shape(hint).text, _default(owner, name)
+            )
+    bases = [each for base in owner.__mro__ for each in vars(base).get("__orig_bases__", ())]
+    if hints := [hint for base in bases for hint in get_args(base) if not isinstance(hint, TypeVar)]:
+        yield StoredPart(ITEMS, ITEMS, " | ".join(rules.stored.shape(hint, _SITE).text for hint in hints))
+
+
+def _key_text(keys: Any) -> str:
+    """Returns a text that is equal for two key types only if their keys have the same bytes."""
+    if isinstance(keys, list):
+        return f"{_key_text(keys[0])} | None" if keys[-1] == OR_NONE else f"tuple[{', '.join(map(_key_text, keys))}]"
+    names = {code: kind.__name__ for kind, code in CODES.items()} | {DOTS: "..."}
+    return names[keys] if isinstance(keys, int) else str(keys.name)
+
+
+def _default(kind: type, name: str) -> str:
+    defaults = {**describe(kind).defaults, **private_defaults(kind)}
+    return exact(defaults[name]()) if name in defaults else ""
+
+
+def _fields(owner: type, kind: type) -> Iterator[StoredPart]:
+    description, shapes = describe(kind), shapes_of(owner)
+    for name in [each for each in attributes_of(kind) if each not in model_slots(kind)]:
+        if name not in description.fields:
+            yield StoredPart(name, FIELD, default=_default(kind, name), is_annotated=False)
+            continue
+        allows, default = shapes.fields[kind][name].text, _default(kind, name)
+        if default and shapes.shape(description.fields[name]).misfit(description.defaults[name]()) is not None:
+            allows += f" | Literal[{default}]"
+        yield StoredPart(name, FIELD, rules_of(owner).stored.fields[kind][name].text, allows, default)
+    for name in getattr(kind, "__private_attributes__", ()):
+        yield StoredPart(name, "a private attribute", default=_default(kind, name), is_annotated=False)
+    if _allows_extras(kind):
+        yield StoredPart(EXTRA, FIELD, default="{}")
+
+
+def _keys(owner: type, kind: type) -> Iterator[StoredPart]:
+    check_stored_names(kind, keys := rules_of(owner).stored.fields[kind])
+    for name, shape in keys.items():
+        optional = re.fullmatch(r"NotRequired\[(.*)\]", shape.text)
+        text = optional[1] if optional else shape.text
+        yield StoredPart(name, FIELD, text, text, "absent" if optional else "")
+
+
+def _members(kind: type[enum.Enum]) -> Iterator[StoredPart]:
+    for name in members_of(kind):
+        value = kind[name]._value_
+        # Flags are stored as their bits. A name for several bits, such as ALL, means nothing in a row.
+        if not issubclass(kind, enum.Flag):
+            yield StoredPart(name, "a member", default=exact(value))
+        elif value.bit_count() == 1:
+            yield StoredPart(name, f"the flag {value}", default=exact(value))
+
+
+def _config(kind: type) -> Mapping[str, Any]:
+    config = getattr(kind, "model_config", getattr(kind, "__pydantic_config__", None))
+    return config if isinstance(config, dict) else {}
+
+
+def _allows_extras(kind: type) -> bool:
+    return _config(kind).get("extra") == "allow"
+
+
+def stored_by_value(enum_name: str, value: str) -> str:
+    """Returns the trait of a model that stores this value in the place of its member."""
+    return f"{enum_name} has {value}"
+
+
+def _is_open(kind: type) -> bool:
+    has_attributes = not (is_foreign(kind) or issubclass(kind, enum.Enum) or is_typeddict(kind))
+    return has_attributes and (describe(kind).style.startswith("a class") or _allows_extras(kind))
+
+
+def _traits(owner: type, kind: type) -> Iterator[str]:
+    classes = rules_of(owner).stored.classes
+    yield from (type_name(base) for base in kind.__mro__[1:] if base in classes or base in (str, int, tuple))
+    if not issubclass(kind, enum.Enum | dict):
+        if describe(kind).frozen:
+            yield "frozen"  # an attribute may hold it
+        if kind.__hash__ is not None:
+            yield "hashed by identity" if kind.__hash__ is object.__hash__ else HASHED
+    for each in classes if _config(kind).get("use_enum_values") else ():
+        if issubclass(each, enum.Enum):
+            yield from (stored_by_value(type_name(each), exact(member._value_)) for member in each)

@@ -1,0 +1,287 @@
+"""The public class of tables, and the ranges that they share with indexes."""
+
+from __future__ import annotations
+
+import copy
+import itertools
+from abc import abstractmethod
+from collections.abc import ItemsView, Iterator, KeysView, Mapping, MutableMapping, ValuesView
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeAlias, TypeVar
+
+from paxos.typed.tables._keys import RangeEnd
+from paxos.typed.tables._transaction import TRANSACTIONS, BaseTable, store_of
+
+K = TypeVar("K")
+V = TypeVar("V")
+T = TypeVar("T")
+#: An end of a range: a key, or the first parts of a tuple key. None: the range is open at this end.
+Bound: TypeAlias = K | tuple[Any, ...] | None
+
+_ROWS_SHOWN: Final = 10  # the number of rows that repr() shows
+
+
+class SortedMapping(Mapping[K, V]):
+    """A mapping in the order of its encoded keys: a table or an index."""
+
+    __slots__ = ()
+
+    @property
+    @abstractmethod
+    def _title(self) -> str: ...
+
+    @abstractmethod
+    def _bound(self, key: object, is_prefix: bool) -> bytes:
+        """Returns the bytes of a key, or of its beginning."""
+
+    @abstractmethod
+    def _end(self, key: object) -> RangeEnd:
+        """Describes a ``start`` or a ``stop`` that :meth:`_bound` has accepted."""
+
+    @abstractmethod
+    def _span(self, key: object) -> tuple[bytes, bytes | None]:
+        """Returns the bounds of the range that has only this key, which must be whole."""
+
+    @abstractmethod
+    def _scan(
+        self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool, stop: RangeEnd | None = None
+    ) -> Iterator[Any]: ...
+
+    def __iter__(self) -> Iterator[K]:
+        return self._scan(b"", None, False, True, False)
+
+    def __reversed__(self) -> Iterator[K]:
+        return self._scan(b"", None, True, True, False)
+
+    def __repr__(self) -> str:
+        rows = [f"{key!r}: {row!r}" for key, row in itertools.islice(self.items(), _ROWS_SHOWN)]
+        return f"{'Table' if isinstance(self, Table) else 'Index'}({{{', '.join(rows + ['...'] * (len(self) > _ROWS_SHOWN))}}})"
+
+    def keys(
+        self,
+        *,
+        start: Bound[K] = None,
+        stop: Bound[K] = None,
+        after: K | None = None,
+        prefix: Any = None,
+        reverse: bool = False,
+    ) -> Keys[K]:
+        """Returns a view of the keys from ``start`` (inclusive) to ``stop`` (exclusive). It decodes no rows.
+
+        As in SQL, ``start`` and ``stop`` leave out a key that has None in the first part where it differs from them.
+        They raise TypeError if they would order the members of an enum.
+
+        :param start: a key, which need not be in the table. For a tuple key, its first parts are enough.
+        :param stop: like ``start``, for example ``stop=(deadline,)``.
+        :param after: the whole last key of the previous page. The view has only the keys that follow it, in either direction.
+        :param prefix: the beginning of a ``str`` or of ``bytes``, or the first parts of a tuple, as in ``prefix=("alice",)``.
+        :param reverse: yields the keys in descending order. ``start`` is still the lower bound.
+        """
+        return Keys(self, start, stop, after, prefix, reverse)
+
+    def values(
+        self,
+        *,
+        start: Bound[K] = None,
+        stop: Bound[K] = None,
+        after: K | None = None,
+        prefix: Any = None,
+        reverse: bool = False,
+    ) -> Values[V]:
+        """Returns a view of the rows, selected as in :meth:`keys`. Each row is decoded lazily during iteration."""
+        return Values(self, start, stop, after, prefix, reverse)
+
+    def items(
+        self,
+        *,
+        start: Bound[K] = None,
+        stop: Bound[K] = None,
+        after: K | None = None,
+        prefix: Any = None,
+        reverse: bool = False,
+    ) -> Items[K, V]:
+        """Returns a view of the pairs of :meth:`keys` and :meth:`values`."""
+        return Items(self, start, stop, after, prefix, reverse)
+
+
+class Table(BaseTable, SortedMapping[K, V], MutableMapping[K, V]):
+    """A mapping sorted by key, for the state of a :class:`Replicated`. Declare it with just an annotation; it starts empty.
+
+    >>> import paxos
+    >>> class Bank(paxos.Replicated):
+    ...     accounts: paxos.Table[str, int]
+    ...
+    ...     @paxos.command(raises=KeyError)
+    ...     def transfer(self, source: str, target: str, amount: int) -> None:
+    ...         self.accounts[source] -= amount
+    ...         self.accounts[target] += amount
+    >>> bank = Bank()
+    >>> bank.accounts["alice"] = 10
+    >>> bank.transfer("alice", "nobody", 3)
+    Traceback (most recent call last):
+    KeyError: 'nobody'
+    >>> bank.accounts
+    Table({'alice': 10})
+
+    **Transactions.** A command that raises has changed nothing, and has emitted nothing. The other
+    attributes of the class hold immutable values.
+
+    **Keys** are ``str``, ``bytes``, ``int``, ``bool``, ``float``, ``Decimal``, ``date``, ``datetime``, ``time``, ``UUID``, enums
+    other than flags, or tuples of these. Each may be ``X | None``. None sorts first, and all enums sort by name. A key of
+    another type than the annotated one raises TypeError, and NaN raises ValueError. Equal keys name one row: a datetime with a
+    zone comes back in UTC, and ``Decimal("1.50")`` as ``Decimal("1.5")``.
+
+    **Rows** are stored as bytes. A command changes them in place, and stores them when it ends. It fails with TypeError if a row
+    cannot be stored, if a changed row does not fit its annotation, or if two rows share a mutable object.
+    ``__init__`` counts as a command. Other code gets copies of rows.
+
+    **Loops** may delete rows. In a command they may also add rows, and do not visit the new rows.
+
+    Any thread may read a table. With a node, only commands and ``wake`` may change it; others get TypeError.
+    """
+
+    __slots__ = ()
+
+    if TYPE_CHECKING:
+
+        def __getitem__(self, key: K, /) -> V: ...
+        def __setitem__(self, key: K, row: V, /) -> None: ...
+        def __delitem__(self, key: K, /) -> None: ...
+
+    @property
+    def _title(self) -> str:
+        return store_of(self).name
+
+    def _bound(self, key: object, is_prefix: bool) -> bytes:
+        return store_of(self).encoded(key, True, is_prefix)
+
+    def _end(self, key: object) -> RangeEnd:
+        return RangeEnd([store_of(self).key_type], [key])
+
+    def _span(self, key: object) -> tuple[bytes, bytes | None]:
+        return (data := store_of(self).encoded(key)), data + b"\0"
+
+    def _scan(
+        self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool, stop: RangeEnd | None = None
+    ) -> Iterator[Any]:
+        return store_of(self).scan(low, high, reverse, keys, rows, stop)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        raise TypeError(f"{store_of(self).name} is a table, which belongs to its object. Copy its rows with dict(...)")
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> Any:
+        """Returns a dict. But if the whole state machine is being copied, returns the table of the copy."""
+        rows = copy.deepcopy(dict(self.items()), memo)
+        for id_ in memo.keys() & TRANSACTIONS.keys():
+            if TRANSACTIONS[id_].tables.get(name := store_of(self).name.rpartition(".")[2]) is self:
+                (table := getattr(memo[id_], name)).update(rows)
+                return table
+        return rows
+
+    def popitem(self) -> tuple[K, V]:
+        """Deletes the row with the last key, and returns the key and the row. Raises KeyError if the table is empty."""
+        for key in reversed(self):
+            return key, self.pop(key)
+        raise KeyError(f"{store_of(self).name} is empty")
+
+    def clear(self) -> None:
+        """Deletes all rows. That is one small change in the log, however many there are."""
+        store_of(self).clear()
+
+
+def end_of(prefix: bytes) -> bytes | None:
+    """Returns the first bytes after all that begin with ``prefix``, or None if there are none."""
+    return stem[:-1] + bytes([stem[-1] + 1]) if (stem := prefix.rstrip(b"\xff")) else None
+
+
+class _Range(Generic[T]):
+    """The common part of the views. ``_yields`` says whether a view has keys, and whether it has rows."""
+
+    _yields: ClassVar[tuple[bool, bool]]
+
+    def __init__(
+        self,
+        mapping: SortedMapping[Any, Any],
+        start: object,
+        stop: object,
+        after: object,
+        prefix: object,
+        reverse: bool,
+    ) -> None:
+        self._mapping, self._reverse = mapping, reverse
+        self._low = b"" if start is None else mapping._bound(start, False)
+        self._high = None if stop is None else mapping._bound(stop, False)
+        self._stop = None if stop is None else mapping._end(stop)  # None sorts first, so `start` needs no gaps
+        head = b"" if prefix is None else mapping._bound(prefix, True)
+        if start is not None:
+            self._check_members(mapping._end(start), self._high or b"", head)
+        if self._stop is not None:
+            self._check_members(self._stop, self._low, head)
+        if head:
+            self._narrow(head, end_of(head))
+        if after is not None:
+            first, end = mapping._span(after)
+            if reverse:
+                self._narrow(b"", first)
+            else:
+                self._narrow(end or first, None if end else first)  # without an end, no key follows
+
+    def _check_members(self, end: RangeEnd, other_end: bytes, prefix: bytes) -> None:
+        """Refuses a member of an enum, unless all keys of the range have it."""
+        shared = end.data[: end.member_end]
+        if end.member is not None and not (other_end.startswith(shared) or prefix.startswith(shared)):
+            raise TypeError(
+                f"{self._mapping._title} sorts enums by name, so a range cannot begin or end at "
+                f"{type(end.member).__name__}.{end.member.name}. Select one member with prefix=, or look it up if it "
+                "ends the key. To order by value, store the member's value in an `int` field"
+            )
+
+    def _narrow(self, low: bytes, high: bytes | None) -> None:
+        if low > self._low:
+            self._low = low
+        if high is not None and (self._high is None or high < self._high):
+            self._high = high
+
+    def __iter__(self) -> Iterator[T]:
+        return self._mapping._scan(self._low, self._high, self._reverse, *self._yields, self._stop)
+
+    def __reversed__(self) -> Iterator[T]:
+        return self._mapping._scan(self._low, self._high, not self._reverse, *self._yields, self._stop)
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self._steps()) if self._low or self._high is not None else len(self._mapping)
+
+    def __bool__(self) -> bool:
+        return any(True for _ in self._steps())
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__.lower()} of {self._mapping._title}>"
+
+    def _steps(self) -> Iterator[None]:
+        return self._mapping._scan(self._low, self._high, False, False, False, self._stop)
+
+    def _has(self, key: object) -> bool:
+        data, _ = self._mapping._span(key)
+        if self._stop is not None and self._stop.gap_at(data):
+            return False
+        return key in self._mapping and self._low <= data and (self._high is None or data < self._high)
+
+
+class Keys(_Range[K], KeysView[K]):
+    _yields = True, False
+
+    def __contains__(self, key: object) -> bool:
+        return self._has(key)
+
+
+class Values(_Range[V], ValuesView[V]):
+    _yields = False, True
+
+    def __contains__(self, row: object) -> bool:
+        return any(each is row or each == row for each in self)
+
+
+class Items(_Range[tuple[K, V]], ItemsView[K, V]):
+    _yields = True, True
+
+    def __contains__(self, item: Any) -> bool:
+        return self._has(item[0]) and super().__contains__(item)
