@@ -1,4 +1,4 @@
-"""The safety rules in docs/internals/rules.md: code and a test cite each of them, and all names on the page exist."""
+"""The safety rules in docs/internals: code and a test cite each of them, and all names on their pages exist."""
 
 from __future__ import annotations
 
@@ -8,17 +8,23 @@ from collections import defaultdict
 
 from sources import TOP
 
-PAGE = TOP / "docs/internals/rules.md"
+PAGES = [TOP / "docs/internals/rules.md", *sorted((TOP / "docs/internals/rules").glob("*.md"))]
 #: "rule 5", "rules 1 and 2", "rules 7, 8 and 10".
 CITED = re.compile(r"\brules? (\d+(?:(?:, | and |, and | or | to )\d+)*)", re.IGNORECASE)
 #: This file only gives examples of citations.
 OTHER = {"tests/project/test_rules.py"}
 
 
+@functools.cache
 def rules() -> dict[int, str]:
     """The text of each rule, by number."""
-    parts = re.split(r"^## (\d+)\. ", PAGE.read_text(), flags=re.MULTILINE)
-    return {int(number): text for number, text in zip(parts[1::2], parts[2::2], strict=True)}
+    found = {}
+    for page in PAGES:
+        parts = re.split(r"^## (\d+)\. ", page.read_text(), flags=re.MULTILINE)
+        for number, text in zip(parts[1::2], parts[2::2], strict=True):
+            assert int(number) not in found, f"two rules have the number {number}"
+            found[int(number)] = text
+    return dict(sorted(found.items()))
 
 
 def citations(text: str) -> set[int]:
@@ -34,7 +40,7 @@ def cited() -> dict[int, set[str]]:
     for folder in ("paxos", "tests", "docs", "benchmarks"):
         for path in (TOP / folder).rglob("*"):
             name = path.relative_to(TOP).as_posix()
-            if path.suffix in (".py", ".pyx", ".pxd", ".pyi", ".md") and path != PAGE and name not in OTHER:
+            if path.suffix in (".py", ".pyx", ".pxd", ".pyi", ".md") and path not in PAGES and name not in OTHER:
                 for number in citations(path.read_text()):
                     found[number].add(name)
     return dict(found)
@@ -45,9 +51,15 @@ def test_rules_are_numbered_without_gaps() -> None:
     assert len(rules()) >= 28
 
 
+def test_the_first_page_says_where_each_other_rule_is() -> None:
+    for page in PAGES[1:]:
+        numbers = re.findall(r"^## (\d+)\. ", page.read_text(), re.MULTILINE)
+        assert f"(rules/{page.name}): {', '.join(numbers)}\n" in PAGES[0].read_text()
+
+
 def test_every_cited_rule_exists() -> None:
     unknown = {number: sorted(files) for number, files in cited().items() if number not in rules()}
-    assert not unknown, f"docs/internals/rules.md has no such rules: {unknown}"
+    assert not unknown, f"no page has these rules: {unknown}"
 
 
 def test_every_rule_is_cited_by_code_and_by_a_test() -> None:

@@ -141,7 +141,8 @@ def test_a_comment_or_a_line_beside_it_does_not_disturb_a_mutant() -> None:
 
 def test_every_rule_that_is_built_has_mutants() -> None:
     """Rule 28 has no mutants, but other tests."""
-    rules = set(re.findall(r"^## (\d+)\. ", (TOP / "docs/internals/rules.md").read_text(), re.MULTILINE)) - {"28"}
+    pages = [TOP / "docs/internals/rules.md", *(TOP / "docs/internals/rules").glob("*.md")]
+    rules = set(re.findall(r"^## (\d+)\. ", "".join(page.read_text() for page in pages), re.MULTILINE)) - {"28"}
     labels = {mutant.label for mutant in MUTANTS}
     assert rules <= labels, f"without mutants: {sorted(rules - labels, key=int)}"
     assert labels <= rules | {"liveness", "repair"}
