@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from paxos.testing.cluster import Diverged, Violation
     from paxos.testing.determinism import Nondeterministic, UnsupportedResult, check_determinism
-    from paxos.testing.earlier import frozen_copies
     from paxos.testing.faults import Fault
     from paxos.testing.loop import NotEnded, NotSimulated, SimLoop
     from paxos.testing.simcluster import SimCluster
@@ -39,14 +38,12 @@ __all__ = [
     "UnsupportedResult",
     "Violation",
     "check_determinism",
-    "frozen_copies",
     "simulate",
 ]
 
 _NAMES_IN = {
     "cluster": ("Diverged", "Violation"),
     "determinism": ("Nondeterministic", "UnsupportedResult", "check_determinism"),
-    "earlier": ("frozen_copies",),
     "faults": ("Fault",),
     "loop": ("NotEnded", "NotSimulated", "SimLoop"),
     "simcluster": ("SimCluster",),

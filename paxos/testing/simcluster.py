@@ -10,7 +10,6 @@ the same seed are equal, unless the test or a command uses real clocks, real cha
 from __future__ import annotations
 
 import asyncio
-import functools
 import random
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -48,7 +47,6 @@ from paxos.testing.loop import Blocking, SimLoop
 from paxos.testing.simarchive import SimStore
 from paxos.testing.simlinks import Link, Links, each_direction
 from paxos.typed.commands import Command
-from paxos.typed.releases.frozen import EARLIER_CLASSES
 from paxos.typed.replicated import Replicated, serving
 
 if TYPE_CHECKING:
@@ -286,8 +284,6 @@ class SimCluster:
         self._processes: dict[int, _Process] = {}
         self._began = 0
         self.closed = False
-        self._releases: dict[tuple[str, int], list[type]] = {}  # by kind and state machine: the classes so far
-        self._with_copies: list[type] = []  # the classes to which this cluster has attached frozen copies
         direct, drifts, below = self._below(nodes, options)
         for node, zone in (zones or {}).items():
             below.setdefault("own", {}).setdefault(node, {})["zone"] = Options(zone=zone).zone
@@ -395,8 +391,6 @@ class SimCluster:
         self.loop.abandon()
         self._nodes.clear()
         self.cluster.close()
-        for kind in self._with_copies:
-            del EARLIER_CLASSES[kind]
 
     def __enter__(self) -> Self:
         return self
@@ -563,8 +557,6 @@ class SimCluster:
     def machine(self, node: int, machine: int = 0, *, group: str = "") -> Any:
         """The state machine object of a running node, as the factory made it.
 
-        While an older version of a :class:`paxos.Replicated` class is in force, this is an instance of that version.
-
         :param machine: the id of the state machine, if there are several.
         :param group: the name of a group. The default is the first group.
         :raises NotAvailable: the node is down, or does not run the group.
@@ -702,31 +694,17 @@ class SimCluster:
         *,
         kinds: Mapping[str, StateMachineFactory] | None = None,
     ) -> Node:
-        """Restarts a node with different code, and returns the node. Use this to test a rolling upgrade.
+        """Restarts a node with different code, and returns the node. Use this to test a deployment, or its way back.
 
-        If ``machine`` or ``kinds`` is omitted, the node keeps that part of its code. Typed classes that this cluster ran earlier
-        act as the frozen copies of a newly deployed class.
+        If ``machine`` or ``kinds`` is omitted, the node keeps that part of its code.
+        Call :meth:`paxos.Node.wait_ready` before you restart the next node.
         """
         await self.crash(node)
-        for kind, factory in {"": machine, **(kinds or {})}.items():
-            self._note_release(kind, self._kinds[node].get(kind) if kind else self._factories[node])
-            self._note_release(kind, factory)
         if machine is not None:
             self._factories[node] = machine
         if kinds is not None:
             self._kinds[node] = dict(kinds)
         return await self.start(node)
-
-    def _note_release(self, kind: str, factory: StateMachineFactory | None) -> None:
-        for id_, make in factory.items() if isinstance(factory, Mapping) else [(0, factory)]:
-            while isinstance(make, functools.partial):
-                make = make.func
-            earlier = self._releases.setdefault((kind, id_), [])
-            if isinstance(make, type) and issubclass(make, Replicated) and make not in earlier:
-                if earlier and make not in EARLIER_CLASSES:
-                    EARLIER_CLASSES[make] = tuple(earlier)
-                    self._with_copies.append(make)
-                earlier.append(make)
 
     def set_clock(self, node: int, ahead: float) -> None:
         """Sets the wall clock of a node ``ahead`` seconds ahead of the right time. The number may be negative."""

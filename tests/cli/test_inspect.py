@@ -38,7 +38,6 @@ from paxos.offline.replay import StoredGroup
 from paxos.offline.stopped_node import StoppedNode
 from paxos.recipes import Counter, Dict
 from paxos.typed.releases.frozen import EARLIER_CLASSES
-from releases import follows
 
 NOISE = "what the code of a user prints must not get into the JSON"
 
@@ -66,7 +65,6 @@ class OldShop(paxos.Replicated):
         self.items += (item,)
 
 
-@follows(OldShop)
 class Shop(paxos.Replicated):
     stock: paxos.Table[str, int]
     items: tuple[Item, ...] = ()

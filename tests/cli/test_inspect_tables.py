@@ -20,7 +20,7 @@ from nodes import book, cluster
 from paxos.cli import main
 from paxos.offline.json_data import part_of, state_of, to_json
 from paxos.typed.tables._transaction import store_of
-from releases import follows, named
+from releases import named
 
 KEYS: list[tuple[Any, list[Any]]] = [
     (str, ["", "1", '["a"]', "ä \\x41"]),
@@ -71,7 +71,6 @@ class Shop(paxos.Replicated):
             raise ValueError(count)
 
 
-@follows(Shop)
 class Indexed(Shop):
     by_stock = paxos.Index[Product]("products", "stock", unique=True)
 
@@ -83,7 +82,6 @@ class PricedProduct:
     price: int
 
 
-@follows(Shop)
 class Priced(Shop):
     products: paxos.Table[str, PricedProduct]  # type: ignore[assignment]
 

@@ -24,7 +24,6 @@ from nodes import DEADLINE, book, cluster, until
 from paxos.cli import main
 from paxos.node.checks import shutdown_checksums
 from paxos.typed.releases.frozen import EARLIER_CLASSES
-from releases import follows
 
 Rehearse = Callable[..., dict[str, Any]]
 HOME = os.environ.get("HOME")
@@ -69,24 +68,20 @@ class Till(OldTill):
     versions = (1, 2)
 
 
-@follows(OldBank)
 class Bank(OldBank):
     cents: int = 0
 
 
-@follows(OldBank)
 class FailsOnRealState(Bank):
     notes: paxos.Table[str, int]
 
 
-@follows(OldBank)
 class ReadsASetting(OldBank):
     @paxos.command
     def home(self) -> str | None:
         return HOME
 
 
-@follows(OldBank)
 class DropsTheTotal(paxos.Replicated):
     @paxos.command
     def deposit(self, amount: int) -> None: ...

@@ -21,7 +21,7 @@ from paxos.offline.backups.restore_group import GroupRestore
 from paxos.recipes import Counter
 from paxos.sql import Database
 from paxos.testing import SimCluster
-from releases import follows, named
+from releases import named
 
 NODES = 1, 2, 3
 LARGEST = (1 << 63) - 1
@@ -214,7 +214,6 @@ def shops(recipe: Any, *, frozen: bool) -> tuple[Any, Any]:
         def price(self) -> int:
             return 1
 
-    @follows(*[Before] * frozen)
     @named("Shop")
     class After(recipe):
         @paxos.command

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import paxos
-from releases import follows
 
 
 class Bank(paxos.Replicated):
@@ -22,7 +21,6 @@ class Bank(paxos.Replicated):
         return self.total
 
 
-@follows(Bank)
 class FeeBank(Bank):
     """In version 2, each deposit costs 1."""
 

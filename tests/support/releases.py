@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TypeVar
+from collections.abc import Callable, Iterable
+from typing import Any, TypeVar
 
-from paxos.typed.releases.frozen import EARLIER_CLASSES
+from paxos.testing import SimCluster
 
 C = TypeVar("C", bound=type)
 
 
-def follows(*earlier: type) -> Callable[[C], C]:
-    """Lets classes count as the frozen copies of a class, the oldest first. ``SimCluster.deploy`` needs no such mark."""
-
-    def mark(kind: C) -> C:
-        EARLIER_CLASSES[kind] = earlier
-        return kind
-
-    return mark
+async def roll(cluster: SimCluster, machine: Any = None, *, kinds: Any = None, nodes: Iterable[int] = ()) -> None:
+    """Deploys as an operator does: restarts the running nodes, or ``nodes``, and waits until each one is ready."""
+    for node_id in list(nodes) or [node.status().node_id for node in cluster.nodes]:
+        node = await cluster.deploy(node_id, machine, kinds=kinds)
+        await node.wait_ready(timeout=60)
 
 
 def named(name: str) -> Callable[[C], C]:

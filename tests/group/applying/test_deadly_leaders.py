@@ -17,7 +17,6 @@ from paxos.node.cluster.deploy.trials import Trials
 from paxos.node.status.overview import take_overview
 from paxos.recipes import Dict
 from paxos.typed.tentative import Tentative
-from releases import follows
 
 #: The classes call this with the name of each place that they pass.
 meet = Mock()
@@ -48,7 +47,6 @@ class Timed(Dict[int]):
         self.count, self.due = self.count + 100, None
 
 
-@follows(Timed)
 class Mended(Timed):
     @override
     def wake(self) -> None:

@@ -20,7 +20,6 @@ from paxos.offline.moments import Moment
 from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.offline.replay import StoredGroup
 from paxos.offline.stopped_node import StoppedNode
-from releases import follows
 
 
 def states(made: NewCluster, factory: Any = Notes) -> dict[str, list[Any]]:
@@ -135,7 +134,6 @@ async def test_the_history_goes_on_with_the_checkpoint_after_a_gap(sim: Archivin
     assert items_and_gaps(instance) == items_and_gaps(time) == ([3], 0)
 
 
-@follows(Notes)
 class Titled(Notes):
     title: str = ""
 

@@ -28,7 +28,6 @@ from paxos.node.cluster.timestamps import Timestamps
 from paxos.testing import SimCluster
 from paxos.typed.releases import schema
 from paxos.typed.replicated import state_in
-from releases import follows
 
 BANK = """
 import paxos
@@ -86,7 +85,7 @@ def release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Release
         (folder := tmp_path / name).mkdir()
         (folder / f"{name}.py").write_text(BANK.format(fee=fee, more=more).replace("Bank", title))
         monkeypatch.setattr(sys, "path", [str(folder), *sys.path])
-        return follows(*copies)(getattr(__import__(name), title))
+        return getattr(__import__(name), title)
 
     yield make
     for name in names:
@@ -290,7 +289,7 @@ def test_a_new_release_of_a_recipe_needs_no_copy_and_its_rules_begin_at_the_upgr
             def rules(self) -> int:
                 return self.paxos.version
 
-        return follows()(Shop)
+        return Shop
 
     def more(self: object) -> None:
         pass

@@ -9,7 +9,6 @@ import pytest
 
 import paxos
 from paxos.testing import SimCluster
-from releases import follows
 
 both_kinds = pytest.mark.parametrize("kind", ["", "store"])
 SECRET = 987654
@@ -33,7 +32,6 @@ class Store(Orders):
         self.fee = fee
 
 
-@follows(Store)
 class Taxed(Orders):
     tax: int = 10
 

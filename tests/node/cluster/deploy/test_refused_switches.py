@@ -24,7 +24,6 @@ from paxos.node.cluster.deploy.trials import Trials
 from paxos.node.cluster.groups import Groups
 from paxos.offline.backups.restore_group import GroupRestore
 from paxos.typed.tentative import Tentative
-from releases import follows
 
 
 @dataclass
@@ -60,19 +59,16 @@ class Marked(Old):
         return [f"+{each.name}" for each in self.people.values()]
 
 
-@follows(Old)
 class New(Marked):
     by_name = paxos.Index[Person]("people", "name", unique=True)
 
 
-@follows(Old, New)
 class Next(New):
     @paxos.command
     def more(self) -> None:
         pass
 
 
-@follows(Old, New)
 class Tolerant(Marked):
     pass
 
@@ -263,7 +259,6 @@ def test_a_release_that_accepts_the_data_may_follow(group: str) -> None:
 
 
 def test_a_release_without_copies_takes_over_a_group_that_lags() -> None:
-    @follows()
     class Bare(Marked):
         pass
 

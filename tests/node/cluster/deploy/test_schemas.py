@@ -27,7 +27,6 @@ from paxos.node.backups import backup_stream
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.testing import SimCluster, simulate
 from paxos.typed.releases.schema import CODE
-from releases import follows
 from support.alarm_causes import causes
 from support.failing import Failing
 
@@ -51,14 +50,12 @@ class Shop(paxos.Replicated):
         return self.total
 
 
-@follows()
 class Careless(Shop):
     """Has a new attribute, but no frozen copy."""
 
     note: str = ""
 
 
-@follows(Shop)
 class Lossy(paxos.Replicated):
     """Has no place for the total."""
 
@@ -67,17 +64,14 @@ class Lossy(paxos.Replicated):
         return amount
 
 
-@follows(Shop)
 class Second(Shop):
     comment: str = ""
 
 
-@follows(Shop)
 class OtherSecond(Shop):
     remark: str = ""
 
 
-@follows(Shop)
 class Renamed(paxos.Replicated):
     """In version 2, ``add`` is called ``put``."""
 

@@ -14,7 +14,6 @@ from marks import proofs
 from nodes import DEADLINE, book
 from paxos.cli import main
 from paxos.group.system.deploy.code_in_force import CodeInForce
-from releases import follows
 
 
 class Prices(paxos.Replicated):
@@ -25,14 +24,12 @@ class Prices(paxos.Replicated):
         self.prices[0] = price
 
 
-@follows(Prices)
 class WithReset(Prices):
     @paxos.command
     def reset(self) -> None:
         self.prices.clear()
 
 
-@follows(Prices)
 class Narrow(Prices):
     prices: paxos.Table[int, int]
 
