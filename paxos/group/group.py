@@ -17,7 +17,7 @@ from paxos.errors import OutcomeUnknown, PaxosError
 from paxos.group.applying.applier import TURN_NS, Applier
 from paxos.group.applying.fetcher import Fetcher
 from paxos.group.applying.recovery import GroupRecovery
-from paxos.group.calls.proposals import Proposals
+from paxos.group.calls.proposals import Proposals, give_back
 from paxos.group.calls.reads import Reads
 from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.manifest import Manifest
@@ -32,6 +32,7 @@ from paxos.group.members.known_leader import Leader, Leadership
 from paxos.group.members.relief import Relief
 from paxos.group.system.agreed import Agreed
 from paxos.group.system.answers import Runs
+from paxos.group.system.extension import TypedLeader
 from paxos.group.system.records import SKIPS_ID, Tombstone
 from paxos.group.tasks.background import Guard
 from paxos.group.tasks.completion import Completion, complete, complete_with
@@ -60,8 +61,6 @@ from paxos.native.engine.engine_events import (
     PeerMessage,
     ReadAnswer,
 )
-from paxos.typed.commits.committer import Committer
-from paxos.typed.commits.sender import give_back
 
 #: A checkpoint of a new group waits this many ns for the first instance.
 FIRST_STATE_WAIT_NS = 5 * 10**9
@@ -103,7 +102,7 @@ class GroupRuntime:
     recovery: GroupRecovery
     publisher: Publisher
     #: None unless the group is typed.
-    committer: Committer | None
+    committer: TypedLeader | None
     relief: Relief
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[EngineEvent] = field(default_factory=deque, init=False)

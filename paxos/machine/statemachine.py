@@ -295,6 +295,11 @@ class StateMachine:
         """
         return 0
 
+    @staticmethod
+    def _paxos_extension() -> Any:
+        """Returns the :class:`paxos.group.system.extension.Extension` of a typed state machine, or None."""
+        return None
+
     def _paxos_start(
         self, later: Callable[[float, Callable[[], None]], object], propose: Callable[[bytes], Callable[[], bool]]
     ) -> None:
@@ -469,6 +474,11 @@ def limits_of(machine: StateMachine) -> Sequence[tuple[str, int, int]]:
 def belongs_on_all_nodes(cls: type[StateMachine]) -> bool:
     """Whether programs expect this state at their own node, so that the setting ``replicas`` does not apply."""
     return cls._paxos_on_all_nodes
+
+
+def extension_hook(machine: StateMachine) -> Callable[[], Any]:
+    """Returns the function through which the kernel reaches typed classes."""
+    return unwrapped(machine)._paxos_extension
 
 
 def start_hook(machine: StateMachine) -> Callable[..., None]:

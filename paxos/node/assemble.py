@@ -33,6 +33,7 @@ from paxos.group.members.current_members import KnownMembers
 from paxos.group.members.known_leader import Leadership
 from paxos.group.members.relief import Relief
 from paxos.group.system.agreed import FIRST
+from paxos.group.system.extension import extension_of
 from paxos.group.system.folders import Folders
 from paxos.group.system.group_table import GroupRow, GroupTable, Site
 from paxos.group.system.machines import Machines
@@ -42,7 +43,7 @@ from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.background import Guard, Shared
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Tasks
-from paxos.machine.statemachine import StateMachineFactory, has_marks, unwrapped
+from paxos.machine.statemachine import StateMachineFactory, has_marks
 from paxos.node.archive.archiver import Archiver
 from paxos.node.archive.backlog import Backlog
 from paxos.node.archive.checkpoint_uploads import CheckpointUploads
@@ -68,9 +69,6 @@ from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
 from paxos.node.status.survey import Survey
 from paxos.node.upkeep import Upkeep
-from paxos.typed.commits.committer import Committer
-from paxos.typed.commits.sender import CommitSender
-from paxos.typed.replicated import limit_calls
 
 
 def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms) -> NodeRuntime:
@@ -236,8 +234,6 @@ class _GroupBuilder:
             shared = platform.shared.get(name)
             machines = MarkedMachines(*common, engine, self._folders, alarms, platform.whole_after, shared)
         self.deaths.watch(id_, name, machines)
-        for machine in own.values():
-            limit_calls(unwrapped(machine), platform.call_clock)
 
         # Timeouts must fire even during a slow `apply`. So proposals and reads use the background of the node.
         state = GroupState(engine, self._own[0], name, own)
@@ -285,9 +281,9 @@ class _GroupBuilder:
         last_resort = LastResort(engine, peers, state, leadership, upkeep, options.election_timeout)
         publisher = Publisher(engine, applier, reads, leadership, proposals.choice, tasks.background)
         committer = None
-        if machines.is_typed:
-            sender, unique = CommitSender(engine, proposals, self._own[0]), proposals.unique().encode() + platform.salt
-            committer = Committer(engine, applier, sender, tasks.background, alarms, unique)
+        if (extension := extension_of(own)) is not None:
+            clock = platform.call_clock(extension)
+            committer = extension.new_leader(engine, applier, proposals, tasks.background, alarms, platform.salt, clock)
         group = GroupRuntime(
             id_, kind, engine, state, guard, tasks, upkeep, peers, proposals, applier, reads, leadership, members,
             checkpoints, divergence, Checks(engine, peers, applier, proposals), skip_vote, last_resort, fetcher, recovery,

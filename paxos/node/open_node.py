@@ -8,6 +8,7 @@ import resource
 import shutil
 import time
 from collections.abc import Callable, Mapping
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -48,7 +49,6 @@ from paxos.node.joining import Sockets, has_joined, joined_addresses, refuse_hal
 from paxos.node.mounts import check_mount, has_log, misplaced, warn_of_volume
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
-from paxos.typed._call_limit import CallClock
 
 #: Size of the segment that the largest value of any node needs, in bytes.
 LARGEST_FILE_BYTES: Final = int(BOUNDS["max_value"].most) + (128 << 10)
@@ -134,7 +134,8 @@ def open_node(
         )  # fmt: skip
 
     platform = Platform(
-        engine=engine, background=threads, workers=workers, wall_clock=time.time_ns, call_clock=CallClock(threads.tick),
+        engine=engine, background=threads, workers=workers, wall_clock=time.time_ns,
+        call_clock=cache(lambda extension: extension.new_call_clock(threads.tick)),
         new_maker=new_maker, policy=CheckpointPolicy.of(options), directory=directory,
         addresses={node: address_text(*address) for node, address in book.items()},
         free_space=lambda: shutil.disk_usage(directory).free, obstacles=engine.obstacles, shared=shared,

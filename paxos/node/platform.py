@@ -13,6 +13,7 @@ from paxos.group.checkpoints.maker import AppliedMachines, Maker
 from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.checkpoints.scrub import PASS_PAUSE_SECONDS
+from paxos.group.system.extension import Extension
 from paxos.group.system.shared_folders import SharedFolder
 from paxos.group.tasks.background import Background, NodeBackground, Workers
 from paxos.machine.statemachine import StateMachineFactory
@@ -21,7 +22,6 @@ from paxos.native.engine._running import SIZE
 from paxos.node.archive.archive_format import Archive
 from paxos.node.archive.store_requests import RunApart
 from paxos.node.cluster.restore_group import STRIDE_INSTANCES
-from paxos.typed._call_limit import CallClock
 
 
 class NewMaker(Protocol):
@@ -57,7 +57,8 @@ class Platform:
     """The addresses in ``cluster=``, by node."""
     call_slots: mmap | bytearray = field(default_factory=lambda: bytearray(SIZE))
     """Memory that outlives the process, for the calls that run now."""
-    call_clock: CallClock = field(default_factory=CallClock)
+    call_clock: Callable[[Extension], object] = lambda extension: extension.new_call_clock(None)
+    """Returns the clock for the time limits of typed calls."""
     free_space: Callable[[], int] = lambda: 0
     """Returns the free bytes on the volume of the data directory."""
     obstacles: Callable[[], dict[int, int]] = dict

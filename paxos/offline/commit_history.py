@@ -17,6 +17,7 @@ from paxos.machine.codec.class_codec import BareResults
 from paxos.machine.codec.errors import Malformed, MissingResource
 from paxos.offline.moments import Gap, Moment, between, has_reached
 from paxos.offline.replay import GroupSource, OfflineReplica, replica
+from paxos.typed.commits.commit_applier import commits_of
 from paxos.typed.outcomes import for_people
 from paxos.typed.tables._keys import decode_key
 from paxos.typed.tables.applied import LoggedChange, read_changes
@@ -89,7 +90,7 @@ class _Reader:
     """Replays a group, and decodes the valid commits of the last instance on demand."""
 
     def __init__(self, copy: OfflineReplica) -> None:
-        self._copy, self._chain = copy, copy.state.system.commits
+        self._copy, self._chain = copy, commits_of(copy.state.system)
         self._chain.watchers.append(self._note)
         self._results = BareResults()
         self._layouts: dict[int, _Layout] = {}

@@ -58,6 +58,7 @@ from paxos.testing.simbackground import SimBackground, SimMaker, SimWorkers
 from paxos.testing.simfolders import SimFolder, TemporaryFolder, image_of
 from paxos.testing.simlinks import Link, Links, each_direction
 from paxos.typed._call_limit import CallClock
+from paxos.typed.commits.commit_applier import commits_of
 from paxos.typed.replicated import Replicated, applied_state
 
 __all__ = ["MS", "SECOND", "Cluster", "Disk", "Diverged", "SimReplica", "Violation", "quiet"]
@@ -247,7 +248,7 @@ class _Manager(CheckpointManager):
         self._returned_at: int | None = None  # the watermark of a freed group, until it has a checkpoint again
         super().__init__(engine, *others)
         if self._state.machines.is_typed and not replica.copy:
-            self._state.machines.system.commits.watchers.append(self._on_commit)
+            commits_of(self._state.machines.system).watchers.append(self._on_commit)
 
     def _on_commit(self, instance: int, commit: Commit, is_valid: bool) -> None:
         machines = {id_: each for id_, each in self._state.by_id.items() if isinstance(each, Replicated)}
@@ -449,7 +450,7 @@ class SimReplica:
             manager=partial(_Manager, self),
             scrub_pause=SCRUB_PAUSE_SECONDS, parts=cluster.parts, free_space=lambda: cluster.free_bytes,
             whole_after=WHOLE_AFTER_BYTES[cluster.seed % len(WHOLE_AFTER_BYTES)],
-            restore_stride=RESTORE_STRIDE_INSTANCES, call_clock=self.call_clock, call_slots=self.call_slots,
+            restore_stride=RESTORE_STRIDE_INSTANCES, call_clock=lambda _: self.call_clock, call_slots=self.call_slots,
         )  # fmt: skip
 
     def side(self, group: int) -> GroupRuntime | None:

@@ -11,6 +11,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 
 from paxos.errors import ConfigError, InvalidValue, VersionRefused
+from paxos.group.system.extension import Extension
 from paxos.machine.codec.errors import Malformed, MissingResource, NotInForce, Unknown
 from paxos.machine.codec.hints import annotated_names, signature_of
 from paxos.machine.codec.texts import brief
@@ -138,6 +139,12 @@ class Replicated(StateMachine):
             transaction.emit(name, data)
         else:
             transaction.defer(partial(self.paxos.emitted.append, (topic, event_value(type(self), data))))
+
+    @staticmethod
+    def _paxos_extension() -> Extension:
+        from paxos.typed import extension  # it needs the code of a node, which a client does not load
+
+        return extension
 
     def _paxos_check(self) -> None:
         """Raises ConfigError if the class has a mistake, or if checkpoints would lose a part of this new object."""

@@ -36,7 +36,7 @@ def commits(data: bytes) -> None:
         assert node.failed is not None, "an operator can skip the record"
         return
     restore(restored, saved(node))
-    assert restored.system.commits.base == node.system.commits.base
+    assert restored.system.commit_base == node.system.commit_base
     assert restored.system.callers.decided() == node.system.callers.decided()
     assert restored.machines[0].digest() == node.machines[0].digest()
 

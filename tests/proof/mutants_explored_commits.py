@@ -15,7 +15,7 @@ EXPLORED_COMMITS: Final = (
         "commit-on-any-base",
         "86: a commit is applied on another state than its base",
         "typed/commits/commit_applier.py:_apply",
-        "record.base == self.base",
+        "record.base == self._system.commit_base",
         "True",
     ),
     _explored(
@@ -49,15 +49,15 @@ EXPLORED_COMMITS: Final = (
     _explored(
         "record-names-the-base",
         "86: a repeated record brings an old base back",
-        "typed/commits/commit_applier.py:change_base",
-        "self.base + record",
+        "group/system/system_machine.py:_dispatch",
+        "self.commit_base + record.encode()",
         "record",
     ),
     _explored(
         "base-not-restored",
         "86: a checkpoint does not bring its base",
-        "typed/commits/commit_applier.py:restore",
-        "self.base = take(",
+        "group/system/system_machine.py:restore",
+        "self.commit_base = take(",
         "take(",
     ),
     _explored(

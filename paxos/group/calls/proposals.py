@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from paxos.config import Options
-from paxos.errors import DiskFull, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, ValueTooLarge
+from paxos.errors import DiskFull, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, ValueTooLarge
 from paxos.group.calls._batches import CallCollector
 from paxos.group.calls._reads import Read
 from paxos.group.calls.caller_numbers import Numbers
@@ -20,9 +20,9 @@ from paxos.group.calls.large_values import InOrder, LargeValueBudget, LargeValue
 from paxos.group.calls.slow import SWITCH, Course, SlowCalls, SlowCommand
 from paxos.group.life_cycle.state import GroupState, node_closed
 from paxos.group.system.agreed import Agreed
-from paxos.group.system.records import ASK_TIME, CALLS_ID, REQUESTS, SKIPS_ID, SYSTEM_ID
+from paxos.group.system.records import ASK_TIME, CALLS_ID, REQUESTS, SKIPS_ID, SYSTEM_ID, GiveBack
 from paxos.group.tasks.background import Background
-from paxos.group.tasks.completion import NOBODY, ChunkCompletion, Completion, Many, cuts, fail, nanoseconds
+from paxos.group.tasks.completion import FOREVER_NS, NOBODY, ChunkCompletion, Completion, Many, cuts, fail, nanoseconds
 from paxos.group.tasks.runner import Future
 from paxos.machine.choice import Choice
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachine, command_check, stores_state, validates
@@ -32,6 +32,8 @@ from paxos.native.engine._receiver import Callers, raw_size
 from paxos.native.engine.engine_events import UNKNOWN_CODE
 from paxos.typed.methods import label_of
 
+#: A commit waits as long as its node leads. If one gave up, all later ones would be void.
+COMMIT_DEADLINE_NS: Final = 10 * FOREVER_NS
 #: The code for a proposal with a skipped value. The engine itself never reports this code.
 SKIPPED_CODE: Final = -1
 #: The errors of proposals that have ended without results, by the code in their event.
@@ -541,3 +543,10 @@ class Proposals(Callers):
 def _is_call(caller: object) -> bool:
     """Returns whether an application call waits for this proposal, rather than only the library itself."""
     return caller.caller is not None if isinstance(caller, Future) else caller is not NOBODY
+
+
+def give_back(engine: GroupEngine, receipts: list[bytes], *, has_run: bool) -> None:
+    """Ends requests without a commit."""
+    if receipts:
+        with contextlib.suppress(NodeClosed):  # the next leader ends them
+            engine.submit_commit(GiveBack(0 if has_run else len(receipts)).encode(), receipts, COMMIT_DEADLINE_NS)

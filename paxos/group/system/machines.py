@@ -11,6 +11,7 @@ from functools import partial
 from paxos.errors import ConfigError, StateMachineFailed, StorageError
 from paxos.group.system.agreed import is_stamp
 from paxos.group.system.answers import DONE, AnswerCode, Runs, Step
+from paxos.group.system.extension import TypedState
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.records import (
     CALLS_ID,
@@ -27,13 +28,11 @@ from paxos.group.system.results import Results
 from paxos.group.system.skip_list import SkipList, ValueId, record_in, value_of
 from paxos.group.system.storage import Storage
 from paxos.group.system.system_machine import SystemMachine
-from paxos.machine.statemachine import StateMachine, stores_state, unwrapped
+from paxos.machine.statemachine import StateMachine, stores_state
 from paxos.machine.topics import Unfit
 from paxos.native.engine._receiver import json_records
 from paxos.native.engine._running import TIMER, VALUE, TrackedValues
 from paxos.native.protocol._codec import checksum
-from paxos.typed.commits.commit_applier import CommitApplier
-from paxos.typed.tables.stored import tables_in
 
 
 class ValueHeld(StateMachineFailed):
@@ -70,8 +69,8 @@ class Machines(Storage):
         self.system = SystemMachine(machines, last, table, results)
         #: Whether the log of the group has commits in place of values.
         self.is_typed = self.system.agreed.is_typed
-        self._takers: Mapping[int, StateMachine | CommitApplier] = (
-            {COMMITS_ID: self.system.commits} if self.is_typed else machines
+        self._takers: Mapping[int, StateMachine | TypedState] = (
+            machines if self.system.commits is None else {COMMITS_ID: self.system.commits}
         )
         #: The id of all values, if there is only one.
         self._only = next(iter(self._takers)) if len(self._takers) == 1 else None
@@ -113,7 +112,7 @@ class Machines(Storage):
 
     def large(self) -> set[int]:
         """Returns the ids of the state machines that are made for gigabytes: those on disk, and those with tables."""
-        return self.stored() | {id_ for id_, machine in self._machines.items() if tables_in(unwrapped(machine))}
+        return self.stored() if self.system.commits is None else self.system.commits.large
 
     def apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         """Applies all values of an instance. Returns the results for each entry of ``runs``.

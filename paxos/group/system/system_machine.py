@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import struct
 from collections.abc import Callable, Mapping, Sequence
+from hashlib import blake2b
 from typing import Final
 
 from paxos.errors import UnknownVersion
@@ -17,6 +18,7 @@ from paxos.group.system import records as r
 from paxos.group.system.agreed import Agreed, is_stamp, saved_position
 from paxos.group.system.answers import DONE, LOST, MALFORMED, TAKEN, Answer, Given, GivenMany, Runs, Step
 from paxos.group.system.callers import CallerTable
+from paxos.group.system.extension import extension_of
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.parts import PartTable
 from paxos.group.system.results import Results
@@ -28,14 +30,13 @@ from paxos.machine.statemachine import (
     StateMachine,
     read_exactly,
 )
-from paxos.typed.commits.commit_applier import CommitApplier
 
 #: The version of the snapshot.
 VERSION: Final = 14
 _VERSION: Final = struct.Struct("<I")
 _COUNT: Final = struct.Struct("<I")
 _SKIPPED: Final = struct.Struct("<QIIQ")  # instance, index, checksum, instance of the record
-#: These records change what the leader of a typed group reads when it makes a commit (rule 86).
+#: These records change what the leader of a typed group reads when it makes a commit, so its pending ones are void (rule 86).
 _READ_BY_LEADERS: Final = r.NewEpoch, r.Lifetime, r.KeyLimit, r.Quota, r.Resume, r.ResetTime
 
 
@@ -75,7 +76,10 @@ class SystemMachine(StateMachine):
         self.events = EventLog(self.agreed.context, self.results.tally)
         self.callers = CallerTable()
         self.parts = PartTable()
-        self.commits = CommitApplier(self.agreed.typed.machines, self)
+        #: Names the present state of a typed group. Only a commit with this base is valid.
+        self.commit_base = bytes(r.COMMIT_ID_BYTES)
+        extension = extension_of(machines)
+        self.commits = None if extension is None else extension.new_state(self.agreed.typed.machines, self)
         self.table = table
         #: The values that this state lacks because they were skipped, each with the instance of its first record (rule 34).
         self.skipped: dict[ValueId, int] = {}
@@ -168,7 +172,7 @@ class SystemMachine(StateMachine):
         if type(record) is r.Stamp:
             return DONE  # Agreed.begin has applied the timestamp, because it holds for the whole instance
         if isinstance(record, _READ_BY_LEADERS):
-            self.commits.change_base(record.encode())
+            self.commit_base = blake2b(self.commit_base + record.encode(), digest_size=r.COMMIT_ID_BYTES).digest()
         match record:
             case r.AbandonKey():
                 return self.agreed.keys.abandon(record, self.agreed.times.steady, step)
@@ -231,7 +235,7 @@ class SystemMachine(StateMachine):
         self.callers.snapshot(writer.write)
         self.parts.snapshot(writer.write)
         self.results.snapshot(writer.write)
-        writer.write(self.commits.base)
+        writer.write(self.commit_base)
         self.events.snapshot(writer.write)
 
     def restore(self, reader: SnapshotReader) -> None:
@@ -245,6 +249,6 @@ class SystemMachine(StateMachine):
         self.callers = CallerTable.restored(take)
         self.parts = PartTable.restored(take)
         self.results.restore(take)
-        self.commits.restore(take)
+        self.commit_base = take(r.COMMIT_ID_BYTES)
         self.events.restore(take)
         self.torn = self.is_ahead = False

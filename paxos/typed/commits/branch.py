@@ -61,7 +61,7 @@ class Branch:
     ) -> None:
         agreed = system.agreed
         self._system, self._running, self.switch = system, agreed.typed.running, switch
-        self._tip, self._made_at = system.commits.base, since
+        self._tip, self._made_at = system.commit_base, since
         self._steady, self._time = agreed.times.steady, agreed.times.time
         self._context = CommitContext(agreed.context, agreed.context.version if switch is None else switch.number)
         self._admission, self._failures = Admission(system), _Failures()
@@ -82,7 +82,7 @@ class Branch:
 
     def is_broken(self) -> bool:
         """Whether something else was applied, so that all commits of this branch are void."""
-        return self._system.commits.base != (self.pending[0].base if self.pending else self._tip)
+        return self._system.commit_base != (self.pending[0].base if self.pending else self._tip)
 
     def wastes_memory(self) -> bool:
         """Whether so many blocks differ from those of the applied state that a new branch should share them again."""

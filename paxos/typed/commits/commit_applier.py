@@ -7,21 +7,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from hashlib import blake2b
 from itertools import repeat
-from typing import Final, Protocol
+from typing import Final
 
 from paxos.errors import ConfigError
-from paxos.group.events.event_log import EventLog
 from paxos.group.system import records as r
-from paxos.group.system.agreed import Agreed
 from paxos.group.system.answers import DONE, FULL, LOST, TAKEN, AnswerCode
-from paxos.group.system.callers import CallerTable
-from paxos.group.system.parts import PartTable
-from paxos.group.system.results import Results
+from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.statemachine import StateMachine
 from paxos.native.engine.engine_events import NOT_AVAILABLE_CODE, UNKNOWN_CODE, RequestEnd
 from paxos.typed.replicated import applied_state, join_node
+from paxos.typed.tables.stored import tables_in
 
 #: The answer to the requests of a void commit. Another attempt of their calls may be in a valid one.
 VOID: Final = RequestEnd(UNKNOWN_CODE)
@@ -29,41 +25,22 @@ VOID: Final = RequestEnd(UNKNOWN_CODE)
 NOT_RUN: Final = RequestEnd(NOT_AVAILABLE_CODE)
 
 
-class _System(Protocol):
-    """The tables that commits change. A restore replaces some of them."""
-
-    agreed: Agreed
-    callers: CallerTable
-    events: EventLog
-    parts: PartTable
-    results: Results
-
-
 class CommitApplier:
     """Takes the values for ``COMMITS_ID``, as a state machine would. Use it on the applying thread only."""
 
-    __slots__ = ("_emit", "_system", "base", "calls", "states", "watchers")
+    __slots__ = ("_emit", "_system", "calls", "large", "states", "watchers")
 
-    def __init__(self, machines: Mapping[int, StateMachine], system: _System) -> None:
+    def __init__(self, machines: Mapping[int, StateMachine], system: SystemMachine) -> None:
         self._system = system
         for machine in machines.values():
             join_node(machine)
         self.states = {id_: applied_state(machine) for id_, machine in machines.items()}
+        self.large = {id_ for id_, machine in machines.items() if tables_in(machine)}
         self._emit = {id_: partial(system.events.add, id_) for id_ in machines}
-        #: Names the present state. Only a commit with this base is valid.
-        self.base = bytes(r.COMMIT_ID_BYTES)
         #: The number of calls in the valid commits of the last instance.
         self.calls = 0
         #: Called after each commit with its instance, the commit, and whether it was valid.
         self.watchers: list[Callable[[int, r.Commit, bool], object]] = []
-
-    def change_base(self, record: bytes) -> None:
-        """Call this for each record that changes what a leader may have read. Its pending commits are then void."""
-        self.base = blake2b(self.base + record, digest_size=r.COMMIT_ID_BYTES).digest()
-
-    def restore(self, take: Callable[[int], bytes]) -> None:
-        """Reads ``base`` from a checkpoint."""
-        self.base = take(r.COMMIT_ID_BYTES)
 
     def apply_batch(self, instance: int, values: Iterable[bytes]) -> list[object]:
         """Applies records, each followed by its receipts. The result of a receipt is the answer to its request."""
@@ -82,7 +59,7 @@ class CommitApplier:
     def _apply(self, instance: int, record: r.Record | None) -> tuple[object, Iterable[object]]:
         """Returns the result of a record, and the answers for its receipts."""
         if type(record) is r.Commit:
-            is_valid = record.base == self.base
+            is_valid = record.base == self._system.commit_base
             answers = self._apply_commit(instance, record) if is_valid else []
             for watcher in self.watchers:
                 watcher(instance, record, is_valid)
@@ -103,7 +80,7 @@ class CommitApplier:
             if id_ not in self.states:
                 raise ConfigError(f"instance {instance} changes state machine {id_}, which this node does not have")
             self.states[id_].apply_changes(changes, self._emit[id_])
-        self.base = commit.id
+        system.commit_base = commit.id
         system.agreed.take_commit(commit)
         system.parts.clear()  # they are from earlier leaders, which can no longer remove them
         if commit.changes:
@@ -131,3 +108,9 @@ class CommitApplier:
         if isinstance(record, r.KeyedCalls):
             return keys.take_outcomes(record, time, outcomes)
         return keys.take_abandoned(record, time, outcomes[0])
+
+
+def commits_of(system: SystemMachine) -> CommitApplier:
+    """Returns the typed state of a typed group. The kernel knows only a part of its attributes."""
+    assert isinstance(system.commits, CommitApplier)
+    return system.commits

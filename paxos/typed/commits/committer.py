@@ -19,6 +19,7 @@ from typing import Final
 
 from paxos.alarm import Alarms, ends_process
 from paxos.group.applying.applier import Applier
+from paxos.group.calls.proposals import give_back
 from paxos.group.system.deploy.code_in_force import Plan
 from paxos.group.system.machines import ValueHeld
 from paxos.group.system.records import COMMIT_ID_BYTES, Commit, Switch
@@ -27,7 +28,7 @@ from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._running import SWITCH
 from paxos.native.engine.engine_events import GivenRequest
 from paxos.typed.commits.branch import Branch
-from paxos.typed.commits.sender import CommitSender, give_back
+from paxos.typed.commits.sender import CommitSender
 from paxos.typed.commits.timers import how_to_resume
 
 #: A commit takes no further request after this many ns or bytes. The disks then work while the leader runs the next one.

@@ -2,27 +2,15 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable, Sequence
-from typing import Final
 
-from paxos.errors import NodeClosed, PaxosError
+from paxos.errors import PaxosError
 from paxos.group.calls.large_values import LargeValues
-from paxos.group.calls.proposals import Proposals
-from paxos.group.system.records import COMMITS_ID, GiveBack, JoinParts
-from paxos.group.tasks.completion import FOREVER_NS, NOBODY, ChunkCompletion, Completion
+from paxos.group.calls.proposals import COMMIT_DEADLINE_NS, Proposals, give_back
+from paxos.group.system.records import COMMITS_ID, JoinParts
+from paxos.group.tasks.completion import NOBODY, ChunkCompletion, Completion
 from paxos.group.tasks.runner import Future, run_call
 from paxos.native.engine._node_engine import GroupEngine
-
-#: A commit waits as long as its node leads. If one gave up, all later ones would be void.
-_NO_DEADLINE_NS: Final = 10 * FOREVER_NS
-
-
-def give_back(engine: GroupEngine, receipts: list[bytes], *, has_run: bool) -> None:
-    """Ends requests without a commit."""
-    if receipts:
-        with contextlib.suppress(NodeClosed):  # the next leader ends them
-            engine.submit_commit(GiveBack(0 if has_run else len(receipts)).encode(), receipts, _NO_DEADLINE_NS)
 
 
 class CommitSender:
@@ -40,7 +28,7 @@ class CommitSender:
     def send(self, commit: bytes, receipts: list[bytes], lost: Callable[[], object]) -> None:
         """Proposes a commit. Calls ``lost`` if its parts did not reach the log."""
         if len(commit) <= self.large.above:
-            self._engine.submit_commit(commit, receipts, _NO_DEADLINE_NS)
+            self._engine.submit_commit(commit, receipts, COMMIT_DEADLINE_NS)
         else:
             self.is_busy, self._receipts = True, receipts
             run_call(self._send_parts(commit, lost), NOBODY)
@@ -48,7 +36,7 @@ class CommitSender:
     async def _send_parts(self, commit: bytes, lost: Callable[[], object]) -> None:
         joined: Future[object] = Future()
         try:
-            self.large.add(joined, commit, _NO_DEADLINE_NS, COMMITS_ID)
+            self.large.add(joined, commit, COMMIT_DEADLINE_NS, COMMITS_ID)
             await joined
         except PaxosError:
             lost()

@@ -1,0 +1,79 @@
+"""The interface through which the kernel reaches typed classes. :mod:`paxos.typed.extension` implements it.
+
+The kernel never imports ``paxos.typed``. It asks a state machine for its extension, so a node of bytes loads none of that code.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Protocol
+
+from paxos.machine.statemachine import StateMachine, extension_hook
+
+if TYPE_CHECKING:
+    from paxos.alarm import Alarms
+    from paxos.group.applying.applier import Applier
+    from paxos.group.calls.proposals import Proposals
+    from paxos.group.system.system_machine import SystemMachine
+    from paxos.group.tasks.background import Background
+    from paxos.native.engine._node_engine import GroupEngine
+    from paxos.native.engine.engine_events import GivenRequest
+
+
+class TypedState(Protocol):
+    """The typed state of one group, on a node or in a tool. Only commits change it."""
+
+    #: The number of calls in the valid commits of the last instance.
+    calls: int
+    #: The ids of the state machines that have tables, and so may grow to gigabytes.
+    large: set[int]
+
+    def apply_batch(self, instance: int, values: Iterable[bytes]) -> list[object]:
+        """Applies the values for ``COMMITS_ID``, as a state machine would."""
+
+
+class TypedLeader(Protocol):
+    """Makes the commits of one group while this node leads it."""
+
+    #: The requests that the engine has handed to this node, in their order.
+    inbox: deque[GivenRequest]
+
+    @property
+    def is_able(self) -> bool:
+        """Whether this node could run calls now, if it were the leader."""
+
+    def run(self, until: int) -> None:
+        """Works up to the time ``until`` in ns. The group calls this after each of its events."""
+
+    def follow_leader(self, leader: int, round_: int) -> None:
+        """Takes the ballot of the present leader."""
+
+
+class Extension(Protocol):
+    """Makes the parts that only typed groups have."""
+
+    def new_state(self, machines: Mapping[int, StateMachine], system: SystemMachine) -> TypedState: ...
+
+    def new_call_clock(self, later: Callable[[float, Callable[[], None]], object] | None) -> object:
+        """Returns the clock for the time limits of calls. All groups of a node share it, and so need only one timer."""
+
+    def new_leader(
+        self,
+        engine: GroupEngine,
+        applier: Applier,
+        proposals: Proposals,
+        background: Background,
+        alarms: Alarms,
+        salt: bytes,
+        call_clock: Any,
+    ) -> TypedLeader: ...
+
+
+def extension_of(machines: Mapping[int, StateMachine]) -> Extension | None:
+    """Returns None if the state machines take bytes."""
+    for machine in machines.values():
+        extension: Extension | None = extension_hook(machine)()
+        if extension is not None:
+            return extension
+    return None

@@ -1,0 +1,41 @@
+"""This module is the :class:`paxos.group.system.extension.Extension` through which the kernel reaches typed classes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from paxos.alarm import Alarms
+from paxos.group.applying.applier import Applier
+from paxos.group.calls.proposals import Proposals
+from paxos.group.system.system_machine import SystemMachine
+from paxos.group.tasks.background import Background
+from paxos.machine.statemachine import StateMachine, unwrapped
+from paxos.native.engine._node_engine import GroupEngine
+from paxos.typed._call_limit import CallClock
+from paxos.typed.commits.commit_applier import CommitApplier
+from paxos.typed.commits.committer import Committer
+from paxos.typed.commits.sender import CommitSender
+from paxos.typed.replicated import limit_calls
+
+
+def new_state(machines: Mapping[int, StateMachine], system: SystemMachine) -> CommitApplier:
+    return CommitApplier(machines, system)
+
+
+def new_call_clock(later: Callable[[float, Callable[[], None]], object] | None) -> CallClock:
+    return CallClock(later)
+
+
+def new_leader(
+    engine: GroupEngine,
+    applier: Applier,
+    proposals: Proposals,
+    background: Background,
+    alarms: Alarms,
+    salt: bytes,
+    call_clock: CallClock,
+) -> Committer:
+    for machine in proposals.machines.values():
+        limit_calls(unwrapped(machine), call_clock)
+    sender = CommitSender(engine, proposals, applier.state.node_id)
+    return Committer(engine, applier, sender, background, alarms, proposals.unique().encode() + salt)
