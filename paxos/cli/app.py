@@ -14,7 +14,7 @@ from paxos.cli.output import complain
 
 #: Each subcommand is the object ``command`` in the module with its name.
 SUBCOMMANDS: Final = (
-    "admin", "backup", "bench", "certs", "demo", "doctor", "freeze", "init", "inspect", "member", "recover", "run",
+    "admin", "backup", "bench", "certs", "demo", "doctor", "init", "inspect", "member", "recover", "run",
     "sim", "sql", "status",
 )  # fmt: skip
 
@@ -24,7 +24,6 @@ Examples:
   paxos doctor -c node.toml --node-id 1
   paxos run node.toml --node-id 1
   paxos init -c node.toml            # once, when all nodes of a new cluster run
-  paxos freeze -c node.toml
   paxos status -c node.toml
   paxos sql shop "select count(*) from orders" -c node.toml
   paxos inspect state -c node.toml

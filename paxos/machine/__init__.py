@@ -4,7 +4,6 @@
     replicated     its subclass with typed commands and queries. Begin here
     codec/         Python values to bytes and back, exactly
     tables/        tables, and the transaction that undoes a failed command
-    deploy/        the code of one class across releases: schemas and frozen copies
 
 **The path of a command.** The caller encodes it once. The leader runs it on its `tentative` state, and logs the changes.
 

@@ -8,7 +8,7 @@ from paxos.errors import ConfigError
 from paxos.machine.codec.caching import cached
 from paxos.machine.codec.classes import type_name
 from paxos.machine.statemachine import StateMachine
-from paxos.typed.commands import Command, Query, classes_of, wrong_machine
+from paxos.typed.commands import Command, Query, wrong_machine
 
 
 def machine_id(machine: object) -> int:
@@ -28,17 +28,10 @@ def _name(owner: type) -> str:
     return type_name(owner)
 
 
-def _taken_by(owner: type) -> frozenset[str]:
-    """Returns the class names under which a class accepts calls: its own, those of its old versions, and those of all bases."""
-    return _names_with_bases(*classes_of(owner))
-
-
 @cached
-def _names_with_bases(*classes: type) -> frozenset[str]:
-    from paxos.typed.releases.frozen import copies_of  # a client need not load the analysis of code
-
-    earlier = {copy.class_name for copy in copies_of(classes[0])}  # old clients still use the class's former name
-    return frozenset(type_name(base) for kind in classes for base in kind.__mro__) | earlier
+def _taken_by(owner: type) -> frozenset[str]:
+    """Returns the class names under which a class accepts calls: its own, and those of all bases."""
+    return frozenset(type_name(base) for base in owner.__mro__)
 
 
 class Choice:

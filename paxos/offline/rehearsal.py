@@ -21,7 +21,6 @@ from paxos.group.system.records import BATCHES, CALLS_ID, COMMITS_ID, SYSTEM_ID,
 from paxos.group.system.results import OtherResults
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachineFactory
 from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, replica, scratch_files
-from paxos.typed.releases.variables import refusal_of
 
 __all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "rehearse", "replayed"]
 
@@ -225,8 +224,6 @@ def _check_as_at_open(source: GroupSource, factory: StateMachineFactory) -> None
     if kind in schemas.bound and schemas.in_force(kind).code != code.name:
         schemas.check_upgrade(kind, code)
         code.classes_for(schemas.schema(kind, schemas.newest(kind)), machines)
-        if (mistakes := refusal_of(state.rules.owner for state in code.states.values())) is not None:
-            raise mistakes
 
 
 def _go_on(

@@ -16,7 +16,7 @@ class CallClock:
 
 @final
 class CallLimit:
-    """The time limit of a state machine and its frozen copies."""
+    """The time limit of a state machine."""
 
     def enforce(self, clock: CallClock, seconds: float) -> None: ...
 

@@ -7,7 +7,7 @@ commands can call each other, and unit tests need no node.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from paxos.errors import InvalidValue
@@ -22,14 +22,12 @@ from paxos.typed.tables.binding import bind
 __all__ = [
     "Command",
     "Query",
-    "classes_of",
     "command",
     "command_in",
     "method_for",
     "query",
     "takes_calls_of",
     "value_bytes",
-    "with_copies",
     "wrong_machine",
 ]
 
@@ -51,8 +49,7 @@ class Command(EncodedCall, Generic[R_co]):
     def decode(kind: type[StateMachine], data: bytes) -> Command[Any]:
         """Returns the command of the class ``kind`` that has these bytes, for example in :meth:`StateMachine.validate`.
 
-        Raises InvalidValue if the bytes are not a command of this class or of one of its frozen copies, or if they exceed the
-        limits of arguments.
+        Raises InvalidValue if the bytes are not a command of this class, or if they exceed the limits of arguments.
         """
         return command_in(kind, data, logged=False)
 
@@ -69,13 +66,10 @@ class Command(EncodedCall, Generic[R_co]):
 
 def command_in(kind: type[StateMachine], data: bytes, *, logged: bool) -> Command[Any]:
     """Like :meth:`Command.decode`. The limits of arguments do not apply to a ``logged`` call."""
-    errors = []
-    for each in with_copies(kind, bytes(data).partition(b"(")[0].decode(errors="replace")):
-        try:
-            return Command(rules_of(each).commands.decode(data, logged)[0].method, data)
-        except (Malformed, MissingResource) as error:
-            errors.append(error)
-    raise InvalidValue(f"{data[:40]!r} is not a command of {kind.__name__}: {errors[0]}")
+    try:
+        return Command(rules_of(kind).commands.decode(data, logged)[0].method, data)
+    except (Malformed, MissingResource) as error:
+        raise InvalidValue(f"{data[:40]!r} is not a command of {kind.__name__}: {error}") from None
 
 
 class _Descriptor(Declaration, MethodOrMaker, Generic[P, R]):
@@ -129,26 +123,9 @@ class QueryMethod(_Descriptor[P, R]):
         def __get__(self, machine: Any, owner: type | None = None, /) -> Any: ...
 
 
-def with_copies(owner: type, command: str | None = None) -> Iterator[type]:
-    """Yields a class, then loads and yields its frozen copies, newest first. Skips copies that lack ``command``, if given."""
-    from paxos.typed.releases.frozen import copies_of  # a client need not load the analysis of code
-
-    yield owner
-    yield from (copy.load() for copy in reversed(copies_of(owner)) if command is None or command in copy.commands)
-
-
-def classes_of(owner: type) -> list[type]:
-    """Returns a class, and then its earlier releases that callers in this process may use, as in the simulator."""
-    from paxos.typed.releases.frozen import EARLIER_CLASSES
-
-    return [owner, *EARLIER_CLASSES.get(owner, ())]
-
-
 def takes_calls_of(owner: type, caller: type) -> bool:
-    """Whether the class ``owner`` accepts calls of ``caller``. True if ``caller`` is a base or another version of ``owner``."""
-    if issubclass(owner, caller) or type_name(owner) == type_name(caller):
-        return True
-    return any(issubclass(own, other) for own in classes_of(owner) for other in classes_of(caller))
+    """Whether the class ``owner`` accepts calls of ``caller``: a release of ``owner``, or of one of its bases."""
+    return issubclass(owner, caller) or type_name(caller) in map(type_name, owner.__mro__)
 
 
 def wrong_machine(call: str, machine: StateMachine) -> TypeError:

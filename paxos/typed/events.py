@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import contextlib
-import itertools
 import os
 import sys
 from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 
-from paxos.errors import VersionRefused
 from paxos.machine.codec.classes import type_name
 from paxos.machine.codec.errors import Unstorable
 from paxos.machine.codec.texts import path_to
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.topics import Unfit, checked_data, checked_topic
 from paxos.typed import outcomes
-from paxos.typed.commands import classes_of, with_copies
 from paxos.typed.declarations import ClassRules, own_events, rules_of, subclasses
 
 #: ``record(topic, data)`` adds an event to the log of a group.
@@ -44,24 +40,13 @@ def encoded(rules: ClassRules, topic: object, event: object) -> tuple[bytes, byt
 
 
 def event_value(owner: type, data: bytes) -> object:
-    """Returns the value of an event of a class. Raises VersionRefused or TypeError if it cannot be read.
-
-    Upgrades do not convert past events. So an old event that does not fit the live classes is decoded with a frozen copy.
-    """
-    readers = rules_of(owner).readers
-    try:
-        return outcomes.of_event(data, readers)
-    except VersionRefused:
-        for kind in itertools.islice(with_copies(owner), 1, None):
-            with contextlib.suppress(VersionRefused):  # an older copy may fit
-                return outcomes.of_event(data, [rules_of(kind).results])
-        raise
+    """Returns the value of an event of a class. Raises VersionRefused or TypeError if it cannot be read."""
+    return outcomes.of_event(data, rules_of(owner).readers)
 
 
 def names_of(owner: type) -> ClassNames:
     """Returns the names by which a client finds a class, for :func:`loaded_class`."""
-    bases = dict.fromkeys(base for kind in classes_of(owner) for base in kind.__mro__ if "emits" in dir(base))
-    return [(base.__module__, type_name(base)) for base in bases]
+    return [(base.__module__, type_name(base)) for base in owner.__mro__ if "emits" in dir(base)]
 
 
 def loaded_class(names: ClassNames) -> type:
@@ -82,10 +67,9 @@ def loaded_class(names: ClassNames) -> type:
         named = near or named
         # Prefer the class that the module holds now: a reload, or a decorator that adds slots, leaves a stale class behind.
         named = [kind for kind in named if getattr(sys.modules.get(kind.__module__), kind.__name__, 0) is kind] or named
-        newest = [kind for kind in named if not any(kind in _older(other) for other in named)]
-        if len(newest) == 1:
-            return newest[0]
-        if newest:
+        if len(named) == 1:
+            return named[0]
+        if named:
             raise TypeError(f"this process has several classes {name}. Give the right one to events() as machine=")
     raise TypeError(
         f"this process has not loaded the class {names[0][1] if names else 'of the state machine'}, which declares the "
@@ -96,7 +80,3 @@ def loaded_class(names: ClassNames) -> type:
 def _file(kind: type) -> str | None:
     path = getattr(sys.modules.get(kind.__module__), "__file__", None)
     return os.path.realpath(path) if isinstance(path, str) else None
-
-
-def _older(kind: type) -> list[type]:
-    return classes_of(kind)[1:]

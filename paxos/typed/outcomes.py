@@ -20,7 +20,6 @@ from paxos.machine.codec.class_codec import ClassCodec
 from paxos.machine.codec.classes import slots_in, type_name
 from paxos.machine.codec.errors import Malformed, MissingResource, Unknown, Unstorable
 from paxos.machine.codec.texts import path_to
-from paxos.typed.releases.imported import FROZEN, is_standard, original
 from paxos.typed.tables.table import SortedMapping
 
 _MARK: Final = b"\xc1"  # no value begins with this byte
@@ -145,7 +144,7 @@ def _parts(error: BaseException, codec: ClassCodec, levels: int) -> tuple[object
 
 @cached
 def _class_names(kind: type) -> list[tuple[str, str]]:
-    return [(original(each.__module__), type_name(each)) for each in kind.__mro__ if issubclass(each, BaseException)]
+    return [(each.__module__, type_name(each)) for each in kind.__mro__ if issubclass(each, BaseException)]
 
 
 def _shown(value: object) -> str:
@@ -267,11 +266,7 @@ def _are_parts(parts: Any, levels: int, seen: set[int]) -> bool:
 def _family(classes: Iterable[type[BaseException]]) -> Iterator[type[BaseException]]:
     for kind in classes:
         yield kind
-        # A caller gets the classes of the live code, unless it has made its call with a frozen class.
-        is_frozen = str(kind.__module__).startswith(FROZEN)
-        yield from _family(
-            each for each in kind.__subclasses__() if is_frozen or not str(each.__module__).startswith(FROZEN)
-        )
+        yield from _family(kind.__subclasses__())
 
 
 def _may_be(kind: type[BaseException], module: str) -> bool:
@@ -279,7 +274,8 @@ def _may_be(kind: type[BaseException], module: str) -> bool:
     if issubclass(kind, SystemExit | KeyboardInterrupt | _NoResult):
         return False
     own = str(kind.__module__)
-    if own.partition(".")[0] == module.partition(".")[0] and not is_standard(own):
+    package = own.partition(".")[0]
+    if package == module.partition(".")[0] and package != "paxos" and package not in sys.stdlib_module_names:
         return True  # another release of the user's package may have the class in another module
     # A file that one process runs as a script may be an imported module in the other process.
     return own == module or any(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -13,7 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 from paxos.errors import ConfigError, InvalidValue, VersionRefused
 from paxos.group.system.extension import Extension
 from paxos.machine.codec.errors import Malformed, MissingResource, NotInForce, Unknown
-from paxos.machine.codec.hints import annotated_names, signature_of
+from paxos.machine.codec.hints import annotated_names
 from paxos.machine.codec.texts import brief
 from paxos.machine.context import Context, attach
 from paxos.machine.inspection import NEWEST_VERSION
@@ -31,8 +30,6 @@ from paxos.typed.declarations import ClassRules, rules_of
 from paxos.typed.events import encoded, event_value
 from paxos.typed.hooks import check_hooks
 from paxos.typed.methods import Declaration, name_in
-from paxos.typed.releases.arguments import new_like
-from paxos.typed.releases.imported import note_files
 from paxos.typed.state import StateSpec, state_of
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS, TableTransaction
@@ -73,8 +70,7 @@ class Replicated(StateMachine):
     **Hooks.** To replace a method of this class, such as ``validate``, mark yours with
     ``typing_extensions.override`` or ``typing.override``. Otherwise the definition of the class raises TypeError.
 
-    **New code.** The cluster records a checksum of the code, and only the code in force runs commands. For a rolling deployment,
-    ``paxos freeze`` keeps a copy of that code. A release may add to the schema, and gives no stored value another meaning.
+    **New code.** Restart the nodes one by one. A release may add to the schema, and gives no stored value another meaning.
     A rename needs :func:`stored_as`, and a removal needs :func:`retired`. See docs/how-to/change-your-code.md.
     """
 
@@ -82,13 +78,9 @@ class Replicated(StateMachine):
     """The classes of the events that :meth:`emit` takes, as in ``emits = Booked | Cancelled``. They belong to the schema. A class
     inherits the events of its bases."""
 
-    own_packages: ClassVar[tuple[str, ...]] = ()
-    """Installed packages that count as your own code, as in ``own_packages = ("shop_models",)``. The checksum and the frozen
-    copies then have all that the class uses of them. So a release can change their classes."""
-
     time_limit: ClassVar[float | None] = 10.0
     """The seconds after which a node interrupts a command, a query or a timer, or None for no limit. The command
-    is undone, and fails with :exc:`CommandFailed`. The query raises TimeoutError. Frozen copies use the live value."""
+    is undone, and fails with :exc:`CommandFailed`. The query raises TimeoutError."""
 
     # The versions of the rules of all recipes together (rule 84). CONTRIBUTING.md shows how to add one.
     # Each typed class has them, because a user's release may add or remove a recipe.
@@ -111,7 +103,6 @@ class Replicated(StateMachine):
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         cls.commands_of = cls
-        note_files(cls)
         check_state(cls)
         check_hooks(cls, Replicated)
         has_numbers = isinstance(vars(cls).get("versions"), tuple | range)
@@ -169,15 +160,8 @@ class Replicated(StateMachine):
         )
 
     def _paxos_refuse(self, value: bytes) -> None:
-        """Raises an error if neither this class nor a frozen copy accepts ``value`` as a command."""
+        """Raises an error if this class does not accept ``value`` as a command."""
         if (error := _misfit(rules_of(type(self)), value)) is None:
-            return
-        in_force = serving(self).commands_of
-        if in_force is not None and in_force is not type(self) and _misfit(rules_of(in_force), value) is None:
-            return
-        # Accept calls for older code too: a caller may retry a key from before the upgrade, and must get the stored outcome.
-        with contextlib.suppress(InvalidValue, ConfigError):
-            Command.decode(type(self), value)
             return
         name = type(self).__name__
         if isinstance(error, Unknown):
@@ -241,7 +225,7 @@ class _Running:
 
 
 _running: Final[dict[int, _Running]] = {}  # by the id of the object
-#: Maps id(object) to the arguments of its ``__init__``, if any. They are reused to construct objects of frozen classes.
+#: Maps id(object) to the arguments of its ``__init__``, if any. A group that begins again needs them.
 _arguments: Final[dict[int, tuple[tuple[Any, ...], dict[str, Any]]]] = {}
 
 
@@ -335,25 +319,13 @@ def serving(machine: M) -> M:
     return machine if running.view is None else cast("M", running.view)
 
 
-def new_object(root: StateMachine, kind: type) -> Replicated:
-    """Returns a new object of a live or frozen class, with the arguments of ``root``. Raises TypeError."""
-    new: Any = new_like(kind, type(root), *_named_arguments(root))
-    _start(new, newest=False)
-    return cast("Replicated", new)
-
-
-def _named_arguments(root: StateMachine) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    """Returns the arguments of an object, by name if possible. Another release may have them in another order."""
-    args, kwargs = _arguments.get(id(root), ((), {}))
-    parameters = list(signature_of(type(root).__init__).parameters.values())[1 : len(args) + 1] if args else []
-    if any(each.kind is not each.POSITIONAL_OR_KEYWORD for each in parameters):
-        return args, kwargs
-    return (), {each.name: value for each, value in zip(parameters, args, strict=True)} | kwargs
-
-
 def first_state(root: StateMachine, kind: type) -> StoredState:
     """Returns the state with which a group of the class ``kind`` begins. Raises TypeError."""
-    return held_by(root if kind is type(root) and _running[id(root)].is_new else new_object(root, kind))
+    if _running[id(root)].is_new:
+        return held_by(root)
+    args, kwargs = _arguments.get(id(root), ((), {}))
+    _start(new := kind(*args, **kwargs), newest=False)
+    return held_by(new)
 
 
 def object_beside(root: StateMachine, kind: type, context: Context) -> Replicated:

@@ -16,7 +16,6 @@ from paxos import Table, stored_as
 from paxos.machine.statemachine import StateMachine
 from paxos.testing.cluster import Violation
 from paxos.typed.commands import command, query
-from paxos.typed.releases.frozen import EARLIER_CLASSES
 from paxos.typed.replicated import Replicated
 
 __all__ = [
@@ -233,7 +232,6 @@ def _release(ledger: Any, *copies: Code) -> Code:
     class Plain(ledger):  # type: ignore[misc]
         pass
 
-    EARLIER_CLASSES[Plain] = tuple(each.plain for each in copies)
     return Code(Plain, Plain)
 
 

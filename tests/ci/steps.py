@@ -81,7 +81,7 @@ JUDGES: Final = compiled("paxos/testing", "tests/proof")
 #: The code that depends on the internals of Python.
 INTERNALS: Final = (
     *compiled("paxos/machine", "paxos/typed"), "paxos/machine/codec/hints.py", "paxos/machine/codec/bytecode.py",
-    "paxos/typed/releases/source.py", "paxos/group/tasks/_pending.pyx", "paxos/native/engine/_wakeups.pyx",
+    "paxos/group/tasks/_pending.pyx", "paxos/native/engine/_wakeups.pyx",
     "paxos/sql/connection.py",
 )  # fmt: skip
 EXPLORED_CORE: Final = "tests/proof/test_explorer.py"

@@ -37,7 +37,6 @@ from paxos.offline.json_data import to_json
 from paxos.offline.replay import StoredGroup
 from paxos.offline.stopped_node import StoppedNode
 from paxos.recipes import Counter, Dict
-from paxos.typed.releases.frozen import EARLIER_CLASSES
 
 NOISE = "what the code of a user prints must not get into the JSON"
 
@@ -248,7 +247,6 @@ def test_commands_and_states_of_an_older_version(tmp_path: Path, tool: Tool, mon
         calls = [("(start)", {}), ("add", {"a": 4}), ("(upgrade)", {}), ("deliver", {"total": 1})]
         assert await tool.rows(*shop) == calls
         assert await tool.state(*shop, "--before", closed_at + 1) == before
-        monkeypatch.setitem(EARLIER_CLASSES, Shop, ())  # the frozen copy is pruned
         assert "the state needs the code of version 1" in await tool(
             "state", *shop, "--before", closed_at + 1, status=1
         )

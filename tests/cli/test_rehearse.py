@@ -23,7 +23,6 @@ from failing import Sum
 from nodes import DEADLINE, book, cluster, until
 from paxos.cli import main
 from paxos.node.checks import shutdown_checksums
-from paxos.typed.releases.frozen import EARLIER_CLASSES
 
 Rehearse = Callable[..., dict[str, Any]]
 HOME = os.environ.get("HOME")
@@ -134,7 +133,6 @@ def app_with_fault(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], str]:
     def app(text: str) -> str:
         name, _, fault = text.partition(" ")
         monkeypatch.setenv("FAULT", fault)
-        monkeypatch.setitem(EARLIER_CLASSES, Bank, () if fault == "pruned" else (OldBank,))
         return f"{__name__}:{name}"
 
     return app

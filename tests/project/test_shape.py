@@ -22,7 +22,6 @@ MOST_ATTRIBUTES = 25
 PUBLIC = {"_replace", "_asdict", "_fields", "_make", "_exit", "_getframe", "_current_frames", "_name_", "_value_"}
 #: By module: the objects whose attributes it assigns, because they are no parts of the package.
 NO_PARTS = {
-    "paxos.typed.releases.borrowed": {"assignment"},  # a node of a syntax tree
     "paxos.typed.replicated": {"transaction"},  # of an object that it is making
     "paxos.typed.tables.stored": {"empty", "rows"},  # the rows that it is making
     "paxos.kv.machine": {"state", "self._state"},  # the data of the service, without methods

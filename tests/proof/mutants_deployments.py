@@ -43,14 +43,6 @@ DEPLOYMENTS = (
         hunt=_RECIPES + "a_node_that_went_back_holds_the_version_back_before_its_entry_is_chosen",
     ),
     Mutant(
-        "live-code-applies-old-values",
-        "38: changed code with the same layout passes for the code in force",
-        "group/system/deploy/schemas.py:class_for",
-        "identity(stored) == identity(self.schema[id_])",
-        "identity(stored)[1] == identity(self.schema[id_])[1]",
-        hunt=_TEST + "a_rolling_deployment_under_load_changes_no_acknowledged_result",
-    ),
-    Mutant(
         "value-proposed-without-code",
         "38: a node proposes values that no running code can apply",
         "node/cluster/deploy/schema_guard.py:update",
@@ -129,22 +121,6 @@ DEPLOYMENTS = (
         "plan.version, tuple(route)",
         "0, tuple(route)",
         hunt="test typed/releases/test_guide.py::test_a_restored_group_stays_with_the_release_that_fills_its_new_table",
-    ),
-    Mutant(
-        "own-package-not-copied",
-        "38: a frozen copy runs with the next release of the team's package",
-        "typed/releases/imported.py:own_packages",
-        "found += names",
-        "pass",
-        hunt="test cli/test_freeze_packages.py::test_the_advice_of_the_first_freeze_works",
-    ),
-    Mutant(
-        "factory-behind-validation",
-        "38: the scan misses a default factory that model_validate runs",
-        "typed/releases/variables.py:_globals",
-        "found + built",
-        "found",
-        hunt="test typed/releases/test_constants.py::test_a_variable_that_is_no_constant_is_refused",
     ),
     Mutant(
         "url-loses-its-class",

@@ -332,9 +332,6 @@ class ClusterRuntime:
         if self._table.has_groups(kind) or self._table.find(name) is not None:
             return None
         self.versions.learn(kind, name)
-        schemas = self.versions.schemas
-        if not schemas.is_in_force(kind) and (refusal := schemas.mistakes(kind)) is not None:
-            raise refusal  # `open` did not know that this code is new
         if not self.versions.reported:
             return NotAvailable("this node has not reported its code in time")
         conflict = self._first.agreed.versions.first_conflict(kind, voters, self._table.nodes_with(kind))

@@ -41,10 +41,9 @@ _ORDER: Final = "order of the fields"
 @cached
 def schema_of(state: StateSpec) -> Schema:
     """Returns the schema of the class that has this state."""
-    from paxos.typed.releases.source import source_of  # a client need not load the analysis of code
 
     owner: Any = state.rules.owner
-    entries, source, apart = dict(_entries(state)), source_of(owner), set(_library_keys(state))
+    entries, apart = dict(_entries(state)), set(_library_keys(state))
     recipes = [base.__name__ for base in owner.__mro__ if of_library(base) and _is_named_base(base, owner)]
     entries["bases"] = ", ".join(recipes)
     # The layout checksum omits subclasses that no annotation names, because they may be unrelated to the state.
@@ -54,12 +53,7 @@ def schema_of(state: StateSpec) -> Schema:
         if key.partition(_PART)[0] not in apart and not key.startswith("subclass ")
     }
     layout = hashlib.blake2b(msgspec.json.encode(own, order="sorted"), digest_size=8).hexdigest()
-    parts = {f"{CODE}{_PART}{name}": checksum for name, checksum in source.parts.items()}
-    return (
-        entries
-        | {CODE: source.checksum, _NAMES: msgspec.json.encode(names_of(owner)).decode(), _LAYOUT: layout}
-        | parts
-    )
+    return entries | {CODE: layout, _NAMES: msgspec.json.encode(names_of(owner)).decode(), _LAYOUT: layout}
 
 
 def identity(schema: Schema) -> tuple[str, str]:

@@ -22,7 +22,6 @@ from paxos.group.system.records import Commit
 from paxos.recipes import Dict
 from paxos.testing import SimCluster, Violation
 from paxos.typed.commits.commit_applier import CommitApplier
-from paxos.typed.releases.frozen import EARLIER_CLASSES
 
 lacking = Mock(return_value="")
 
@@ -363,7 +362,6 @@ class Corrected(Bank):
 
 
 def test_a_correction_begins_with_its_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(EARLIER_CLASSES, Corrected, (Bank,))
     sim = Banks()
 
     async def story() -> None:

@@ -8,7 +8,6 @@ import pytest
 
 import paxos
 from drawn_values import module_of
-from paxos.offline.deploy.freezing import _warnings_for_callers
 from paxos.testing import SimCluster
 from paxos.typed.declarations import rules_of
 from paxos.typed.events import encoded, event_value
@@ -82,10 +81,6 @@ def answer(node: Any, call: Any) -> Any:
 
 def event(node: Any, caller: Any) -> object:
     return event_value(caller.Shop, encoded(rules_of(node.Shop), "", node.ORDER)[1])
-
-
-def warnings(old: Any, new: Any) -> str:
-    return "\n".join(_warnings_for_callers(rules_of(old.Shop), rules_of(new.Shop)))
 
 
 @pytest.mark.parametrize("style", STYLES)

@@ -8,11 +8,8 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos.offline.deploy.freezing import _warnings_for_callers
 from paxos.testing import SimCluster
-from paxos.typed.declarations import rules_of
-from paxos.typed.releases.schema import differences, schema_of
-from paxos.typed.replicated import reads_rows, state_in
+from paxos.typed.replicated import reads_rows
 from tests.support.two_releases import FROZEN, MUTABLE, machine_text, module, modules, releases, upgraded
 
 RENAMED = """
@@ -149,15 +146,3 @@ def test_a_new_field_may_have_the_name_in_the_code_of_a_retired_one() -> None:
     (machine := old()).run("self.t[0] = A(1)")
     (after := upgraded(machine, new)).run("self.t[0].x += 'a'; self.t[1] = A('b')")
     assert [each.x for each in after.t.values()] == ["a", "b"]
-
-
-def test_freeze_calls_a_rename_by_its_name_and_warns_only_of_a_removal() -> None:
-    old, new = (each["M"] for each in renamed(MUTABLE[0], MUTABLE[0]))
-    assert not [*_warnings_for_callers(rules_of(old), rules_of(new))]
-    found = differences(schema_of(state_in(old())), schema_of(state_in(new())))
-    for each in "attribute count is renamed to total", "field Order.customer is renamed to buyer":
-        assert f"the {each}" in found
-    assert not [each for each in found if "missing" in each and "index" not in each]
-    old, new = releases(machine_text("@dataclass\nclass A: x: int«; y: int; z: int = 0→»", "emits = A"))
-    (warning,) = _warnings_for_callers(rules_of(old), rules_of(new))
-    assert "without A.y. Before" in warning

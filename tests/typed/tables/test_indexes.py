@@ -16,7 +16,6 @@ import pytest
 import paxos
 from paxos.testing import SimCluster
 from paxos.typed.releases.schema import differences, schema_of
-from paxos.typed.releases.source import source_of
 from paxos.typed.replicated import state_in
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of
 from paxos.typed.tables.stored import held_by, read_state, write_state
@@ -236,16 +235,6 @@ def test_no_key_follows_the_largest_one() -> None:
     names = modules(source(fields="name: uuid.UUID"))[0]
     last = names["uuid"].UUID("f" * 32)
     assert not filled(names["M"], [last]).by_name.keys(after=last)
-
-
-def test_an_index_keeps_queries_out_of_the_checksum() -> None:
-    class Counting(Shop):
-        @paxos.command
-        def count(self) -> int:
-            return len(self.orders.items())
-
-    assert "Shop.by_both" in (parts := source_of(Counting).parts)
-    assert "Shop.items" not in parts
 
 
 @pytest.mark.parametrize("style", [*MUTABLE, *FROZEN, "class Order(TypedDict):"])

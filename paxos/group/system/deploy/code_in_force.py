@@ -126,7 +126,7 @@ class CodeInForce:
         return UnknownVersion(
             f"{what} the code of version {version} of {kind_title(self.kind)}, but {self._code.title} differs from it, and has "
             f"no frozen copy of it: {changes}. Start this node with that code. Or add a copy to this code with "
-            f"{self._code.freeze_command}; see {GUIDE}" + f". {ROLL_BACK}" * is_earlier
+            f"; see {GUIDE}" + f". {ROLL_BACK}" * is_earlier
         )
 
     # -- the leader

@@ -15,17 +15,15 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from paxos.errors import ConfigError, SchemaDiffers, kind_title, listed
+from paxos.errors import SchemaDiffers, kind_title, listed
 from paxos.group.system.records import GroupSchema
 from paxos.logger import logger
 from paxos.machine.statemachine import StateMachine
 from paxos.native.log import quarantine_mark
 from paxos.native.log._python_files import Files
 from paxos.native.protocol._codec import checksum
-from paxos.typed.releases.frozen import copies_of
-from paxos.typed.releases.imported import file_of, is_standard
-from paxos.typed.releases.schema import CODE, Schema, check_release, differences, identity, schema_of
-from paxos.typed.replicated import new_object, state_in
+from paxos.typed.releases.schema import CODE, check_release, differences, identity, schema_of
+from paxos.typed.replicated import state_in
 from paxos.typed.state import StateSpec
 
 #: The kind of the first group.
@@ -59,47 +57,13 @@ class LiveCode:
         """The names of the classes, for messages."""
         return " and ".join(state.rules.owner.__name__ for state in self.states.values())
 
-    @property
-    def freeze_command(self) -> str:
-        """The command that adds a copy of earlier code, for messages."""
-        owners = [state.rules.owner for state in self.states.values()]
-        own = [each for each in owners if not is_standard(file_of(each.__module__).name)]  # recipes are never frozen
-        names = " ".join(f"{file_of(each.__module__).name}:{each.__qualname__}" for each in own or owners)
-        return f"`paxos freeze {names} --from OLD_CHECKOUT`"
-
-    def copies(self) -> list[str]:
-        """Returns the checksums of the frozen copies."""
-        return [copy.checksum for state in self.states.values() for copy in copies_of(state.rules.owner)]
-
     def lacks(self, stored: GroupSchema) -> bool:
         """Returns whether ``stored`` needs code that is neither this live code nor one of its frozen copies."""
-        other = [each for id_, each in stored.items() if identity(each) != identity(self.schema[id_])]
-        return bool(other) and not {each[CODE] for each in other} <= {*self.copies()}
-
-    def class_for(self, id_: int, stored: Schema, root: StateMachine) -> type | None:
-        """Returns the live or frozen class that matches the schema ``stored``, or None. ``root`` is an object of the live class.
-
-        Raises ConfigError if the frozen copy cannot be used.
-        """
-        if identity(stored) == identity(self.schema[id_]):
-            return type(root)
-        for kind in [copy.load() for copy in copies_of(type(root)) if copy.checksum == stored[CODE]]:
-            try:
-                if identity(schema_of(state_in(new_object(root, kind)))) == identity(stored):
-                    return kind
-            except TypeError as error:
-                raise ConfigError(f"the frozen copy in {kind.__module__} cannot be used: {error}") from error
-        return None
+        return any(identity(each) != identity(self.schema[id_]) for id_, each in stored.items())
 
     def classes_for(self, stored: GroupSchema, machines: Mapping[int, StateMachine]) -> dict[int, type]:
         """Returns the classes that this node has for ``stored``. Raises ConfigError if a copy cannot be used."""
-        classes = {id_: self.class_for(id_, schema, machines[id_]) for id_, schema in stored.items()}
-        if None in classes.values() and not self.lacks(stored):
-            raise SchemaDiffers(
-                f"the frozen copy of {self.title} does not have the schema that the cluster has stored. Give the class the "
-                f"arguments and the installed libraries that it had before: {listed(_differences(stored, self.schema), '; ')}"
-            )
-        return {id_: kind for id_, kind in classes.items() if kind is not None}
+        return {} if self.lacks(stored) else {id_: type(machines[id_]) for id_ in stored}
 
 
 BYTES: Final = LiveCode()

@@ -103,7 +103,7 @@ class Deployment:
                 raise SchemaDiffers(
                     f"node {node} runs version {version} of {kind_title(kind)}, but this node has other code, and no frozen copy "
                     f"of that version: {schemas.changes(kind)}. For a rolling deployment, add the copy with "
-                    f"{code.freeze_command}. Or stop all nodes, and then start all with "
+                    "Or stop all nodes, and then start all with "
                     f"the new code; see {GUIDE}"
                 )
 

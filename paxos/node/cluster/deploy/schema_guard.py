@@ -23,8 +23,6 @@ from paxos.group.tasks.runner import Tasks
 from paxos.logger import logger
 from paxos.machine.statemachine import StateMachine
 from paxos.node.cluster.kinds import Kinds
-from paxos.typed.releases.frozen import lacks_own_copy
-from paxos.typed.releases.variables import refusal_of, warn_if_unchecked
 
 #: Seconds for which only the leader tries to bind the first schema, and the time limit of one attempt.
 ATTEMPT_SECONDS: Final = 0.5
@@ -83,8 +81,7 @@ class SchemaChecks:
         names = {
             kind: "" if code is None else code.name for kind, code in self.codes.items() if code is None or code.name
         }
-        copies = sorted({copy for code in typed for copy in code.copies()})
-        return Knows(node, incarnation, spans, names, copies, {code.name: code.schema for code in typed})
+        return Knows(node, incarnation, spans, names, [], {code.name: code.schema for code in typed})
 
     def check_code(self, entry: Knows) -> None:
         """Call this before anything is restored. Raises SchemaDiffers if the code does not fit the schemas in the file.
@@ -92,34 +89,11 @@ class SchemaChecks:
         Raises ConfigError if the ``entry`` of this node does not fit into a value.
         """
         self._check_open()
-        for owner in {
-            state.rules.owner: None for code in self.codes.values() if code for state in code.states.values()
-        }:
-            warn_if_unchecked(owner)
-            if lacks_own_copy(owner):
-                logger.warning(
-                    "no frozen copy has the present code of %s, which the next rolling deployment needs. Run `paxos freeze`. If "
-                    "another module registers functions or classes in this code, give that module as MODULE", owner.__name__,
-                )  # fmt: skip
         if entry.texts and (size := len(entry.encode())) > (limit := self._first.proposals.max_value):
             raise ConfigError(
                 f"the schemas of the state machines have {size} bytes, but a value may have only {limit}. Raise the option "
                 "max_value on all nodes"
             )
-
-    def check_mistakes(self, *, joins: bool) -> None:
-        """Raises ConfigError if new code reads a variable that is no constant. Only warns about code that may be in force."""
-        # A joining node, or a node of a restored cluster, does not know yet which code is in force.
-        knows = bool(self.heard.bound) or not (joins or self._logged)
-        for kind in self.codes:
-            if (refusal := self.mistakes(kind)) is not None:
-                if knows and not self.is_in_force(kind):
-                    raise refusal
-                logger.warning("%s", refusal)
-
-    def mistakes(self, kind: str) -> ConfigError | None:
-        """Returns the error for the variables that are no constants in the live code of a kind, or None."""
-        return refusal_of(state.rules.owner for state in (self.codes[kind] or BYTES).states.values())
 
     def _check_open(self) -> None:
         for kind, code in self.codes.items():

@@ -184,7 +184,6 @@ class Versions:
 
     def check_code(self) -> None:
         """Call this before the first group starts. Raises SchemaDiffers if the code does not fit the data directory."""
-        self.schemas.check_mistakes(joins=self._joins)  # first, because a schema shows defaults, which may be settings
         self.schemas.check_code(self._entry)
 
     def begin(self, first: GroupRuntime) -> None:
