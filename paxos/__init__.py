@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from paxos.errors import *
     from paxos.group.members.member_table import Member, Members
     from paxos.group.system.outcome import Outcome
-    from paxos.machine.codec.stored_names import retired, stored_as
+    from paxos.typed.codec.stored_names import retired, stored_as
     from paxos.machine.context import Context
     from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
     from paxos.node.founding import init
@@ -146,7 +146,7 @@ _MODULES = {
     "config": ("Access", "Options", "Tuning"),
     "typed.commands": ("Command", "Query", "command", "query"),
     "machine.context": ("Context",),
-    "machine.codec.stored_names": ("retired", "stored_as"),
+    "typed.codec.stored_names": ("retired", "stored_as"),
     "typed.replicated": ("Replicated",),
     "machine.statemachine": ("Consistency", "SnapshotReader", "SnapshotWriter", "StateMachine"),
     "typed.tables.index": ("Index",),

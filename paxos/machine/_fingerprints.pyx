@@ -6,8 +6,8 @@ from libc.string cimport memcmp, memcpy
 
 from hashlib import blake2b
 
-from paxos.machine.codec import _canonical
-from paxos.machine.codec.errors import Malformed
+from paxos.typed.codec import _canonical
+from paxos.typed.codec.errors import Malformed
 
 cdef enum:
     DIGEST_BYTES = 16

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from paxos.errors import ConfigError
-from paxos.machine.codec.caching import cached
-from paxos.machine.codec.classes import type_name
+from paxos.typed.codec.caching import cached
+from paxos.typed.codec.classes import type_name
 from paxos.machine.statemachine import StateMachine
 from paxos.typed.commands import Command, Query, wrong_machine
 

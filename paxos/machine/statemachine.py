@@ -12,8 +12,8 @@ from weakref import WeakSet
 
 from paxos.errors import ConfigError
 from paxos.machine.agreed_random import VALIDATING
-from paxos.machine.codec.hints import annotated_names, signature_of
-from paxos.machine.codec.texts import brief
+from paxos.typed.codec.hints import annotated_names, signature_of
+from paxos.typed.codec.texts import brief
 from paxos.machine.context import Context, context_of, read_without_node, record_event
 from paxos.machine.inspection import known_versions, of_library
 from paxos.machine.topics import Unfit, checked_data, checked_topic

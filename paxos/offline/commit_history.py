@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 from paxos.group.system.agreed import wall_of
 from paxos.group.system.answers import Runs
 from paxos.group.system.records import Commit
-from paxos.machine.codec.class_codec import BareResults
-from paxos.machine.codec.errors import Malformed, MissingResource
+from paxos.typed.codec.class_codec import BareResults
+from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.offline.moments import Gap, Moment, between, has_reached
 from paxos.offline.replay import GroupSource, OfflineReplica, replica
 from paxos.typed.commits.commit_applier import commits_of

@@ -15,11 +15,11 @@ from itertools import islice
 from typing import Any, TypeAlias
 
 from paxos.errors import ConfigError, listed
-from paxos.machine.codec._objects import attributes
-from paxos.machine.codec.class_codec import stands_for
-from paxos.machine.codec.classes import describe
-from paxos.machine.codec.errors import Unstorable
-from paxos.machine.codec.leaves import leaf_of
+from paxos.typed.codec._objects import attributes
+from paxos.typed.codec.class_codec import stands_for
+from paxos.typed.codec.classes import describe
+from paxos.typed.codec.errors import Unstorable
+from paxos.typed.codec.leaves import leaf_of
 from paxos.machine.statemachine import StateMachine
 from paxos.typed.declarations import rules_of
 from paxos.typed.replicated import Replicated, serving

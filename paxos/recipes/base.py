@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, TypeVar
 
 from paxos import InvalidValue, Replicated, Table, query
-from paxos.machine.codec.bytecode import assigned_by_methods
-from paxos.machine.codec.hints import annotated_names, choices_of
+from paxos.typed.codec.bytecode import assigned_by_methods
+from paxos.typed.codec.hints import annotated_names, choices_of
 from paxos.typed._calls import ANSWERING
 from paxos.typed.methods import Declaration
 from paxos.typed.tables.stored import copy_for

@@ -30,8 +30,8 @@ from paxos import (
     command,
 )
 from paxos.errors import NotHere
-from paxos.machine.codec.hints import choices_of
-from paxos.machine.codec.texts import brief
+from paxos.typed.codec.hints import choices_of
+from paxos.typed.codec.texts import brief
 from paxos.recipes.base import named_classes, since
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription
 from paxos.recipes.jobs import Counts, Job, JobMachine, JobReady

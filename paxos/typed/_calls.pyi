@@ -4,10 +4,10 @@ from typing import Any, Generic, TypeVar, final
 
 from typing_extensions import disjoint_base
 
-from paxos.machine.codec._shapes import Shape
-from paxos.machine.codec._values import Codec
-from paxos.machine.codec.class_codec import ClassCodec
-from paxos.machine.codec.errors import Malformed
+from paxos.typed.codec._shapes import Shape
+from paxos.typed.codec._values import Codec
+from paxos.typed.codec.class_codec import ClassCodec
+from paxos.typed.codec.errors import Malformed
 from paxos.typed.declarations import ClassRules
 from paxos.typed.methods import Method
 from paxos.typed.tables._transaction import TableTransaction

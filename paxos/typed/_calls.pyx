@@ -6,7 +6,7 @@ from cpython.object cimport PyObject
 from cpython.sequence cimport PySequence_Fast_ITEMS
 from libc.stdint cimport int64_t
 from libc.string cimport memchr, memcmp
-from paxos.machine.codec._shapes cimport first_misfit
+from paxos.typed.codec._shapes cimport first_misfit
 from paxos.typed._call_limit cimport CallLimit
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
 from paxos.typed.tables._journal cimport CALL, TIMER, Journal
@@ -16,7 +16,7 @@ import inspect
 from types import GenericAlias
 
 from paxos.alarm import ends_process, is_from_signal
-from paxos.machine.codec.errors import Malformed, MissingResource, Unstorable
+from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
 from paxos.errors import DamagedState
 from paxos.typed import outcomes as _outcomes
 

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from paxos.errors import InvalidValue
-from paxos.machine.codec.classes import type_name
-from paxos.machine.codec.errors import Malformed, MissingResource
+from paxos.typed.codec.classes import type_name
+from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.machine.statemachine import NoMachine, StateMachine, command_check, unwrapped
 from paxos.typed._calls import ANSWERING, EncodedCall, MethodOrMaker, Query
 from paxos.typed.declarations import rules_of

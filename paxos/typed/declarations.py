@@ -9,15 +9,15 @@ from typing import Any, get_args
 
 import typing_extensions
 
-from paxos.machine.codec._shapes import Shape
-from paxos.machine.codec.annotations import Annotations, AnnotationSite
-from paxos.machine.codec.caching import cached
-from paxos.machine.codec.call_codec import CallCodec
-from paxos.machine.codec.class_codec import ClassCodec, TolerantCodec
-from paxos.machine.codec.classes import describe, is_foreign, is_immutable, type_name
-from paxos.machine.codec.errors import Unstorable
-from paxos.machine.codec.hints import annotations_of, choices_of
-from paxos.machine.codec.urls import check_urls
+from paxos.typed.codec._shapes import Shape
+from paxos.typed.codec.annotations import Annotations, AnnotationSite
+from paxos.typed.codec.caching import cached
+from paxos.typed.codec.call_codec import CallCodec
+from paxos.typed.codec.class_codec import ClassCodec, TolerantCodec
+from paxos.typed.codec.classes import describe, is_foreign, is_immutable, type_name
+from paxos.typed.codec.errors import Unstorable
+from paxos.typed.codec.hints import annotations_of, choices_of
+from paxos.typed.codec.urls import check_urls
 from paxos.machine.inspection import of_library
 from paxos.typed.methods import CallDecoder, Declaration, Method, Signature
 from paxos.typed.tables.declared import SETTINGS, check_indexed_fields, check_state, table_shape

@@ -7,9 +7,9 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 
-from paxos.machine.codec.classes import type_name
-from paxos.machine.codec.errors import Unstorable
-from paxos.machine.codec.texts import path_to
+from paxos.typed.codec.classes import type_name
+from paxos.typed.codec.errors import Unstorable
+from paxos.typed.codec.texts import path_to
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.topics import Unfit, checked_data, checked_topic
 from paxos.typed import outcomes

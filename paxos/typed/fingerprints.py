@@ -12,11 +12,11 @@ from typing import Final
 import msgspec
 
 from paxos.machine._fingerprints import digests
-from paxos.machine.codec.caching import cached
-from paxos.machine.codec.call_codec import MAX_NAME_CHARS
-from paxos.machine.codec.class_codec import ClassCodec, read_layout
-from paxos.machine.codec.classes import FIELDS_SET, describe, type_name
-from paxos.machine.codec.errors import Malformed, Unknown
+from paxos.typed.codec.caching import cached
+from paxos.typed.codec.call_codec import MAX_NAME_CHARS
+from paxos.typed.codec.class_codec import ClassCodec, read_layout
+from paxos.typed.codec.classes import FIELDS_SET, describe, type_name
+from paxos.typed.codec.errors import Malformed, Unknown
 from paxos.typed.declarations import rules_of
 
 _CACHED_ENTRIES: Final = 256  # entries in each cache (call heads, layouts)

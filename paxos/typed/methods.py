@@ -16,14 +16,14 @@ from typing import Any, ClassVar, Final, NamedTuple, get_args, get_origin
 from msgspec import Struct
 
 from paxos.errors import Applied, DuplicateKey, InvalidValue
-from paxos.machine.codec._shapes import Misfit, Shape, first_misfit
-from paxos.machine.codec.annotations import Annotations, AnnotationSite
-from paxos.machine.codec.call_codec import CallCodec
-from paxos.machine.codec.class_codec import ClassCodec
-from paxos.machine.codec.classes import is_immutable
-from paxos.machine.codec.errors import Malformed, NotInForce, Undeclared, Unknown, Unstorable
-from paxos.machine.codec.hints import annotations_of, is_unpacked, signature_of
-from paxos.machine.codec.texts import brief, path_text, path_to, with_class
+from paxos.typed.codec._shapes import Misfit, Shape, first_misfit
+from paxos.typed.codec.annotations import Annotations, AnnotationSite
+from paxos.typed.codec.call_codec import CallCodec
+from paxos.typed.codec.class_codec import ClassCodec
+from paxos.typed.codec.classes import is_immutable
+from paxos.typed.codec.errors import Malformed, NotInForce, Undeclared, Unknown, Unstorable
+from paxos.typed.codec.hints import annotations_of, is_unpacked, signature_of
+from paxos.typed.codec.texts import brief, path_text, path_to, with_class
 from paxos.typed import outcomes
 from paxos.typed._calls import CallPlan, Decoder, Query, usual_maker, usual_reader
 from paxos.typed.tables._transaction import TRANSACTIONS

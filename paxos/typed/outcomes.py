@@ -14,12 +14,12 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from paxos.errors import Applied, CommandFailed, VersionRefused, error_text
-from paxos.machine.codec._values import hashable
-from paxos.machine.codec.caching import cached
-from paxos.machine.codec.class_codec import ClassCodec
-from paxos.machine.codec.classes import slots_in, type_name
-from paxos.machine.codec.errors import Malformed, MissingResource, Unknown, Unstorable
-from paxos.machine.codec.texts import path_to
+from paxos.typed.codec._values import hashable
+from paxos.typed.codec.caching import cached
+from paxos.typed.codec.class_codec import ClassCodec
+from paxos.typed.codec.classes import slots_in, type_name
+from paxos.typed.codec.errors import Malformed, MissingResource, Unknown, Unstorable
+from paxos.typed.codec.texts import path_to
 from paxos.typed.tables.table import SortedMapping
 
 _MARK: Final = b"\xc1"  # no value begins with this byte

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 
 from paxos.errors import ConfigError, InvalidValue, VersionRefused
 from paxos.group.system.extension import Extension
-from paxos.machine.codec.errors import Malformed, MissingResource, NotInForce, Unknown
-from paxos.machine.codec.hints import annotated_names
-from paxos.machine.codec.texts import brief
+from paxos.typed.codec.errors import Malformed, MissingResource, NotInForce, Unknown
+from paxos.typed.codec.hints import annotated_names
+from paxos.typed.codec.texts import brief
 from paxos.machine.context import Context, attach
 from paxos.machine.inspection import NEWEST_VERSION
 from paxos.machine.statemachine import (

@@ -9,18 +9,18 @@ import sys
 from collections.abc import Iterable
 from typing import Final
 
-from paxos.machine.codec.annotations import MODEL_BASES, AnnotationSite
-from paxos.machine.codec.bytecode import assigned_by_methods
-from paxos.machine.codec.caching import cached
-from paxos.machine.codec.classes import (
+from paxos.typed.codec.annotations import MODEL_BASES, AnnotationSite
+from paxos.typed.codec.bytecode import assigned_by_methods
+from paxos.typed.codec.caching import cached
+from paxos.typed.codec.classes import (
     describe,
     is_foreign,
     own_classes,
     type_name,
 )
-from paxos.machine.codec.errors import IN_THE_BODY
-from paxos.machine.codec.hints import resolved
-from paxos.machine.codec.leaves import LEAVES
+from paxos.typed.codec.errors import IN_THE_BODY
+from paxos.typed.codec.hints import resolved
+from paxos.typed.codec.leaves import LEAVES
 from paxos.machine.inspection import of_library
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 from paxos.typed.declarations import ClassRules, rules_of, subclasses, unnamed_subclasses

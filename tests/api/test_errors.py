@@ -20,7 +20,7 @@ import paxos.recipes
 import paxos.testing
 from nodes import DEADLINE, book
 from paxos.errors import ValueTooLarge
-from paxos.machine.codec.class_codec import ClassCodec
+from paxos.typed.codec.class_codec import ClassCodec
 from paxos.remote.rpc.replies import Outcomes, Raised, decode_error, encode
 from paxos.typed import outcomes
 

@@ -29,10 +29,10 @@ class Target:
 
 CODEC = ("native/protocol/_codec", "native/protocol/_membership")
 CORE = ("native/protocol/*", "_core")
-VALUES = tuple(f"machine/codec/{each}" for each in ("_values", "_leaves", "class_codec", "leaves", "containers"))
+VALUES = tuple(f"typed/codec/{each}" for each in ("_values", "_leaves", "class_codec", "leaves", "containers"))
 ROWS = ("typed/tables/_rows", "typed/tables/_keys", "typed/tables/stored", "typed/tables/row_codec")
-SCHEMA = ("typed/tables/view", "typed/tables/changes", "typed/tables/loading", "machine/codec/type_texts")
-CALLS = ("typed/_calls", "machine/codec/call_codec", "machine/codec/_shapes", "machine/codec/_checksum")
+SCHEMA = ("typed/tables/view", "typed/tables/changes", "typed/tables/loading", "typed/codec/type_texts")
+CALLS = ("typed/_calls", "typed/codec/call_codec", "typed/codec/_shapes", "typed/codec/_checksum")
 SYSTEM = ("group/system/_callers", "group/system/_keystore")
 PORT = ("remote/server/_resp_parser", "remote/server/port")
 BACKUPS = ("group/backups/backup_format", "offline/backups/restore", "group/system/[acgkp]*", "kv/snapshot_format")
@@ -95,7 +95,7 @@ TARGETS = {
     ),
     "values": Target(
         "typed", VALUES, app_seeds.values, 4096,
-        ("machine/codec/_values.pyx:tagged", "self.need(8)", "pass"), large=app_seeds.large_values,
+        ("typed/codec/_values.pyx:tagged", "self.need(8)", "pass"), large=app_seeds.large_values,
     ),
     "changes": Target(
         "typed", (*ROWS, "typed/tables/_journal", "typed/tables/applied"), app_seeds.changes, 8192,
@@ -112,7 +112,7 @@ TARGETS = {
     ),
     "arguments": Target(
         "typed", (*VALUES, *CALLS), app_seeds.arguments, 4096,
-        ("machine/codec/containers.py:_scalar", "return kind.__new__(subclass, value)", "return value * (1 << 25)"),
+        ("typed/codec/containers.py:_scalar", "return kind.__new__(subclass, value)", "return value * (1 << 25)"),
         large=app_seeds.large_arguments, nightly=True,
     ),
     "backups": Target(

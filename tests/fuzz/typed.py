@@ -13,7 +13,7 @@ import msgspec
 import paxos
 from fuzz.app import CUT, Box, Holder, Key, Order, Refusal, Shop, Sorted
 from lone_leader import LoneLeader
-from paxos.machine.codec.errors import MissingResource
+from paxos.typed.codec.errors import MissingResource
 from paxos.typed.state import next_piece, write_pieces
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables.applied import AppliedState, read_changes

@@ -125,9 +125,9 @@ DEPLOYMENTS = (
     Mutant(
         "url-loses-its-class",
         "38: a URL has another class after a restart",
-        "machine/codec/leaves.py:_url",
+        "typed/codec/leaves.py:_url",
         "return wrapper",
         "return url",
-        hunt="test machine/codec/test_urls.py::test_a_url_keeps_its_class",
+        hunt="test typed/codec/test_urls.py::test_a_url_keeps_its_class",
     ),
 )

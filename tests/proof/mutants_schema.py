@@ -107,7 +107,7 @@ SCHEMA = (
     Mutant(
         "filler-not-read",
         "85: a row without a field does not get its recorded default",
-        "machine/codec/_values.pyx:field",
+        "typed/codec/_values.pyx:field",
         "layout.fillers[index] is None",
         "True",
         hunt=_HIDDEN + "a_rollback_needs_a_default_for_the_rows_without_the_field",
@@ -115,7 +115,7 @@ SCHEMA = (
     Mutant(
         "fields-in-recorded-order",
         "85: an object gets its attributes in the order of an earlier class",
-        "machine/codec/_values.pyx:fields",
+        "typed/codec/_values.pyx:fields",
         "for index in layout.positions",
         "for index in sorted(layout.positions)",
         hunt=_CHANGES + "the_style_and_the_order_of_a_class_are_free",

@@ -42,7 +42,7 @@ STATE: Final = (
     Mutant(
         "slots-not-stored",
         "46: a checkpoint lacks the attributes in slots",
-        "machine/codec/classes.py:describe",
+        "typed/codec/classes.py:describe",
         "_slots(kind, container)",
         "{name: each for name, each in _slots(kind, container).items() if container}",
         hunt=_WORKS,
@@ -50,7 +50,7 @@ STATE: Final = (
     Mutant(
         "zone-not-stored",
         "46: a time comes back without its zone",
-        "machine/codec/leaves.py:zone_bytes",
+        "typed/codec/leaves.py:zone_bytes",
         "if value.tzinfo is None:",
         "if True:",
         hunt=_WORKS,

@@ -10,7 +10,7 @@ from urllib.parse import urldefrag, urlparse, urlsplit
 
 import pytest
 
-from paxos.machine.codec._objects import attributes
+from paxos.typed.codec._objects import attributes
 from paxos.recipes.leader import _check_job
 from paxos.typed.releases.schema import Schema, _entries
 from paxos.typed.replicated import state_in

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from paxos.machine.codec import hints
+from paxos.typed.codec import hints
 from sources import TOP
 
 

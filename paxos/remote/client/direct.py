@@ -24,7 +24,7 @@ from paxos.errors import PaxosError
 from paxos.group.tasks.completion import NOBODY, Completion, Then, nanoseconds
 from paxos.kernel import keep_alive, show_in_top
 from paxos.logger import logger
-from paxos.machine.codec.classes import type_name
+from paxos.typed.codec.classes import type_name
 from paxos.remote.client import writes
 from paxos.remote.client.link import GRACE_SECONDS, KEEPALIVE, Arg, Call, ClientLink, Sent, TargetGroup, Wire
 from paxos.remote.client.write_attempts import Attempts

@@ -34,7 +34,7 @@ from paxos.group.tasks.completion import (
 )
 from paxos.group.tasks.retry import TRANSIENT, Retry, in_doubt
 from paxos.group.tasks.runner import Future, run_call
-from paxos.machine.codec.classes import type_name
+from paxos.typed.codec.classes import type_name
 from paxos.remote.client.link import Arg, Call, ClientLink, TargetGroup
 from paxos.remote.client.write_attempts import Attempts
 

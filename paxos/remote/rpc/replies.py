@@ -15,7 +15,7 @@ import hiredis
 from paxos import errors
 from paxos.config import BOUNDS
 from paxos.errors import Applied, Overloaded, PartialOutcome, PaxosError, error_repr, error_text
-from paxos.machine.codec.class_codec import ClassCodec
+from paxos.typed.codec.class_codec import ClassCodec
 from paxos.typed import outcomes
 
 #: Version of the calls in :mod:`paxos.remote.server.server`. A client sends it first.

@@ -15,7 +15,7 @@ from paxos.alarm import is_from_signal
 from paxos.group.system.machines import ValueHeld
 from paxos.group.system.records import TimerPauses
 from paxos.group.system.timers import NEVER_SECONDS, checked_wake_at, upkeep_bases
-from paxos.machine.codec.classes import type_name
+from paxos.typed.codec.classes import type_name
 from paxos.machine.context import Context
 from paxos.native.engine._running import NEXT_WAKE, TIMER, RunningCall
 from paxos.typed._calls import NotUndone

@@ -13,12 +13,12 @@ from typing import Any, Final
 import msgspec
 import typing_extensions
 
-from paxos.machine.codec.annotations import Annotations
-from paxos.machine.codec.caching import cached
-from paxos.machine.codec.class_codec import names_for
-from paxos.machine.codec.classes import describe, is_foreign, type_name
-from paxos.machine.codec.hints import annotated_names
-from paxos.machine.codec.texts import exact
+from paxos.typed.codec.annotations import Annotations
+from paxos.typed.codec.caching import cached
+from paxos.typed.codec.class_codec import names_for
+from paxos.typed.codec.classes import describe, is_foreign, type_name
+from paxos.typed.codec.hints import annotated_names
+from paxos.typed.codec.texts import exact
 from paxos.machine.inspection import of_library
 from paxos.machine.statemachine import StateMachine
 from paxos.typed.state import StateSpec

@@ -5,7 +5,7 @@ An *entry* is a key of `Rows`. It begins with its *head*, the encoded fields of 
 Its value is the length of that key. A unique index has the same entries, because a command may have duplicates until it ends.
 """
 cimport cython
-from paxos.machine.codec._objects cimport int_bytes
+from paxos.typed.codec._objects cimport int_bytes
 from paxos.typed.tables._journal cimport Journal
 from paxos.typed.tables._keys cimport decode_key, encode_key
 from paxos.typed.tables._rows cimport Rows

@@ -11,8 +11,8 @@ from datetime import UTC, date, datetime, time
 from decimal import Context, Decimal
 from uuid import UUID, SafeUUID
 
-from paxos.machine.codec.errors import Malformed
-from paxos.machine.codec.texts import brief
+from paxos.typed.codec.errors import Malformed
+from paxos.typed.codec.texts import brief
 
 cdef enum:
     # Checkpoints hold these codes, except for the last two.

@@ -1,7 +1,7 @@
 cimport cython
 from libc.stdint cimport uint64_t
 from paxos.typed._call_limit cimport CallLimit
-from paxos.machine.codec._values cimport Codec
+from paxos.typed.codec._values cimport Codec
 from paxos.typed.tables._journal cimport Journal
 
 # The stub _transaction.pyi explains the class.

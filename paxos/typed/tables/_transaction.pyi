@@ -3,7 +3,7 @@ from typing import Any, Final, Self, TypeVar, final
 
 from typing_extensions import disjoint_base
 
-from paxos.machine.codec._shapes import Shape
+from paxos.typed.codec._shapes import Shape
 from paxos.typed._call_limit import CallLimit
 from paxos.typed.tables._entries import Entries
 from paxos.typed.tables._journal import Journal

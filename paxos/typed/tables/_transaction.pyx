@@ -18,9 +18,9 @@ from cpython.dict cimport PyDict_Next
 from cpython.list cimport PyList_SetSlice
 from cpython.object cimport PyObject
 from libc.stdint cimport uint64_t
-from paxos.machine.codec._objects cimport ContentAccess, access_of, int_bytes
-from paxos.machine.codec._shapes cimport misfit_in_row
-from paxos.machine.codec._values cimport Codec, is_scalar
+from paxos.typed.codec._objects cimport ContentAccess, access_of, int_bytes
+from paxos.typed.codec._shapes cimport misfit_in_row
+from paxos.typed.codec._values cimport Codec, is_scalar
 from paxos.machine._checksums cimport checksum_of_bytes, joined_checksum
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
 from paxos.typed.tables._entries cimport Entries, row_key
@@ -32,10 +32,10 @@ import zlib
 from functools import partial
 from weakref import getweakrefcount
 
-from paxos.machine.codec.classes import describe
-from paxos.machine.codec.errors import Malformed, MissingResource, Unstorable
+from paxos.typed.codec.classes import describe
+from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
 from paxos.typed.tables.row_codec import comes_back_alike
-from paxos.machine.codec.texts import brief, path_text, path_to, with_class
+from paxos.typed.codec.texts import brief, path_text, path_to, with_class
 from paxos.typed.tables._keys import check_zones, encode_bound, has_datetimes
 
 cdef extern from "Python.h":

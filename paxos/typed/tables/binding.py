@@ -6,10 +6,10 @@ import inspect
 import weakref
 from functools import partial
 
-from paxos.machine.codec._shapes import Shape
-from paxos.machine.codec.caching import cached
-from paxos.machine.codec.classes import describe
-from paxos.machine.codec.stored_names import stored_name
+from paxos.typed.codec._shapes import Shape
+from paxos.typed.codec.caching import cached
+from paxos.typed.codec.classes import describe
+from paxos.typed.codec.stored_names import stored_name
 from paxos.machine.statemachine import StateMachine
 from paxos.typed.declarations import rules_of
 from paxos.typed.methods import in_transaction

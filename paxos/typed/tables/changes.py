@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from paxos.errors import listed
-from paxos.machine.codec.classes import type_name
-from paxos.machine.codec.type_texts import ANY, TypeOrder
+from paxos.typed.codec.classes import type_name
+from paxos.typed.codec.type_texts import ANY, TypeOrder
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables.names import (
     ATTRIBUTE,

@@ -19,10 +19,10 @@ from typing import Annotated, Any, Final, Literal, get_args, get_origin
 
 import typing_extensions
 
-from paxos.machine.codec._shapes import Shape
-from paxos.machine.codec.annotations import STANDS_FOR, Annotations, AnnotationSite
-from paxos.machine.codec.caching import cached
-from paxos.machine.codec.classes import (
+from paxos.typed.codec._shapes import Shape
+from paxos.typed.codec.annotations import STANDS_FOR, Annotations, AnnotationSite
+from paxos.typed.codec.caching import cached
+from paxos.typed.codec.classes import (
     MISPLACED_TABLE,
     TABLE,
     class_constants,
@@ -36,9 +36,9 @@ from paxos.machine.codec.classes import (
     own_classes,
     type_name,
 )
-from paxos.machine.codec.errors import IN_THE_BODY, Unstorable
-from paxos.machine.codec.hints import alias_value, annotations_of, choices_of, is_alias, is_type, parsed, resolved
-from paxos.machine.codec.stored_names import stored_name
+from paxos.typed.codec.errors import IN_THE_BODY, Unstorable
+from paxos.typed.codec.hints import alias_value, annotations_of, choices_of, is_alias, is_type, parsed, resolved
+from paxos.typed.codec.stored_names import stored_name
 from paxos.machine.inspection import of_library
 from paxos.machine.statemachine import StateMachine
 from paxos.typed.tables._keys import CODES, DOTS, OR_NONE

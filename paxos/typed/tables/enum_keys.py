@@ -7,8 +7,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from paxos.machine.codec.classes import name_of_member
-from paxos.machine.codec.texts import brief
+from paxos.typed.codec.classes import name_of_member
+from paxos.typed.codec.texts import brief
 
 
 @dataclass(slots=True)

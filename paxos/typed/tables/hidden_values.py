@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from paxos.machine.codec._values import Codec
-from paxos.machine.codec.class_codec import stands_for
-from paxos.machine.codec.errors import Unstorable
-from paxos.machine.codec.texts import parts_of
+from paxos.typed.codec._values import Codec
+from paxos.typed.codec.class_codec import stands_for
+from paxos.typed.codec.errors import Unstorable
+from paxos.typed.codec.texts import parts_of
 
 
 class HiddenValues:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from datetime import datetime
 from typing import Any, Generic, NamedTuple, NoReturn, Self, TypeVar, overload
 
-from paxos.machine.codec.texts import brief
+from paxos.typed.codec.texts import brief
 from paxos.typed.tables._keys import RangeEnd, encode_bound
 from paxos.typed.tables._transaction import RowStore, store_of
 from paxos.typed.tables.table import SortedMapping, end_of

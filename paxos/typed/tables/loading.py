@@ -10,13 +10,13 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from paxos.errors import DuplicateKey, error_text
-from paxos.machine.codec._shapes import ABSENT, row_misfit
-from paxos.machine.codec.caching import cached
-from paxos.machine.codec.class_codec import stands_for
-from paxos.machine.codec.classes import EXTRA, describe, type_name
-from paxos.machine.codec.errors import Malformed, MissingResource, Unstorable
-from paxos.machine.codec.stored_names import stored_name
-from paxos.machine.codec.texts import path_text, path_to, with_class
+from paxos.typed.codec._shapes import ABSENT, row_misfit
+from paxos.typed.codec.caching import cached
+from paxos.typed.codec.class_codec import stands_for
+from paxos.typed.codec.classes import EXTRA, describe, type_name
+from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
+from paxos.typed.codec.stored_names import stored_name
+from paxos.typed.codec.texts import path_text, path_to, with_class
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables._keys import decode_key
 from paxos.typed.tables._rows import Rows

@@ -10,12 +10,12 @@ from typing import Any, Final, TypeVar, get_args
 import msgspec
 from typing_extensions import is_typeddict
 
-from paxos.machine.codec.annotations import AnnotationSite
-from paxos.machine.codec.caching import cached
-from paxos.machine.codec.classes import EXTRA, describe, is_foreign, model_slots, private_defaults, type_name
-from paxos.machine.codec.stored_names import check_stored_names, members_of, retired_of, stored_name
-from paxos.machine.codec.texts import exact
-from paxos.machine.codec.type_texts import ANY, without_aliases
+from paxos.typed.codec.annotations import AnnotationSite
+from paxos.typed.codec.caching import cached
+from paxos.typed.codec.classes import EXTRA, describe, is_foreign, model_slots, private_defaults, type_name
+from paxos.typed.codec.stored_names import check_stored_names, members_of, retired_of, stored_name
+from paxos.typed.codec.texts import exact
+from paxos.typed.codec.type_texts import ANY, without_aliases
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
 from paxos.typed.tables.declared import key_hint, key_type, row_hint

@@ -16,13 +16,13 @@ from typing import Any, Final
 
 import msgspec
 
-from paxos.machine.codec._shapes import ABSENT
-from paxos.machine.codec._values import FIELD_TAG, NO_VALUE, Codec, Layout
-from paxos.machine.codec.bytecode import set_by_constructor
-from paxos.machine.codec.class_codec import ClassCodec, completion_of, resets_of, setter_of, stand_in, stands_for
-from paxos.machine.codec.classes import FIELDS_SET, describe, model_slots, tuple_fields
-from paxos.machine.codec.errors import Malformed, Unknown, Unstorable
-from paxos.machine.codec.stored_names import renames_of, retired_of, stored_name
+from paxos.typed.codec._shapes import ABSENT
+from paxos.typed.codec._values import FIELD_TAG, NO_VALUE, Codec, Layout
+from paxos.typed.codec.bytecode import set_by_constructor
+from paxos.typed.codec.class_codec import ClassCodec, completion_of, resets_of, setter_of, stand_in, stands_for
+from paxos.typed.codec.classes import FIELDS_SET, describe, model_slots, tuple_fields
+from paxos.typed.codec.errors import Malformed, Unknown, Unstorable
+from paxos.typed.codec.stored_names import renames_of, retired_of, stored_name
 from paxos.typed.tables.hidden_values import HiddenValues
 
 _ID_BYTES, _TAG_BYTES = 4, 2

@@ -11,10 +11,10 @@ import functools
 import inspect
 from typing import Annotated, Any, Final, Literal, get_args, get_origin
 
-from paxos.machine.codec._shapes import Misfit, Shape, row_misfit
-from paxos.machine.codec.annotations import ANY_NAME, Annotations, AnnotationSite
-from paxos.machine.codec.classes import Description, describe, type_name
-from paxos.machine.codec.urls import with_url_class
+from paxos.typed.codec._shapes import Misfit, Shape, row_misfit
+from paxos.typed.codec.annotations import ANY_NAME, Annotations, AnnotationSite
+from paxos.typed.codec.classes import Description, describe, type_name
+from paxos.typed.codec.urls import with_url_class
 
 _SITE: Final = AnnotationSite("a row", False)
 _ANY: Final = Shape("Any")

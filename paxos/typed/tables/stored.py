@@ -7,10 +7,10 @@ from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 
-from paxos.machine.codec.classes import describe
-from paxos.machine.codec.errors import Unstorable
-from paxos.machine.codec.stored_names import stored_name
-from paxos.machine.codec.texts import path_to
+from paxos.typed.codec.classes import describe
+from paxos.typed.codec.errors import Unstorable
+from paxos.typed.codec.stored_names import stored_name
+from paxos.typed.codec.texts import path_to
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables._entries import Entries
 from paxos.typed.tables._journal import ATTRIBUTES

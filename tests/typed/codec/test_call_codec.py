@@ -35,9 +35,9 @@ from typing_extensions import TypeAliasType, override
 
 import paxos
 from marks import nightly, proofs
-from paxos.machine.codec._values import crowd_together
-from paxos.machine.codec.containers import CONTAINERS
-from paxos.machine.codec.leaves import LEAVES, leaf_of
+from paxos.typed.codec._values import crowd_together
+from paxos.typed.codec.containers import CONTAINERS
+from paxos.typed.codec.leaves import LEAVES, leaf_of
 from paxos.recipes import Dict
 from paxos.testing import SimCluster
 from paxos.typed.commands import command_in

@@ -3,12 +3,12 @@
 import enum
 
 from cpython.object cimport Py_TYPE
-from paxos.machine.codec._cache cimport Cache
+from paxos.typed.codec._cache cimport Cache
 
-from paxos.machine.codec.classes import describe, is_value, name_in_checksums
-from paxos.machine.codec.errors import Unstorable
-from paxos.machine.codec.leaves import leaf_of
-from paxos.machine.codec.stored_names import renames_of
+from paxos.typed.codec.classes import describe, is_value, name_in_checksums
+from paxos.typed.codec.errors import Unstorable
+from paxos.typed.codec.leaves import leaf_of
+from paxos.typed.codec.stored_names import renames_of
 
 cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)

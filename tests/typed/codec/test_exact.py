@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 import paxos
 from drawn_values import LEAVES, STYLES, Arguments, Drawn, Values, restored, rounds, snapshot_of
 from other_pythons import OTHERS, output_of
-from paxos.machine.codec._checksum import Checksum
-from paxos.machine.codec.class_codec import ClassCodec
+from paxos.typed.codec._checksum import Checksum
+from paxos.typed.codec.class_codec import ClassCodec
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables._transaction import store_of
 from paxos.typed.tables.row_codec import BareCodec, RowCodec

@@ -7,12 +7,12 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from paxos.machine.codec._checksum import Checksum
-from paxos.machine.codec._objects import attributes
-from paxos.machine.codec._shapes import ABSENT
-from paxos.machine.codec.classes import STORED_FIELDS, name_in_checksums, name_of_member, type_name
-from paxos.machine.codec.errors import Unstorable
-from paxos.machine.codec.leaves import leaf_of
+from paxos.typed.codec._checksum import Checksum
+from paxos.typed.codec._objects import attributes
+from paxos.typed.codec._shapes import ABSENT
+from paxos.typed.codec.classes import STORED_FIELDS, name_in_checksums, name_of_member, type_name
+from paxos.typed.codec.errors import Unstorable
+from paxos.typed.codec.leaves import leaf_of
 
 _CHECKSUM_STEPS: Final = 1 << 14  # for the checksum of a value
 _SHORT_CHARS: Final = 40  # characters of a value in a message

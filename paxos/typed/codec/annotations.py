@@ -16,14 +16,14 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar
 
 import typing_extensions
 
-from paxos.machine.codec._shapes import Shape
-from paxos.machine.codec.classes import MISPLACED_TABLE, Description, describe, is_foreign, is_table, type_name
-from paxos.machine.codec.errors import Unstorable
-from paxos.machine.codec.hints import alias_value, annotations_of, bounds_of, is_alias, is_unpacked
-from paxos.machine.codec.leaves import leaf_of
-from paxos.machine.codec.stored_names import retired_of
-from paxos.machine.codec.texts import exact
-from paxos.machine.codec.urls import with_url_class
+from paxos.typed.codec._shapes import Shape
+from paxos.typed.codec.classes import MISPLACED_TABLE, Description, describe, is_foreign, is_table, type_name
+from paxos.typed.codec.errors import Unstorable
+from paxos.typed.codec.hints import alias_value, annotations_of, bounds_of, is_alias, is_unpacked
+from paxos.typed.codec.leaves import leaf_of
+from paxos.typed.codec.stored_names import retired_of
+from paxos.typed.codec.texts import exact
+from paxos.typed.codec.urls import with_url_class
 
 _SETS: Final = (set, frozenset)
 #: Classes whose objects the codec writes without a layout.

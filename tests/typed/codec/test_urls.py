@@ -11,8 +11,8 @@ import pydantic
 import pytest
 
 import paxos
-from paxos.machine.codec.class_codec import ClassCodec
-from paxos.machine.codec.errors import Malformed, MissingResource
+from paxos.typed.codec.class_codec import ClassCodec
+from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.testing import SimCluster
 
 PROGRAM = """

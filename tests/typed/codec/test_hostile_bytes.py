@@ -18,7 +18,7 @@ import pytest
 
 import paxos
 from drawn_values import STYLES, Arguments, Drawn, restored, rounds, snapshot_with
-from paxos.machine.codec.errors import Malformed, MissingResource
+from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.typed.declarations import rules_of
 from paxos.typed.outcomes import refused
 from paxos.typed.tables._transaction import store_of

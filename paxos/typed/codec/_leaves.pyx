@@ -6,14 +6,14 @@ from cpython.long cimport PyLong_AsUnsignedLongLongMask
 from cpython.object cimport PyObject_GenericSetAttr, PyTypeObject
 from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memcpy
-from paxos.machine.codec._cache cimport Cache
+from paxos.typed.codec._cache cimport Cache
 
 import decimal
 import struct
 import uuid
 
-from paxos.machine.codec import leaves
-from paxos.machine.codec.leaves import zone_bytes, zone_from
+from paxos.typed.codec import leaves
+from paxos.typed.codec.leaves import zone_bytes, zone_from
 
 cdef extern from "Python.h":
     object PyType_GenericAlloc(PyTypeObject *kind, Py_ssize_t items)

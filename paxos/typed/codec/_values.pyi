@@ -3,8 +3,8 @@ from typing import Any, Final, final
 
 from typing_extensions import disjoint_base
 
-from paxos.machine.codec._shapes import Shape
-from paxos.machine.codec.containers import Container
+from paxos.typed.codec._shapes import Shape
+from paxos.typed.codec.containers import Container
 
 FIELD_TAG: Final[bytes]
 """In a row, the first byte of the tag of a field."""
@@ -62,7 +62,7 @@ def crowd_together(hashes: list[int], in_set: bool) -> bool:
 class Codec:
     """Writes and reads values. Any thread may use it. Writing raises Unstorable; reading raises Malformed or MissingResource.
 
-    A subclass says which classes exist: see :class:`paxos.machine.codec.class_codec.ClassCodec`.
+    A subclass says which classes exist: see :class:`paxos.typed.codec.class_codec.ClassCodec`.
     """
 
     hiding: tuple[bytes, ...]

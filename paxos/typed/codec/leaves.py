@@ -18,8 +18,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from paxos.machine.codec.errors import Malformed, MissingResource, Unstorable
-from paxos.machine.codec.urls import core_name, stand_ins, url_classes
+from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
+from paxos.typed.codec.urls import core_name, stand_ins, url_classes
 
 _TIME: Final = struct.Struct("<BBBIB")  # the last byte is the fold
 _TIMEDELTA: Final = struct.Struct("<iII")

@@ -10,8 +10,8 @@ import types
 from collections.abc import Iterator
 from typing import Any, Final
 
-from paxos.machine.codec.caching import cached
-from paxos.machine.codec.classes import is_foreign, own_classes, written_defaults
+from paxos.typed.codec.caching import cached
+from paxos.typed.codec.classes import is_foreign, own_classes, written_defaults
 
 _CONSTRUCTORS: Final = ("__init__", "__post_init__", "__attrs_post_init__", "model_post_init")
 

@@ -17,10 +17,10 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from paxos.machine.codec._shapes import Shape
-from paxos.machine.codec._values import Codec, Layout, set_attribute
-from paxos.machine.codec.caching import cached
-from paxos.machine.codec.classes import (
+from paxos.typed.codec._shapes import Shape
+from paxos.typed.codec._values import Codec, Layout, set_attribute
+from paxos.typed.codec.caching import cached
+from paxos.typed.codec.classes import (
     EXTRA,
     FIELDS_SET,
     PRIVATE,
@@ -32,12 +32,12 @@ from paxos.machine.codec.classes import (
     tuple_fields,
     type_name,
 )
-from paxos.machine.codec.containers import CONTAINERS
-from paxos.machine.codec.errors import Malformed, Undeclared, Unknown, Unstorable
-from paxos.machine.codec.leaves import leaf_of
-from paxos.machine.codec.stored_names import renames_of, retired_of, stored_name
-from paxos.machine.codec.texts import brief
-from paxos.machine.codec.urls import allows, stand_ins
+from paxos.typed.codec.containers import CONTAINERS
+from paxos.typed.codec.errors import Malformed, Undeclared, Unknown, Unstorable
+from paxos.typed.codec.leaves import leaf_of
+from paxos.typed.codec.stored_names import renames_of, retired_of, stored_name
+from paxos.typed.codec.texts import brief
+from paxos.typed.codec.urls import allows, stand_ins
 
 #: Classes that need no annotation.
 _ALWAYS: Final = (

@@ -16,9 +16,9 @@ from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_New, PyTuple_SET_ITEM
 from cpython.unicode cimport PyUnicode_DATA, PyUnicode_DecodeUTF8
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcmp, memcpy, memmove
-from paxos.machine.codec._cache cimport Cache
-from paxos.machine.codec._leaves cimport decode_leaf, encode_leaf
-from paxos.machine.codec._objects cimport ContentAccess, access_of, int_bytes
+from paxos.typed.codec._cache cimport Cache
+from paxos.typed.codec._leaves cimport decode_leaf, encode_leaf
+from paxos.typed.codec._objects cimport ContentAccess, access_of, int_bytes
 
 import json
 from collections import defaultdict, deque
@@ -28,9 +28,9 @@ from fractions import Fraction
 
 import msgspec
 
-from paxos.machine.codec import _shapes, classes, containers, leaves
-from paxos.machine.codec.errors import Malformed, MissingResource, Unknown, Unstorable
-from paxos.machine.codec.set_order import in_order
+from paxos.typed.codec import _shapes, classes, containers, leaves
+from paxos.typed.codec.errors import Malformed, MissingResource, Unknown, Unstorable
+from paxos.typed.codec.set_order import in_order
 
 cdef extern from "Python.h":
     object PyType_GenericAlloc(PyTypeObject *kind, Py_ssize_t items)

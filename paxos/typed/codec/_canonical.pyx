@@ -6,7 +6,7 @@ from libc.stdint cimport uint8_t, uint64_t
 
 from hashlib import sha256
 
-from paxos.machine.codec.errors import Malformed
+from paxos.typed.codec.errors import Malformed
 
 cdef enum:
     # The same bytes as in _values.pyx

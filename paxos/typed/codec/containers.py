@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
-from paxos.machine.codec.errors import Unstorable
+from paxos.typed.codec.errors import Unstorable
 
 _PIECE_BYTES: Final = 1 << 16  # buffers are split into items of this many bytes
 

@@ -12,7 +12,7 @@ import itertools
 from collections.abc import Iterable
 from typing import Any, Final, get_args
 
-from paxos.machine.codec.caching import cached
+from paxos.typed.codec.caching import cached
 
 _MODULE: Final = "pydantic.networks"
 

@@ -7,12 +7,12 @@ from cpython.object cimport PyObject
 from cpython.unicode cimport PyUnicode_DATA, PyUnicode_KIND
 from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memcpy
-from paxos.machine.codec._leaves cimport encode_leaf
-from paxos.machine.codec._objects cimport ContentAccess, access_of, int_bytes
+from paxos.typed.codec._leaves cimport encode_leaf
+from paxos.typed.codec._objects cimport ContentAccess, access_of, int_bytes
 
-from paxos.machine.codec import classes
-from paxos.machine.codec.classes import OLD_MEMBER_NAMES, name_of_member, type_name
-from paxos.machine.codec.errors import Unstorable
+from paxos.typed.codec import classes
+from paxos.typed.codec.classes import OLD_MEMBER_NAMES, name_of_member, type_name
+from paxos.typed.codec.errors import Unstorable
 
 cdef dict RENAMED = OLD_MEMBER_NAMES
 

@@ -26,10 +26,10 @@ import pytest
 import paxos
 from drawn_values import restored, snapshot_of
 from paxos.machine._checksums import checksum_of
-from paxos.machine.codec._checksum import Checksum
-from paxos.machine.codec.class_codec import ClassCodec
-from paxos.machine.codec.classes import type_name
-from paxos.machine.codec.texts import exact
+from paxos.typed.codec._checksum import Checksum
+from paxos.typed.codec.class_codec import ClassCodec
+from paxos.typed.codec.classes import type_name
+from paxos.typed.codec.texts import exact
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables.stored import held_by
 from same_values import difference

@@ -20,12 +20,12 @@ from typing import Annotated, Any, ClassVar, Final
 
 import msgspec
 
-from paxos.machine.codec.caching import cached
-from paxos.machine.codec.containers import CONTAINERS, Container
-from paxos.machine.codec.errors import Unstorable
-from paxos.machine.codec.hints import alias_value, annotations_of, is_alias, resolved
-from paxos.machine.codec.leaves import leaf_of
-from paxos.machine.codec.urls import core_name, with_url_class
+from paxos.typed.codec.caching import cached
+from paxos.typed.codec.containers import CONTAINERS, Container
+from paxos.typed.codec.errors import Unstorable
+from paxos.typed.codec.hints import alias_value, annotations_of, is_alias, resolved
+from paxos.typed.codec.leaves import leaf_of
+from paxos.typed.codec.urls import core_name, with_url_class
 
 #: The slot in which a pydantic model has the names of the fields that were given.
 FIELDS_SET: Final = "__pydantic_fields_set__"

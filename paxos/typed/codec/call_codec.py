@@ -14,11 +14,11 @@ from itertools import groupby
 from operator import eq
 from typing import Any, Final
 
-from paxos.machine.codec._shapes import first_misfit
-from paxos.machine.codec._values import Layout, crowd_together
-from paxos.machine.codec.class_codec import FACTORIES, ClassCodec, read_layout
-from paxos.machine.codec.errors import Unstorable
-from paxos.machine.codec.texts import parts_of
+from paxos.typed.codec._shapes import first_misfit
+from paxos.typed.codec._values import Layout, crowd_together
+from paxos.typed.codec.class_codec import FACTORIES, ClassCodec, read_layout
+from paxos.typed.codec.errors import Unstorable
+from paxos.typed.codec.texts import parts_of
 
 #: Characters. A call has the name of an attribute once, but a row and a fingerprint repeat it for each object.
 MAX_NAME_CHARS: Final = 128

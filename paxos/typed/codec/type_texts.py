@@ -9,10 +9,10 @@ from collections import abc
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
-from paxos.machine.codec.classes import type_name
-from paxos.machine.codec.containers import CONTAINERS
-from paxos.machine.codec.hints import parsed
-from paxos.machine.codec.leaves import LEAVES
+from paxos.typed.codec.classes import type_name
+from paxos.typed.codec.containers import CONTAINERS
+from paxos.typed.codec.hints import parsed
+from paxos.typed.codec.leaves import LEAVES
 
 ANY: Final = "Any"
 _QUOTED: Final = re.compile(r"""'(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*"|<[^<>]*>""")

@@ -6,7 +6,7 @@ from datetime import date
 from typing import Any, Final
 from uuid import UUID
 
-from paxos.machine.codec._checksum import Checksum
+from paxos.typed.codec._checksum import Checksum
 
 _CHECKSUM_STEPS: Final = 1 << 16  # for the checksum of one item
 #: Items of these classes are sorted by their values.

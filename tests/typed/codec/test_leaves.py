@@ -16,11 +16,11 @@ from uuid import UUID, SafeUUID
 import pytest
 
 from drawn_values import PARIS, rounds
-from paxos.machine.codec._leaves import encode_leaf
-from paxos.machine.codec._objects import attributes
-from paxos.machine.codec.class_codec import ClassCodec
-from paxos.machine.codec.errors import Malformed
-from paxos.machine.codec.leaves import Leaf, zone_bytes, zone_from
+from paxos.typed.codec._leaves import encode_leaf
+from paxos.typed.codec._objects import attributes
+from paxos.typed.codec.class_codec import ClassCodec
+from paxos.typed.codec.errors import Malformed
+from paxos.typed.codec.leaves import Leaf, zone_bytes, zone_from
 from paxos.typed.tables.row_codec import RowCodec
 
 LEAF = 0x8C

@@ -1,6 +1,6 @@
 cimport cython
 from cpython.object cimport PyObject
-from paxos.machine.codec._cache cimport Cache
+from paxos.typed.codec._cache cimport Cache
 
 # The stub _values.pyi explains the classes.
 @cython.final

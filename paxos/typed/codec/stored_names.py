@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 
 from typing_extensions import is_typeddict
 
-from paxos.machine.codec.classes import STORED_FIELDS, STORED_NAME, type_name
+from paxos.typed.codec.classes import STORED_FIELDS, STORED_NAME, type_name
 
 C = TypeVar("C", bound=type)
 

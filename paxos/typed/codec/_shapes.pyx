@@ -2,12 +2,12 @@
 """Checks values against annotations. See the stub _shapes.pyi."""
 cimport cython
 from cpython.object cimport Py_TYPE, PyObject
-from paxos.machine.codec._objects cimport ContentAccess, access_of
+from paxos.typed.codec._objects cimport ContentAccess, access_of
 
 from enum import EnumType
 
-from paxos.machine.codec.classes import is_foreign
-from paxos.machine.codec.leaves import leaf_of
+from paxos.typed.codec.classes import is_foreign
+from paxos.typed.codec.leaves import leaf_of
 
 cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)
