@@ -344,7 +344,7 @@ class NodeRuntime:
             lease=s.lease_ns / 1e9, formed=s.formed, chosen=s.chosen or group.recovery.chosen_at_start,
             members_version=members.version,
             member_role=own.role if own is not None and group.state.outside is None else "none",
-            applied=group.applied + 1, commits=s.commits, checksum=group.applier.checksum,
+            applied=group.applied + 1, commits=s.commits, checksum=group.applier.chain or 0,
             log_writes=s.log_writes, log_bytes=s.log_bytes,
             log_records=s.log_records, log_seconds=s.log_ns / 1e9,
             log_mode=s.log_mode, first_instance=s.first_instance, log_segments=s.log_segments,

@@ -812,5 +812,5 @@ class Cluster:
             if side is None:
                 return False
             status = replica.status(group)
-            states.add((status.chosen, status.chain, side.applied + 1, side.applier.checksum))
+            states.add((status.chosen, status.chain, side.applied + 1, side.applier.chain or 0))
         return len(states) == 1 and next(iter(states))[0] == next(iter(states))[2]

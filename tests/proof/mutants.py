@@ -707,9 +707,9 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "chain-unknown-taken-for-nought",
         "19: a checkpoint is made although its chain checksum is not known",
-        "group/applying/applier.py:chain",
-        "self.checksum if self.chained else None",
-        "self.checksum",
+        "group/applying/applier.py:started",
+        "if chain:",
+        "if True:",
         hunt="test group/test_group.py::test_an_unknown_chain_checksum_stays_unknown_until_the_next_instance",
     ),
     # -- the end of a segment

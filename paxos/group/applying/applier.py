@@ -24,7 +24,7 @@ from paxos.group.system.records import NO_STATE, Check
 from paxos.machine.statemachine import StateMachine
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._receiver import Receiver
-from paxos.native.engine.engine_events import UNKNOWN_CODE, EngineEvent, Settled
+from paxos.native.engine.engine_events import UNKNOWN_CODE, EngineEvent, Intake, Settled
 
 T = TypeVar("T")
 
@@ -32,6 +32,8 @@ T = TypeVar("T")
 TURN_NS: Final = 10_000_000
 #: Take the digests for a mirror only if that costs less than this many ns: the purpose of a mirror is to avoid pauses.
 QUICK_DIGEST_NS: Final = 25_000_000
+
+_IN_ORDER: Final = Intake.GENERAL, Intake.FAST
 
 LEFT_BEHIND: Final = (
     "the node closes, but %s has not returned within %g s. It still runs in its thread: do not use this state "
@@ -53,8 +55,8 @@ class Applier(Receiver):
 
     # A node may have thousands of groups. Slots pack the attributes into few cache lines.
     __slots__ = (
-        "_alarms", "_claimed", "_engine", "_proof", "_proposals", "_rewinding", "_unanswered",
-        "failures", "machines", "marked", "restores", "state", "suspended", "thread",
+        "_alarms", "_claimed", "_engine", "_proof", "_proposals", "_unanswered",
+        "failures", "machines", "marked", "restores", "state", "thread",
     )  # fmt: skip
 
     def __init__(
@@ -87,10 +89,7 @@ class Applier(Receiver):
         self._proof: tuple[int, float, int] | None = None
         #: How often the state machines were restored from a checkpoint.
         self.restores = 0
-        self._rewinding = False  # whether the engine may still deliver instances that it queued before the rewind
         self._unanswered: dict[int, Settled] = {}  # this node's proposals in deferred instances; see `pass_over`
-        #: Whether the group ignores the instances that the engine delivers; see :mod:`paxos.group.applying.recovery`.
-        self.suspended = False
         #: The worker thread that is currently running a state machine method, or None.
         self.thread: threading.Thread | None = None
         #: The same object as ``machines`` if a state machine has marks, else None.
@@ -141,7 +140,7 @@ class Applier(Receiver):
 
     def suspend(self) -> None:
         """Stops applying delivered instances, because the next ones to apply are, or may soon be, trimmed from the log."""
-        self.suspended, self.fast_path = True, False
+        self.intake = Intake.SUSPENDED
         self._engine.poke()
 
     def pass_over(self, instance: int, settled: Settled) -> None:
@@ -155,7 +154,7 @@ class Applier(Receiver):
 
     def continue_from(self, instance: int) -> None:
         """Ends a suspension. The engine delivers the values again from ``instance`` on."""
-        self.suspended, self._rewinding = False, True
+        self.intake = Intake.REWINDING
         self._engine.deliver_after(instance - 1)
 
     # -- a state on disk
@@ -163,7 +162,7 @@ class Applier(Receiver):
     def go_to_marks(self, *, at_start: bool = False) -> None:
         """Sets the applied position to the marks of the stored states. Call this after opening them."""
         last = self.machines.last.values()
-        self.applied, self.chained = min(last), False
+        self.applied, self.chain = min(last), None
         self._claimed = max(last) if at_start else min(self._claimed, max(last))
         self.machines.results.jump_to(self.applied + 1)
 
@@ -202,13 +201,13 @@ class Applier(Receiver):
             self.apply_batch is not None
             and self.state.serves
             and self.machines.agreed.fast_path
-            and not self._rewinding
+            and self.intake in _IN_ORDER
             and not self.machines.half_restored
         ):
-            if self.suspended or self._unanswered or (self.marked is not None and not self.marked.fast_path):
+            if self._unanswered or (self.marked is not None and not self.marked.fast_path):
                 return
             self.since = max(self.machines.last.values())
-            self.fast_path = self.machines.skips.last <= self.applied
+            self.intake = Intake.FAST if self.machines.skips.last <= self.applied else Intake.GENERAL
             if self.machines.is_typed:
                 return  # a commit has its own callers, keys and time
             system = self.machines.system
@@ -220,15 +219,11 @@ class Applier(Receiver):
             else:
                 self.after_stamp = agreed.keys.forget if agreed.keys else None  # only the general path adds keys
 
-    def close_fast_path(self) -> None:
-        """Makes the next instances arrive as events."""
-        self.fast_path = False
-
     def _commit(self, instance: int, chain: int, values: list[bytes], results: list[object]) -> None:
         """Commits an instance that the fast path has applied to a state machine with marks."""
         assert self.marked is not None
         if not self.marked.commit_applied(instance, chain, values, results):
-            self.fast_path = False
+            self.close_fast_path()
 
     def raised(
         self, instance: int, values: list[bytes], index: int | None, error: BaseException, settled: Settled
@@ -249,7 +244,7 @@ class Applier(Receiver):
         if instance <= self.applied:
             self._end_without_results(settled)
             return
-        if self._rewinding and instance > self.applied + 1:
+        if instance > self.applied + 1 and self.intake is Intake.REWINDING:
             self.pass_over(instance, settled)  # the engine delivers this instance again
             return
         self.applying = True
@@ -271,9 +266,9 @@ class Applier(Receiver):
             self._proposals.settle(seq, code)
 
     def _applied(self, instance: int, chain: int, results: Sequence[Sequence[object]], settled: Settled) -> None:
-        self.applied = instance
-        self._rewinding = False
-        self.checksum, self.chained = chain, True
+        self.applied, self.chain = instance, chain
+        if self.intake is Intake.REWINDING:
+            self.intake = Intake.GENERAL
         if self.marked is not None:
             self._note_progress()
         if self._unanswered:
@@ -319,7 +314,6 @@ class Applier(Receiver):
         """Applies values again, if the group has stopped only to wait for a skip in ``instance`` (rule 33)."""
         has_other_cause = self.state.tombstoned or self.state.cause.resumes_from != instance + 1
         if not has_other_cause and self.machines.end_hold():
-            self._rewinding = True
             self.state.change(StateChange.RESUME)
             self.suspend()  # the instances that the group has dropped may have left the log
 
@@ -352,11 +346,6 @@ class Applier(Receiver):
     def by_id(self) -> dict[int, StateMachine]:
         """The state machines, including those of the library."""
         return self.machines.machines
-
-    @property
-    def chain(self) -> int | None:
-        """The chain checksum after the last applied instance. None: the checksum is not known."""
-        return self.checksum if self.chained else None
 
     def unproven(self) -> bool:
         """Returns whether checksums may still prove the state wrong (rule 19). Any thread may call it.
@@ -419,15 +408,15 @@ class Applier(Receiver):
     def started(self, chain: int) -> None:
         """Sets the chain checksum after the last applied instance, as read from the log. 0: the log does not have it."""
         if chain:
-            self.checksum, self.chained = chain, True
+            self.chain = chain
 
     def restored(self, manifest: Manifest) -> None:
         """Call this after the state machines have restored a checkpoint."""
         last = manifest.instance - 1
         self.machines.last.update({id_: max(instance, last) for id_, instance in self.machines.last.items()})
-        self.fast_path = False
+        self.close_fast_path()
         if min(self.machines.last.values()) == last:
-            self.applied, self.checksum, self.chained = last, manifest.chain, True
+            self.applied, self.chain = last, manifest.chain
         for instance in [instance for instance in self._unanswered if instance <= self.applied]:
             self._end_without_results(self._unanswered.pop(instance))
         self.machines.results.jump_to(self.applied + 1)
@@ -437,7 +426,8 @@ class Applier(Receiver):
             self._alarms.log(
                 logging.WARNING, "a checkpoint has replaced the failed state, so this node applies values again"
             )
-            self._rewinding = True
+            if not self.suspended:
+                self.intake = Intake.REWINDING
             self.machines.forget_failure()
             self.state.change(StateChange.RESUME)
             self._engine.deliver_after(self.applied)  # the failed group has dropped the later instances

@@ -38,7 +38,7 @@ from paxos.group.tasks.background import Background, Guard, Workers
 from paxos.kernel import show_in_top
 from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
-from paxos.native.engine.engine_events import Chosen, ChunkFailed, EngineEvent, Settled
+from paxos.native.engine.engine_events import Chosen, ChunkFailed, EngineEvent, Intake, Settled
 
 T = TypeVar("T")
 
@@ -217,7 +217,8 @@ class ThreadApplier(Applier):
         done: Callable[[T | None, BaseException | None], object],
         progress: Callable[[], int] = int,
     ) -> None:
-        self.applying, self.fast_path = True, False
+        self.close_fast_path()
+        self.applying = True
         self._progress = progress
         self._begun = self._engine.now()
 
@@ -234,7 +235,8 @@ class ThreadApplier(Applier):
             if self.state.closed:
                 # The checksum may include an instance that `applied` will never reach, so no replay could reproduce it.
                 self.machines.results.void()
-                self.suspended |= self.state.needs_checkpoint  # no last checkpoint may store a half restored state
+                if self.state.needs_checkpoint:  # no last checkpoint may store a half restored state
+                    self.intake = Intake.SUSPENDED
                 return
             try:
                 done(result, error)

@@ -25,10 +25,9 @@ cdef class Callers:
     cdef Wakeups answer_any(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count)
 
 cdef class Receiver:
-    cdef public bint fast_path
+    cdef public object intake
     cdef public bint applying
-    cdef public bint chained
-    cdef public uint32_t checksum
+    cdef public object chain
     cdef public int64_t applied
     cdef public int64_t since
     cdef public int64_t busy

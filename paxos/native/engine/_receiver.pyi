@@ -10,7 +10,7 @@ from paxos.machine._checksums import Tally
 from paxos.native.engine._meter import Meter
 from paxos.native.engine._running import RunningCall
 from paxos.native.engine._timeline import Timeline
-from paxos.native.engine.engine_events import GivenRequest, Settled
+from paxos.native.engine.engine_events import GivenRequest, Intake, Settled
 
 __test__: dict[str, str]
 _E = TypeVar("_E", bound=BaseException)
@@ -68,15 +68,19 @@ class Receiver:
         running: RunningCall,
     ) -> None:  # fmt: skip
         """``tally`` gets all results. ``commits`` is the ``CommitApplier`` of a typed group."""
-    #: Whether the next chosen instance may take the fast path. False while something else has to happen first.
-    fast_path: bool
+    intake: Intake
+    @property
+    def fast_path(self) -> bool: ...
+    @property
+    def suspended(self) -> bool: ...
+    def close_fast_path(self) -> None:
+        """Makes the next instances arrive as events."""
     #: True while a method of the state machines is running.
     applying: bool
     #: The last instance that all state machines have applied.
     applied: int
-    checksum: int
-    #: Whether ``checksum`` is the chain checksum after instance ``applied``.
-    chained: bool
+    #: The chain checksum after the instance ``applied``, or None if it is not known.
+    chain: int | None
     #: A state machine may have applied this instance before the process started, but no later one.
     since: int
     #: For how many ns this process has applied instances of the group.

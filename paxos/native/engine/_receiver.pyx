@@ -38,6 +38,8 @@ from paxos.native.engine import _running, engine_events
 
 cdef uint32_t FIRST_RESERVED_ID = statemachine.FIRST_RESERVED_ID
 cdef uint32_t JSON_KIND = 0x1101    # the first bytes of a JSON-encoded record; see group/system/records.py
+cdef object FAST = engine_events.Intake.FAST, GENERAL = engine_events.Intake.GENERAL
+cdef object SUSPENDED = engine_events.Intake.SUSPENDED
 cdef object GivenRequest = engine_events.GivenRequest, RequestEnd = engine_events.RequestEnd
 cdef int64_t UNLOGGED_INSTANCE = _running.UNLOGGED_INSTANCE
 cdef Meter UNUSED = Meter()         # a placeholder, so that compiled code need not check for None
@@ -216,6 +218,7 @@ cdef class Receiver:
 
     def __init__(self, Callers callers not None, Timeline timeline not None, Tally tally not None, commits, after_values,
                  RunningCall running not None):
+        self.intake = GENERAL
         self.running = running
         self.after_values = after_values
         self.tally = tally
@@ -247,6 +250,18 @@ cdef class Receiver:
         self.callers.applied(self.begun, self.ended, count)
         return results
 
+    @property
+    def fast_path(self):
+        return self.intake is FAST
+
+    @property
+    def suspended(self):
+        return self.intake is SUSPENDED
+
+    def close_fast_path(self):
+        if self.intake is FAST:
+            self.intake = GENERAL
+
     def give_requests_to(self, inbox, run):
         self.inbox, self.run_requests = inbox, run
 
@@ -267,7 +282,7 @@ cdef class Receiver:
         return result
 
     cdef bint takes(self, const Event *e) noexcept:
-        return (self.fast_path and <int64_t>e.instance == self.applied + 1 and <int64_t>e.instance > self.since
+        return (self.intake is FAST and <int64_t>e.instance == self.applied + 1 and <int64_t>e.instance > self.since
                 and <int64_t>e.instance != self.running.suspect
                 and <int64_t>e.instance != self.tally.stop_at and _only_for(e, self.machine, self.calls is not None))
 
@@ -338,8 +353,7 @@ cdef class Receiver:
         self.running.leave(outer)
         self.applying = False
         self.applied = <int64_t>e.instance
-        self.checksum = <uint32_t>e.a
-        self.chained = True
+        self.chain = <uint32_t>e.a
         now = clock_now(&d.clock)
         self.busy += now - begun
         meter.ran(begun, now)
@@ -495,7 +509,7 @@ cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict recei
                 continue
             if part is None and type(item) is GivenRequest:
                 receiver = receivers.get(group)
-                if receiver is not None and receiver.fast_path and receiver.inbox is not None:
+                if receiver is not None and receiver.intake is FAST and receiver.inbox is not None:
                     receiver.inbox.append(item)
                     leaders = leaders or {}
                     leaders[group] = receiver

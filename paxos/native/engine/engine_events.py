@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Sequence
 from typing import Literal
 
@@ -155,3 +156,16 @@ class LogMessage(EngineEvent):
     text: str
     #: The kind of the alarm to raise, or None.
     alarm: Literal["disk-full", "log-lost", "value-too-large", "old-copy", "newer-members", "clock-wrong"] | None
+
+
+class Intake(enum.Enum):
+    """The state of an applier: how it takes the chosen instances that the engine delivers."""
+
+    #: Compiled code applies them, without any event.
+    FAST = enum.auto()
+    #: They arrive as events, because other work is due between them.
+    GENERAL = enum.auto()
+    #: It passes over them, while it restores a state or replays files. REWINDING comes next.
+    SUSPENDED = enum.auto()
+    #: The engine delivers again from an earlier instance. Later ones may still come first, and are passed over.
+    REWINDING = enum.auto()

@@ -48,7 +48,7 @@ DEADLINE = 60.0
 def job_of(node: paxos.Node, path: Path, factory: Any, **options: Any) -> MirrorJob:
     """A job for everything that the node has applied so far."""
     status = node._engine.group(0).status()  # type: ignore[attr-defined]
-    applied, chain = node._calls.group.applied + 1, node._calls.group.applier.checksum
+    applied, chain = node._calls.group.applied + 1, node._calls.group.applier.chain
     cut = Cut(applied, chain, bytes.fromhex(status.signature), b"members")
     return MirrorJob(str(path), status.node_id, status.incarnation, cut, factory, **options)
 

@@ -18,7 +18,7 @@ from paxos.group.group import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.records import CALLS_ID, SKIPS_ID, SYSTEM_ID, Calls
-from paxos.native.engine.engine_events import Chosen, LeaderChanged
+from paxos.native.engine.engine_events import Chosen, Intake, LeaderChanged
 from paxos.native.protocol._codec import checksum
 from scripted_engine import node
 
@@ -171,7 +171,7 @@ def test_batches_have_the_same_effect_on_both_paths(make_engines: MakeEngines) -
             [two, batch(2, 1, b"e"), one, batch(3, 4, b"f"), (0, [b"g"])],
         ):
             callers = in_one_instance(s, id_, *chunks)
-            side.applier.fast_path = id_ == 1
+            side.applier.intake = Intake.FAST if id_ == 1 else Intake.GENERAL
             events = s.take().get(id_)
             assert (events is None) == (id_ == 1)
             side.handle(events or (), Mock())
@@ -254,7 +254,7 @@ def test_a_group_applies_nothing_ahead_of_a_skip(make_engines: MakeEngines, mach
         c.start()
         c.propose(c.wait_leader(), b"first")
         side = group_of(c.running[1], 0)
-        side.applier.applied, side.applier.fast_path = c.last(1), True
+        side.applier.applied, side.applier.intake = c.last(1), Intake.FAST
     engine, before = side.engine, side.applied
     engine.submit(0, [b"a"], engine.now() + HOUR_NS)
     c.until(lambda: engine.status().delivered == before + 2, [1])
