@@ -68,13 +68,13 @@ class Changes:
     def _other_values(self) -> Iterator[str]:
         traits = {trait for each in self._old.values() if each.in_state for trait in each.traits}
         for kind in sorted(self._old.keys() & self._new.keys()):
-            owners = {each.default: name for name, each in self._old[kind].parts.items()}
-            for name, now in self._new[kind].parts.items():
-                if stored_by_value(kind, now.default) in traits and owners.get(now.default, name) != name:
-                    yield (
-                        f"{self._titles[kind]}.{now.name} has the value {now.default}, which a model with use_enum_values "
-                        f"stores for {owners[now.default]}. Give it an unused value"
-                    )
+            for name, now in self._new[kind].parts.items() if self._new[kind].sort in (ENUM, FLAGS) else ():
+                for other in self._old[kind].parts:
+                    if other != name and stored_by_value(kind, other, now.default) in traits:
+                        yield (
+                            f"{self._titles[kind]}.{now.name} has the value {now.default}, which a model with "
+                            f"use_enum_values stores for {other}. Give it an unused value"
+                        )
 
     def _other_types(self) -> Iterator[str]:
         yield from self._other_values()

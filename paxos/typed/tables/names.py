@@ -15,7 +15,7 @@ from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import EXTRA, describe, is_foreign, model_slots, private_defaults, type_name
 from paxos.typed.codec.stored_names import check_stored_names, members_of, retired_of, stored_name
 from paxos.typed.codec.texts import exact
-from paxos.typed.codec.type_texts import ANY, without_aliases
+from paxos.typed.codec.type_texts import ANY, either, without_aliases
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
 from paxos.typed.tables.declared import key_hint, key_type, row_hint
@@ -45,6 +45,8 @@ class StoredPart(msgspec.Struct, frozen=True, array_like=True):
     default: str = ""
     """Identifies the constant default of a field, or the value of a member. Empty if there is none."""
     is_annotated: bool = True
+    may_lack: bool = False
+    """Whether a writer may have left it out. In a union, that holds if some class lacks the name."""
 
 
 class StoredClass(msgspec.Struct, frozen=True, array_like=True):
@@ -64,6 +66,24 @@ class StoredClass(msgspec.Struct, frozen=True, array_like=True):
 
 #: By the stored name of the class.
 Names = dict[str, StoredClass]
+
+
+def union_of(old: Names, new: Names) -> Names:
+    """Returns the names that allow all that either allows. Each keeps its first default. Adding names again changes nothing."""
+    both = {name: _united_class(old[name], new[name]) for name in old.keys() & new.keys()}
+    return dict(sorted((old | new | both).items()))
+
+
+def _united_class(old: StoredClass, new: StoredClass) -> StoredClass:
+    parts = {}
+    for name, first in sorted((new.parts | old.parts).items()):
+        last = new.parts.get(name, first)
+        may_lack = first.may_lack or last.may_lack or name not in old.parts or name not in new.parts
+        parts[name] = msgspec.structs.replace(
+            first, type=either(first.type, last.type), allows=either(first.allows, last.allows), may_lack=may_lack
+        )
+    retired, traits = sorted({*old.retired, *new.retired}), sorted({*old.traits, *new.traits})
+    return StoredClass(old.sort, parts, retired, old.in_state or new.in_state, old.is_open or new.is_open, traits)
 
 
 @cached
@@ -92,7 +112,7 @@ def names_of(owner: type) -> Names:
             sort, parts = f"a class derived from {base_of(kind)}" if base_of(kind) else "a class", _fields(owner, kind)
         names[type_name(kind)] = StoredClass(
             sort, _by_stored_name(owner, kind, parts), sorted(retired_of(kind)), kind in in_state or sort == FLAGS,
-            _is_open(kind), sorted(_traits(owner, kind)),
+            _is_open(kind), sorted({*_traits(owner, kind)}),
         )  # fmt: skip
     return dict(sorted(names.items()))
 
@@ -156,7 +176,7 @@ def _keys(owner: type, kind: type) -> Iterator[StoredPart]:
     for name, shape in keys.items():
         optional = re.fullmatch(r"NotRequired\[(.*)\]", shape.text)
         text = optional[1] if optional else shape.text
-        yield StoredPart(name, FIELD, text, text, "absent" if optional else "")
+        yield StoredPart(name, FIELD, text, text, "absent" if optional else "", may_lack=bool(optional))
 
 
 def _members(kind: type[enum.Enum]) -> Iterator[StoredPart]:
@@ -178,9 +198,9 @@ def _allows_extras(kind: type) -> bool:
     return _config(kind).get("extra") == "allow"
 
 
-def stored_by_value(enum_name: str, value: str) -> str:
+def stored_by_value(enum_name: str, member: str, value: str) -> str:
     """Returns the trait of a model that stores this value in the place of its member."""
-    return f"{enum_name} has {value}"
+    return f"{enum_name}.{member} is {value}"
 
 
 def _is_open(kind: type) -> bool:
@@ -198,4 +218,5 @@ def _traits(owner: type, kind: type) -> Iterator[str]:
             yield "hashed by identity" if kind.__hash__ is object.__hash__ else HASHED
     for each in classes if _config(kind).get("use_enum_values") else ():
         if issubclass(each, enum.Enum):
-            yield from (stored_by_value(type_name(each), exact(member._value_)) for member in each)
+            for member in each:
+                yield stored_by_value(type_name(each), stored_name(each, member.name), exact(member._value_))
