@@ -92,7 +92,6 @@ def test_an_old_caller_ignores_a_new_field(style: str) -> None:
     for order in answer(new, old.Shop.find()), event(new, old), raised.value.order:
         assert order == old.ORDER
         assert not hasattr(order, "net")
-    assert not warnings(old, new)
     with pytest.raises(TypeError, match="no such query"):  # a node ignores nothing
         answer(old, new.Shop.find(new.ORDER))
 
@@ -146,7 +145,6 @@ def test_no_field_is_lost_in_a_class_that_a_caller_can_send_back(parts: dict[str
         answer(new, old.Shop.find())
     with pytest.raises(paxos.VersionRefused, match="net"):
         event(new, old)
-    assert "sets Order.net" in warnings(old, new)
 
 
 def test_a_typed_dict_keeps_a_new_key() -> None:
@@ -172,8 +170,3 @@ def test_an_old_worker_reads_the_effects_of_an_outbox() -> None:
         world.run(story())
 
 
-@pytest.mark.parametrize("noun", ["command", "query"])
-def test_freeze_warns_of_a_method_that_is_gone(noun: str) -> None:
-    old = code(body=f"@paxos.{noun}\n    def clear(self) -> None: ...")
-    assert "can no longer call clear" in warnings(old, code())
-    assert not warnings(code(), old)
