@@ -321,8 +321,8 @@ class StateMachine:
         """Returns the open files that the Unix group in the ``share`` option may read. They get links in ``folder``."""
         return []
 
-    def _paxos_refuse(self, value: bytes) -> None:
-        """Raises InvalidValue or VersionRefused if the class takes only commands, and ``value`` is not a command."""
+    def _paxos_refuse(self, values: Sequence[bytes]) -> None:
+        """Raises InvalidValue if the class takes only commands, and a value cannot be a command of any release."""
 
     def last_applied(self) -> int:
         """Returns the last instance that this state machine has applied, or -1 if it has applied none.
@@ -501,7 +501,7 @@ def share_hook(machine: StateMachine) -> Callable[[Path], list[Path]]:
     return machine._paxos_share
 
 
-def command_check(machine: StateMachine) -> Callable[[bytes], None]:
+def command_check(machine: StateMachine) -> Callable[[Sequence[bytes]], None]:
     """Returns the function that refuses any value other than a command."""
     return machine._paxos_refuse
 

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Sequence
 
 from paxos.alarm import ends_process
-from paxos.errors import InvalidValue, VersionRefused, error_text
+from paxos.errors import InvalidValue, error_text
 from paxos.machine.agreed_random import VALIDATING
 from paxos.machine.statemachine import StateMachine, command_check, unwrapped
 from paxos.typed.commands import Command
@@ -54,11 +54,10 @@ def _misfit(machine: StateMachine, value: bytes, other: bytes) -> str | None:
     """Returns why ``other`` cannot take the place of a command, or None."""
     if machine.commands_of is None:
         return None
-    check = command_check(machine)
-    check(value)  # name_in() below requires a valid command
+    command_check(machine)([value])  # name_in() below requires a call
     try:
-        check(other)
-    except (InvalidValue, VersionRefused) as error:
+        Command.decode(machine.commands_of, other)
+    except InvalidValue as error:
         return str(error)
     if (old := name_in(value)) != (new := name_in(other)):
         return (

@@ -164,8 +164,8 @@ class Watched(StateMachine):
     def validate(self, value: bytes) -> object:
         return self.inner.validate(value)
 
-    def _paxos_refuse(self, value: bytes) -> None:
-        self.inner._paxos_refuse(value)
+    def _paxos_refuse(self, values: Sequence[bytes]) -> None:
+        self.inner._paxos_refuse(values)
 
     def local_status(self) -> tuple[Mapping[str, float], str | None]:
         return self.inner.local_status()

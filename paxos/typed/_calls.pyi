@@ -120,7 +120,7 @@ class Answerer:
         calls: Decoder,
         results: ClassCodec,
         check: Callable[[Any, object], None],
-        refused: Callable[[Any, Malformed], bytes],
+        refused: Callable[[Any, Malformed], Exception],
         transaction: TableTransaction,
     ) -> None: ...
     def answer(self, root: object, machine: object, queries: Iterable[object]) -> list[object]:

@@ -204,7 +204,7 @@ cdef class CommandRunner:
                 count += 1
                 if plan.is_of_later_version:
                     plan.method.check_version(self.machine.paxos.version)
-                values = self.calls.arguments(plan, <bytes>call, False)
+                values = self.calls.arguments(plan, <bytes>call, True)
                 values.insert(0, self.machine)
             except BaseException as error:
                 self.mark(plan)
@@ -367,8 +367,7 @@ cdef class Answerer:
             plan = self.calls.plan_for(call)
             values = self.calls.arguments(plan, call, method is None)       # the encoder has checked a local query
         except Malformed as error:
-            outcome = self.refused(root, error)
-            return outcome if method is None else method.result(outcome)
+            raise self.refused(root, error) from None
         cdef object number = <size_t><void *>machine        # same as id(machine)
         self.transaction.begin_query(machine)
         answering[number] = plan.method

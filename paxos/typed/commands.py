@@ -11,10 +11,10 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from paxos.errors import InvalidValue
+from paxos.machine.statemachine import NoMachine, StateMachine, unwrapped
+from paxos.typed._calls import ANSWERING, EncodedCall, MethodOrMaker, Query
 from paxos.typed.codec.classes import type_name
 from paxos.typed.codec.errors import Malformed, MissingResource
-from paxos.machine.statemachine import NoMachine, StateMachine, command_check, unwrapped
-from paxos.typed._calls import ANSWERING, EncodedCall, MethodOrMaker, Query
 from paxos.typed.declarations import rules_of
 from paxos.typed.methods import Declaration, Method
 from paxos.typed.tables.binding import bind
@@ -159,7 +159,6 @@ def method_for(call: Command[Any] | Query[Any], machine: StateMachine | None) ->
     owner = machine.commands_of
     if owner is None or not takes_calls_of(owner, method.owner):
         raise wrong_machine(repr(call), machine)
-    command_check(machine)(call.data)
     return method
 
 

@@ -10,6 +10,7 @@ import contextlib
 import itertools
 import sys
 from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Sequence, ValuesView
+from operator import methodcaller
 from types import MappingProxyType
 from typing import Any, Final
 
@@ -47,8 +48,18 @@ def _outcome(letter: bytes, rest: bytes) -> bytes:
 
 
 def refused(why: str) -> bytes:
-    """Returns the outcome of a command that does not fit the version in force."""
+    """Returns the outcome of a call that does not fit the class of the node. It has changed nothing."""
     return _outcome(_REFUSED, why.encode("utf-8", "replace"))
+
+
+#: Whether an outcome comes from :func:`refused`. The leader asks this for each call with a key, so it runs no Python code.
+is_refusal: Final[Callable[[object], bool]] = methodcaller("startswith", _MARK + _REFUSED)
+
+
+def refusal_text(call: bytes, outcome: bytes) -> str:
+    """Returns the message for the caller of a refused call."""
+    name = call.partition(b"(")[0].decode(errors="replace")
+    return f"the call of {name:.80} {outcome[_HEAD_BYTES:].decode()}"
 
 
 def _of_view(result: object, error: Unstorable, codec: ClassCodec) -> bytes:

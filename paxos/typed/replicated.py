@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
+import re
 import weakref
-from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import filterfalse
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 
 from paxos.errors import ConfigError, InvalidValue, VersionRefused
 from paxos.group.system.extension import Extension
-from paxos.typed.codec.errors import Malformed, MissingResource, NotInForce, Unknown
-from paxos.typed.codec.hints import annotated_names
-from paxos.typed.codec.texts import brief
 from paxos.machine.context import Context, attach
-from paxos.machine.inspection import NEWEST_VERSION
 from paxos.machine.statemachine import (
     SnapshotReader,
     SnapshotWriter,
@@ -25,11 +22,14 @@ from paxos.machine.topics import Unfit
 from paxos.typed import outcomes
 from paxos.typed._call_limit import CallClock
 from paxos.typed._calls import ANSWERING, Answerer, CommandRunner
+from paxos.typed.codec.errors import Malformed
+from paxos.typed.codec.hints import annotated_names
+from paxos.typed.codec.texts import brief
 from paxos.typed.commands import Command, Query, takes_calls_of
 from paxos.typed.declarations import ClassRules, rules_of
 from paxos.typed.events import encoded, event_value
 from paxos.typed.hooks import check_hooks
-from paxos.typed.methods import Declaration, name_in
+from paxos.typed.methods import Declaration
 from paxos.typed.state import StateSpec, state_of
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS, TableTransaction
@@ -40,6 +40,7 @@ from paxos.typed.tables.loading import load, scans_rows
 from paxos.typed.tables.stored import StoredState, held_by, stores_in
 
 M = TypeVar("M", bound=StateMachine)
+_CALL_HEAD: Final = re.compile(rb"[\w\x80-\xff]++\([\w\x80-\xff,]*+\)")
 
 
 class Replicated(StateMachine):
@@ -159,17 +160,14 @@ class Replicated(StateMachine):
             values
         )
 
-    def _paxos_refuse(self, value: bytes) -> None:
-        """Raises an error if this class does not accept ``value`` as a command."""
-        if (error := _misfit(rules_of(type(self)), value)) is None:
-            return
-        name = type(self).__name__
-        if isinstance(error, Unknown):
-            raise VersionRefused(
-                f"the call of {name_in(value)} does not fit the code of {name} on this node: {error}. The caller may run "
-                "the code of another version. Nothing was written"
+    def _paxos_refuse(self, values: Sequence[bytes]) -> None:
+        # The leader may have another class than this node. So only the leader decodes a call, and judges it.
+        for value in filterfalse(_CALL_HEAD.match, values):
+            name = type(self).__name__
+            raise InvalidValue(
+                f"{bytes(value[:40])!r} is not a command of {name}: it does not begin with the name of a method. Make a command "
+                f"with {name}.method(...)"
             )
-        raise _no_command(name, value, error)
 
     def read(self, query: Any) -> object:
         return self.read_batch((query,))[0]
@@ -372,48 +370,6 @@ def _empty_object(kind: type[Replicated]) -> Replicated:
     return machine
 
 
-def _not_in_force(root: StateMachine, error: Exception, outcome: str) -> str:
-    if type(serving(root)) is not type(root) or isinstance(error, NotInForce):
-        advice = "When all nodes have the new code, `paxos admin upgrade` or admin.upgrade() puts it in force"
-    else:
-        advice = "The caller may run the code of another version. New code needs `paxos admin upgrade`"
-    return f"does not fit the code in force: {error}. {outcome}. {advice}"
-
-
-def refusal(root: StateMachine, kind: type, value: bytes, version: int) -> Exception | None:
-    """Returns the error for a value that the class in force does not accept in this version of the recipes, or None."""
-    if (error := _misfit(rules_of(kind), value, version)) is None:
-        return None
-    own = _misfit(rules_of(type(root)), value)
-    if own is not None and not isinstance(own, Unknown):
-        return _no_command(type(root).__name__, value, own)
-    return VersionRefused(f"{name_in(value)} {_not_in_force(root, error, 'Nothing was changed')}")
-
-
-def _no_command(name: str, value: bytes, error: Exception) -> InvalidValue:
-    return InvalidValue(f"{value[:40]!r} is not a command of {name}: {error}. Make a command with {name}.method(...)")
-
-
-def misfits(kind: type, values: list[bytes], version: int = NEWEST_VERSION) -> set[int]:
-    """Returns the indexes of the commands that a class does not accept in this version of the recipes."""
-    rules = rules_of(kind)
-    try:
-        deque(map(rules.commands.decode, values), 0)  # usually all fit, and this needs no loop in Python
-        if rules.commands.since <= version:
-            return set()
-    except (Malformed, MissingResource):
-        pass
-    return {at for at, value in enumerate(values) if _misfit(rules, value, version) is not None}
-
-
-def _misfit(rules: ClassRules, value: bytes, version: int = NEWEST_VERSION) -> Exception | None:
-    try:
-        rules.commands.decode(value)[0].method.check_version(version)
-    except (Malformed, MissingResource) as error:
-        return error
-    return None
-
-
 # -- queries
 
 
@@ -428,13 +384,15 @@ def _check_query(root: Replicated, query: object) -> None:
 
 
 def unknown_command(root: StateMachine, error: Malformed) -> bytes:
-    """Returns the outcome of a call that the class in force does not accept."""
-    return outcomes.refused(_not_in_force(root, error, "Nothing was changed"))
+    """Returns the outcome of a call that the class of the leader does not accept."""
+    return outcomes.refused(
+        f"does not fit the leader's class {type(root).__name__}: {error}. Nothing was changed. Deploy the caller's release "
+        "on the nodes, or give the caller their release"
+    )
 
 
-def _unknown_query(root: Replicated, error: Malformed) -> bytes:
-    if serving(root) is root:
-        if not isinstance(error, Unknown):
-            raise InvalidValue(f"{type(root).__name__} refuses the query: {error}. Nothing was read") from None
-        raise TypeError(f"{type(root).__name__} has no such query: {error}") from None
-    return outcomes.refused(_not_in_force(root, error, "Nothing was read"))
+def _unknown_query(root: Replicated, error: Malformed) -> VersionRefused:
+    return VersionRefused(
+        f"the query does not fit this node's class {type(root).__name__}: {error}. Deploy the caller's release on the nodes, "
+        "or give the caller their release"
+    )

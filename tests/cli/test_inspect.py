@@ -400,7 +400,7 @@ def test_each_record_gives_its_values_and_notes() -> None:
 
     values, batch = _Values(), Calls(0, 0, 2, bytes(16), 1, 0, 0, b"").encode()
     records = [call(0, 0), call(2, 2), call(1, 0), AbandonKey(0, 0, 0, bytes(16)), ValuePart(1, 5, 0, b"z")]
-    records += [KeyedCalls(0, 0, 0, 0, 0, 0, 0, bytes(32) + b"v"), JoinParts(1, 5, 1, SYSTEM_ID, call(2, 2).encode())]
+    records += [KeyedCalls(0, 0, 0, 0, 0, 0, bytes(32) + b"v"), JoinParts(1, 5, 1, SYSTEM_ID, call(2, 2).encode())]
     singles = [each.encode() for each in [*records, JoinParts(1, 6, 1, 4, b"x")]]
     runs = [(0, [b"plain"]), (1, []), (CALLS_ID, [batch, b"a", b"b"] * 2), (SYSTEM_ID, singles)]
     assert [(place, machine, value, *notes) for place, _, machine, value, notes in values.of(7, runs)] == [

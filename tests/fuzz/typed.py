@@ -48,7 +48,7 @@ def arguments(data: bytes) -> None:
     """The input is a call. If a node admits it, each node can apply it, and can save and restore the new state."""
     box = Box()
     try:
-        box._paxos_refuse(data)
+        paxos.Command.decode(type(box), data)
     except (paxos.InvalidValue, paxos.VersionRefused):
         return
     box.apply_batch(0, [data])

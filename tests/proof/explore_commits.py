@@ -182,7 +182,7 @@ class World:
 
     def do_keyed(self, name: str, verb: str, seconds: str = "30") -> None:
         key = name.encode() * 16
-        self.call([verb], r.KeyedCalls(0, 0, 1, 0, *self.times(seconds), 0, key + key), key)
+        self.call([verb], r.KeyedCalls(0, 0, 1, *self.times(seconds), 0, key + key), key)
 
     def do_abandon(self, name: str) -> None:
         key = name.encode() * 16

@@ -178,7 +178,7 @@ def test_each_node_checks_the_arguments_again() -> None:
     box = Box()
     for few in (4, "3"):
         with pytest.raises(paxos.InvalidValue, match="the argument few must be int"):
-            box._paxos_refuse(Lax.typed(few).data)
+            paxos.Command.decode(type(box), Lax.typed(few).data)
         with pytest.raises(paxos.VersionRefused, match="the argument few must be int"):
             applied(box, Lax.typed(few))
 
@@ -500,7 +500,7 @@ def test_a_key_in_kwargs_that_python_would_refuse_stops_no_node() -> None:
         Tags.view("keys", **{"self": 1})
     forged = Tags.view("keys", nama=1).data.replace(b"nama", b"name")
     with pytest.raises(paxos.InvalidValue, match="without name, self"):
-        Tags()._paxos_refuse(forged)
+        paxos.Command.decode(Tags, forged)
 
 
 @pytest.mark.parametrize("name", ["keys", "values", "items", "proxy"])

@@ -190,9 +190,7 @@ class Proposals(Callers):
     def check_commands(self, values: Sequence[bytes], machine: int) -> None:
         """Raises an error if the state machine takes only commands, and one of the values is not a command."""
         if (taker := self.machines.get(machine)) is not None and taker.commands_of is not None:
-            check = command_check(taker)
-            for value in values:
-                check(value)
+            command_check(taker)(values)
 
     def submit(self, completion: Completion, value: bytes, timeout: float, machine: int) -> None:
         """Hands one value to the engine. ``completion`` receives the result of the value, or an error.

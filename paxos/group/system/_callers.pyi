@@ -64,7 +64,7 @@ class CallerStore:
         """
     def refusal(self, record: Calls, time: int, pending: int) -> AnswerCode | None:
         """Tells the leader of a typed group why it must not run a batch. ``pending`` batches need room, too. Changes nothing."""
-    def take_outcomes(self, record: Calls, time: int, outcomes: Sequence[bytes | int]) -> Answer:
+    def take_outcomes(self, record: Calls, time: int, outcomes: Sequence[object]) -> Answer:
         """Keeps the outcomes of a batch in a commit, and returns the answer."""
     def keep(self, batch: CallerBatch, results: list[object]) -> None:
         """Keeps copies of the results of a batch."""

@@ -55,8 +55,6 @@ class AnswerCode(enum.IntEnum):
     """Parts of the large value are missing. It was not applied, and never will be."""
     OTHER_VALUE = 12
     """The key was already used for a different value. Nothing was applied."""
-    OTHER_VERSION = 13
-    """The value with a key was not checked for the version of the rules that is in force. Nothing was applied."""
     REPEATED = 14
     """Only in a commit: the leader has not run the call, because its batch or its key has an outcome already."""
     ABANDONED = 20

@@ -28,7 +28,7 @@ from paxos.group.system.answers import (
     forgotten,
     packed,
 )
-from paxos.group.system.records import AbandonKey, KeyedCalls
+from paxos.group.system.records import AbandonKey, KeyedCalls, Refusal
 from paxos.machine.statemachine import FIRST_RESERVED_ID
 
 _SETTINGS: Final = struct.Struct("<QQQ")  # lifetime, limit, the latest expiry under an earlier lifetime
@@ -215,14 +215,14 @@ class KeyTable:
         """Returns how many more keys a user may add."""
         return self._store.room(self.limit, user)
 
-    def take_outcomes(self, record: KeyedCalls, time: int, outcomes: Sequence[bytes | int]) -> Answer:
+    def take_outcomes(self, record: KeyedCalls, time: int, outcomes: Sequence[bytes | int | Refusal]) -> Answer:
         """Keeps the outcomes of a batch in a commit, and returns the answer."""
         store, digests, until = self._store, record.rest, self.until_after_call(record, time)
         results: list[object] = list(outcomes)
         if len(digests) != _CALL_BYTES * len(results):
             raise ValueError(f"a commit has {len(results)} outcomes for keys of {len(digests)} bytes")
-        all_ran = int not in map(type, results)
-        if all_ran and store.add_new(digests, 0, until, _UNLIMITED_KEYS, record.user) == len(results):
+        kinds = set(map(type, results))
+        if kinds == {bytes} and store.add_new(digests, 0, until, _UNLIMITED_KEYS, record.user) == len(results):
             store.keep_bytes(digests, _BYTES, results)
             return Answer(AnswerCode.DONE, results)
         ran: dict[bytes, bytes] = {}  # a duplicate in the same batch gets the result, even if it is too long to keep
@@ -236,11 +236,11 @@ class KeyTable:
             elif outcome == AnswerCode.REPEATED:
                 first, kept = self._repeat(key, record.expiry)
                 results[at] = ran.get(key, kept) if first in (fingerprint, NO_FINGERPRINT) else AnswerCode.OTHER_VALUE
-            else:
+            elif isinstance(outcome, int):
                 results[at] = AnswerCode(outcome)
-        return answer_of(results)
+        return Answer(AnswerCode.NOT_KEPT, results) if Refusal in kinds else answer_of(results)
 
-    def take_abandoned(self, record: AbandonKey, time: int, outcome: bytes | int) -> Answer:
+    def take_abandoned(self, record: AbandonKey, time: int, outcome: object) -> Answer:
         """Applies the leader's decision on ``abandon``, and returns the answer."""
         until = self.until_after_abandon(record, time)
         if outcome == AnswerCode.REPEATED:

@@ -126,16 +126,13 @@ class KeyedCalls(_Fixed):
     """
 
     PREFIX = _prefix(18)
-    LAYOUT = struct.Struct("<4sIIIIQQI")
+    LAYOUT = struct.Struct("<4sIIIQQI")
     #: The bytes in ``rest`` for each call.
     CALL_BYTES: ClassVar[int] = 32
 
     padding: int
     machine: int
     count: int
-    version: int
-    """The version against which the proposer validated the commands. An empty value stands for an invalid command. If another
-    version is in force, no value is applied and no key is used up. 0: the values are valid in any version."""
     lifetime_start: int
     """The time at which the lifetime of the keys begins."""
     expiry: int
@@ -237,13 +234,19 @@ class Switch(msgspec.Struct, frozen=True, array_like=True):
     """Whether the stored data do not fit. The group then keeps its code."""
 
 
+class Refusal(msgspec.Struct, array_like=True, gc=False):
+    """The leader's class has refused a call with a key. The key stays free, because another class may take the call."""
+
+    why: str
+
+
 class Answered(msgspec.Struct, array_like=True, gc=False):
     """One request in a commit."""
 
     machine: int
     record: bytes
     """Its :class:`Calls`, :class:`KeyedCalls` or :class:`AbandonKey`, without any call. Empty for ``propose``."""
-    outcomes: Sequence[bytes | int]
+    outcomes: Sequence[bytes | int | Refusal]
     """For each call: its outcome, or the ``AnswerCode`` that says why it has not run."""
 
 

@@ -18,23 +18,22 @@ from paxos.errors import (
     PaxosError,
     ResultNotKept,
     ValueTooLarge,
+    VersionRefused,
 )
 from paxos.group.calls._batches import Together
 from paxos.group.calls.caller_numbers import Ticket
 from paxos.group.group import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.outcome import Outcome, required_key
-from paxos.group.system.records import AbandonKey, KeyedCalls
+from paxos.group.system.records import AbandonKey, KeyedCalls, Refusal
 from paxos.group.tasks.completion import Completion, copied, nanoseconds
 from paxos.group.tasks.retry import in_doubt
 from paxos.group.tasks.runner import Future, run_call
 from paxos.machine._fingerprints import key_bytes, key_checksum
-from paxos.machine.statemachine import unwrapped
 from paxos.node.calls.execute import Sender, checked, limits, outcomes_of
 from paxos.node.calls.expiry import Expiry, Proposing
 from paxos.node.runtime import NodeRuntime
 from paxos.typed.fingerprints import Request, fingerprints
-from paxos.typed.replicated import misfits, refusal
 
 #: The bytes that the record adds to a batch with a single value.
 HEAD_BYTES: Final = KeyedCalls.LAYOUT.size + KeyedCalls.CALL_BYTES
@@ -75,17 +74,11 @@ def _chunk(
     values: list[bytes],
 ) -> list[bytes]:
     """Returns the record of a batch and its values, or a record that contains its only value."""
-    # The record is tied to one version, because this node knows no later schema. So a command whose key gets recorded always fits
-    # the schema. If a command does not fit, still send its key: the key may already have an outcome, or this node may lag.
-    taking = group.agreed.typed.taking
-    owner = taking.classes.get(machine)
-    version = 0 if owner is None else taking.version
-    if owner is not None and (wrong := misfits(owner, values, taking.number)):
-        values = [b"" if at in wrong else value for at, value in enumerate(values)]
+    owner = group.proposals.machines[machine].commands_of
     digests = fingerprints(machine, owner, requests)
     if len(values) == 1:
-        return [KeyedCalls(0, machine, 0, version, lifetime_start, expiry, user, digests + values[0]).encode()]
-    return [KeyedCalls(0, machine, len(values), version, lifetime_start, expiry, user, digests).encode(), *values]
+        return [KeyedCalls(0, machine, 0, lifetime_start, expiry, user, digests + values[0]).encode()]
+    return [KeyedCalls(0, machine, len(values), lifetime_start, expiry, user, digests).encode(), *values]
 
 
 class _KeyedBatch:
@@ -146,16 +139,14 @@ class _KeyedBatch:
         return self._call.propose(chunk, self._machine)
 
     def _take(self, indexes: Sequence[int], outcomes: list[object]) -> None:
-        """Notes the outcomes of an attempt. A call stays open if a new version is in force and accepts its command."""
-        group = self._call.group
-        machine, taking = unwrapped(group.proposals.machines[self._machine]), group.agreed.typed.taking
+        """Notes the outcomes of an attempt."""
         for index, outcome in zip(indexes, outcomes, strict=True):
-            if type(outcome) is not AnswerCode:
-                self._outcomes[index] = outcome
-            elif outcome is not AnswerCode.OTHER_VERSION:
+            if type(outcome) is AnswerCode:
                 self.fail(index, _error(outcome, self._requests[index][0]))
-            elif error := refusal(machine, taking.classes[self._machine], self._values[index], taking.number):
-                self.fail(index, error)
+            elif type(outcome) is Refusal:  # an earlier attempt may still reach a leader that takes the call
+                self.fail(index, VersionRefused(outcome.why))
+            else:
+                self._outcomes[index] = outcome
 
     def fail(self, index: int, error: BaseException) -> None:
         """Ends one call."""

@@ -33,6 +33,7 @@ from paxos.errors import (
     Overloaded,
     PaxosError,
     UnknownGroup,
+    VersionRefused,
 )
 from paxos.group.calls.caller_numbers import Numbers
 from paxos.group.calls.deadlines import Deadlines
@@ -194,6 +195,12 @@ class Call:
         args: Any = "CALL", number, self.group.wire_name, self.name, limit, *self.arguments
         data: bytes = hiredis.pack_command(args)
         return data
+
+    def may_go_on(self, error: PaxosError) -> bool:
+        """Whether the call was not executed, and another node may do better."""
+        if isinstance(error, VersionRefused):
+            return self.name == "READ"  # each node answers with its own class, but only the leader runs commands
+        return isinstance(error, DiskFull | NodeClosed | NotAvailable) and not self.mixed
 
     def refuse(self, error: PaxosError) -> None:
         """Ends a call that no node can serve."""
@@ -534,8 +541,7 @@ class ClientLink:
         """Receives the result of a call, which may be an error."""
         if call.follows is not None and type(result) is bytes:
             wire.heard_at = self.loop.time()
-        # After these errors, the call was not executed, so another node may try. Most results are lists.
-        if type(result) is not list and isinstance(result, DiskFull | NodeClosed | NotAvailable) and not call.mixed:
+        if type(result) is not list and isinstance(result, PaxosError) and call.may_go_on(result):
             closed = isinstance(result, NodeClosed)
             if (elsewhere := isinstance(result, NotHere)) and self._new_routes and not self.routes:
                 self.routes = self._new_routes(self, bool(self._step_timeout))

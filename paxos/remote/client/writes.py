@@ -17,7 +17,15 @@ from itertools import accumulate, groupby, pairwise
 from operator import methodcaller
 from typing import Any, Final
 
-from paxos.errors import NotAvailable, OutcomeUnknown, PartialOutcome, Refused, UnknownGroup, ValueTooLarge
+from paxos.errors import (
+    NotAvailable,
+    OutcomeUnknown,
+    PartialOutcome,
+    Refused,
+    UnknownGroup,
+    ValueTooLarge,
+    VersionRefused,
+)
 from paxos.group.calls._caller import deliver
 from paxos.group.calls.caller_numbers import MOST_BYTES
 from paxos.group.calls.deadlines import still_wanted, under_way
@@ -421,7 +429,7 @@ async def _read(link: ClientLink, callers: _Callers, args: tuple[Arg, ...], move
     try:
         answers = await reply
     except Exception as error:
-        common = isinstance(error, Refused) and not isinstance(error, ValueTooLarge)
+        common = isinstance(error, Refused) and not isinstance(error, ValueTooLarge | VersionRefused)
         if common and until < max(callers.deadlines):
             for completion, deadline in zip(callers.completions, callers.deadlines, strict=True):
                 if deadline <= max(until, link.loop.time()):

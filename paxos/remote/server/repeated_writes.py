@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
-from paxos.errors import InvalidValue, NotAvailable, PartialOutcome, PaxosError, VersionRefused
+from paxos.errors import InvalidValue, NotAvailable, PartialOutcome, PaxosError
 from paxos.group.calls.caller_numbers import MAX_EXPIRY_NS, MOST_BYTES, MOST_VALUES
 from paxos.group.group import GroupRuntime
 from paxos.group.system.callers import client_name
@@ -20,7 +21,6 @@ from paxos.node.calls.expiry import Expiry, Proposing
 from paxos.node.calls.keyed import send_abandon, send_keyed
 from paxos.remote.rpc.replies import NAME, Limits, Outcomes
 from paxos.remote.server.users import User
-from paxos.typed.replicated import misfits
 
 #: A node refuses an expiry that is more than this many ns away. Otherwise a client could pin memory on all nodes for ever.
 #: The limit is higher than any client asks for, because the nodes and the client only estimate the steady time.
@@ -93,16 +93,16 @@ def _checked(group: GroupRuntime, values: list[bytes], machine: int) -> tuple[li
         raise refusal
     # Most batches have no bad value, and need no loop in Python.
     if not proposals.validates(machine) and max(map(len, values)) <= proposals.max_value - HEAD_BYTES:
-        owner = group.agreed.typed.taking.classes.get(machine)
-        if owner is None or not misfits(owner, values):
+        with suppress(InvalidValue):  # the loop below finds the bad values
+            proposals.check_commands(values, machine)
             return values, {}
     accepted: list[bytes] = []
     refusals: dict[int, PaxosError] = {}
     for index, value in enumerate(values):
         try:
-            proposals.check_commands((value,), machine)  # the client may have another version of the class
+            proposals.check_commands((value,), machine)
             accepted += checked(group, (value,), machine)
-        except (InvalidValue, VersionRefused) as error:
+        except InvalidValue as error:
             refusals[index] = error
     return accepted, refusals
 

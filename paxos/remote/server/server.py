@@ -46,6 +46,7 @@ from paxos.errors import (
     PartialOutcome,
     PaxosError,
     ValueTooLarge,
+    VersionRefused,
     error_repr,
 )
 from paxos.group.group import GroupRuntime
@@ -584,6 +585,9 @@ class _Reply:
         self._send(encode(self._connection.shown(error)))
 
     def set_raised(self, error: BaseException, /) -> None:
+        if type(self) is _Read and type(error) is VersionRefused:  # the client will ask a node with another class
+            self.set_exception(error)
+            return
         may_see = type(self) is _Read or self._connection.user.reads_all
         self._send(encode(Raised.of(error) if may_see else hidden(PaxosError, error)))
 
@@ -688,7 +692,7 @@ def _propose(
     value: bytes,
 ) -> None:
     into = _machine(group, machine, classes, (value,))
-    group.proposals.check_commands((value,), into)  # the client may have another version of the class
+    group.proposals.check_commands((value,), into)
     group.proposals.submit(reply, value, timeout, into)
 
 

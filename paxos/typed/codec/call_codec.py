@@ -1,6 +1,6 @@
 """The limits of new calls. They keep the time and the memory that an argument costs in proportion to its bytes.
 
-The caller's encoder applies them, and so does a node that receives bytes. They apply neither to a forwarded call nor to a state.
+The caller's encoder applies them, and so does the node that runs the call. They do not apply to a state.
 So they may change with a release, and may depend on the process, as hashes do.
 ``_values.pyx`` has the limits of numbers.
 """

@@ -11,7 +11,7 @@ import msgspec
 
 from paxos.group.system.answers import AnswerCode
 from paxos.group.system.callers import NODES
-from paxos.group.system.records import AbandonKey, Calls, KeyedCalls
+from paxos.group.system.records import AbandonKey, Calls, KeyedCalls, Refusal
 from paxos.group.system.system_machine import SystemMachine
 
 _KEY_BYTES: Final = 16
@@ -73,22 +73,34 @@ class Admission:
             self._open.batches.add(batch)
         return refusal
 
-    def keyed(self, record: KeyedCalls, time: int, calls: list[bytes]) -> dict[int, AnswerCode]:
+    def keyed(self, record: KeyedCalls, time: int, count: int) -> dict[int, AnswerCode]:
         """Returns why calls must not run, by their indexes. The caller must run all others."""
         agreed, refusals = self._system.agreed, {}
         until, room = agreed.keys.until_after_call(record, time), agreed.keys.room(record.user)
-        for at, call in enumerate(calls):
+        for at in range(count):
             start = KeyedCalls.CALL_BYTES * at
             key = record.rest[start : start + _KEY_BYTES]
             if self._extend(key, time, record.expiry):
                 refusals[at] = AnswerCode.REPEATED
             elif time > record.expiry:
                 refusals[at] = AnswerCode.EXPIRED
-            elif record.version not in (0, agreed.in_force) or not call:
-                refusals[at] = AnswerCode.OTHER_VERSION
             elif not self._add(key, until, room):
                 refusals[at] = AnswerCode.FULL
         return refusals
+
+    def free_refused(self, record: KeyedCalls, outcomes: list[bytes | int | Refusal]) -> None:
+        """Frees the keys of the refused calls of a batch. A repetition within the batch gets the same refusal."""
+        refused: dict[bytes, Refusal] = {}
+        for at, outcome in enumerate(outcomes):
+            start = KeyedCalls.CALL_BYTES * at
+            key = record.rest[start : start + _KEY_BYTES]
+            if key in refused:
+                outcomes[at] = refused[key]
+            elif isinstance(outcome, Refusal):
+                refused[key] = outcome
+                for claims in self._all, self._open:
+                    del claims.keys[key]
+                    claims.new_keys -= 1
 
     def abandon(self, record: AbandonKey, time: int) -> AnswerCode:
         """Returns ABANDONED if the key has had no outcome, and no call with it may run from now on."""

@@ -15,6 +15,7 @@ from paxos.machine.context import CommitContext
 from paxos.native.engine._timeline import times_after
 from paxos.typed.commits.admission import Admission, Claims
 from paxos.typed.commits.timers import Timers
+from paxos.typed.outcomes import is_refusal, refusal_text
 from paxos.typed.tentative import Tentative
 
 #: The tentative state shares its blocks anew when so many bytes of them, and 1/DIVERGED_DIVISOR of all, exist twice.
@@ -139,9 +140,15 @@ class Branch:
         head_bytes = r.KeyedCalls.LAYOUT.size + r.KeyedCalls.CALL_BYTES * len(calls)
         if len(values[0]) < head_bytes:
             raise ValueError(f"a request has {len(calls)} calls, but fewer keys")
-        refusals = self._admission.keyed(record, self._steady, calls)
-        results = iter(self._run(record.machine, [call for at, call in enumerate(calls) if at not in refusals]))
-        outcomes = [refusals.get(at) or next(results) for at in range(len(calls))]
+        refusals = self._admission.keyed(record, self._steady, len(calls))
+        results = self._run(record.machine, [call for at, call in enumerate(calls) if at not in refusals])
+        remaining = iter(results)
+        outcomes: list[bytes | int | r.Refusal] = [refusals.get(at) or next(remaining) for at in range(len(calls))]
+        if any(map(is_refusal, results)):
+            for at, outcome in enumerate(outcomes):
+                if isinstance(outcome, bytes) and is_refusal(outcome):
+                    outcomes[at] = r.Refusal(refusal_text(calls[at], outcome))
+            self._admission.free_refused(record, outcomes)
         return r.Answered(record.machine, values[0][:head_bytes], outcomes)
 
     def _run(self, machine: int, calls: list[bytes]) -> Sequence[bytes | int]:

@@ -273,7 +273,7 @@ def test_waiting_parts_are_in_checkpoints() -> None:
 def test_a_skipped_large_value_fences_its_key() -> None:
     machines = Machines({0: paxos.StateMachine()}, {}, SkipList())
     machines.skips.add(ValueId(1, 0, "00000000"), 3)
-    record = memoryview(KeyedCalls(0, 0, 0, 0, 3, 4, 0, b"k" * 32 + LONG).encode())
+    record = memoryview(KeyedCalls(0, 0, 0, 3, 4, 0, b"k" * 32 + LONG).encode())
     machines.apply(0, [(SYSTEM_ID, [ValuePart(1, 5, 0, record[80:]).encode()])])
     for instance, last in (1, JoinParts(1, 5, 1, SYSTEM_ID, record[:80]).encode()), (2, bytes(record)):
         assert machines.apply(instance, [(SYSTEM_ID, [last])]) == [[Answer(AnswerCode.NOT_KEPT, [AnswerCode.FENCED])]]

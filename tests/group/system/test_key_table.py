@@ -160,7 +160,7 @@ def taken(table: KeyTable, time: int, batch: Batch, step: Step) -> object:
     values = [value for _, _, value in batch.calls]
     alone = len(values) == 1
     count, rest = (0, rest + values[0]) if alone else (len(values), rest)
-    record = KeyedCalls(0, 0, count, 0, batch.lifetime_start, batch.expiry, batch.user, rest)
+    record = KeyedCalls(0, 0, count, batch.lifetime_start, batch.expiry, batch.user, rest)
     return table.take(record, time, step, lambda _: batch.known, None if alone else values)
 
 

@@ -54,7 +54,7 @@ def test_the_failing_value_is_found_among_others_in_its_instance() -> None:
 
 
 def test_the_failing_value_is_found_among_values_with_keys() -> None:
-    taken, bad = (KeyedCalls(0, 0, 0, 0, 1, 9, 0, key * 32 + v).encode() for key, v in ((b"a", b"a"), (b"b", POISON)))
+    taken, bad = (KeyedCalls(0, 0, 0, 1, 9, 0, key * 32 + v).encode() for key, v in ((b"a", b"a"), (b"b", POISON)))
     runs = [(0, [b"a"]), (SYSTEM_ID, [taken, b"?", taken, bad]), (0, [b"b"])]
     assert failure(One(), runs) == ValueId(7, 4, f"{checksum(bad):08x}")
 

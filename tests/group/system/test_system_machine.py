@@ -86,7 +86,7 @@ def copy(table: SystemMachine) -> SystemMachine:
 
 
 def keyed(key: int, value: bytes, machine: int = 0) -> bytes:
-    return KeyedCalls(0, machine, 0, 0, 1, FOREVER, 0, b"%16d" % key + bytes(16) + value).encode()
+    return KeyedCalls(0, machine, 0, 1, FOREVER, 0, b"%16d" % key + bytes(16) + value).encode()
 
 
 def abandon(key: int) -> bytes:

@@ -209,7 +209,7 @@ async def test_a_command_that_does_not_fit_leaves_its_key_unused(world: SimClust
 
 def test_a_skip_fences_only_its_key_of_a_batch() -> None:
     digests = b"".join(key * 32 for key in (b"a", b"b", b"a", b"c", b"b", b"d"))
-    run = [KeyedCalls(0, 0, 6, 0, 1, 9, 0, digests).encode(), b"a", b"b", b"a", b"poison", b"b", b"d"]
+    run = [KeyedCalls(0, 0, 6, 1, 9, 0, digests).encode(), b"a", b"b", b"a", b"poison", b"b", b"d"]
     failing = Machines({0: Journal()}, {0: -1}, SkipList())
     with pytest.raises(AssertionError):
         failing.apply(0, [(CALLS_ID, run)])

@@ -177,7 +177,7 @@ class Table:
         # The steady time leaves out a thousandth of each interval, rounded up.
         passed = time - self.applier.agreed.times.steady
         self.reading += passed + (passed > 0)
-        record = KeyedCalls(0, 0, 0, 0, 1, expiry, 0, key * 32 + b"x")
+        record = KeyedCalls(0, 0, 0, 1, expiry, 0, key * 32 + b"x")
         records = [record.encode(), Stamp(clock=1, reading=self.reading).encode()]
         return self.applier.apply(self.instance, [(SYSTEM_ID, records)])[0][0].result[0]  # type: ignore[attr-defined]
 

@@ -205,7 +205,7 @@ def test_callers_and_nodes_have_the_same_limits_but_the_log_has_none(name: str) 
             make([bad])
     data = b"put(value)" + unchecked(bad)
     with pytest.raises(paxos.InvalidValue, match=why):
-        box._paxos_refuse(data)
+        paxos.Command.decode(type(box), data)
     with pytest.raises(paxos.InvalidValue, match=why):
         box.read(b"has(value)" + unchecked(bad))
 
@@ -226,7 +226,7 @@ def test_ordinary_keys_do_not_count_as_colliding() -> None:
             assert not crowd_together([hash(index << shift) for index in range(3000)], in_set)
     grid = [*itertools.product(range(-3, 3), repeat=3)]  # -1 and -2 have the same hash
     for keys in grid, map(frozenset, itertools.pairwise(grid[:99])), [2.0**power for power in range(-1074, 1024)]:
-        Box()._paxos_refuse(Box.put(dict.fromkeys(keys)).data)
+        paxos.Command.decode(Box, Box.put(dict.fromkeys(keys)).data)
 
 
 def test_a_repeated_part_is_copied_but_the_log_may_have_references() -> None:
@@ -257,21 +257,21 @@ FORGED = {
 @pytest.mark.parametrize("why", FORGED)
 def test_a_node_refuses_forged_bytes(why: str) -> None:
     with pytest.raises(paxos.InvalidValue, match=why):
-        Box()._paxos_refuse(FORGED[why])
+        paxos.Command.decode(Box, FORGED[why])
 
 
 def test_a_node_skips_a_plain_default_of_newer_code() -> None:
     default = unchecked((1, "a", [], {}, Decimal(1), Bits.ONE)).replace(b"Bits", b"News")
-    Box()._paxos_refuse(b"put(other,value)\x91" + sized(default) + b"\0")
+    paxos.Command.decode(Box, b"put(other,value)\x91" + sized(default) + b"\0")
 
 
 def test_only_a_new_call_pays_for_its_check() -> None:
     with pytest.raises(paxos.InvalidValue, match="must be a list, or a shorter range"):
         Box.typed(counts=range(10_000))
-    Box()._paxos_refuse(Box.typed(counts=range(2000), tree=[[0]] * 10_000).data)
+    paxos.Command.decode(Box, Box.typed(counts=range(2000), tree=[[0]] * 10_000).data)
     changed_field = b"put(value)" + layout("Model", {"counts": 0}, None) + unchecked(range(10_000))
     with pytest.raises(paxos.VersionRefused, match=r"Model\.counts cannot be"):
-        Box()._paxos_refuse(changed_field)
+        paxos.Command.decode(Box, changed_field)
     assert Box().apply_batch(0, [FORGED["shorter range"], changed_field]) == [b"\x80"] * 2
 
 
@@ -286,7 +286,7 @@ def test_a_wrong_type_is_refused_before_its_content_is_read(wrong: Any) -> None:
         with pytest.raises(
             paxos.InvalidValue, match=f"argument {name} has a {type(wrong).__name__} in the place of str"
         ):
-            Box()._paxos_refuse(data)
+            paxos.Command.decode(Box, data)
 
 
 def test_the_keys_and_the_items_of_a_mapping_have_their_own_types() -> None:
@@ -296,7 +296,7 @@ def test_the_keys_and_the_items_of_a_mapping_have_their_own_types() -> None:
 
     for kind in dict, OrderedDict, partial(defaultdict, list):
         lines = kind({Key(1): [Line("a")], Key(2): []})
-        Index()._paxos_refuse(Index.put(lines, lines).data)
+        paxos.Command.decode(Index, Index.put(lines, lines).data)
 
 
 def test_a_recipe_takes_no_factory() -> None:
@@ -399,7 +399,7 @@ def receive(box: Box, data: bytes) -> None:
     """Does the work of a node for a call with a key."""
     fingerprints(0, Box, [("key", data)])
     with contextlib.suppress(paxos.InvalidValue):
-        box._paxos_refuse(data)
+        paxos.Command.decode(type(box), data)
         box.apply_batch(0, [data])
         box.snapshot(io.BytesIO())
         box.rows.clear()

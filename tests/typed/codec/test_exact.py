@@ -129,7 +129,7 @@ def test_arguments_and_results_arrive_exactly(examples: int) -> None:
             values.made.clear()
             ran.clear()
             call = kind.put(sent[0], type=sent[1])
-            box._paxos_refuse(call.data)
+            paxos.Command.decode(type(box), call.data)
             (outcome,) = box.apply_batch(0, [call.data])
             expect_none(difference(tuple(sent), call.method.result(outcome)))
             if without_nan(leaves) == leaves:

@@ -211,7 +211,7 @@ def test_an_attack_is_refused(name: str, place: str) -> None:
     def refuses() -> None:
         if place == "argument":
             with pytest.raises((paxos.InvalidValue, paxos.VersionRefused)):
-                Target()._paxos_refuse(b"put(value)" + data)
+                paxos.Command.decode(Target, b"put(value)" + data)
             with pytest.raises(paxos.VersionRefused):
                 method.result(call(Target(), b"put(value)" + data))
         elif place == "result":
@@ -232,7 +232,7 @@ def test_forged_extra_fields_of_a_model_are_not_iterated() -> None:
     data = b"put(value)" + OBJECT + b"\0" + sized(msgspec.msgpack.encode(("Model", {"new": 0}, names)))
     data += layout(1, "set") + b"\0" + LEAF + b"\x0a" + sized(b"0 fffff 1")
     with pytest.raises(paxos.InvalidValue, match="extra fields"):
-        Target()._paxos_refuse(data)
+        paxos.Command.decode(Target, data)
 
 
 CYCLE = SHARED + TUPLE + b"\2" + AGAIN + b"\0\0"
@@ -308,7 +308,7 @@ def test_references_do_not_make_a_deep_argument() -> None:
     first = SHARED + layout(0, "collections.deque") + b"\1\x80"
     data = SHARED + DICT + b"\2\0" + LIST + number(count) + first + chain + b"\0" + AGAIN + number(count)
     with pytest.raises(paxos.InvalidValue, match="has a reference"):
-        Target()._paxos_refuse(b"put(value)" + data)
+        paxos.Command.decode(Target, b"put(value)" + data)
 
 
 # -- mutations
@@ -355,7 +355,7 @@ def attack(seed: int, inputs: int) -> None:
     def propose(data: bytes) -> None:
         fresh = kind()
         try:
-            fresh._paxos_refuse(data)
+            paxos.Command.decode(type(fresh), data)
         except (paxos.InvalidValue, paxos.VersionRefused):
             with contextlib.suppress(MissingResource):  # another machine may know the time zone
                 call(fresh, data)  # the log has fewer limits, so the call may run

@@ -13,7 +13,7 @@ import pytest
 from paxos.group.system.answers import Answer, AnswerCode, Step
 from paxos.group.system.callers import NODES, WINDOW_BATCHES, CallerTable
 from paxos.group.system.keys import KeyTable
-from paxos.group.system.records import AbandonKey, Calls, KeyedCalls
+from paxos.group.system.records import AbandonKey, Calls, KeyedCalls, Refusal
 from paxos.typed.commits.admission import Admission, Claims
 
 Request = Calls | KeyedCalls | AbandonKey
@@ -22,12 +22,12 @@ Request = Calls | KeyedCalls | AbandonKey
 def tables() -> Any:
     keys = KeyTable()
     keys.lifetime = 30
-    return SimpleNamespace(callers=CallerTable(), agreed=SimpleNamespace(keys=keys, in_force=1))
+    return SimpleNamespace(callers=CallerTable(), agreed=SimpleNamespace(keys=keys))
 
 
-def keyed(names: Sequence[int], expiry: int, fingerprint: int = 1, version: int = 0) -> KeyedCalls:
+def keyed(names: Sequence[int], expiry: int, fingerprint: int = 1) -> KeyedCalls:
     rest = b"".join(name.to_bytes(16) + fingerprint.to_bytes(16) for name in names)
-    return KeyedCalls(0, 0, len(names), version, 1, expiry, 0, rest)
+    return KeyedCalls(0, 0, len(names), 1, expiry, 0, rest)
 
 
 def drawn(dice: random.Random, time: int) -> Request:
@@ -94,18 +94,23 @@ def test_pending_keys_count_against_the_limit_once() -> None:
     system = tables()
     system.agreed.keys.set_limit(3)
     admission, first = Admission(system), keyed([1, 2], 9)
-    assert admission.keyed(first, 1, [b"a", b"b"]) == {}
+    assert admission.keyed(first, 1, 2) == {}
     claims = admission.end_commit()
-    assert admission.keyed(keyed([2, 3, 4], 9), 1, [b"c"] * 3) == {0: AnswerCode.REPEATED, 2: AnswerCode.FULL}
+    assert admission.keyed(keyed([2, 3, 4], 9), 1, 3) == {0: AnswerCode.REPEATED, 2: AnswerCode.FULL}
     assert admission.abandon(AbandonKey(1, 9, 0, bytes(16)), 1) is AnswerCode.FULL
     committed(system, first, 1, [b"a", b"b"])
     admission.release(claims)
     system.agreed.keys.set_limit(4)
-    assert admission.keyed(keyed([4, 5], 9), 1, [b"c"] * 2) == {1: AnswerCode.FULL}
+    assert admission.keyed(keyed([4, 5], 9), 1, 2) == {1: AnswerCode.FULL}
 
 
-def test_a_call_that_was_checked_for_other_code_does_not_use_up_its_key() -> None:
-    admission = Admission(tables())
-    assert admission.keyed(keyed([1], 9, version=2), 1, [b"a"]) == {0: AnswerCode.OTHER_VERSION}
-    assert admission.keyed(keyed([1, 1], 9, version=1), 1, [b"", b"a"]) == {0: AnswerCode.OTHER_VERSION}
-    assert admission.keyed(keyed([1], 9, version=2), 1, [b""]) == {0: AnswerCode.REPEATED}
+def test_a_refused_call_uses_up_neither_its_key_nor_room() -> None:
+    system = tables()
+    system.agreed.keys.set_limit(2)
+    admission, record, refusal = Admission(system), keyed([1, 2, 1], 9), Refusal("why")
+    assert admission.keyed(record, 1, 3) == {2: AnswerCode.REPEATED}
+    outcomes: list[bytes | int | Refusal] = [refusal, b"b", AnswerCode.REPEATED]
+    admission.free_refused(record, outcomes)
+    assert system.agreed.keys.take_outcomes(record, 1, outcomes).result == [refusal, b"b", refusal]
+    admission.release(admission.end_commit())
+    assert admission.keyed(keyed([1, 2, 3], 9), 1, 3) == {1: AnswerCode.REPEATED, 2: AnswerCode.FULL}
