@@ -52,12 +52,14 @@ def print_archive(clusters: Sequence[ArchiveInfo], as_json: bool) -> None:
         click.echo(json.dumps({"clusters": [asdict(each) for each in clusters]}))
         return
     for cluster in clusters:
-        click.echo(f"cluster {cluster.cluster_id}, made {time_text(cluster.made)}" + " as a COPY" * cluster.copy)
+        copy = " as a COPY" if cluster.copy else ""
+        click.echo(f"cluster {cluster.cluster_id}, made {time_text(cluster.made)}{copy}")
         for group in cluster.groups:
-            periods = [*map(str, group.periods)] + ["newer writes, which cannot be restored yet"] * (not group.current)
-            click.echo(
-                f"  {group_title(group.name)}{', dropped' * group.dropped}: " + "\n    after a GAP: ".join(periods)
-            )
+            periods = [*map(str, group.periods)]
+            if not group.current:
+                periods.append("newer writes, which cannot be restored yet")
+            dropped = ", dropped" if group.dropped else ""
+            click.echo(f"  {group_title(group.name)}{dropped}: " + "\n    after a GAP: ".join(periods))
         for text in cluster.damage:
             click.echo(f"  DAMAGED: {text}")
 

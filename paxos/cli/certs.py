@@ -55,4 +55,6 @@ def command(
         click.echo(f"{folder / AUTHORITY_KEY}: the key of a new authority. Keep it safe; no node needs it")
     for node in ids:
         made = authority.issue(node, days, names)
-        click.echo(f"{made}: valid for {days} day{'s' * (days > 1)}. Copy it to node {node}, and name it with tls=")
+        click.echo(
+            f"{made}: valid for {days} day{'s' if days > 1 else ''}. Copy it to node {node}, and name it with tls="
+        )

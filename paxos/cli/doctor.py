@@ -37,7 +37,9 @@ def _descriptors(nodes: int) -> Iterator[DoctorFinding]:
             "descriptors", "warning", f"{text}: raise the limit with LimitNOFILE= of systemd, or ulimit -n"
         )
     else:
-        yield DoctorFinding("descriptors", "ok", text + f"; your own program gets {soft}" * (soft < most))
+        if soft < most:
+            text += f"; your own program gets {soft}"
+        yield DoctorFinding("descriptors", "ok", text)
 
 
 @click.command(

@@ -262,7 +262,7 @@ def _as_sql(entry: HistoryEntry) -> HistoryEntry:
         return replace(entry, command=call.method, arguments=msgspec.structs.asdict(call))
     shown: dict[str, object] = {} if call.size is None else {"statements": summary_of(call.packed)}
     shown |= {"pages_changed": int.from_bytes(call.packed[:4], "little"), "pages_after": call.size, "owner": call.owner}
-    notes = entry.notes + ["its transaction goes on"] * (call.size is None)
+    notes = [*entry.notes, "its transaction goes on"] if call.size is None else [*entry.notes]
     return replace(entry, command=call.method, arguments=shown, notes=notes)
 
 

@@ -120,7 +120,8 @@ def _print_json(names: Sequence[str], cursor: sqlite3.Cursor) -> None:
     sys.stdout.write("[")
     for number, row in enumerate(cursor):
         fields = ", ".join(f"{_json(name)}: {_json(value)}" for name, value in zip(names, row, strict=True))
-        sys.stdout.write(",\n" * bool(number) + "{" + fields + "}")
+        separator = ",\n" if number else ""
+        sys.stdout.write(separator + "{" + fields + "}")
     sys.stdout.write("]\n")
 
 
@@ -153,7 +154,7 @@ class Shell:
         """Runs the interactive prompt. Prints errors instead of raising them."""
         click.echo('End each statement with a semicolon. ".help" lists the other commands.')
         while not self._ended:
-            prompt = f"{name}{'*' * self._db.in_transaction}> "
+            prompt = f"{name}*> " if self._db.in_transaction else f"{name}> "
             try:
                 self._take(input("...> ".rjust(len(prompt)) if self._begun else prompt) + "\n")
             except EOFError:

@@ -71,7 +71,7 @@ def _expiring(told: dict[str, Any]) -> Iterator[str]:
 
 
 def _nodes(ids: Collection[int]) -> str:
-    return f"node{'s' * (len(ids) > 1)} {', '.join(map(str, sorted(ids)))}"
+    return f"node{'s' if len(ids) > 1 else ''} {', '.join(map(str, sorted(ids)))}"
 
 
 def _members(told: dict[str, Any]) -> list[str]:
@@ -87,7 +87,7 @@ def _members(told: dict[str, Any]) -> list[str]:
             left = expires and expires - time.time()
             row += [
                 member["release"], str(member["lag"]), f"{member['disk_free'] / 2**30:.1f} GiB",
-                "idle" if write is None else f"{write * 1000:.1f} ms", str(member["leads"]) * bool(told["group_count"]),
+                "idle" if write is None else f"{write * 1000:.1f} ms", str(member["leads"]) if told["group_count"] else "",
                 "" if left is None else f"{_duration(left)} left" if left > 0 else "EXPIRED",
                 "" if member["archive_lag"] is None else f"{member['archive_lag']:.0f} s",
                 _duration(member["comparison_lag"]) if member["comparison_lag"] >= 60 else "",  # a short lag is normal
@@ -119,7 +119,9 @@ def _limits(members: list[dict[str, Any]], every: bool) -> Iterator[str]:
         name, used, allowed = limit["name"], limit["used"], limit["allowed"]
         if every or 10 * used >= allowed or name == "database-bytes":
             amounts = [f"{n / 2**20:,.1f} MiB" if name.endswith("-bytes") else f"{n:,}" for n in (used, allowed)]
-            where = f"node {limit['node']}" + f", group {limit['group']!r}" * bool(limit["group"])
+            where = f"node {limit['node']}"
+            if limit["group"]:
+                where += f", group {limit['group']!r}"
             rows.setdefault(name, [name, f"{100 * used // allowed} %", *amounts, where])
     if rows:
         yield from ["", *columns([["limit", "full", "used", "allowed", "fullest at"], *rows.values()])]

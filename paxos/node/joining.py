@@ -189,9 +189,9 @@ def _ask_all(
             except (ConfigError, ChangeRefused) as error:
                 silent.append(f"{contact}: {error}")
                 # A port for clients fails in the handshake, too.
-                port = ". join= needs a port for nodes, not one of serve=, redis.bind or metrics" * (
-                    "TLS has failed" in str(error)
-                )
+                port = ""
+                if "TLS has failed" in str(error):
+                    port = ". join= needs a port for nodes, not one of serve=, redis.bind or metrics"
                 refusals.append(type(error)(f"node {node} cannot join at {contact}: {error}{port}"))
             else:
                 if answer.reason:

@@ -349,7 +349,7 @@ class Doctor:
         except (PaxosError, OSError) as error:
             yield passed_on("latency", f"a trial node has failed, so mend this first: {error}")
             return
-        where = f"with {len(trial)} node{'s' * (len(trial) > 1)} on this machine"
+        where = f"with {len(trial)} node{'s' if len(trial) > 1 else ''} on this machine"
         if apart and self._round_trip is not None:
             self.write += self._round_trip
             where = "if the other machines are like this one"

@@ -15,12 +15,12 @@ from itertools import islice
 from typing import Any, TypeAlias
 
 from paxos.errors import ConfigError, listed
+from paxos.machine.statemachine import StateMachine
 from paxos.typed.codec._objects import attributes
 from paxos.typed.codec.class_codec import stands_for
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.errors import Unstorable
 from paxos.typed.codec.leaves import leaf_of
-from paxos.machine.statemachine import StateMachine
 from paxos.typed.declarations import rules_of
 from paxos.typed.replicated import Replicated, serving
 from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
@@ -126,7 +126,7 @@ def to_json(value: object, depth: int = MOST_LEVELS, rows: int | None = None, le
 
 
 def _counted(count: int) -> str:
-    return f"<{count} item{'s' * (count > 1)}>"
+    return f"<{count} item{'s' if count > 1 else ''}>"
 
 
 def _items(level: dict[Any, object] | list[object]) -> Iterable[tuple[Any, object]]:

@@ -26,7 +26,7 @@ def translate(
     read_only = query.get("mode") == "ro" or query.get("immutable", "0").lower() not in ("0", "false", "no", "off")
     factory = arguments[_FACTORY_INDEX] if len(arguments) > _FACTORY_INDEX else keywords.get("factory", Connection)
     changes = (
-        (0, "database", name + "&mode=ro" * read_only),
+        (0, "database", f"{name}&mode=ro" if read_only else name),
         (_FACTORY_INDEX, "factory", mixed(factory, Connection)),
         (_URI_INDEX, "uri", True),
     )

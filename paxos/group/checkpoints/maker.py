@@ -54,8 +54,9 @@ class AppliedMachines(Protocol):
     applying: bool
     busy: int
     machines: Machines
-    suspended: bool
 
+    @property
+    def suspended(self) -> bool: ...
     @property
     def by_id(self) -> Mapping[int, StateMachine]: ...
     @property

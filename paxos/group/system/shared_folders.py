@@ -123,7 +123,8 @@ def prepare_shared(data: str | os.PathLike[str], folders: Mapping[str, SharedFol
             _remove_links(old)
             if old.name not in folders:
                 (old / "sock").unlink(missing_ok=True)
-                for empty in (*old.glob("[0-9]*"), old, *[top] * (not folders)):
+                parents = [old] if folders else [old, top]
+                for empty in (*old.glob("[0-9]*"), *parents):
                     with contextlib.suppress(OSError):  # the files of other programs stay
                         empty.rmdir()
         if folders:

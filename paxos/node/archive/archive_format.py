@@ -298,7 +298,7 @@ class ClusterArchive:
         if encrypted != (self._cipher is not None):
             advice = "encrypted: add ?key=FILE to its URL" if encrypted else "not encrypted: a key needs a new location"
             # A node with the wrong URL may have started together with the others. Its identity object holds no data.
-            odd = f". If the other URL fails as well, delete {full}" * name.startswith("identities/")
+            odd = f". If the other URL fails as well, delete {full}" if name.startswith("identities/") else ""
             raise StorageError(f"the archive {self.store.location} is {advice}{odd}")
         try:
             if self._cipher is not None:

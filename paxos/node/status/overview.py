@@ -186,7 +186,9 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
 def _paused(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterator[str]:
     ids = sorted({id_ for told in facts.values() for id_ in told.paused})
     if names := [rows[id_].name if id_ else "" for id_ in ids if not id_ or id_ in rows]:
-        titles = ", ".join(map(group_title, names[:10])) + " and others" * (len(names) > 10)
+        titles = ", ".join(map(group_title, names[:10]))
+        if len(names) > 10:
+            titles += " and others"
         several = "--all" if "" in names else "--group NAME"  # resuming a restored copy would repeat side effects
         option = several if len(names) > 1 else f"--group {shlex.quote(names[0])}"
         yield f"timers, outbox and queues are paused in {titles}. To allow them: paxos admin resume {option}"
@@ -407,7 +409,11 @@ def _notable(groups: Groups, facts: dict[int, Facts], reached: Collection[int]) 
 
 def _changes(group: GroupInfo) -> list[str]:
     moves = [f"node {node} joins" for node in group.joining] + [f"node {node} leaves" for node in group.leaving]
-    return moves + ["is being dropped"] * group.dropping + ["is being restored"] * group.restoring
+    if group.dropping:
+        moves.append("is being dropped")
+    if group.restoring:
+        moves.append("is being restored")
+    return moves
 
 
 def _shortages(group: GroupInfo, facts: dict[int, Facts], reached: Collection[int]) -> list[str]:

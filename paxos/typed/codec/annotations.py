@@ -207,7 +207,9 @@ class Annotations:
                 )
             arguments = ()
         inner = [self.shape(each, site) for each in arguments if each is not ... and not isinstance(each, list)]
-        texts = [each.text for each in inner] + ["..."] * (... in arguments)
+        texts = [each.text for each in inner]
+        if ... in arguments:
+            texts.append("...")
         name = "None" if kind is type(None) else type_name(kind)
         shape = Shape(f"{name}[{', '.join(texts)}]" if texts else name)
         if (getattr(kind, "_is_protocol", False) or inspect.isabstract(kind)) and not is_foreign(kind):

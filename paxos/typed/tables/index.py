@@ -180,5 +180,5 @@ class IndexView(SortedMapping[Any, V]):
 
     def _misfit(self, why: str, kind: type[Exception] = TypeError) -> Exception:
         spec = self._spec
-        parts = ", ".join(spec.fields + (f"the key in {spec.table}",) * (not spec.unique))
+        parts = ", ".join(spec.fields if spec.unique else (*spec.fields, f"the key in {spec.table}"))
         return kind(f"the keys of {spec.title} are `{parts if spec.has_bare_keys else f'({parts})'}`, but {why}")

@@ -92,7 +92,8 @@ class RowShapes(Annotations):
         # A default or a property in the class stands in for an attribute of the object.
         required = tuple(name for name in description.fields if name in slots or name not in dir(kind))
         further = ANY_NAME if description.style.startswith("a class") else self._within(kind).further
-        further += ("_",) * description.validates  # pydantic allows private attributes without a declaration
+        if description.validates:  # pydantic allows private attributes without a declaration
+            further += ("_",)
         self._checked[kind] = Shape("").keys(dict.fromkeys(unannotated, _ANY) | self.fields[kind], required, further)
 
 

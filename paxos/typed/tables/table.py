@@ -54,7 +54,9 @@ class SortedMapping(Mapping[K, V]):
 
     def __repr__(self) -> str:
         rows = [f"{key!r}: {row!r}" for key, row in itertools.islice(self.items(), _ROWS_SHOWN)]
-        return f"{'Table' if isinstance(self, Table) else 'Index'}({{{', '.join(rows + ['...'] * (len(self) > _ROWS_SHOWN))}}})"
+        if len(self) > _ROWS_SHOWN:
+            rows.append("...")
+        return f"{'Table' if isinstance(self, Table) else 'Index'}({{{', '.join(rows)}}})"
 
     def keys(
         self,
