@@ -1,4 +1,4 @@
-"""What ``paxos run`` tells systemd: that the node has started, and the level of each line. Without systemd, it tells nothing."""
+"""``paxos run`` tells systemd that the node has started, and the level of each line. Without systemd, it tells nothing."""
 
 from __future__ import annotations
 

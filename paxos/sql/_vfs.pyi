@@ -32,7 +32,7 @@ class Pages:
     stale: bool
     #: Whether a repeatable statement is running on a state that neither a read nor a commit has confirmed yet.
     ahead: bool
-    #: What ``request_block.reached`` has returned before the last read, or None.
+    #: The result of ``request_block.reached`` before the last read, or None.
     reached: object
     #: The last state has all instances below this one. 0: unknown.
     watermark: int

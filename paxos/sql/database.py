@@ -371,7 +371,7 @@ class Database(paxos.StateMachine):
     def _write(self, owner: int, onto: bytes, packed: bytes, size: int | None) -> WriteOutcome:
         state = self._state
         upload = state.upload if state.upload is not None and state.upload.name == onto else None
-        if upload is None and onto != state.base:  # rule 54
+        if upload is None and onto != state.base:  # the writer has read another state (rule 54)
             return WriteOutcome.OUTDATED
         # Only a holder of the write lock may upload parts, because the end of its lease is what discards them.
         if state.line[0].owner != owner if state.line else size is None:

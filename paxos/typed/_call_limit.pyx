@@ -175,7 +175,7 @@ cdef int _trace(PyObject *tracer, PyFrameObject *place, int event, PyObject *arg
 @cython.final
 @cython.internal
 cdef class FrameProgress:
-    """What one frame of a late call does, and since which turn."""
+    """The activity of one frame of a late call, and the turn at which it began."""
 
     cdef int began, line
     cdef list places        # (line, offset, turn), ascending: where the frame has been in the present round of its loops

@@ -20,7 +20,7 @@ class HostError(OSError):
 
 #: The name of each strained request has this text.
 STRAINED: Final = "-strain"
-#: What one run of a call may meet: an error, or a loop of so many rounds. About 5,200 rounds reach the time limit.
+#: One run of a call may meet an error, or a loop of so many rounds. About 5,200 rounds reach the time limit.
 FATES: Final = HostError, MemoryError, RecursionError, 0, 4000, 5200, 15_000
 LINE_SECONDS: Final = 1e-3
 

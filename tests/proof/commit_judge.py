@@ -22,7 +22,7 @@ _result = Desk.call("").method.result
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """What a caller sends, perhaps several times. ``head`` is None for ``propose``, and for the question for the time."""
+    """A caller sends this, perhaps several times. ``head`` is None for ``propose``, and for the question for the time."""
 
     verbs: list[str]
     head: Any

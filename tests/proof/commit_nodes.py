@@ -144,7 +144,7 @@ class Node:
         self.round = 0
         #: The receipts that the engine has given out under this ballot, and has not proposed yet.
         self.taken: set[bytes] = set()
-        #: What the engine has told Python, apart from the instances. A number is a new ``round``.
+        #: The events of the engine, apart from the instances. A number is a new ``round``.
         self.events: deque[GivenRequest | int] = deque()
         self.awaited: dict[int, Any] = {}
         self.timers: list[tuple[float, Callable[[], object]]] = []

@@ -574,7 +574,7 @@ class CheckpointManager:
         """Lets the engine delete old log when a new checkpoint is either unnecessary or impossible."""
         engine, state = self._engine, self._state
         if not self.retention.proven:
-            return  # rule 26
+            return  # the checkpoint is not verified, so the log may be the only copy (rule 26)
         # Do not wait for a stalled mirror: if it resumes, it can read the copied values.
         if self.running and not self.hangs and (state.applying or not self.stalls):
             return

@@ -362,7 +362,8 @@ class MembershipChanges:
                 if self._groups.leave(request.change.other, change.node_id) if in_steps else change.done(table):
                     self._answer(node, ChangeDone(number, chosen, data))
                 continue
-            if change.removes and self._groups.hold(change.node_id, change.given_up):  # rule 44
+            # A group may still need this node for its majority (rule 44).
+            if change.removes and self._groups.hold(change.node_id, change.given_up):
                 assert row is not None
                 if change.kind is ChangeKind.REMOVE_FORCED or row.departing or not self._groups.overdue(row.node):
                     continue

@@ -19,7 +19,7 @@ DECLINE_NS: Final = 500_000_000
 
 
 class Relief:
-    """What one node knows about busy nodes. All its groups share it. Use it on the applying thread only."""
+    """Remembers which nodes were busy. All groups of a node share it. Use it on the applying thread only."""
 
     def __init__(self) -> None:
         #: By node: the time until which the balancer gives it no groups.

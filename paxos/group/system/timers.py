@@ -1,4 +1,4 @@
-"""What the timers of both kinds of state machines share. Each node runs those of bytes; only the leader runs typed ones."""
+"""Helpers for the timers of both kinds of state machines. Each node runs those of bytes; only the leader runs typed ones."""
 
 from __future__ import annotations
 

@@ -299,5 +299,5 @@ cdef inline void busy_ahead(const Host *h, uint32_t i) noexcept nogil:
 
 cdef inline bint may_stand(const Host *h, const HostedGroup *g) noexcept nogil:
     """Returns whether the replica of a group may lead."""
-    cdef bint is_stuck = h.stuck_since != 0 and h.excused != <int64_t>g.id + 1      # see rule 78
+    cdef bint is_stuck = h.stuck_since != 0 and h.excused != <int64_t>g.id + 1      # a group's own call is excused (rule 78)
     return h.may_lead and g.may_lead and not g.unserved and not is_stuck and not h.disk_full and not h.stopped_voting

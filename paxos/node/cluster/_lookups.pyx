@@ -90,7 +90,7 @@ cdef class FastLookups:
         group, row = self.running.get(id_), self.table.rows.get(id_)
         if group is None or row is None or id_ in self.failed or id_ in self.table.dropping or not group.state.serves:
             return None
-        if row.start and (row.restoring or group.applied < row.start):      # rule 73
+        if row.start and (row.restoring or group.applied < row.start):      # it lacks its first state (rule 73)
             return None
         return group if row.everywhere or self.first_state.node_id in row.hosts else None
 

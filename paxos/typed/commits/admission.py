@@ -18,7 +18,7 @@ _KEY_BYTES: Final = 16
 
 
 class Claims(msgspec.Struct):
-    """What commits add to the tables of callers and keys."""
+    """The entries that commits add to the tables of callers and keys."""
 
     batches: set[tuple[bytes, int]] = set()
     """The id of a caller, and the number of a batch that has run."""

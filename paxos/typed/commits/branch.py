@@ -24,7 +24,7 @@ DIVERGED_DIVISOR: Final = 16
 
 
 class PendingCommit(msgspec.Struct):
-    """What the leader remembers of a commit until it is applied."""
+    """The leader keeps these facts about a commit until it is applied."""
 
     base: bytes
     id: bytes

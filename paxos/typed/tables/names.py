@@ -38,7 +38,7 @@ class StoredPart(msgspec.Struct, frozen=True, array_like=True):
     name: str
     """Its name in the code."""
     sort: str
-    """What no release may change, such as the type of the keys."""
+    """The facts that no release may change, such as the type of the keys."""
     type: str = ANY
     allows: str = ANY
     """The type of what a command can store there. A validator or a default may allow more than the annotation."""
