@@ -426,7 +426,7 @@ def reset_time(group: str, at: Target) -> None:
 
     Correct the clocks of all nodes first. Then run this command for each group that has the alarm, at one node of this group.
     The agreed time goes back to the wall clocks of a majority. Leases, timers and keys stay as they are. See
-    docs/how-to/state-machine.md.
+    docs/explanation/reads-and-time.md.
     """
     at.run(
         lambda client: _group(client, group).admin.reset_time(timeout=TIMEOUT_SECONDS),
