@@ -31,7 +31,7 @@ def known_versions(factory: object) -> Span:
         factory = factory.func
     versions = getattr(factory, "versions", None)
     if getattr(factory, "commands_of", None) is not None and isinstance(factory, type):
-        versions = getattr(factory, "_paxos_versions", None)  # the cluster itself numbers the user's typed code
+        return UNVERSIONED  # a typed class has no versions, so it may have a table with this name
     if versions is None or hasattr(versions, "__get__"):  # a method or property of this name has another purpose
         return UNVERSIONED
     if (

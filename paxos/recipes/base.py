@@ -5,31 +5,19 @@ from __future__ import annotations
 import inspect
 import math
 import typing
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, Final, TypeVar
 
 from paxos import InvalidValue, Replicated, Table, query
-from paxos.typed.codec.bytecode import assigned_by_methods
-from paxos.typed.codec.hints import annotated_names, choices_of
 from paxos.typed._calls import ANSWERING
+from paxos.typed.codec.hints import annotated_names, choices_of
 from paxos.typed.methods import Declaration
 from paxos.typed.tables.stored import copy_for
 
 K = TypeVar("K")
-D = TypeVar("D", bound=Declaration)
 
 #: Private names that several bases of a class may define without a conflict.
 _SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_timers"})
-
-
-def since(version: int) -> Callable[[D], D]:
-    """Marks a command of a recipe with the first version that has it. A group refuses it until then (rule 84)."""
-
-    def mark(declaration: D) -> D:
-        declaration.since = version
-        return declaration
-
-    return mark
 
 
 class Recipe(Replicated):
@@ -37,10 +25,11 @@ class Recipe(Replicated):
 
     So a subclass need not call ``wake_at`` or ``wake`` of its bases. A forgotten call would show only much later, when a lock
     does not expire.
+
+    The names of plain attributes begin with ``_paxos_``, so that no method of a subclass assigns one by chance.
     """
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
-        _check_versions(cls, cls._paxos_versions)
         _check_names(cls)
         super().__init_subclass__(**kwargs)
         # Recipe timers keep running while the class's timer pauses after an exception; see group/system/timers.py.
@@ -100,18 +89,9 @@ def _own(kind: type, method: str) -> Any:
 
 
 def _private_names(kind: type) -> set[str]:
-    """Returns the private names that a class defines, or that its methods assign."""
-    names = {*vars(kind), *annotated_names(kind), *assigned_by_methods(kind)}
+    """Returns the private names that a class defines."""
+    names = {*vars(kind), *annotated_names(kind)}
     return {name for name in names if name.startswith("_") and not name.startswith("__")} - _SHARED
-
-
-def _check_versions(kind: type, versions: tuple[int, ...]) -> None:
-    """Raises TypeError if a command of a recipe has no version. A node of the previous release would refuse it alone."""
-    for name, each in vars(kind).items() if kind.__module__.startswith("paxos.recipes.") else ():
-        if isinstance(each, Declaration) and not each.is_query and each.since not in versions:
-            raise TypeError(
-                f"{kind.__name__}.{name} needs @since(N), with a number of Replicated._paxos_versions; see CONTRIBUTING.md"
-            )
 
 
 def _check_names(kind: type) -> None:

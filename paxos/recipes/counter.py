@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, overload
 
 from paxos import Group, SyncGroup, Table, command, query
-from paxos.recipes.base import Recipe, since
+from paxos.recipes.base import Recipe
 from paxos.recipes.handle import AnyGroup, Handle
 from paxos.recipes.loop_or_thread import blocking
 
@@ -20,7 +20,6 @@ class Counter(Recipe):
 
     _totals: Table[str, int]
 
-    @since(1)
     @command(raises=OverflowError)
     def add(self, name: str, amount: int) -> int:
         """Adds ``amount``, which may be negative, and returns the new total."""

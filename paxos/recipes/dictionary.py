@@ -22,7 +22,7 @@ from paxos import (
     command,
     query,
 )
-from paxos.recipes.base import Recipe, schedule, since
+from paxos.recipes.base import Recipe, schedule
 from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds, wait_limit
 from paxos.recipes.loop_or_thread import blocking, finish
 from paxos.typed.tables.stored import copy_for
@@ -89,9 +89,8 @@ class Dict(Recipe, Generic[V]):
     _entries: Table[str, tuple[int, Any]]  # the number of the change that has stored the value, and the value
     _deadlines: Table[str, float]  # steady times; apart from the values, so that `touch` encodes none
     _by_deadline: Table[tuple[float, str], None]
-    _newest: int = 0
+    _paxos_newest: int = 0
 
-    @since(1)
     @command
     def set(self, key: Key, value: Any, ttl: Seconds | None = None) -> None:
         """Stores a copy of a value, for ``ttl`` seconds or for ever. ``None`` deletes the key."""
@@ -101,14 +100,13 @@ class Dict(Recipe, Generic[V]):
         value = copy_for(self._entries, value)
         if self._is_due(key):
             self._remove(key, "expired")
-        self._newest = self.paxos.next_number(self._newest)
-        self._entries[key] = self._newest, value
+        self._paxos_newest = self.paxos.next_number(self._paxos_newest)
+        self._entries[key] = self._paxos_newest, value
         self._set_deadline(key, ttl)
         fits = self._item_bytes(value) <= LARGEST_IN_EVENT_BYTES
-        self.emit(_TOPIC + key, KeyChanged("set", self._newest, value if fits else None))
+        self.emit(_TOPIC + key, KeyChanged("set", self._paxos_newest, value if fits else None))
         self._expire(2)  # also expire keys here: an instance may add more keys than its `wake` removes
 
-    @since(1)
     @command
     def delete(self, key: Key) -> bool:
         """Deletes a key. Returns whether it had a value."""
@@ -116,7 +114,6 @@ class Dict(Recipe, Generic[V]):
             self._remove(key, "deleted")
         return lives
 
-    @since(1)
     @command
     def compare_and_set(self, key: Key, expected: Any, value: Any, ttl: Seconds | None = None) -> bool:
         """Calls :meth:`set` if the present value equals ``expected``, and returns whether it did. ``None`` means no value."""
@@ -128,7 +125,6 @@ class Dict(Recipe, Generic[V]):
             self.set(key, value, ttl)
         return same
 
-    @since(1)
     @command
     def touch(self, key: Key, ttl: Seconds | None) -> bool:
         """Sets a key to expire ``ttl`` seconds from now, or never. Returns whether the key has a value."""
@@ -160,8 +156,8 @@ class Dict(Recipe, Generic[V]):
     def _remove(self, key: str, kind: Literal["deleted", "expired"]) -> None:
         del self._entries[key]
         self._set_deadline(key, None)
-        self._newest = self.paxos.next_number(self._newest)
-        self.emit(_TOPIC + key, KeyChanged(kind, self._newest, None))
+        self._paxos_newest = self.paxos.next_number(self._paxos_newest)
+        self.emit(_TOPIC + key, KeyChanged(kind, self._paxos_newest, None))
 
     def _set_deadline(self, key: str, ttl: float | None) -> None:
         # Clamp the ttl: a subclass's command may pass any number, and NaN has no place in the order of the deadlines.
@@ -187,12 +183,12 @@ class Dict(Recipe, Generic[V]):
         last, size = None, 0.0
         for count, (key, (number, value)) in enumerate(self._entries.items(prefix=prefix, after=after)):
             if count == PAGE_KEYS or size > PAGE_BYTES:
-                return Page(items, last, self._newest)
+                return Page(items, last, self._paxos_newest)
             if value is not None and self._is_shown(key, number, newest):
                 items.append((key, self._hand_out(self._entries, value)))
                 size += self._item_bytes(value)
             last = key
-        return Page(items, None, self._newest)
+        return Page(items, None, self._paxos_newest)
 
     @overload
     @classmethod

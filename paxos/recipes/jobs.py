@@ -15,7 +15,7 @@ import msgspec
 from typing_extensions import TypeVar
 
 from paxos import Table, command, query
-from paxos.recipes.base import Recipe, schedule, since
+from paxos.recipes.base import Recipe, schedule
 from paxos.typed.tables.stored import copy_for
 
 T = TypeVar("T", default=Any)
@@ -133,11 +133,10 @@ class JobMachine(Recipe, Generic[T]):
     _job_wait_lists: Table[tuple[str, int], str]  # the reverse
     _job_timers: Table[_Timer, float]  # a ticket with a timer is waiting, or it is void
     _job_schedule: Table[tuple[float, _Timer], None]
-    _newest_job: int = 0
+    _paxos_newest_job: int = 0
 
     # -- the calls of workers
 
-    @since(1)
     @command
     def take_job(
         self,
@@ -177,7 +176,6 @@ class JobMachine(Recipe, Generic[T]):
         self._tidy(name)
         return found
 
-    @since(1)
     @command
     def void_ticket(self, name: Name, ticket: Ticket, unsure: bool) -> None:
         """Withdraws a request. Its job returns to the front of the queue, and the attempt does not count.
@@ -193,7 +191,6 @@ class JobMachine(Recipe, Generic[T]):
         if unsure:
             self._plan_job_timer((_TICKET, ticket), self.paxos.steady + TICKET_SECONDS)
 
-    @since(1)
     @command
     def extend_job(self, ticket: Ticket, visibility: Visibility) -> bool:
         """Hides a job for ``visibility`` seconds from now. Returns False if the attempt of this ticket is over."""
@@ -201,7 +198,6 @@ class JobMachine(Recipe, Generic[T]):
             self._plan_job_timer(_timer_of(id_), self.paxos.steady + visibility)
         return id_ is not None
 
-    @since(1)
     @command
     def nack_job(
         self,
@@ -219,7 +215,6 @@ class JobMachine(Recipe, Generic[T]):
             self._fail(id_, delay, error)
         return id_ is not None
 
-    @since(1)
     @command
     def delete_job(self, name: Name, job: int) -> bool:
         """Deletes a job from a queue, whatever its state. Returns whether the job existed."""
@@ -231,7 +226,6 @@ class JobMachine(Recipe, Generic[T]):
             self._tidy(name)
         return found
 
-    @since(1)
     @command
     def retry_job(self, name: Name, job: int) -> bool:
         """Requeues a dead letter, and resets its attempt count. Returns False if the job is not a dead letter of this queue."""
@@ -287,7 +281,7 @@ class JobMachine(Recipe, Generic[T]):
 
     def _add_job(self, name: str, item: T, delay: float) -> int:
         item, delay = copy_for(self._job_items, item), min(delay, 1e9)  # a subclass's command may pass any number
-        id_ = self._newest_job = self.paxos.next_number(self._newest_job)
+        id_ = self._paxos_newest_job = self.paxos.next_number(self._paxos_newest_job)
         self._jobs[id_], self._job_items[id_] = _StoredJob(name, self.paxos.now), item
         self._offer(id_, delay)
         return id_

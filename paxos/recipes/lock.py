@@ -37,7 +37,7 @@ from paxos import (
     command,
     query,
 )
-from paxos.recipes.base import Recipe, schedule, since
+from paxos.recipes.base import Recipe, schedule
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription, Handle, Seconds, check_options, is_number
 from paxos.recipes.loop_or_thread import finish, runner_for
 
@@ -120,12 +120,11 @@ class Lock(Recipe):
     _lock_waiters: Table[tuple[str, int], bytes]  # by lock and place
     _ends: Table[tuple[float, str, bytes], None]
     _roll_calls: Table[str, tuple[int, int]]  # for each lock: the range of places that must still be asked to confirm
-    _last_roll_call: str = ""  # the lock that had the last turn
+    _paxos_last_roll_call: str = ""  # the lock that had the last turn
     _withdrawn: Table[bytes, float]
     _withdrawn_by_end: Table[tuple[float, bytes], None]
-    _token: int = 0
+    _paxos_token: int = 0
 
-    @since(1)
     @command
     def acquire(self, name: Name, claim: ClaimId, lease: Seconds, wait: bool = False, number: int = 0) -> int | None:
         """Takes a lock for ``lease`` seconds from now. Returns its fencing token, or None if another claim holds the lock.
@@ -151,7 +150,6 @@ class Lock(Recipe):
         self._end_at(name, claim, self.paxos.steady + entry.lease if holds else None)
         return lock.token if holds else None
 
-    @since(1)
     @command
     def renew(self, name: Name, token: int) -> bool:
         """Restarts the holder's lease. Returns False if the token no longer holds the lock."""
@@ -161,7 +159,6 @@ class Lock(Recipe):
         self._end_at(name, claim, self.paxos.steady + self._lock_claims[name, claim].lease)
         return True
 
-    @since(1)
     @command
     def release(self, name: Name, claim: ClaimId, for_good: bool = False) -> int | None:
         """Ends a claim that holds a lock or waits for it. Returns the token that it has held until now, or None.
@@ -219,8 +216,8 @@ class Lock(Recipe):
         return token < self.paxos.next_number(0)
 
     def _give(self, lock: _Line, claim: bytes) -> None:
-        self._token = self.paxos.next_number(self._token)
-        lock.holder, lock.token, lock.since = claim, self._token, self.paxos.steady
+        self._paxos_token = self.paxos.next_number(self._paxos_token)
+        lock.holder, lock.token, lock.since = claim, self._paxos_token, self.paxos.steady
 
     def _end_at(self, name: str, claim: bytes, until: float | None) -> None:
         entry = self._lock_claims[name, claim]
@@ -273,8 +270,8 @@ class Lock(Recipe):
 
     def _call_next(self) -> None:
         """Asks the next waiter of a roll call to confirm. The locks take turns, so that a long queue delays no other lock."""
-        later = self._roll_calls.keys(after=self._last_roll_call)
-        name = self._last_roll_call = next(iter(later or self._roll_calls))
+        later = self._roll_calls.keys(after=self._paxos_last_roll_call)
+        name = self._paxos_last_roll_call = next(iter(later or self._roll_calls))
         start, stop = self._roll_calls.pop(name)
         for (_, place), claim in islice(self._lock_waiters.items(start=(name, start), stop=(name, stop)), 1):
             self._ask(name, claim)

@@ -30,13 +30,13 @@ from paxos import (
     command,
 )
 from paxos.errors import NotHere
-from paxos.typed.codec.hints import choices_of
-from paxos.typed.codec.texts import brief
-from paxos.recipes.base import named_classes, since
+from paxos.recipes.base import named_classes
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription
 from paxos.recipes.jobs import Counts, Job, JobMachine, JobReady
 from paxos.recipes.loop_or_thread import finish, runner_for
 from paxos.recipes.workers import AsyncJobs, Rules, SyncJobs, Worker, logger
+from paxos.typed.codec.hints import choices_of
+from paxos.typed.codec.texts import brief
 
 if TYPE_CHECKING:  # a client must not load the engine
     from paxos import Client, Node, SyncClient, SyncNode
@@ -96,7 +96,6 @@ class Outbox(JobMachine[T]):
         """
         self._add_effect(item, delay)
 
-    @since(1)
     @command
     def _add_effect(self, item: Any, delay: float) -> None:
         """This is a command so that a query cannot call it: an effect added by a query would exist on one node only."""

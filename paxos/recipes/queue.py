@@ -10,7 +10,6 @@ from typing import Any, Generic, Self, overload
 from typing_extensions import TypeVar
 
 from paxos import Group, SyncGroup, command
-from paxos.recipes.base import since
 from paxos.recipes.handle import AnyGroup, wait_limit
 from paxos.recipes.jobs import Delay, Job, JobMachine, Name
 from paxos.recipes.loop_or_thread import blocking, finish
@@ -26,7 +25,6 @@ class Queue(JobMachine[T]):
     ``class Mails(Queue[Welcome | Invoice])``. The commands of a subclass may call ``self.put``.
     """
 
-    @since(1)
     @command
     def put(self, name: Name, item: Any, delay: Delay = 0) -> int:
         """Adds a copy of an item to a queue, and returns its id. A worker can take it after ``delay`` seconds."""

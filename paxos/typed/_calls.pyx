@@ -111,7 +111,6 @@ cdef class CallPlan:
 
     cdef bytes head, name
     cdef str label
-    cdef bint is_of_later_version
     cdef tuple wanted, shapes
     cdef readonly object method, names, run
 
@@ -119,7 +118,6 @@ cdef class CallPlan:
         self.head, self.method, self.wanted, self.names, self.shapes, self.run = head, method, wanted, names, shapes, run
         self.label = f"{method.owner.__name__}.{method.name}"
         self.name = method.name.encode()
-        self.is_of_later_version = method.since > 1
 
 
 cdef class Decoder:
@@ -202,8 +200,6 @@ cdef class CommandRunner:
                         begun = command_timer.record(timed.label, count, begun)
                     timed, count = plan, 0
                 count += 1
-                if plan.is_of_later_version:
-                    plan.method.check_version(self.machine.paxos.version)
                 values = self.calls.arguments(plan, <bytes>call, True)
                 values.insert(0, self.machine)
             except BaseException as error:
@@ -396,7 +392,7 @@ cdef class Answerer:
             _free_variables(error)
             if ends_process(error) or isinstance(error, DamagedState):
                 raise
-            if method is not None and isinstance(machine, method.owner):    # the caller cannot catch a frozen copy's classes
+            if method is not None and isinstance(machine, method.owner):    # a caller of another release has other classes
                 raise
             outcome = _outcomes.raised_by_query(error, self.results)
         finally:

@@ -16,16 +16,16 @@ from typing import Any, ClassVar, Final, NamedTuple, get_args, get_origin
 from msgspec import Struct
 
 from paxos.errors import Applied, DuplicateKey, InvalidValue
+from paxos.typed import outcomes
+from paxos.typed._calls import CallPlan, Decoder, Query, usual_maker, usual_reader
 from paxos.typed.codec._shapes import Misfit, Shape, first_misfit
 from paxos.typed.codec.annotations import Annotations, AnnotationSite
 from paxos.typed.codec.call_codec import CallCodec
 from paxos.typed.codec.class_codec import ClassCodec
 from paxos.typed.codec.classes import is_immutable
-from paxos.typed.codec.errors import Malformed, NotInForce, Undeclared, Unknown, Unstorable
+from paxos.typed.codec.errors import Malformed, Undeclared, Unknown, Unstorable
 from paxos.typed.codec.hints import annotations_of, is_unpacked, signature_of
 from paxos.typed.codec.texts import brief, path_text, path_to, with_class
-from paxos.typed import outcomes
-from paxos.typed._calls import CallPlan, Decoder, Query, usual_maker, usual_reader
 from paxos.typed.tables._transaction import TRANSACTIONS
 
 _NO_DEFAULT: Final = inspect.Parameter.empty
@@ -52,8 +52,6 @@ class Declaration:
         self.function = self.__wrapped__ = function
         self.in_transaction = in_transaction(function, is_query=self.is_query)
         self.raises = raises
-        #: For a command of a recipe: the first version of the recipes that has it. Otherwise 0.
-        self.since = 0
         self.__doc__ = function.__doc__
 
 
@@ -146,7 +144,6 @@ class Method:
     ) -> None:
         self.owner, self.name, self.what = owner, name, signature.what
         self.function, self.raises = declaration.function, (*declaration.raises, DuplicateKey)
-        self.since = declaration.since
         self._in_transaction = declaration.in_transaction
         self._declared = None if declaration.is_query else self.raises
         self.signature = signature
@@ -155,11 +152,6 @@ class Method:
         #: Decodes an outcome of this method. If the outcome is an exception, raises it.
         self.result = usual_reader(readers[0].decode_result, self._outcome)
         self._forms: dict[tuple[str, ...], _Form] = {}
-
-    def check_version(self, version: int) -> None:
-        """Raises NotInForce if this version of the recipes lacks the command (rule 84)."""
-        if version < self.since:
-            raise NotInForce(f"it needs version {self.since} of the recipes, but the group has version {version}")
 
     def _form(self, names: tuple[str, ...]) -> _Form:
         if names not in self._forms:
@@ -296,8 +288,6 @@ class CallDecoder(Decoder):
     def __init__(self, noun: str, methods: Mapping[str, Method], codec: CallCodec) -> None:
         super().__init__(codec.logged, codec)
         self.methods = methods
-        #: The first version of the recipes that has all these methods.
-        self.since = max((each.since for each in methods.values()), default=0)
         self._noun = noun
         self.codec = codec.logged
 

@@ -83,10 +83,6 @@ class Replicated(StateMachine):
     """The seconds after which a node interrupts a command, a query or a timer, or None for no limit. The command
     is undone, and fails with :exc:`CommandFailed`. The query raises TimeoutError."""
 
-    # The versions of the rules of all recipes together (rule 84). CONTRIBUTING.md shows how to add one.
-    # Each typed class has them, because a user's release may add or remove a recipe.
-    _paxos_versions = (1,)
-
     if not TYPE_CHECKING:
         # Lets a pydantic model reach its refusal. Pydantic would first ask for annotations of the commands.
         model_config = MappingProxyType({"ignored_types": (Declaration,)})

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import enum
 import inspect
 import struct
 import sys
 from collections.abc import Iterable
 from typing import Final
 
-from paxos.typed.codec.annotations import MODEL_BASES, AnnotationSite
-from paxos.typed.codec.bytecode import assigned_by_methods
+from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
+from paxos.typed.codec.annotations import MODEL_BASES
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import (
     describe,
@@ -18,13 +17,9 @@ from paxos.typed.codec.classes import (
     own_classes,
     type_name,
 )
-from paxos.typed.codec.errors import IN_THE_BODY
-from paxos.typed.codec.hints import resolved
 from paxos.typed.codec.leaves import LEAVES
-from paxos.machine.inspection import of_library
-from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 from paxos.typed.declarations import ClassRules, rules_of, subclasses, unnamed_subclasses
-from paxos.typed.tables.declared import class_attributes, dropped_annotations, is_constant, why_refused
+from paxos.typed.tables.declared import class_attributes, is_constant
 
 _SIZE: Final = struct.Struct("<I")  # of a piece
 _LARGEST_PIECE_BYTES: Final = 8 << 20
@@ -97,27 +92,14 @@ _state: Final = cached(StateSpec)
 def state_of(owner: type, *, newest: bool) -> StateSpec:
     """Returns the StateSpec of a class. Raises TypeError if the class has a mistake.
 
-    ``newest`` is False for an old class, which its author can no longer change.
+    ``newest`` adds the checks that only the class of a node needs.
     """
     state = _state(rules := rules_of(owner))
     if newest:
-        _check_assignments(rules)
         _check_abstract(state)
         _check_subclasses(rules)
-        _check_constructors(state)
         _check_nested(state)
     return state
-
-
-@cached
-def _check_assignments(rules: ClassRules) -> None:
-    """Raises TypeError if a method assigns an attribute without an annotation. A rare command would fail only much later."""
-    owner = rules.owner
-    for base in [each for each in own_classes(owner) if not of_library(each)]:
-        for name in [*assigned_by_methods(base), *dict(dropped_annotations(base))]:
-            default = inspect.getattr_static(owner, name, None)
-            if name not in rules.hints and not hasattr(default, "__set__"):
-                raise TypeError(why_refused(owner, name, default))
 
 
 def _check_abstract(state: StateSpec) -> None:
@@ -169,30 +151,6 @@ def _check_subclasses(rules: ClassRules) -> None:
                 f"`{' | '.join([kind.__name__, *names])}` in place of {kind.__name__} there. If neither a call nor the "
                 "state has such a subclass, you can move it to another module instead"
             )
-
-
-@cached
-def _check_constructors(state: StateSpec) -> None:
-    """Raises TypeError if ``__init__`` of a class in the state annotates an attribute with a type that a checkpoint would refuse.
-
-    This reads the source: Python drops annotations inside methods, and a new state machine may hold no object of the class yet.
-    """
-    for kind in state.stored.in_state:
-        for base in () if issubclass(kind, enum.Enum) else own_classes(kind):
-            for name, text in dropped_annotations(base):
-                if name in describe(kind).fields or name in describe(kind).skipped:
-                    continue
-                what, trial = f"{base.__name__}.{name}", state.stored.copy()
-                try:
-                    hint = resolved(text, base.__module__, {}, what)
-                except TypeError:  # the unresolved name may be local, or exist only for type checkers
-                    continue
-                trial.shape(hint, AnnotationSite(what, True))
-                if new := [each for each in trial.classes if each not in state.stored.classes and _is_data(each)]:
-                    raise TypeError(
-                        f"{what} could not hold any {new[0].__name__}: a checkpoint contains only annotated classes. Write "
-                        f"`{name}: {text}` {IN_THE_BODY}"
-                    )
 
 
 def _implementing(kind: type, classes: Iterable[type]) -> list[type]:

@@ -153,7 +153,7 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
         "token-of-a-free-lock-repeats",
         "52: a lock that was free counts its tokens from 1 again",
         "recipes/lock.py:_give",
-        "claim, self._token",
+        "claim, self._paxos_token",
         "claim, lock.token + 1",
     ),
     _lock(

@@ -11,38 +11,6 @@ _RECIPES = "test recipes/test_recipe_versions.py::test_"
 
 DEPLOYMENTS = (
     Mutant(
-        "new-command-before-its-version",
-        "84: a node with the next release applies a command that the others refuse",
-        "typed/methods.py:check_version",
-        "version < self.since",
-        "False",
-        hunt=_RECIPES + "new_rules_wait_for_the_upgrade",
-    ),
-    Mutant(
-        "early-command-uses-its-key",
-        "84: a command that waits for its version uses up its key",
-        "typed/replicated.py:misfits",
-        "rules.commands.since <= version",
-        "True",
-        hunt=_RECIPES + "new_rules_wait_for_the_upgrade",
-    ),
-    Mutant(
-        "new-group-ends-the-way-back",
-        "84: the first group of a kind raises the version without an upgrade",
-        "group/system/deploy/version_table.py:begin_kind",
-        "self._limited(kind, version, self.schemas.recipes)",
-        "version",
-        hunt=_RECIPES + "a_new_group_keeps_the_way_back",
-    ),
-    Mutant(
-        "rules-rise-past-an-old-node",
-        "84: the version rises although a node has gone back to the old release",
-        "node/cluster/deploy/versions.py:changed",
-        "(entry.codes, entry.spans) != (now[node].codes, now[node].spans)",
-        "entry.codes != now[node].codes",
-        hunt=_RECIPES + "a_node_that_went_back_holds_the_version_back_before_its_entry_is_chosen",
-    ),
-    Mutant(
         "value-proposed-without-code",
         "38: a node proposes values that no running code can apply",
         "node/cluster/deploy/schema_guard.py:update",

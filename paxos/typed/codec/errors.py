@@ -33,9 +33,5 @@ class Unknown(Malformed):
     """Bytes name a class, a field or a member that the schema does not have. Code of another version may know it."""
 
 
-class NotInForce(Unknown):
-    """A call names a command of a recipe that only a later version has."""
-
-
 class MissingResource(RuntimeError):
     """This machine lacks something that a value needs, such as a time zone. Other machines may have it."""

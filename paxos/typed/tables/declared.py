@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import collections.abc as abc
 import contextlib
 import dataclasses
@@ -19,6 +18,8 @@ from typing import Annotated, Any, Final, Literal, get_args, get_origin
 
 import typing_extensions
 
+from paxos.machine.inspection import of_library
+from paxos.machine.statemachine import StateMachine
 from paxos.typed.codec._shapes import Shape
 from paxos.typed.codec.annotations import STANDS_FOR, Annotations, AnnotationSite
 from paxos.typed.codec.caching import cached
@@ -37,17 +38,15 @@ from paxos.typed.codec.classes import (
     type_name,
 )
 from paxos.typed.codec.errors import IN_THE_BODY, Unstorable
-from paxos.typed.codec.hints import alias_value, annotations_of, choices_of, is_alias, is_type, parsed, resolved
+from paxos.typed.codec.hints import alias_value, annotations_of, choices_of, is_alias, is_type
 from paxos.typed.codec.stored_names import stored_name
-from paxos.machine.inspection import of_library
-from paxos.machine.statemachine import StateMachine
 from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
 from paxos.typed.tables.enum_keys import KeyEnum
 from paxos.typed.tables.index import Index, IndexSpec, declared_indexes
 
 _OWN_STORAGE: Final = "snapshot", "restore", "open_files", "last_applied"
 #: Attributes that configure a state machine. They are not part of the state.
-SETTINGS: Final = frozenset({"own_thread", "commands_of", "emits", "own_packages"})
+SETTINGS: Final = frozenset({"own_thread", "commands_of", "emits"})
 #: Attributes that abc, namedtuple and pydantic put into classes.
 _OF_LIBRARIES: Final = frozenset(
     {"_abc_impl", "_field_defaults", "model_config", "model_fields", "model_computed_fields"}
@@ -256,9 +255,6 @@ def why_refused(owner: type, name: str, value: object) -> str:
         return f"It {_NO_UNDO}. {_instead(owner, name, hint)}"
     if any(name in vars(base) for base in owner.__mro__ if of_library(base)):
         return f"{where} is assigned on the object, but the library reads it from the class. Use another name"
-    for base in own_classes(owner):
-        with contextlib.suppress(KeyError, TypeError):  # an unresolved name may exist only for type checkers
-            hint = resolved(dict(dropped_annotations(base))[name], base.__module__, {}, where)
     if (
         inspect.isroutine(value)
         or isinstance(value, logging.Logger | re.Pattern | struct.Struct)
@@ -270,20 +266,6 @@ def why_refused(owner: type, name: str, value: object) -> str:
         default = f" = {getattr(owner, name)!r:.80}" if name in dir(owner) else " = None" if value is None else ""
         advice = f"Write `{name}: {'TYPE | None' if hint is type(None) else text_of(hint)}{default}` there"
     return f"{where} has no annotation {IN_THE_BODY}. {advice}"
-
-
-def dropped_annotations(kind: type) -> Iterator[tuple[str, str]]:
-    """Yields the name and the annotation of each ``self.name: annotation`` in ``__init__``, if its source is available."""
-    try:
-        source = inspect.getsource(vars(kind)["__init__"])
-        tree = parsed(f"if True:\n{source}" if source[0].isspace() else source)
-    except (KeyError, OSError, TypeError, SyntaxError):
-        return
-    for node in ast.walk(tree):
-        match node:
-            case ast.AnnAssign(target=ast.Attribute(value=ast.Name(id="self"), attr=name), annotation=hint):
-                private = name.startswith("__") and not name.endswith("__")
-                yield f"_{kind.__name__.lstrip('_')}{name}" if private else name, ast.unparse(hint)
 
 
 # -- indexes

@@ -18,7 +18,6 @@ import msgspec
 
 from paxos.typed.codec._shapes import ABSENT
 from paxos.typed.codec._values import FIELD_TAG, NO_VALUE, Codec, Layout
-from paxos.typed.codec.bytecode import set_by_constructor
 from paxos.typed.codec.class_codec import ClassCodec, completion_of, resets_of, setter_of, stand_in, stands_for
 from paxos.typed.codec.classes import FIELDS_SET, describe, model_slots, tuple_fields
 from paxos.typed.codec.errors import Malformed, Unknown, Unstorable
@@ -57,7 +56,7 @@ def attributes_of(kind: type) -> list[str]:
         return []
     description, of_attrs = describe(kind), [each.name for each in getattr(kind, "__attrs_attrs__", ())]
     apart = {*description.skipped, *getattr(kind, "__private_attributes__", ())}
-    others = [each for each in (*of_attrs, *set_by_constructor(kind)) if each not in apart]
+    others = [each for each in (*of_attrs, *description.slots) if each not in apart]
     return [*dict.fromkeys([*_fields_of(kind), *others])]
 
 
