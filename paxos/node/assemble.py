@@ -93,7 +93,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         kinds,
         platform.wall_clock,
         automatic=options.auto_upgrade,
-        joins=options.join is not None,
+        on_loopback=platform.on_loopback,
     )
     files = DroppedFiles(engine, table, first.tasks, platform.directory)
     moves = MovedGroups(

@@ -140,7 +140,7 @@ def open_node(
         addresses={node: address_text(*address) for node, address in book.items()},
         free_space=lambda: shutil.disk_usage(directory).free, obstacles=engine.obstacles, shared=shared,
         salt=os.urandom(16), archive=None if archive is None else (archive, RequestThreads(threads)),
-        call_slots=mapped_slots(directory),
+        call_slots=mapped_slots(directory), on_loopback=local,
     )  # fmt: skip
     alarms, runtime = Alarms(node_id, options.on_alarm, call, engine.now), None
     try:

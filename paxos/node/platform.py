@@ -55,6 +55,8 @@ class Platform:
     """The data directory. The state machines of groups keep their files below it."""
     addresses: Mapping[int, str]
     """The addresses in ``cluster=``, by node."""
+    on_loopback: bool = False
+    """Whether only this machine can reach the addresses of the cluster, as while somebody develops."""
     call_slots: mmap | bytearray = field(default_factory=lambda: bytearray(SIZE))
     """Memory that outlives the process, for the calls that run now."""
     call_clock: Callable[[Extension], object] = lambda extension: extension.new_call_clock(None)

@@ -15,6 +15,7 @@ from paxos.typed._call_limit import CallClock
 from paxos.typed.commits.commit_applier import CommitApplier
 from paxos.typed.commits.committer import Committer
 from paxos.typed.commits.sender import CommitSender
+from paxos.typed.releases.schema import class_of as class_of
 from paxos.typed.replicated import limit_calls
 
 

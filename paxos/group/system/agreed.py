@@ -17,11 +17,15 @@ from paxos.group.system.answers import Answer, GivenMany, Runs, Step
 from paxos.group.system.deploy.code_in_force import CodeInForce, Position
 from paxos.group.system.deploy.schemas import FIRST, NO_SCHEMAS, Schemas, Version, code_of
 from paxos.group.system.deploy.version_table import VersionTable
+from paxos.group.system.extension import class_of
 from paxos.group.system.keys import KeyTable
+from paxos.group.system.kind_classes import KindClasses
 from paxos.group.system.records import (
     SYSTEM_ID,
+    AddClass,
     Bind,
     Commit,
+    DropNames,
     Incarnation,
     KeyedCalls,
     KeyLimit,
@@ -70,6 +74,7 @@ class _Saved(msgspec.Struct, omit_defaults=True):
     quota: int = 0
     paused: bool = False
     cluster: str = ""
+    classes: dict[str, KindClasses] = {}
 
 
 def _read_saved(take: Callable[[int], bytes]) -> _Saved:
@@ -111,6 +116,8 @@ class Agreed:
         self.known = known_versions(self.classes)
         #: The live code of this process.
         self.code = code_of(bare)
+        #: None: the state machines take bytes, or a tool applies commits without them.
+        self.own_class = class_of(bare)
         self._context = GroupContext()
         self._machines = bare
         # Only the leader runs the timers of typed classes.
@@ -313,6 +320,7 @@ class Agreed:
         """Makes this the state of a restored group. ``position`` has the numbers of the versions in its new kind."""
         self.unbound = False
         self.versions.restore({}, {}, NO_SCHEMAS)
+        self.versions.classes = {}
         if self.is_typed:
             self._move_to(position)
         else:
@@ -406,6 +414,14 @@ class Agreed:
         self.versions.begin_kind(kind, voters, others, creator)
         self.news = True
 
+    def change_classes(self, instance: int, record: AddClass | DropNames, *, has_groups: bool) -> None:
+        """Applies a record. A kind gets no first class if it may have values of bytes, because no code would fit its log."""
+        if record.kind not in self.versions.classes:
+            if has_groups or isinstance(record, DropNames) or (record.kind == FIRST and instance != record.instance):
+                return
+        self.versions.change_classes(record)
+        self.news = True
+
     def bind(self, instance: int, record: Bind) -> None:
         """Binds the first schema. The proposer has checked that no earlier instance has a value."""
         if instance == record.instance and FIRST not in self.versions.schemas.bound:
@@ -454,6 +470,7 @@ class Agreed:
             self._context.quota,
             self._context.paused,
             self._descent[0],
+            self.versions.classes,
         )
         text = msgspec.json.encode(saved)
         write(sized(text) + self.times.save())
@@ -464,6 +481,7 @@ class Agreed:
         saved = _read_saved(take)
         self._raise_format(saved.format)
         self.versions.restore(saved.rows, saved.kinds, saved.schemas)
+        self.versions.classes = saved.classes
         self.in_force = self.goal = self._context.version = saved.in_force
         if self.is_typed:
             self._move_to(saved.position or Position())

@@ -13,12 +13,25 @@ from paxos.machine.statemachine import StateMachine, extension_hook
 
 if TYPE_CHECKING:
     from paxos.alarm import Alarms
+    from paxos.errors import SchemaDiffers
     from paxos.group.applying.applier import Applier
     from paxos.group.calls.proposals import Proposals
+    from paxos.group.system.kind_classes import KindClasses
     from paxos.group.system.system_machine import SystemMachine
     from paxos.group.tasks.background import Background
     from paxos.native.engine._node_engine import GroupEngine
     from paxos.native.engine.engine_events import GivenRequest
+
+
+class OwnClass(Protocol):
+    """The typed state machines that this process has for a kind. All groups with the same classes share one object."""
+
+    machines: tuple[int, ...]
+    checksum: str
+    description: str
+
+    def judge(self, kind: str, known: KindClasses, *, lone: bool = False) -> str:
+        """Returns the kind's union with this new class. Raises SchemaDiffers. A developer's ``lone`` node may lack names."""
 
 
 class TypedState(Protocol):
@@ -46,12 +59,17 @@ class TypedLeader(Protocol):
     def run(self, until: int) -> None:
         """Works up to the time ``until`` in ns. The group calls this after each of its events."""
 
+    def hear(self, classes: KindClasses, refusal: SchemaDiffers | None) -> None:
+        """Takes the classes of the kind, and why they refuse that of this node. The node calls this after each change."""
+
     def follow_leader(self, leader: int, round_: int) -> None:
         """Takes the ballot of the present leader."""
 
 
 class Extension(Protocol):
     """Makes the parts that only typed groups have."""
+
+    def class_of(self, machines: Mapping[int, StateMachine]) -> OwnClass | None: ...
 
     def new_state(self, machines: Mapping[int, StateMachine], system: SystemMachine) -> TypedState: ...
 
@@ -68,6 +86,12 @@ class Extension(Protocol):
         salt: bytes,
         call_clock: Any,
     ) -> TypedLeader: ...
+
+
+def class_of(machines: Mapping[int, StateMachine]) -> OwnClass | None:
+    """Returns None if the state machines take bytes, or stand in for the user's in a tool."""
+    extension = extension_of(machines)
+    return None if extension is None else extension.class_of(machines)
 
 
 def extension_of(machines: Mapping[int, StateMachine]) -> Extension | None:

@@ -315,6 +315,46 @@ class Knows(_Tagged, frozen=True):
     """The checksums of the frozen copies."""
     texts: dict[str, GroupSchema] = {}
     """The schemas of the live code, by its name."""
+    classes: dict[str, str] = {}
+    """The checksum of its class, by typed kind. The checksum is empty if the kind's factory has raised an exception."""
+
+
+class AddClass(_Tagged, frozen=True):
+    """Records the class of ``node``; see :mod:`paxos.group.system.kind_classes`."""
+
+    kind: str
+    revision: int
+    """The node has judged its class by this revision of the kind's classes. At any other, the record has no effect."""
+    instance: int
+    """The first class of the first group counts only in this instance. The node has seen that no earlier one has a value."""
+    node: int
+    members: list[int]
+    """The kind forgets the classes of other nodes, which have left the cluster."""
+    machines: tuple[int, ...]
+    checksum: str
+    description: str
+    union: str
+
+
+class Drop(msgspec.Struct, frozen=True):
+    """An operator's order to delete the values of a stored name."""
+
+    id: bytes
+    machine: int
+    name: str
+    last_group: int
+    """The order binds only the groups up to this id."""
+
+
+class DropNames(_Tagged, frozen=True):
+    """Adds drops to a kind, if its classes still have this ``revision``."""
+
+    kind: str
+    revision: int
+    drops: tuple[Drop, ...]
+    forgotten: list[str]
+    """The checksums of the classes that have one of the names."""
+    union: str
 
 
 class Bind(_Tagged, frozen=True):
@@ -557,7 +597,7 @@ _Rare = (
     Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch | RestoreGroup | EndRestore
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
     | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Resume | CheckAgain | Rollback | SwitchAgain
-    | SetReplicas
+    | SetReplicas | AddClass | DropNames
 )  # fmt: skip
 Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | Commit | GiveBack | _Rare
 

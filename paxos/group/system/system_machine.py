@@ -158,7 +158,7 @@ class SystemMachine(StateMachine):
         return results
 
     def _cluster_answer(self, instance: int, record: r.Record | None) -> object:
-        if isinstance(record, r.TableRecord | r.Knows | r.Raise | r.Rollback | r.Bind):
+        if isinstance(record, r.TableRecord | r.Knows | r.Raise | r.Rollback | r.Bind | r.AddClass | r.DropNames):
             self.is_ahead = True
             return self._dispatch(instance, record, Step())
         return DONE
@@ -203,6 +203,9 @@ class SystemMachine(StateMachine):
                 return DONE
             case r.Check():
                 return DONE  # Machines.apply already applied this record, which concerns the state before the instance
+            case r.AddClass() | r.DropNames() if self.table is not None:
+                self.agreed.change_classes(instance, record, has_groups=self.table.has_groups(record.kind))
+                return DONE
             case r.Bind() if self.table is not None:
                 self.agreed.bind(instance, record)
                 return DONE

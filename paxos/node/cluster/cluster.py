@@ -122,7 +122,7 @@ class ClusterRuntime:
 
     def is_opening(self) -> bool:
         """Whether ``open`` must still wait. Raises the error for which it must fail. May be called on any thread."""
-        if self.deployment.opening:
+        if self.versions.classes.is_opening() or self.deployment.opening:
             return True
         if self.deployment.refusal is not None:
             raise self.deployment.refusal
@@ -168,7 +168,7 @@ class ClusterRuntime:
         self.steps.find_members()
         self._groups.free_moved()
         self._drops.follow_table()  # a group may have started since the last events of the first group
-        self.versions.admit_learner()
+        self.versions.tend()
         self.deployment.tend()
         self.restorer.tend()
         # The table is out of date while the node starts, and after it has left the cluster.
@@ -332,7 +332,9 @@ class ClusterRuntime:
         if self._table.has_groups(kind) or self._table.find(name) is not None:
             return None
         self.versions.learn(kind, name)
-        if not self.versions.reported:
+        if (refusal := self.versions.classes.refusals.get(kind)) is not None:
+            raise ChangeRefused(f"group {name!r}: {refusal}")
+        if not self.versions.reported or self.versions.classes.is_new(kind):
             return NotAvailable("this node has not reported its code in time")
         conflict = self._first.agreed.versions.first_conflict(kind, voters, self._table.nodes_with(kind))
         return None if conflict is None else ChangeRefused(f"group {name!r}: {conflict}. Give all nodes the same code")

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from paxos.errors import ConfigError
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.deploy.schemas import BYTES, LiveCode, code_of
+from paxos.group.system.extension import OwnClass, class_of
 from paxos.group.system.group_names import checked_name
 from paxos.logger import logger
 from paxos.machine.inspection import known_versions
@@ -52,6 +53,8 @@ class Kinds:
         self.versions = {kind: known_versions(make) for kind, make in named.items()}
         #: The schemas of each kind; see :meth:`learn`. None: the factory has raised an exception.
         self.codes: dict[str, LiveCode | None] = dict.fromkeys(named)
+        #: The class of each kind, or None for bytes. A kind is missing if its factory has raised an exception.
+        self.classes: dict[str, OwnClass | None] = {}
         self._spare: dict[str, dict[int, StateMachine]] = {}
         self._made_classes: dict[str, list[type[StateMachine]]] = {}  # a factory shows them only in its objects
         self._of_first: dict[int, StateMachine] = {}
@@ -78,6 +81,7 @@ class Kinds:
             for each in filter(None, _classes(source)):
                 check_storage(each)
             self.codes[kind] = BYTES
+            self.classes = self.classes | {kind: None}
             return
         machines = make_machines(source)
         self._made_classes[kind] = classes = [type(unwrapped(machine)) for machine in machines.values()]
@@ -85,6 +89,7 @@ class Kinds:
             self.versions[kind] = known_versions(dict(enumerate(classes)))
         self.check_versions(kind, self._factories[kind], machines)
         self.codes[kind], self._spare[kind] = code_of(machines), machines
+        self.classes = self.classes | {kind: class_of(machines)}
 
     def needs_all_nodes(self, kind: str) -> bool:
         """Whether programs expect the groups of a kind at their own node. Raises ConfigError if this node lacks the kind."""

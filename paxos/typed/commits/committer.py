@@ -85,6 +85,9 @@ class Committer:
         applier = self._applier
         return not (applier.applying or applier.suspended or applier.state.stopped or applier.state.needs_checkpoint)
 
+    def hear(self, classes: object, refusal: object) -> None:
+        pass
+
     def follow_leader(self, leader: int, round_: int) -> None:
         """Forgets all requests if the ballot has changed. The engine has then passed them on to the next leader."""
         if self._ballot != (leader, round_):

@@ -13,22 +13,24 @@ from typing import Any, Final
 import msgspec
 import typing_extensions
 
+from paxos.errors import SchemaDiffers, kind_title
+from paxos.group.system.kind_classes import KindClasses, other_machines
+from paxos.machine.inspection import of_library
+from paxos.machine.statemachine import StateMachine
 from paxos.typed.codec.annotations import Annotations
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.class_codec import names_for
 from paxos.typed.codec.classes import describe, is_foreign, type_name
 from paxos.typed.codec.hints import annotated_names
 from paxos.typed.codec.texts import exact
-from paxos.machine.inspection import of_library
-from paxos.machine.statemachine import StateMachine
+from paxos.typed.declarations import rules_of
 from paxos.typed.state import StateSpec
 from paxos.typed.tables.changes import Changes
 from paxos.typed.tables.declared import indexes_of
-from paxos.typed.tables.names import FIELD, Names, names_of
+from paxos.typed.tables.names import FIELD, Names, names_of, union_of
 
 #: Maps each key to a type, as text. It is the same on every Python. A key is a noun and a name, such as ``class Order``.
 #: A key for a part adds ``_PART`` and the part's name, as in ``class Order/field note``.
-Schema = Mapping[str, str]
 
 #: The keys of the checksums of the user's code, and of the entries that the user has declared.
 CODE, _LAYOUT = "code", "layout"
@@ -36,6 +38,84 @@ CODE, _LAYOUT = "code", "layout"
 _NAMES: Final = "names"
 _PART: Final = "/"
 _ORDER: Final = "order of the fields"
+
+
+GUIDE: Final = "docs/how-to/change-your-code.md"
+
+
+class Schema:
+    """Describes the classes ``owners`` of the state machines of a kind, by their ids."""
+
+    def __init__(self, owners: Mapping[int, type]) -> None:
+        self.owners = owners
+        self.machines = tuple(owners)
+        #: The names of the classes, for messages.
+        self.title = " and ".join(owner.__name__ for owner in owners.values())
+        self.description = encode_names({id_: names_of(owner) for id_, owner in owners.items()})
+        text = msgspec.json.encode([self.description, *map(declarations_of, owners.values())], order="sorted")
+        self.checksum = hashlib.blake2b(text, digest_size=16).hexdigest()
+        self._warned: set[str] = set()
+
+    def judge(self, kind: str, known: KindClasses, *, lone: bool = False) -> str:
+        """Returns the kind's union with this new class. Raises SchemaDiffers. A developer's ``lone`` node may lack names."""
+        if not known.revision:
+            return self.description
+        if (refusal := other_machines(kind, known, self.machines)) is not None:
+            raise refusal
+        union, usual = decode_names(known.union), known.usual()
+        try:
+            for id_, owner in self.owners.items():
+                Changes(union[id_], owner).check_types()
+                if usual is not None:
+                    Changes(decode_names(usual.description)[id_], owner).check_release()
+        except TypeError as error:
+            raise SchemaDiffers(
+                f"{self.title} does not fit the earlier classes of {kind_title(kind)}, so nothing was changed (see {GUIDE}): "
+                f"{error}"
+            ) from None
+        return encode_names({id_: union_of(union[id_], names_of(owner)) for id_, owner in self.owners.items()})
+
+
+def class_of(machines: Mapping[int, StateMachine]) -> Schema | None:
+    """Returns the schema of these state machines, or None if none has a typed class."""
+    owners = tuple((id_, owner) for id_ in sorted(machines) if (owner := machines[id_].commands_of) is not None)
+    return _schema_of(owners) if owners else None
+
+
+@cached
+def _schema_of(owners: tuple[tuple[int, type], ...]) -> Schema:
+    return Schema(dict(owners))
+
+
+def encode_names(names: Mapping[int, Names]) -> str:
+    """Returns the description of a class or of a union. ``names`` are by the id of the state machine."""
+    return msgspec.json.encode(names).decode()
+
+
+def decode_names(description: str) -> dict[int, Names]:
+    """Undoes :func:`encode_names`."""
+    return msgspec.json.decode(description, type=dict[int, Names])
+
+
+def declarations_of(owner: type) -> dict[str, str]:
+    """Returns a text for each declaration of a class, under a key such as ``class Order/field note``."""
+    rules = rules_of(owner)
+    found = {f"attribute {name}": shape.text + _default(owner, name) for name, shape in rules.attributes.items()}
+    for index in indexes_of(owner):
+        unique = ", unique" if index.unique else ""
+        found[f"index {index.name}"] = f"{index.table} by {', '.join(index.fields)}{unique}"
+    for noun, calls in ("command", rules.commands), ("query", rules.queries):
+        for name, method in calls.methods.items():
+            found[f"{noun} {name}"] = f"a {noun} that returns {method.signature.result.text}"
+            for each in method.signature.parameters.values():
+                default = "" if each.required else f" = {exact(each.default)}"
+                found[f"{noun} {name}/parameter {each.name}"] = each.shape.text + default
+    found |= {f"event {shape.text}": "an event" for shape in rules.events.values()}
+    for annotations in rules.asked, rules.stored:
+        found |= {f"alias {name}": text for name, text in annotations.aliases.items()}
+        for kind in {**annotations.classes, **annotations.fields}:
+            found.update(_class_entries(f"class {type_name(kind)}", kind, annotations))
+    return found
 
 
 @cached

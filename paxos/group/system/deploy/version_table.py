@@ -12,7 +12,8 @@ from msgspec.structs import replace
 
 from paxos.errors import kind_title, listed
 from paxos.group.system.deploy.schemas import FIRST, NO_SCHEMAS, Release, Schemas, Version
-from paxos.group.system.records import GroupSchema, Incarnation, Knows, Raise, Rollback
+from paxos.group.system.kind_classes import NO_CLASSES, KindClasses
+from paxos.group.system.records import AddClass, DropNames, GroupSchema, Incarnation, Knows, Raise, Rollback
 from paxos.machine.inspection import UNVERSIONED, Span
 from paxos.typed.releases.schema import CODE, identity
 
@@ -20,10 +21,11 @@ from paxos.typed.releases.schema import CODE, identity
 class VersionTable:
     """``of_first()`` returns the version that is in force in the first group. Other threads may read the attributes."""
 
-    __slots__ = ("_of_first", "entries", "kinds", "schemas")
+    __slots__ = ("_of_first", "classes", "entries", "kinds", "schemas")
 
     def __init__(self, of_first: Callable[[], int]) -> None:
         self._of_first = of_first
+        self.classes: dict[str, KindClasses] = {}
         self.restore({}, {}, NO_SCHEMAS)
 
     def restore(self, entries: dict[int, Knows], kinds: dict[str, int], schemas: Schemas) -> None:
@@ -37,6 +39,23 @@ class VersionTable:
             self.schemas = replace(self.schemas, recipes=min(highs))
         self.entries = {**self.entries, entry.node: replace(entry, texts={})}
         self._keep_texts(entry.texts)
+        self.classes = {
+            kind: known.with_member(entry.node, entry.classes.get(kind)) for kind, known in self.classes.items()
+        }
+
+    def change_classes(self, record: AddClass | DropNames) -> None:
+        """Applies a record, unless the classes have changed since its proposer has judged it."""
+        known = self.classes.get(record.kind, NO_CLASSES)
+        if record.revision != known.revision:
+            return
+        if isinstance(record, DropNames):
+            known = known.with_drops(record)
+        else:
+            known = known.with_class(record)
+            for node, entry in self.entries.items():
+                if entry.classes.get(record.kind) == record.checksum:
+                    known = known.with_member(node, record.checksum)
+        self.classes = self.classes | {record.kind: known}
 
     def version_of(self, kind: str) -> int:
         """Returns the version that all groups of a kind must upgrade to."""

@@ -36,6 +36,7 @@ from paxos.logger import logger
 from paxos.machine.inspection import UNVERSIONED
 from paxos.node.cluster.deploy.schema_guard import SchemaChecks
 from paxos.node.cluster.deploy.trials import Trials
+from paxos.node.cluster.heard_classes import HeardClasses
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.cluster.timestamps import Timestamps
 
@@ -51,7 +52,6 @@ class Versions:
     """The versions of all ``running`` groups of a node. Use it on the applying thread, except where a method says otherwise.
 
     ``kinds`` is the code of this node. ``wall()`` reads the wall clock in ns. ``automatic`` is the option auto_upgrade.
-    ``joins``: whether the node has the option join.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class Versions:
         wall: Callable[[], int],
         *,
         automatic: bool,
-        joins: bool,
+        on_loopback: bool,
     ) -> None:
         self._engine = first.engine
         self._first = first
@@ -76,14 +76,13 @@ class Versions:
         #: Whether ``continue_start`` must be called after the next events.
         self.starting = True
         self._automatic = automatic
-        self._joins = joins
         self._ask_at = 0
         self._reports: dict[int, Report] = {}  # the newest answer of each node
         self._incarnation: str = self._engine.node.incarnation
         self._founds = not self.formed  # whether this process forms the cluster, and no value was chosen since
         self._goal: int | None = None  # after this many instances, the node has caught up
         self.schemas = SchemaChecks(first, running, tasks, kinds)
-        self._entry = self.schemas.entry(first.node_id, self._incarnation, self.known)
+        self.classes = HeardClasses(first, running, tasks, kinds, on_loopback=on_loopback)
         self._seen: object = None
         self._admitted = 0
         self._reporting: Task | None = None
@@ -92,9 +91,15 @@ class Versions:
         self.timestamps = Timestamps(first, running, tasks, self, wall)
         first.peers.on(AskReport, self._receive)
         first.peers.on(Report, self._receive)
-        first.members.watch(lambda members: self._follow_members())
+        first.members.watch(lambda members: self.tend())
 
     # -- any thread
+
+    @property
+    def _entry(self) -> Knows:
+        return replace(
+            self.schemas.entry(self._first.node_id, self._incarnation, self.known), classes=self.classes.checksums()
+        )
 
     def members(self) -> list[Incarnation]:
         return [(member.node_id, member.incarnation) for member in self._first.members.present().members]
@@ -184,10 +189,13 @@ class Versions:
 
     def check_code(self) -> None:
         """Call this before the first group starts. Raises SchemaDiffers if the code does not fit the data directory."""
+        self.classes.check_open()
         self.schemas.check_code(self._entry)
 
     def begin(self, first: GroupRuntime) -> None:
         """Call this after the first group has restored its state, before the engine starts."""
+        self.classes.check_open()
+        self.classes.tell(first)
         self.schemas.begin()
         self.timestamps.check_clocks(())
         self._update(first)
@@ -216,6 +224,7 @@ class Versions:
         if group.error is None:
             self.notice(self._first)
             self.schemas.admit(group)
+            self.classes.admit(group)
 
     def add(self, group: GroupRuntime) -> None:
         """Call this after a named group has restored its state, before it starts."""
@@ -232,8 +241,7 @@ class Versions:
                 f"group {group!r} was not made, because the kind {kind!r} has raised {error!r} on this node. Correct the kind"
             ) from error
         self.known = self.known | self._kinds.versions
-        self._entry = self.schemas.entry(self._first.node_id, self._incarnation, self.known)
-        self._report_if_due()
+        self.tend()
 
     # -- changes of the agreed state
 
@@ -278,6 +286,7 @@ class Versions:
             agreed.versions.kinds,
             agreed.versions.entries,
             agreed.versions.schemas,
+            agreed.versions.classes,
             self._first.error,
         )
         if seen == self._seen:
@@ -288,9 +297,11 @@ class Versions:
         self.timestamps.update_all()  # first: a version entry promises that this node stamps its batches
         self._update_group(self._first)
         self._update_group(group)
-        self._follow_members()
+        self.tend()
 
-    def _follow_members(self) -> None:
+    def tend(self) -> None:
+        """Call this every second, and after each change of the members or of the table of versions."""
+        self.classes.follow(formed=self.formed, has_caught_up=not self.starting)
         self.admit_learner()
         self._report_if_due()
 
@@ -301,16 +312,15 @@ class Versions:
     @property
     def reported(self) -> bool:
         """Whether the first group has the version entry of this node, or needs none."""
-        agreed, own = self._first.agreed, self._first.members.now.get(self._first.node_id)
-        # The first group gets its first schema without version entries. But the leader must know the schemas of a learner.
-        learns = bool(agreed.versions.schemas.bound) and own is not None and own.role == "learner"
-        in_force = agreed.versions.rules_of(FIRST).code
-        is_news = any(
-            code and (kind != FIRST or in_force not in ("", code)) for kind, code in self._entry.codes.items()
-        )
-        if not (agreed.versions.entries or learns or is_news) and set(self.known.values()) == {UNVERSIONED}:
+        table, entry = self._first.agreed.versions, self._entry
+        if not (table.entries or table.classes or entry.classes) and set(self.known.values()) == {UNVERSIONED}:
             return True
-        return agreed.versions.entries.get(self._first.node_id) == replace(self._entry, texts={})
+        # The proposer of a class may not have known of this member yet.
+        if any(
+            known.with_member(entry.node, entry.classes.get(kind)) != known for kind, known in table.classes.items()
+        ):
+            return False
+        return table.entries.get(entry.node) == replace(entry, texts={})
 
     def _must_report(self) -> bool:
         first = self._first

@@ -1,0 +1,145 @@
+"""The classes that a typed kind has had, as the first group records them (rule 84).
+
+A *class* stands for all typed state machines of a kind together. Only ``paxos.typed`` can read its description, so a node of
+bytes and a tool keep the same table as all others.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import Counter
+from collections.abc import Collection, Mapping
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from paxos.errors import SchemaDiffers, kind_title, listed
+from paxos.group.system.records import AddClass, Drop, DropNames
+from paxos.logger import logger
+from paxos.native.log import quarantine_mark
+from paxos.native.log._python_files import Files
+from paxos.native.protocol._codec import checksum as crc_of
+
+#: A kind keeps this many of its newest classes, and those of its members.
+KEPT_CLASSES: Final = 32
+#: The file beside the checkpoints has a copy of the classes, so that ``open`` can judge its own without reading the log.
+FILE: Final = "classes"
+_HEAD: Final = struct.Struct("<I16s")  # the checksum of the rest, and the signature of the cluster
+
+
+class RecordedClass(msgspec.Struct, frozen=True, array_like=True):
+    """One class of a kind."""
+
+    number: int
+    """Classes are numbered from 1, in the order of their first appearance."""
+    description: str
+
+
+class KindClasses(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The classes of one kind. Each change makes a new object, so other threads may read an old one."""
+
+    revision: int = 0
+    """Rises with each change. 0: the kind has no class."""
+    machines: tuple[int, ...] = ()
+    """The ids of the typed state machines."""
+    classes: dict[str, RecordedClass] = {}
+    """By checksum, the oldest first."""
+    last_number: int = 0
+    union: str = ""
+    """Describes the stored names of all classes, including those that are no longer kept."""
+    members: dict[int, str] = {}
+    """The checksum of the last recorded class that each member has run."""
+    drops: tuple[Drop, ...] = ()
+
+    def number(self, checksum: str) -> int:
+        """Returns the number of a class, or 0 if it is not recorded."""
+        found = self.classes.get(checksum)
+        return 0 if found is None else found.number
+
+    def usual(self) -> RecordedClass | None:
+        """Returns the class that most members run, and the older one in a tie. Without members, it returns the newest class."""
+        if not self.members:
+            return next(reversed(self.classes.values()), None)
+        counts = Counter(self.members.values())
+        return self.classes[max(self.classes, key=lambda each: counts[each])]
+
+    def of_members(self, nodes: Collection[int]) -> KindClasses:
+        """Returns a copy without the nodes that have left the cluster."""
+        return replace(self, members={node: each for node, each in self.members.items() if node in nodes})
+
+    def with_member(self, node: int, checksum: str | None) -> KindClasses:
+        """Notes the class of a member, if that class is recorded. None: the member lacks the kind."""
+        members = dict(self.members)
+        if checksum is None:
+            members.pop(node, None)
+        elif checksum in self.classes:
+            members[node] = checksum
+        return self if members == self.members else replace(self, revision=self.revision + 1, members=members)
+
+    def with_class(self, record: AddClass) -> KindClasses:
+        """Adds a class, and forgets old ones."""
+        number = self.last_number + 1
+        classes = self.classes | {record.checksum: RecordedClass(number, record.description)}
+        members = self.of_members(record.members).members | {record.node: record.checksum}
+        added = replace(self, machines=record.machines, classes=classes, last_number=number, members=members)
+        return added._without({*list(classes)[:-KEPT_CLASSES]} - {*members.values()}, record.union)
+
+    def with_drops(self, record: DropNames) -> KindClasses:
+        """Adds drops, and forgets the classes that have their names."""
+        return replace(self, drops=(*self.drops, *record.drops))._without(record.forgotten, record.union)
+
+    def _without(self, forgotten: Collection[str], union: str) -> KindClasses:
+        classes = {checksum: each for checksum, each in self.classes.items() if checksum not in forgotten}
+        members = {node: checksum for node, checksum in self.members.items() if checksum in classes}
+        return replace(self, revision=self.revision + 1, classes=classes, union=union, members=members)
+
+
+NO_CLASSES: Final = KindClasses()
+
+
+def other_machines(kind: str, known: KindClasses, ids: Collection[int], *, used: bool = False) -> SchemaDiffers | None:
+    """Returns the error for code whose typed state machines have other ``ids`` than those of a kind, or None.
+
+    ``used``: the kind has a state. If it has no class, its state machines then take bytes.
+    """
+    differing = sorted({*ids} ^ {*known.machines})
+    if not differing or not (known.revision or used):
+        return None
+    reasons = [
+        f"state machine {id_} has typed commands in this code, but not in the cluster"
+        if id_ in ids
+        else f"state machine {id_} has typed commands in the cluster, but not in this code"
+        for id_ in differing
+    ]
+    whose, setting = (kind_title(kind), "kinds") if kind else ("this node", "state_machine")
+    return SchemaDiffers(
+        f"the state machines of {whose} are not those of the cluster: {listed(reasons, '; ')}. No release can add or remove a "
+        f"state machine, or change it between bytes and typed commands. Check the setting {setting}=. If the code has changed, "
+        "restore the old code, and give the new state machine a new kind in kinds=. While you develop, you can instead keep "
+        "this directory, and start with a new directory"
+    )
+
+
+def read_classes(files: Files, signature: str) -> dict[str, KindClasses]:
+    """Returns the classes in the file, by kind. The log and the checkpoints have them, too, so a damaged file does no harm."""
+    if FILE not in files.names():
+        return {}
+    try:
+        with files.open(FILE) as file:
+            data = file.read(0, file.size)
+        crc, cluster = _HEAD.unpack_from(data)
+        if crc != crc_of(data[4:]):
+            raise ValueError("its checksum is wrong")
+        if cluster.hex() != signature:
+            return {}
+        return msgspec.json.decode(data[_HEAD.size :], type=dict[str, KindClasses])
+    except (OSError, ValueError, struct.error) as error:
+        logger.warning("%s/%s is damaged, so this node writes it again: %s", files.path, FILE, error)
+        return {}
+
+
+def write_classes(files: Files, signature: str, classes: Mapping[str, KindClasses]) -> None:
+    """Replaces the file durably. Raises OSError."""
+    data = bytes.fromhex(signature) + msgspec.json.encode(classes)
+    quarantine_mark.replace(files, FILE, struct.pack("<I", crc_of(data)) + data)

@@ -1,0 +1,217 @@
+"""The classes of the typed kinds as one node has heard of them, and the first appearance of its own (rule 84).
+
+The node judges a new class at ``open`` by its own copy of the table, and again when it has caught up. It then proposes the
+class, with the revision that it has judged. A node with a refused class runs no calls, but still votes and applies commits.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping
+from typing import Final
+
+from paxos.errors import ConfigError, PaxosError, SchemaDiffers, kind_title
+from paxos.group.group import GroupRuntime
+from paxos.group.system.agreed import FIRST
+from paxos.group.system.extension import OwnClass
+from paxos.group.system.kind_classes import NO_CLASSES, KindClasses, other_machines, read_classes, write_classes
+from paxos.group.system.records import AddClass
+from paxos.group.tasks.runner import Task, Tasks
+from paxos.logger import logger
+from paxos.node.cluster.kinds import Kinds
+
+#: Seconds for which only the leader proposes the first class of a kind, and the time limit of one attempt.
+ATTEMPT_SECONDS: Final = 0.5
+#: Seconds between two attempts.
+PAUSE_SECONDS: Final = 0.02
+#: If the node's copy refuses a class, ``open`` waits this many ns for the table that the other members have.
+CATCH_UP_NS: Final = 5 * 10**9
+
+
+class HeardClasses:
+    """Use it on the applying thread. Any thread may read the attributes, and call :meth:`of` and :meth:`is_opening`."""
+
+    def __init__(
+        self, first: GroupRuntime, running: Mapping[int, GroupRuntime], tasks: Tasks, kinds: Kinds, *, on_loopback: bool
+    ) -> None:
+        self._first, self._running, self._tasks, self._kinds = first, running, tasks, kinds
+        self._on_loopback = on_loopback
+        log = first.engine.recovered()
+        #: By kind. The file may be ahead of the first group, while that replays its log.
+        self.heard = read_classes(first.engine.files(), log.signature) if log.formed else {}
+        self._written = self.heard
+        self._write_fails = False
+        #: Why the cluster does not take the state machines of this node, by kind.
+        self.refusals: dict[str, SchemaDiffers] = {}
+        self._judged: object = None  # the facts behind the refusals
+        self._doubt: tuple[SchemaDiffers, int] | None = None  # a refusal by the copy, and when it counts
+        self._recording: Task | None = None
+
+    @property
+    def own(self) -> dict[str, OwnClass | None]:
+        """The class of each kind, or None for bytes. A kind is missing if its factory has raised an exception."""
+        return {FIRST: self._first.agreed.own_class, **self._kinds.classes}
+
+    def checksums(self) -> dict[str, str]:
+        """Returns the classes for the version entry of this node."""
+        unknown = {kind: "" for kind in self._kinds.versions if kind not in self._kinds.classes}
+        return unknown | {kind: own.checksum for kind, own in self.own.items() if own is not None}
+
+    def of(self, kind: str) -> KindClasses:
+        """Returns the classes of a kind, with only the present members."""
+        return self.heard.get(kind, NO_CLASSES)
+
+    def is_new(self, kind: str) -> bool:
+        """Whether this node has a class for the kind that is not recorded."""
+        own = self.own.get(kind)
+        return own is not None and not self.of(kind).number(own.checksum)
+
+    # -- the verdict
+
+    def _is_alone(self) -> bool:
+        return len(self._first.members.present().members) <= 1
+
+    def _record_for(self, kind: str) -> AddClass:
+        """Returns the record for a new class. Raises SchemaDiffers if the class does not fit."""
+        first, own, known = self._first, self.own[kind], self.of(kind)
+        assert own is not None
+        union = own.judge(kind, known, lone=self._on_loopback and self._is_alone())
+        return AddClass(
+            kind, known.revision, first.applied + 1, first.node_id, [*known.members], own.machines, own.checksum,
+            own.description, union,
+        )  # fmt: skip
+
+    def _other_machines(self, kind: str, own: OwnClass | None, *, used: bool = False) -> SchemaDiffers | None:
+        return other_machines(kind, self.of(kind), () if own is None else own.machines, used=used)
+
+    def _refusal(self, kind: str) -> SchemaDiffers | None:
+        if not self.is_new(kind):
+            return None
+        try:
+            size, limit = len(self._record_for(kind).encode()), self._first.proposals.max_value
+        except SchemaDiffers as error:
+            return error
+        if size > limit:
+            return SchemaDiffers(
+                f"the schema of {kind_title(kind)} has {size} bytes, but a value may have only {limit}. Raise the option "
+                "max_value on all nodes"
+            )
+        return None
+
+    def check_open(self) -> None:
+        """Raises SchemaDiffers if the code does not fit. Call this before and after the first group restores its state."""
+        self._hear()
+        for kind, own in self.own.items():
+            if (refusal := self._other_machines(kind, own)) is not None:
+                raise refusal
+            if (refusal := self._refusal(kind)) is not None:
+                if self._is_alone():
+                    raise refusal
+                # While this node was down, the others may have taken a release back, or dropped a name.
+                self._doubt = refusal, self._tasks.now() + CATCH_UP_NS
+
+    def is_opening(self) -> bool:
+        """Whether ``open`` must wait for the verdict. Raises SchemaDiffers if it must fail."""
+        if self._doubt is None:
+            return False
+        if self._judged is not None:
+            for refusal in self.refusals.values():
+                raise refusal
+            return False
+        refusal, deadline = self._doubt
+        if self._tasks.now() > deadline:
+            raise refusal
+        return True
+
+    def _judge(self) -> None:
+        table = self._first.applier.machines.system.table
+        used = {kind for kind in self.own if table is not None and table.has_groups(kind)}
+        if (facts := (self.heard, self.own, used)) == self._judged:
+            return
+        refusals = {}
+        for kind, own in self.own.items():
+            refusal = self._other_machines(kind, own, used=kind in used) or self._refusal(kind)
+            if refusal is not None:
+                refusals[kind] = refusal
+        before, self.refusals = self.refusals, refusals
+        self._judged = facts
+        for kind in [each for each in refusals if each not in before]:
+            self._first.alarms.sound(
+                "schema-differs", "%s. This node runs no calls of %s, but still votes", refusals[kind], kind_title(kind)
+            )
+        if before and not refusals:
+            self._first.alarms.end("schema-differs")
+
+    # -- news
+
+    def _hear(self) -> None:
+        heard = dict(self.heard)
+        for kind, known in self._first.agreed.versions.classes.items():
+            if known.revision >= self.of(kind).revision:
+                heard[kind] = known
+        if heard and (members := self._first.members.present().ids):
+            heard = {kind: known.of_members(members) for kind, known in heard.items()}
+        if heard != self.heard:
+            self.heard = heard
+
+    def follow(self, *, formed: bool, has_caught_up: bool) -> None:
+        """Call this after the agreed state or the members of the first group have changed, and every second."""
+        heard, refusals = self.heard, self.refusals
+        self._hear()
+        if formed and self._written is not self.heard:
+            self._write()
+        if has_caught_up:
+            self._judge()
+            if (self._recording is None or self._recording.done()) and self._unrecorded():
+                self._recording = self._tasks.start(self._record())
+        if heard is not self.heard or refusals != self.refusals:
+            for group in self._running.values():
+                self.tell(group)
+
+    def _write(self) -> None:
+        engine = self._first.engine
+        log = engine.recovered()
+        try:
+            write_classes(engine.files(), log.signature if log.formed else engine.node.signature(), self.heard)
+        except OSError as error:  # a class that does not fit is still refused, when its node has caught up
+            if not self._write_fails:
+                logger.warning("the copy of the classes in %s was not written: %s", engine.files().path, error)
+            self._write_fails = True
+        else:
+            self._written, self._write_fails = self.heard, False
+
+    def tell(self, group: GroupRuntime) -> None:
+        """Gives a group the classes of its kind."""
+        if group.committer is not None:
+            group.committer.hear(self.of(group.kind), self.refusals.get(group.kind))
+
+    def admit(self, group: GroupRuntime) -> None:
+        """Call this before a named group starts. Raises ConfigError if its state machines are not those of its kind."""
+        made = group.agreed.own_class
+        if group.kind not in self.own:
+            self._kinds.classes = self._kinds.classes | {group.kind: made}
+        if made is not self.own[group.kind]:
+            raise ConfigError(f"the function for {kind_title(group.kind)} must make the same classes in each call")
+        if (refusal := self._other_machines(group.kind, made, used=True)) is not None:
+            raise refusal  # the alarm waits until the node has caught up, because the group may have been dropped
+        self.tell(group)
+
+    # -- the first appearance
+
+    def _unrecorded(self) -> list[str]:
+        first = self._first
+        if first.error is not None and (first.agreed.unbound or not first.state.follows_cluster):
+            return []
+        return [kind for kind in self.own if self.is_new(kind) and kind not in self.refusals]
+
+    async def _record(self) -> None:
+        first = self._first
+        if not (self.heard or first.leads()):  # all nodes of a new cluster begin at once, and one record suffices
+            await self._tasks.sleep(first.peers.stretch(ATTEMPT_SECONDS))
+        while kinds := self._unrecorded():
+            with contextlib.suppress(PaxosError):  # the next round tries again
+                record = self._record_for(kinds[0]).encode()
+                await first.proposals.commit_unheld(record, first.peers.deadline(ATTEMPT_SECONDS, 2))
+            self.follow(formed=True, has_caught_up=True)
+            if self.is_new(kinds[0]):
+                await self._tasks.sleep(PAUSE_SECONDS)
