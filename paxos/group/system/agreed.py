@@ -416,11 +416,12 @@ class Agreed:
 
     def change_classes(self, instance: int, record: AddClass | DropNames, *, has_groups: bool) -> None:
         """Applies a record. A kind gets no first class if it may have values of bytes, because no code would fit its log."""
-        if record.kind not in self.versions.classes:
-            if has_groups or isinstance(record, DropNames) or (record.kind == FIRST and instance != record.instance):
-                return
-        self.versions.change_classes(record)
-        self.news = True
+        is_unused = isinstance(record, AddClass) and (
+            instance == record.instance if record.kind == FIRST else not has_groups
+        )
+        if is_unused or record.kind in self.versions.classes:
+            self.versions.change_classes(record)
+            self.news = True
 
     def bind(self, instance: int, record: Bind) -> None:
         """Binds the first schema. The proposer has checked that no earlier instance has a value."""

@@ -125,7 +125,7 @@ class HeardClasses:
 
     def _judge(self) -> None:
         table = self._first.applier.machines.system.table
-        used = {kind for kind in self.own if table is not None and table.has_groups(kind)}
+        used = {kind for kind in self._kinds.classes if table is not None and table.has_groups(kind)}
         if (facts := (self.heard, self.own, used)) == self._judged:
             return
         refusals = {}
