@@ -85,7 +85,7 @@ HOT = {
     "paxos/group/system": ("_callers", "_keystore"),
     "paxos/group/tasks": ("_pending",),
     "paxos/typed": ("_calls",),
-    "paxos/machine": ("_checksums", "_fingerprints"),
+    "paxos/machine": ("_calls", "_checksums"),
     "paxos/typed/codec": ("_cache", "_canonical", "_shapes", "_values"),
     "paxos/typed/tables": ("_journal", "_rows"),
     "paxos/native/engine": ("_alive", "_effects", "_old_copies", "_queues", "_receiver", "_round", "_running", "_wakeups"),

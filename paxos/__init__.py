@@ -30,13 +30,15 @@ if TYPE_CHECKING:
     from paxos.errors import *
     from paxos.group.members.member_table import Member, Members
     from paxos.group.system.outcome import Outcome
-    from paxos.typed.codec.stored_names import retired, stored_as
+    from paxos.machine._calls import Query
+    from paxos.machine.calls import Command
     from paxos.machine.context import Context
     from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
     from paxos.node.founding import init
     from paxos.node.release import __version__ as __version__
     from paxos.status import BackupInfo, GroupInfo, Leader, NodeStatus
-    from paxos.typed.commands import Command, Query, command, query
+    from paxos.typed.codec.stored_names import retired, stored_as
+    from paxos.typed.commands import command, query
     from paxos.typed.replicated import Replicated
     from paxos.typed.tables.index import Index
     from paxos.typed.tables.table import Table
@@ -144,7 +146,9 @@ _MODULES = {
     "api.events": ("Event", "Subscription", "SyncSubscription"),
     "api.sync": ("SyncNode",),
     "config": ("Access", "Options", "Tuning"),
-    "typed.commands": ("Command", "Query", "command", "query"),
+    "machine._calls": ("Query",),
+    "machine.calls": ("Command",),
+    "typed.commands": ("command", "query"),
     "machine.context": ("Context",),
     "typed.codec.stored_names": ("retired", "stored_as"),
     "typed.replicated": ("Replicated",),

@@ -16,8 +16,8 @@ from paxos.group.events.feeds import Feed
 from paxos.group.members.member_table import Members
 from paxos.group.tasks.callbacks import NextChange
 from paxos.group.tasks.completion import Completion
+from paxos.machine.calls import Command
 from paxos.status import Leader
-from paxos.typed.commands import Command
 
 if TYPE_CHECKING:  # a client must not import the node's modules
     from paxos.node.calls.local import LocalGroup, LocalNode

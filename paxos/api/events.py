@@ -17,10 +17,10 @@ from paxos.group.events.feeds import Entry, Feed
 from paxos.group.tasks.completion import NOBODY, nanoseconds
 from paxos.group.tasks.runner import Future, run_call
 from paxos.logger import logger
+from paxos.machine.calls import calls_of
 from paxos.machine.choice import machine_id
+from paxos.machine.statemachine import StateMachine
 from paxos.machine.topics import LONGEST_TOPIC_BYTES, topic_bytes, topic_text
-from paxos.typed.events import event_value
-from paxos.typed.replicated import Replicated
 
 _UNREAD: Final = object()
 #: A subscriber waits at least this many seconds for a blocked node. A working node signals liveness every second.
@@ -50,7 +50,7 @@ class Event:
         """
         if self._value is _UNREAD:
             owner, data = self._class_of(self._entry[2]), self._entry[4]
-            self._value = data if owner is None else event_value(owner, data)
+            self._value = data if owner is None else calls_of(owner).event_value(data)
         return self._value
 
     @property
@@ -84,7 +84,7 @@ class _AnySubscription:
         prefix: str,
         after: str | None,
         timeout: float,
-        machine: int | type[Replicated] | None,
+        machine: int | type[StateMachine] | None,
     ) -> None:
         if not isinstance(prefix, str):
             raise TypeError(f"events() takes the beginning of the topics as a str, not {prefix!r:.80}")
@@ -94,7 +94,7 @@ class _AnySubscription:
             )
         if nanoseconds(timeout) <= 0:
             raise ConfigError(f"timeout={timeout!r} must be a number of seconds above 0")
-        if machine is not None and not (isinstance(machine, type) and issubclass(machine, Replicated)):
+        if machine is not None and not (isinstance(machine, type) and getattr(machine, "commands_of", None)):
             machine = machine_id(machine)
         self._calls, self._waiter = calls, waiter
         self._process = os.getpid()

@@ -15,10 +15,10 @@ from paxos.group.members.member_table import Members
 from paxos.group.system.outcome import Outcome
 from paxos.group.tasks._pending import Pending, pending
 from paxos.group.tasks.callbacks import checked_callback
-from paxos.machine.statemachine import Consistency
+from paxos.machine._calls import Query
+from paxos.machine.calls import Command
+from paxos.machine.statemachine import Consistency, StateMachine
 from paxos.status import GroupInfo, Leader, NodeStatus
-from paxos.typed.commands import Command, Query
-from paxos.typed.replicated import Replicated
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -349,7 +349,7 @@ class Group:
         *,
         after: str | None = None,
         timeout: float = 5.0,
-        machine: int | type[Replicated] | None = None,
+        machine: int | type[StateMachine] | None = None,
     ) -> Subscription:
         """Subscribes to the events whose topics begin with ``prefix``; see :meth:`Replicated.emit` and :meth:`StateMachine.emit`.
 

@@ -24,8 +24,8 @@ from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.tasks._pending import FutureMaker
 from paxos.group.tasks.callbacks import ENDED, NextChange
 from paxos.group.tasks.completion import complete, nanoseconds
+from paxos.machine._calls import is_in_call
 from paxos.status import BackupInfo
-from paxos.typed._call_limit import is_in_call
 
 P = ParamSpec("P")
 T = TypeVar("T")

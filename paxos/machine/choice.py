@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from paxos.errors import ConfigError
-from paxos.typed.codec.caching import cached
-from paxos.typed.codec.classes import type_name
+from paxos.machine._calls import Query
+from paxos.machine.calls import Command, calls_of, wrong_machine
 from paxos.machine.statemachine import StateMachine
-from paxos.typed.commands import Command, Query, wrong_machine
 
 
 def machine_id(machine: object) -> int:
@@ -20,18 +19,7 @@ def machine_id(machine: object) -> int:
 
 def class_names(values: Iterable[object]) -> set[str]:
     """Returns the names of the classes whose commands or queries are among ``values``."""
-    return {_name(value.method.owner) for value in values if isinstance(value, Command | Query)}
-
-
-@cached
-def _name(owner: type) -> str:
-    return type_name(owner)
-
-
-@cached
-def _taken_by(owner: type) -> frozenset[str]:
-    """Returns the class names under which a class accepts calls: its own, and those of all bases."""
-    return frozenset(type_name(base) for base in owner.__mro__)
+    return {value.method.owner_name for value in values if isinstance(value, Command | Query)}
 
 
 class Choice:
@@ -57,7 +45,7 @@ class Choice:
         if len(values) != 1 or not isinstance(call := values[0], Command | Query):
             return self._find(class_names(values), bool(values))
         if (owner := call.method.owner) not in self._found:
-            self._found[owner] = self._find([_name(owner)], True)
+            self._found[owner] = self._find([call.method.owner_name], True)
         return self._found[owner]
 
     def of_client(self, names: Collection[str], any_values: bool, machine: int | None) -> int:
@@ -67,7 +55,7 @@ class Choice:
         if (there := self._machines.get(machine)) is not None:  # otherwise the group refuses the call
             owner = there.commands_of
             for name in names:
-                if owner is None or (name != type_name(owner) and name not in _taken_by(owner)):
+                if owner is None or name not in calls_of(owner).accepted_names:
                     raise wrong_machine(f"this call of {name}", there)
         return machine
 
@@ -77,7 +65,7 @@ class Choice:
         A client sends ``names`` in place of a class.
         """
         if isinstance(machine, type):
-            return self.of_client([_name(machine)], True, None)
+            return self.of_client([calls_of(machine).name], True, None)
         return self.of_client(names, True, machine) if names else machine
 
     def _find(self, names: Collection[str], any_values: bool) -> int:
@@ -89,9 +77,9 @@ class Choice:
                 )
             return next(iter(self._machines))
         owners = {id_: each.commands_of for id_, each in self._machines.items() if each.commands_of is not None}
-        takers = [id_ for id_, owner in owners.items() if _taken_by(owner).issuperset(names)]
+        takers = [id_ for id_, owner in owners.items() if calls_of(owner).accepted_names.issuperset(names)]
         # A subclass also accepts the calls of its base. But an object of exactly the named class has priority.
-        takers = [id_ for id_ in takers if _name(owners[id_]) in names] or takers
+        takers = [id_ for id_ in takers if calls_of(owners[id_]).name in names] or takers
         if len(takers) == 1:
             return takers[0]
         calls = " and ".join(sorted(names))

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import functools
+import inspect
 import itertools
-from collections.abc import Mapping
+import sys
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from paxos.errors import ConfigError
@@ -14,6 +16,7 @@ Span = tuple[int, int]
 UNVERSIONED: Final[Span] = 1, 1
 #: The end of a span that has no highest version.
 NEWEST_VERSION: Final = 0xFFFF_FFFF
+_SHORT_CHARS: Final = 40  # characters of a value in a message
 
 
 def span_text(span: Span) -> str:
@@ -49,3 +52,32 @@ def known_versions(factory: object) -> Span:
 
 def of_library(kind: type) -> bool:
     return kind.__module__.partition(".")[0] in ("builtins", "paxos")
+
+
+def signature_of(function: Callable[..., object]) -> inspect.Signature:
+    """Returns the signature of a user's function, even if its annotations cannot be evaluated."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
+    return inspect.signature(function)
+
+
+@functools.lru_cache(maxsize=1024)
+def annotated_names(kind: type) -> frozenset[str]:
+    """Returns the names that the body of one class annotates, even if their types cannot be evaluated."""
+    if sys.version_info >= (3, 14):  # annotations are no longer in the dict of the class
+        import annotationlib
+
+        return frozenset(annotationlib.get_annotations(kind, format=annotationlib.Format.FORWARDREF))
+    found = vars(kind).get("__annotations__")
+    return frozenset(found if isinstance(found, dict) else ())
+
+
+def brief(value: object) -> str:
+    """Returns a short text for a message. It runs no code of the user."""
+    if type(value) is str or type(value) is bytes:
+        return repr(value) if len(value) <= _SHORT_CHARS else f"{value[:_SHORT_CHARS]!r}..."
+    if value is None or type(value) in (bool, float) or (type(value) is int and value.bit_length() <= 128):
+        return repr(value)
+    return f"<{type(value).__name__}>"

@@ -12,10 +12,8 @@ from weakref import WeakSet
 
 from paxos.errors import ConfigError
 from paxos.machine.agreed_random import VALIDATING
-from paxos.typed.codec.hints import annotated_names, signature_of
-from paxos.typed.codec.texts import brief
 from paxos.machine.context import Context, context_of, read_without_node, record_event
-from paxos.machine.inspection import known_versions, of_library
+from paxos.machine.inspection import annotated_names, brief, known_versions, of_library, signature_of
 from paxos.machine.topics import Unfit, checked_data, checked_topic
 
 #: State machine ids from this number on are reserved for the library.
@@ -300,6 +298,11 @@ class StateMachine:
         """Returns the :class:`paxos.group.system.extension.Extension` of a typed state machine, or None."""
         return None
 
+    @classmethod
+    def _paxos_calls(cls) -> Any:
+        """Returns the :class:`paxos.machine.calls.TypedCalls` of a typed class."""
+        raise TypeError(f"{cls.__name__} takes bytes, so it has no commands. Derive it from paxos.Replicated")
+
     def _paxos_start(
         self, later: Callable[[float, Callable[[], None]], object], propose: Callable[[bytes], Callable[[], bool]]
     ) -> None:
@@ -479,6 +482,11 @@ def belongs_on_all_nodes(cls: type[StateMachine]) -> bool:
 def extension_hook(machine: StateMachine) -> Callable[[], Any]:
     """Returns the function through which the kernel reaches typed classes."""
     return unwrapped(machine)._paxos_extension
+
+
+def calls_hook(cls: type[StateMachine]) -> Callable[[], Any]:
+    """Returns the function that describes the calls of a typed class."""
+    return cls._paxos_calls
 
 
 def start_hook(machine: StateMachine) -> Callable[..., None]:

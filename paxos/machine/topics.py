@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from paxos.typed.codec.texts import brief
+from paxos.machine.inspection import brief
 
 #: The maximum sizes, in bytes, of an event's value and of its topic.
 LARGEST_EVENT_BYTES: Final = 256 << 10

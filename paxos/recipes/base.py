@@ -9,8 +9,9 @@ from collections.abc import Iterator
 from typing import Any, Final, TypeVar
 
 from paxos import InvalidValue, Replicated, Table, query
+from paxos.machine.inspection import annotated_names
 from paxos.typed._calls import ANSWERING
-from paxos.typed.codec.hints import annotated_names, choices_of
+from paxos.typed.codec.hints import choices_of
 from paxos.typed.methods import Declaration
 from paxos.typed.tables.stored import copy_for
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar, overload
 
 from paxos import ConfigError, Context, Group, Leader, NodeClosed, PaxosError, Refused, SyncGroup
-from paxos.typed.codec.hints import signature_of
+from paxos.machine.inspection import signature_of
 from paxos.recipes.handle import AnyGroup
 from paxos.recipes.loop_or_thread import finish, runner_for
 

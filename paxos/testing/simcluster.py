@@ -36,6 +36,7 @@ from paxos.errors import (
     error_repr,
 )
 from paxos.group.checkpoints.policy import CheckpointPolicy
+from paxos.machine.calls import Command
 from paxos.machine.inspection import known_versions
 from paxos.machine.statemachine import NoMachine, StateMachine, StateMachineFactory, make_machines
 from paxos.node.archive.archive_format import Archive
@@ -46,7 +47,6 @@ from paxos.testing.faults import CAMPAIGN_ONLY, GROUPS, KINDS, Fault, Faults, dr
 from paxos.testing.loop import Blocking, SimLoop
 from paxos.testing.simarchive import SimStore
 from paxos.testing.simlinks import Link, Links, each_direction
-from paxos.typed.commands import Command
 from paxos.typed.replicated import Replicated, serving
 
 if TYPE_CHECKING:

@@ -22,7 +22,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, Unpack, cast, runtime_
 
 from paxos.config import NodeOptions
 from paxos.errors import ConfigError, error_parts
-from paxos.typed.codec.hints import signature_of
+from paxos.machine.inspection import signature_of
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.testing.cluster import SECOND
 from paxos.testing.faults import Fault, fewest

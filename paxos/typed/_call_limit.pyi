@@ -19,6 +19,3 @@ class CallLimit:
     """The time limit of a state machine."""
 
     def enforce(self, clock: CallClock, seconds: float) -> None: ...
-
-def is_in_call() -> bool:
-    """Whether a node runs a command, a query or a timer on this thread."""

@@ -9,6 +9,7 @@ recursion repeats that has itself run for a tick. So it spares short code that m
 cimport cython
 from cpython.object cimport PyObject
 from cpython.version cimport PY_MINOR_VERSION
+from paxos.machine._calls cimport running_call
 
 import os
 import sys
@@ -16,10 +17,6 @@ from opcode import opmap, opname
 from time import monotonic, process_time
 
 cdef extern from "Python.h":
-    """
-    static _Thread_local PyObject *paxos_running_call;
-    """
-    PyObject *running "paxos_running_call"
     ctypedef struct PyFrameObject
     ctypedef int (*Py_tracefunc)(PyObject *, PyFrameObject *, int, PyObject *) except -1
     ctypedef struct PyThreadState:
@@ -41,10 +38,6 @@ cdef int LEAST_TICKS = 2
 
 class Interrupted(BaseException):
     """Ends a call whose time is over."""
-
-
-def is_in_call():
-    return running != NULL
 
 
 @cython.final
@@ -94,8 +87,8 @@ cdef class CallLimit:
         self.clock, self.seconds = clock, seconds
 
     cdef int start(self) except -1:
-        global running
-        running, self.error = <PyObject *>self, None
+        running_call()[0] = <void *>self
+        self.error = None
         if self.clock is not None:
             self.thread, self.spent = PyThreadState_Get(), -1        # the time counts from the first tick
             if not self.is_watched:
@@ -104,9 +97,9 @@ cdef class CallLimit:
 
     cdef int stop(self) except -1:
         """Raises TimeoutError if the call was interrupted, even if it has caught the interruption."""
-        global running
         cdef PyThreadState *thread = PyThreadState_Get()
-        running = self.thread = NULL
+        running_call()[0] = NULL
+        self.thread = NULL
         if self.spent >= 0:
             self.overtime = None
             if thread.c_tracefunc == _trace:
@@ -144,6 +137,7 @@ cdef _notice_spin(frame):
 
 
 cdef int _trace(PyObject *tracer, PyFrameObject *place, int event, PyObject *argument) except -1:
+    cdef void *running = running_call()[0]
     if running == NULL:
         return 0
     cdef CallLimit limit = <CallLimit>running

@@ -1,6 +1,5 @@
 from collections.abc import Callable, Iterable
-from types import GenericAlias
-from typing import Any, Generic, TypeVar, final
+from typing import Any, TypeVar, final
 
 from typing_extensions import disjoint_base
 
@@ -13,26 +12,9 @@ from paxos.typed.methods import Method
 from paxos.typed.tables._transaction import TableTransaction
 
 _T = TypeVar("_T")
-_R_co = TypeVar("_R_co", covariant=True)
 
 #: The queries that are running, by the id of their state machine.
 ANSWERING: dict[int, Method]
-
-@disjoint_base
-class EncodedCall:
-    """A method with its encoded arguments: the base class of commands and queries."""
-
-    def __init__(self, method: Method, data: bytes) -> None: ...
-    @property
-    def method(self) -> Method: ...
-    @property
-    def data(self) -> bytes: ...
-
-@final
-class Query(EncodedCall, Generic[_R_co]):
-    """A call of a query, ready for ``node.read(Bank.balance("alice"))``."""
-
-    def __class_getitem__(cls, item: Any, /) -> GenericAlias: ...
 
 @disjoint_base
 class MethodOrMaker:

@@ -8,12 +8,12 @@ from libc.stdint cimport int64_t
 from libc.string cimport memchr, memcmp
 from paxos.typed.codec._shapes cimport first_misfit
 from paxos.typed._call_limit cimport CallLimit
+from paxos.machine._calls cimport EncodedCall, Query
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
 from paxos.typed.tables._journal cimport CALL, TIMER, Journal
 from paxos.typed.tables._transaction cimport TableTransaction
 
 import inspect
-from types import GenericAlias
 
 from paxos.alarm import ends_process, is_from_signal
 from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
@@ -30,31 +30,6 @@ cdef enum:
     CACHED_PLANS = 1024         # plans
     LONGEST_HEAD_BYTES = 0x10000
     LONGEST_CACHED_BYTES = 0x800  # bytes of a head
-
-
-# A query lives as long as its read. Objects from the free list do not trigger the garbage collector, which would
-# otherwise run during each burst of reads.
-@cython.freelist(2048)
-cdef class EncodedCall:
-    """See the stub _calls.pyi."""
-
-    def __init__(self, method, bytes data not None):
-        self.method, self.data = method, data
-
-    def __reduce__(self):
-        return type(self), (self.method, self.data)
-
-    def __repr__(self):
-        return self.method.shown(self.data)
-
-
-@cython.final
-cdef class Query(EncodedCall):
-    """A call of a query, ready for ``node.read(Bank.balance("alice"))``."""
-
-    @classmethod
-    def __class_getitem__(cls, item, /):
-        return GenericAlias(cls, item)
 
 
 cdef class MethodOrMaker:

@@ -11,57 +11,17 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from paxos.errors import InvalidValue
-from paxos.machine.statemachine import NoMachine, StateMachine, unwrapped
-from paxos.typed._calls import ANSWERING, EncodedCall, MethodOrMaker, Query
-from paxos.typed.codec.classes import type_name
+from paxos.machine._calls import Query
+from paxos.machine.calls import Command
+from paxos.machine.statemachine import StateMachine
+from paxos.typed._calls import ANSWERING, MethodOrMaker
 from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.typed.declarations import rules_of
-from paxos.typed.methods import Declaration, Method
+from paxos.typed.methods import Declaration
 from paxos.typed.tables.binding import bind
-
-__all__ = [
-    "Command",
-    "Query",
-    "command",
-    "command_in",
-    "method_for",
-    "query",
-    "takes_calls_of",
-    "value_bytes",
-    "wrong_machine",
-]
 
 P = ParamSpec("P")
 R = TypeVar("R")
-R_co = TypeVar("R_co", covariant=True)
-
-
-class Command(EncodedCall, Generic[R_co]):
-    """A call of a command, ready for ``node.execute(Bank.transfer("alice", "bob", 10))``."""
-
-    __slots__ = ()
-
-    data: bytes
-    """The bytes that are proposed. You may also propose them yourself, for example after another process has sent
-    them. You then get the result in encoded form."""
-
-    @staticmethod
-    def decode(kind: type[StateMachine], data: bytes) -> Command[Any]:
-        """Returns the command of the class ``kind`` that has these bytes, for example in :meth:`StateMachine.validate`.
-
-        Raises InvalidValue if the bytes are not a command of this class, or if they exceed the limits of arguments.
-        """
-        return command_in(kind, data, logged=False)
-
-    @property
-    def name(self) -> str:
-        """The name of the method."""
-        return self.method.name
-
-    @property
-    def arguments(self) -> dict[str, Any]:
-        """Copies of the arguments that the caller has given, by name."""
-        return self.method.arguments(self.data)
 
 
 def command_in(kind: type[StateMachine], data: bytes, *, logged: bool) -> Command[Any]:
@@ -121,45 +81,6 @@ class QueryMethod(_Descriptor[P, R]):
         @overload
         def __get__(self, machine: object, owner: type | None = None, /) -> Callable[P, R]: ...
         def __get__(self, machine: Any, owner: type | None = None, /) -> Any: ...
-
-
-def takes_calls_of(owner: type, caller: type) -> bool:
-    """Whether the class ``owner`` accepts calls of ``caller``: a release of ``owner``, or of one of its bases."""
-    return issubclass(owner, caller) or type_name(caller) in map(type_name, owner.__mro__)
-
-
-def wrong_machine(call: str, machine: StateMachine) -> TypeError:
-    """Returns the error for a command or query that a state machine does not accept."""
-    owner = machine.commands_of
-    why = f"the state machine {'takes bytes' if owner is None else f'is a {owner.__name__}'}"
-    if isinstance(unwrapped(machine), NoMachine):
-        why = NoMachine.WHY
-    return TypeError(f"{call} has done nothing, because {why}")
-
-
-def value_bytes(value: object) -> bytes:
-    """Converts a raw value (not a command) to bytes. Raises TypeError if it has a wrong type."""
-    if isinstance(value, bytes | bytearray | memoryview):
-        return bytes(value)
-    if isinstance(value, str):
-        raise TypeError(f"a value must be bytes, not the str {value[:40]!r}: encode it, or use a paxos.Replicated")
-    raise TypeError(
-        f"a value must be bytes or a command, not {value!r:.80}. To get a command, call the method on the class of your "
-        "paxos.Replicated, as in Bank.deposit('alice', 1)"
-    )
-
-
-def method_for(call: Command[Any] | Query[Any], machine: StateMachine | None) -> Method:
-    """Returns the method of a command. Raises an error if the state machine does not accept this command."""
-    if not isinstance(call, Command):
-        raise TypeError(f"{call!r} is a query: give it to read(), not to execute()")
-    method = call.method
-    if machine is None or machine.commands_of is method.owner:
-        return method  # without a state machine, the group refuses the call
-    owner = machine.commands_of
-    if owner is None or not takes_calls_of(owner, method.owner):
-        raise wrong_machine(repr(call), machine)
-    return method
 
 
 @overload

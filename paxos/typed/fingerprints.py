@@ -11,24 +11,19 @@ from typing import Final
 
 import msgspec
 
-from paxos.machine._fingerprints import digests
-from paxos.typed.codec.caching import cached
 from paxos.typed.codec.call_codec import MAX_NAME_CHARS
 from paxos.typed.codec.class_codec import ClassCodec, read_layout
 from paxos.typed.codec.classes import FIELDS_SET, describe, type_name
 from paxos.typed.codec.errors import Malformed, Unknown
-from paxos.typed.declarations import rules_of
 
 _CACHED_ENTRIES: Final = 256  # entries in each cache (call heads, layouts)
 _LONGEST_CACHED_BYTES: Final = 1 << 14  # a longer head or layout is not cached
 _label: Final = msgspec.msgpack.encode
 
-#: The key of a call, and its value as it was before ``validate``.
-Request = tuple[str | bytes, bytes]
-_Labels = tuple[bytes | None, ...]
+_Names = tuple[bytes | None, ...]
 
 
-class _Forms:
+class Labels:
     """Provides the encoded names from which the canonical form of a call is built, for one class."""
 
     def __init__(self, codec: ClassCodec) -> None:
@@ -36,18 +31,18 @@ class _Forms:
         self._known_head = lru_cache(_CACHED_ENTRIES)(self._head)
         self._known_layout = lru_cache(_CACHED_ENTRIES)(self._layout)
 
-    def head_of(self, head: bytes) -> tuple[bytes, _Labels]:
+    def head_of(self, head: bytes) -> tuple[bytes, _Names]:
         return (self._known_head if len(head) <= _LONGEST_CACHED_BYTES else self._head)(head)
 
-    def layout_of(self, text: bytes) -> tuple[bytes, int | None, _Labels]:
+    def layout_of(self, text: bytes) -> tuple[bytes, int | None, _Names]:
         return (self._known_layout if len(text) <= _LONGEST_CACHED_BYTES else self._layout)(text)
 
     @staticmethod
-    def _head(head: bytes) -> tuple[bytes, _Labels]:
+    def _head(head: bytes) -> tuple[bytes, _Names]:
         name, _, names = head.decode("latin-1").removesuffix(")").partition("(")
         return _label(name), tuple(_label(each) for each in names.split(",") if each)
 
-    def _layout(self, text: bytes) -> tuple[bytes, int | None, _Labels]:
+    def _layout(self, text: bytes) -> tuple[bytes, int | None, _Names]:
         try:
             name, fields, names, _ = read_layout(text)
         except (msgspec.DecodeError, UnicodeError) as error:
@@ -67,16 +62,3 @@ class _Forms:
         if (container := describe(kind).container) is None:
             return None
         return 0 if issubclass(kind, OrderedDict) else container.keys
-
-
-@cached
-def _forms_of(owner: type) -> _Forms:
-    return _Forms(rules_of(owner).commands.codec)
-
-
-def fingerprints(machine: int, owner: type | None, requests: list[Request]) -> bytes:
-    """Returns 32 bytes for each request to a state machine: the checksum of the key, and the fingerprint of the value.
-
-    ``owner`` is the class that defines the commands, or None if the state machine takes raw bytes.
-    """
-    return digests(requests, machine, None if owner is None else _forms_of(owner))

@@ -8,7 +8,7 @@ from __future__ import annotations
 import inspect
 from typing import Final
 
-from paxos.typed.codec.hints import annotated_names
+from paxos.machine.inspection import annotated_names
 from paxos.machine.statemachine import StateMachine
 from paxos.typed.methods import Declaration
 

@@ -16,15 +16,16 @@ from typing import Any, ClassVar, Final, NamedTuple, get_args, get_origin
 from msgspec import Struct
 
 from paxos.errors import Applied, DuplicateKey, InvalidValue
+from paxos.machine.inspection import signature_of
 from paxos.typed import outcomes
-from paxos.typed._calls import CallPlan, Decoder, Query, usual_maker, usual_reader
+from paxos.typed._calls import CallPlan, Decoder, usual_maker, usual_reader
 from paxos.typed.codec._shapes import Misfit, Shape, first_misfit
 from paxos.typed.codec.annotations import Annotations, AnnotationSite
 from paxos.typed.codec.call_codec import CallCodec
 from paxos.typed.codec.class_codec import ClassCodec
-from paxos.typed.codec.classes import is_immutable
+from paxos.typed.codec.classes import is_immutable, type_name
 from paxos.typed.codec.errors import Malformed, Undeclared, Unknown, Unstorable
-from paxos.typed.codec.hints import annotations_of, is_unpacked, signature_of
+from paxos.typed.codec.hints import annotations_of, is_unpacked
 from paxos.typed.codec.texts import brief, path_text, path_to, with_class
 from paxos.typed.tables._transaction import TRANSACTIONS
 
@@ -143,6 +144,7 @@ class Method:
         readers: Sequence[ClassCodec],
     ) -> None:
         self.owner, self.name, self.what = owner, name, signature.what
+        self.owner_name = type_name(owner)
         self.function, self.raises = declaration.function, (*declaration.raises, DuplicateKey)
         self._in_transaction = declaration.in_transaction
         self._declared = None if declaration.is_query else self.raises
@@ -266,20 +268,6 @@ def parsed_head(head: bytes) -> tuple[str, list[str]]:
     if not all(map(str.isidentifier, (name, *names))) or len(set(names)) < len(names) or b"(" not in head:
         raise Malformed("it does not begin with the name of a method")
     return name, names
-
-
-def name_in(call: bytes) -> str:
-    """Returns the name of the method in a valid call."""
-    return call[: call.index(b"(")].decode()
-
-
-def label_of(owner: type | None, query: object) -> str | None:
-    """Returns a name such as ``Bank.balance`` for a query of this class. The name never has arbitrary text from the caller."""
-    data = query.data if isinstance(query, Query) else query
-    if owner is None or not isinstance(data, bytes):
-        return None
-    name = data.partition(b"(")[0].decode(errors="replace")
-    return f"{owner.__name__}.{name}" if any(name in vars(base) for base in owner.__mro__) else None
 
 
 class CallDecoder(Decoder):

@@ -12,7 +12,10 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 
 from paxos.errors import ConfigError, InvalidValue, VersionRefused
 from paxos.group.system.extension import Extension
+from paxos.machine._calls import Query
+from paxos.machine.calls import Command, TypedCalls, takes_method
 from paxos.machine.context import Context, attach
+from paxos.machine.inspection import annotated_names
 from paxos.machine.statemachine import (
     SnapshotReader,
     SnapshotWriter,
@@ -22,10 +25,9 @@ from paxos.machine.topics import Unfit
 from paxos.typed import outcomes
 from paxos.typed._call_limit import CallClock
 from paxos.typed._calls import ANSWERING, Answerer, CommandRunner
+from paxos.typed.class_calls import ClassCalls
 from paxos.typed.codec.errors import Malformed
-from paxos.typed.codec.hints import annotated_names
 from paxos.typed.codec.texts import brief
-from paxos.typed.commands import Command, Query, takes_calls_of
 from paxos.typed.declarations import ClassRules, rules_of
 from paxos.typed.events import encoded, event_value
 from paxos.typed.hooks import check_hooks
@@ -133,6 +135,10 @@ class Replicated(StateMachine):
         from paxos.typed import extension  # it needs the code of a node, which a client does not load
 
         return extension
+
+    @classmethod
+    def _paxos_calls(cls) -> TypedCalls:
+        return ClassCalls(cls)
 
     def _paxos_check(self) -> None:
         """Raises ConfigError if the class has a mistake, or if checkpoints would lose a part of this new object."""
@@ -375,7 +381,7 @@ def _check_query(root: Replicated, query: object) -> None:
         raise TypeError(f"{query!r} is a command: give it to execute(), not to read()")
     if not isinstance(query, Query):
         raise TypeError(f"{name} answers queries such as {name}.method(...), not a {type(query).__name__}")
-    if not takes_calls_of(type(root), query.method.owner):
+    if not takes_method(type(root), query.method):
         raise TypeError(f"{query!r} was asked, but the state machine is a {name}")
 
 

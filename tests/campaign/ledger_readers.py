@@ -14,8 +14,8 @@ from campaign.ledgers import EMITS, TOPIC, AnyLedger
 from campaign.subscribers import Item, Reading, judge_reading
 from paxos.api.group import Group
 from paxos.errors import EventsLost, OutcomeUnknown, Refused
+from paxos.machine._calls import Query
 from paxos.testing.cluster import Violation
-from paxos.typed.commands import Query
 
 __all__ = ["LedgerReader"]
 

@@ -61,12 +61,12 @@ from paxos.errors import (
     VersionRefused,
 )
 from paxos.group.system.outcome import Outcome
+from paxos.machine._calls import Query
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.testing.cluster import EPOCH_NS, SECOND, Disk, Violation
 from paxos.testing.faults import Fault
 from paxos.testing.simcluster import SimCluster
 from paxos.testing.simlinks import Links
-from paxos.typed.commands import Query
 
 __all__ = ["FIRST", "Answers", "Service", "ServiceCluster", "judge"]
 

@@ -21,7 +21,7 @@ from disk_machines import OnDisk
 from nodes import DEADLINE
 from paxos.group.system.agreed import Agreed
 from paxos.group.system.records import SYSTEM_ID
-from paxos.machine.validation import validated
+from paxos.machine.calls import validated
 from paxos.offline import Recovery, make_cluster
 from paxos.testing import SimCluster
 from ports import free_port

@@ -339,8 +339,8 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "fingerprint-of-the-bytes",
         "39: a retry with an equal request in other bytes is refused",
-        "typed/fingerprints.py:fingerprints",
-        "None if owner is None else _forms_of(owner)",
+        "machine/calls.py:fingerprints",
+        "None if owner is None else calls_of(owner).canonical_forms(machine, requests)",
         "None",
         hunt="test typed/test_fingerprints.py::test_a_retry_with_an_equal_request_gets_the_first_result",
     ),

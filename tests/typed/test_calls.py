@@ -23,8 +23,8 @@ from typing_extensions import TypeAliasType
 
 import paxos
 from nodes import DEADLINE, Cluster, run
+from paxos.machine.calls import label_of
 from paxos.testing import SimCluster
-from paxos.typed.methods import label_of
 
 
 def applied(machine: paxos.Replicated, call: paxos.Command[Any]) -> Any:

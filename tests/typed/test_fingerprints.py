@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 import pydantic
 
 import paxos
-from paxos.machine._fingerprints import key_checksum
+from paxos.machine._calls import key_checksum
+from paxos.machine.calls import fingerprints
 from paxos.testing import SimCluster, simulate
-from paxos.typed.fingerprints import fingerprints
 from releases import named
 
 

@@ -9,7 +9,7 @@ from typing import Any, TypeAlias, final
 from typing_extensions import disjoint_base
 
 from paxos.group.tasks.completion import Completion
-from paxos.typed.fingerprints import Request
+from paxos.machine.calls import Request
 
 __test__: dict[str, str]
 

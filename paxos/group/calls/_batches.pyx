@@ -12,18 +12,18 @@ from paxos.native.engine._call_head cimport CALLS, CALLS_KIND, SYSTEM, CallHead
 from paxos.native.engine._receiver cimport Callers
 from paxos.native.engine._timeline cimport Timeline
 from paxos.group.calls._caller cimport Numbers, Series, Ticket, deliver
-from paxos.typed._calls cimport EncodedCall
+from paxos.machine._calls cimport EncodedCall
 
 import asyncio
 from threading import current_thread, main_thread
 from time import sleep
 
 from paxos.errors import PaxosError, Refused
-from paxos.typed import commands
+from paxos.machine.calls import Command as _Command
 from paxos.group.system import answers
 from paxos.group.tasks.completion import nanoseconds
 
-cdef object Command = commands.Command
+cdef object Command = _Command
 cdef object Future = asyncio.Future
 cdef object DONE = answers.AnswerCode.DONE
 cdef object UNCHECKED = object()        # a sentinel that never matches the owner of a command

@@ -24,13 +24,12 @@ from paxos.group.system.records import ASK_TIME, CALLS_ID, REQUESTS, SKIPS_ID, S
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import FOREVER_NS, NOBODY, ChunkCompletion, Completion, Many, cuts, fail, nanoseconds
 from paxos.group.tasks.runner import Future
+from paxos.machine.calls import label_of, validated
 from paxos.machine.choice import Choice
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachine, command_check, stores_state, validates
-from paxos.machine.validation import validated
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._receiver import Callers, raw_size
 from paxos.native.engine.engine_events import UNKNOWN_CODE
-from paxos.typed.methods import label_of
 
 #: A commit waits as long as its node leads. If one gave up, all later ones would be void.
 COMMIT_DEADLINE_NS: Final = 10 * FOREVER_NS

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from paxos.errors import ConfigError
-from paxos.machine._fingerprints import key_bytes
+from paxos.machine._calls import key_bytes
 
 
 @dataclass(frozen=True, slots=True)

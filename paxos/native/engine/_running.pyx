@@ -8,7 +8,7 @@ from libc.stdint cimport int64_t, uint32_t
 from libc.stdio cimport snprintf
 from libc.string cimport memcpy, strcspn
 from posix.unistd cimport _exit, write
-from paxos.typed._calls cimport EncodedCall
+from paxos.machine._calls cimport EncodedCall
 
 cdef extern from "<poll.h>" nogil:
     struct pollfd:

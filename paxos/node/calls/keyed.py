@@ -29,11 +29,11 @@ from paxos.group.system.records import AbandonKey, KeyedCalls, Refusal
 from paxos.group.tasks.completion import Completion, copied, nanoseconds
 from paxos.group.tasks.retry import in_doubt
 from paxos.group.tasks.runner import Future, run_call
-from paxos.machine._fingerprints import key_bytes, key_checksum
+from paxos.machine._calls import key_bytes, key_checksum
+from paxos.machine.calls import Request, fingerprints
 from paxos.node.calls.execute import Sender, checked, limits, outcomes_of
 from paxos.node.calls.expiry import Expiry, Proposing
 from paxos.node.runtime import NodeRuntime
-from paxos.typed.fingerprints import Request, fingerprints
 
 #: The bytes that the record adds to a batch with a single value.
 HEAD_BYTES: Final = KeyedCalls.LAYOUT.size + KeyedCalls.CALL_BYTES

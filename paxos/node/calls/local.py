@@ -22,12 +22,13 @@ from paxos.group.system.records import EVENT_LOG_BYTES, EventLimit, KeyLimit, Li
 from paxos.group.system.skip_list import value_id
 from paxos.group.tasks.callbacks import ENDED, NextChange
 from paxos.group.tasks.completion import Completion, Then, ThenEach, complete, complete_with, nanoseconds
+from paxos.machine._calls import Query
+from paxos.machine.calls import Command, method_for, value_bytes
 from paxos.native.engine._receiver import raw_size
 from paxos.node.backups.backup_stream import BackupStream
 from paxos.node.calls import execute, keyed
 from paxos.node.cluster.lookups import Absent, Reference
 from paxos.node.runtime import NodeRuntime
-from paxos.typed.commands import Command, Query, method_for, value_bytes
 
 YEAR_SECONDS: Final = 365 * 86400
 MOST_KEYS: Final = 10**9

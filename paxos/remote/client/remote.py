@@ -15,6 +15,8 @@ from paxos.group.system.group_names import checked_name
 from paxos.group.system.outcome import required_key
 from paxos.group.tasks.callbacks import NextChange
 from paxos.group.tasks.completion import Completion, Then, ThenEach, nanoseconds
+from paxos.machine._calls import Query
+from paxos.machine.calls import Command, method_for, value_bytes
 from paxos.machine.choice import class_names, machine_id
 from paxos.machine.statemachine import check_consistency
 from paxos.remote.client import writes
@@ -25,7 +27,6 @@ from paxos.remote.client.link import Call, TargetGroup
 from paxos.remote.rpc.replies import MAX_VALUE_BYTES
 from paxos.remote.rpc.verbs import VERBS
 from paxos.status import Leader
-from paxos.typed.commands import Command, Query, method_for, value_bytes
 
 _MOST_VALUES: Final = 90_000  # values in one call
 _VERB_OF_METHOD: Final = {verb.method: name for name, verb in VERBS.items()}

@@ -1,15 +1,14 @@
 from collections.abc import Callable
 
-def canonical(
-    call: bytes,
-    start: int,
-    name: bytes,
-    labels: tuple[bytes | None, ...],
+def canonical_forms(
+    calls: list[tuple[str | bytes, bytes]],
+    machine: int,
+    head_of: Callable[[bytes], tuple[bytes, tuple[bytes | None, ...]]],
     layout_of: Callable[[bytes], tuple[bytes, int | None, tuple[bytes | None, ...]]],
-) -> bytes:
-    """Returns ``name`` followed by a canonical form of the arguments, which only equal arguments share. Raises Malformed.
+) -> list[bytes]:
+    """Returns a canonical form for each pair of a key and a call. Only equal calls share it.
 
-    The arguments begin at ``start``, and each has a label. A label is a name, encoded as a MessagePack string. A value with the
+    ``head_of(head)`` returns the labels of a command and of its arguments. A label is a name in MessagePack. A value with the
     label None is ignored. ``layout_of(layout)`` returns three things:
 
     - the label of the class,

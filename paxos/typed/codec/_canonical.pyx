@@ -3,6 +3,7 @@
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint8_t, uint64_t
+from libc.string cimport memcmp
 
 from hashlib import sha256
 
@@ -18,7 +19,23 @@ cdef enum:
     LONGEST_CONTAINER_BYTES = 64  # a longer container is replaced by its hash, so outer levels do not copy it again
 
 
-def canonical(bytes call not None, Py_ssize_t start, bytes name not None, tuple labels not None, layout_of):
+def canonical_forms(list calls not None, Py_ssize_t machine, head_of, layout_of):
+    cdef bytes call, head = None
+    cdef list forms = []
+    name = labels = None
+    for _, call in calls:
+        if not head or len(call) < len(head) or memcmp(<const char *>call, <const char *>head, len(head)) != 0:
+            head = call[:call.find(b")") + 1]
+            name, labels = head_of(head)
+            name = b"c%d " % machine + name
+        try:
+            forms.append(_canonical(call, len(head), name, labels, layout_of))
+        except Malformed:
+            forms.append(b"m%d " % machine + call)        # no leader runs a malformed call
+    return forms
+
+
+cdef bytes _canonical(bytes call, Py_ssize_t start, bytes name, tuple labels, layout_of):
     cdef CanonicalWalk walk = CanonicalWalk.__new__(CanonicalWalk)
     if not 0 <= start <= len(call):
         raise Malformed("the bytes end early")

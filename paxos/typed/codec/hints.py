@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import ast
 import builtins
-import functools
 import inspect
 import sys
 import threading
@@ -26,26 +25,6 @@ def parsed(source: str | bytes, path: str = "<unknown>", mode: str = "exec") -> 
     """Like ``ast.parse``. Some Pythons raise SystemError if two threads parse at once (cpython#106905)."""
     with _parsing:
         return ast.parse(source, path, mode)
-
-
-def signature_of(function: Callable[..., object]) -> inspect.Signature:
-    """Returns the signature of a user's function, even if its annotations cannot be evaluated."""
-    if sys.version_info >= (3, 14):
-        import annotationlib
-
-        return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
-    return inspect.signature(function)
-
-
-@functools.lru_cache(maxsize=1024)
-def annotated_names(kind: type) -> frozenset[str]:
-    """Returns the names that the body of one class annotates, even if their types cannot be evaluated."""
-    if sys.version_info >= (3, 14):  # annotations are no longer in the dict of the class
-        import annotationlib
-
-        return frozenset(annotationlib.get_annotations(kind, format=annotationlib.Format.FORWARDREF))
-    found = vars(kind).get("__annotations__")
-    return frozenset(found if isinstance(found, dict) else ())
 
 
 def resolved(hint: Any, module: str, names: Mapping[str, Any], what: str) -> Any:

@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
+from paxos.machine import inspection
 from paxos.typed.codec._checksum import Checksum
 from paxos.typed.codec._objects import attributes
 from paxos.typed.codec._shapes import ABSENT
@@ -38,13 +39,11 @@ def exact(value: object) -> str:
 
 def brief(value: Any) -> str:
     """Returns a short text for a message. Calls no methods of the value."""
-    if type(value) in (str, bytes) and not _is_short(value):
-        return f"{value[:_SHORT_CHARS]!r}..."
     if isinstance(value, enum.Enum) and hasattr(type(value), STORED_FIELDS):
         return f"{type(value).__name__}.{value._name_}"
     if _is_short(value) or isinstance(value, enum.Enum):
         return exact(value)
-    return f"<{type(value).__name__}>"
+    return inspection.brief(value)
 
 
 def with_class(value: object) -> str:

@@ -15,13 +15,12 @@ import typing_extensions
 
 from paxos.errors import SchemaDiffers, kind_title
 from paxos.group.system.kind_classes import KindClasses, other_machines
-from paxos.machine.inspection import of_library
+from paxos.machine.inspection import annotated_names, of_library
 from paxos.machine.statemachine import StateMachine
 from paxos.typed.codec.annotations import Annotations
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.class_codec import names_for
 from paxos.typed.codec.classes import describe, is_foreign, type_name
-from paxos.typed.codec.hints import annotated_names
 from paxos.typed.codec.texts import exact
 from paxos.typed.declarations import rules_of
 from paxos.typed.state import StateSpec

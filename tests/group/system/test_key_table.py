@@ -15,7 +15,7 @@ from paxos.group.system._keystore import KeyStore
 from paxos.group.system.answers import AnswerCode, Step
 from paxos.group.system.keys import KeyTable
 from paxos.group.system.records import AbandonKey, KeyedCalls
-from paxos.machine._fingerprints import key_checksum
+from paxos.machine._calls import key_checksum
 
 SAME = bytes(16)
 

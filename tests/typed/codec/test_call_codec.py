@@ -35,14 +35,14 @@ from typing_extensions import TypeAliasType, override
 
 import paxos
 from marks import nightly, proofs
+from paxos.machine.calls import fingerprints
+from paxos.recipes import Dict
+from paxos.testing import SimCluster
 from paxos.typed.codec._values import crowd_together
 from paxos.typed.codec.containers import CONTAINERS
 from paxos.typed.codec.leaves import LEAVES, leaf_of
-from paxos.recipes import Dict
-from paxos.testing import SimCluster
 from paxos.typed.commands import command_in
 from paxos.typed.declarations import rules_of
-from paxos.typed.fingerprints import fingerprints
 from paxos.typed.tables.applied import read_changes
 
 MODULUS = sys.hash_info.modulus

@@ -1,0 +1,38 @@
+"""Holds encoded calls, and hashes keys and requests. All functions may be called on any thread."""
+
+from types import GenericAlias
+from typing import Any, Generic, TypeVar, final
+
+from typing_extensions import disjoint_base
+
+__test__: dict[str, str]
+
+_R_co = TypeVar("_R_co", covariant=True)
+
+@disjoint_base
+class EncodedCall:
+    """A method with its encoded arguments: the base class of commands and queries."""
+
+    def __init__(self, method: Any, data: bytes) -> None: ...
+    @property
+    def method(self) -> Any: ...
+    @property
+    def data(self) -> bytes: ...
+
+@final
+class Query(EncodedCall, Generic[_R_co]):
+    """A call of a query, ready for ``node.read(Bank.balance("alice"))``."""
+
+    def __class_getitem__(cls, item: Any, /) -> GenericAlias: ...
+
+def is_in_call() -> bool:
+    """Whether a node runs a command, a query or a timer on this thread."""
+
+def key_bytes(key: str | bytes) -> bytes:
+    """Returns a key as bytes. A str and its UTF-8 are the same key."""
+
+def key_checksum(key: str | bytes) -> bytes:
+    """Returns the 16 bytes that stand for a key in records."""
+
+def digests(calls: list[tuple[str | bytes, bytes]], machine: int, forms: list[bytes] | None) -> bytes:
+    """See :func:`paxos.machine.calls.fingerprints`. ``forms`` is None if the state machine takes bytes."""

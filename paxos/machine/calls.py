@@ -1,0 +1,193 @@
+"""Checks the value of a call before it is proposed.
+
+The kernel sees a command or a query as bytes with a ``method``, which names its class and decodes its result. It learns all other
+facts about the class from :class:`TypedCalls`.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Sequence
+from functools import cache
+from typing import Any, Generic, Protocol, TypeVar
+
+from paxos.alarm import ends_process
+from paxos.errors import InvalidValue, error_text
+from paxos.machine._calls import EncodedCall, Query, digests
+from paxos.machine.agreed_random import VALIDATING
+from paxos.machine.statemachine import NoMachine, StateMachine, calls_hook, command_check, unwrapped
+
+R_co = TypeVar("R_co", covariant=True)
+
+#: The key of a call, and its value as it was before ``validate``.
+Request = tuple[str | bytes, bytes]
+
+
+class Command(EncodedCall, Generic[R_co]):
+    """A call of a command, ready for ``node.execute(Bank.transfer("alice", "bob", 10))``."""
+
+    __slots__ = ()
+
+    data: bytes
+    """The bytes that are proposed. You may also propose them yourself, for example after another process has sent
+    them. You then get the result in encoded form."""
+
+    @staticmethod
+    def decode(kind: type[StateMachine], data: bytes) -> Command[Any]:
+        """Returns the command of the class ``kind`` that has these bytes, for example in :meth:`StateMachine.validate`.
+
+        Raises InvalidValue if the bytes are not a command of this class, or if they exceed the limits of arguments.
+        """
+        return calls_of(kind).command_in(data)
+
+    @property
+    def name(self) -> str:
+        """The name of the method."""
+        return str(self.method.name)
+
+    @property
+    def arguments(self) -> dict[str, Any]:
+        """Copies of the arguments that the caller has given, by name."""
+        return dict(self.method.arguments(self.data))
+
+
+class TypedCalls(Protocol):
+    """The calls and events of one typed class, for nodes and clients. Any thread may use it."""
+
+    #: The stored name of the class.
+    name: str
+    #: The class takes the calls of these classes: itself and its bases.
+    accepted_names: frozenset[str]
+
+    def command_in(self, data: bytes) -> Command[Any]:
+        """See :meth:`Command.decode`."""
+
+    def canonical_forms(self, machine: int, requests: list[Request]) -> list[bytes]:
+        """Returns bytes for each request that only equal requests to this state machine share."""
+
+    def event_value(self, data: bytes) -> object:
+        """Decodes an event. Raises VersionRefused or TypeError."""
+
+
+calls_of: Callable[[type], TypedCalls] = cache(lambda owner: calls_hook(owner)())
+
+
+def takes_method(owner: type, method: Any) -> bool:
+    """Whether a method belongs to the class ``owner``, to a base of it, or to another release of one of them."""
+    return method.owner_name in calls_of(owner).accepted_names
+
+
+def wrong_machine(call: str, machine: StateMachine) -> TypeError:
+    """Returns the error for a command or query that a state machine does not accept."""
+    owner = machine.commands_of
+    why = f"the state machine {'takes bytes' if owner is None else f'is a {owner.__name__}'}"
+    if isinstance(unwrapped(machine), NoMachine):
+        why = NoMachine.WHY
+    return TypeError(f"{call} has done nothing, because {why}")
+
+
+def value_bytes(value: object) -> bytes:
+    """Converts a raw value (not a command) to bytes. Raises TypeError if it has a wrong type."""
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    if isinstance(value, str):
+        raise TypeError(f"a value must be bytes, not the str {value[:40]!r}: encode it, or use a paxos.Replicated")
+    raise TypeError(
+        f"a value must be bytes or a command, not {value!r:.80}. To get a command, call the method on the class of your "
+        "paxos.Replicated, as in Bank.deposit('alice', 1)"
+    )
+
+
+def method_for(call: Command[Any] | Query[Any], machine: StateMachine | None) -> Any:
+    """Returns the method of a command. Raises an error if the state machine does not accept this command."""
+    if not isinstance(call, Command):
+        raise TypeError(f"{call!r} is a query: give it to read(), not to execute()")
+    method = call.method
+    if machine is None or machine.commands_of is method.owner:
+        return method  # without a state machine, the group refuses the call
+    owner = machine.commands_of
+    if owner is None or not takes_method(owner, method):
+        raise wrong_machine(repr(call), machine)
+    return method
+
+
+def name_in(call: bytes) -> str:
+    """Returns the name of the method in a valid call."""
+    return call[: call.index(b"(")].decode()
+
+
+def label_of(owner: type | None, query: object) -> str | None:
+    """Returns a name such as ``Bank.balance`` for a query of this class. The name never has arbitrary text from the caller."""
+    data = query.data if isinstance(query, Query) else query
+    if owner is None or not isinstance(data, bytes):
+        return None
+    name = data.partition(b"(")[0].decode(errors="replace")
+    return f"{owner.__name__}.{name}" if any(name in vars(base) for base in owner.__mro__) else None
+
+
+def fingerprints(machine: int, owner: type | None, requests: list[Request]) -> bytes:
+    """Returns 32 bytes for each request to a state machine: the checksum of the key, and the fingerprint of the value.
+
+    ``owner`` is the class that defines the commands, or None if the state machine takes raw bytes.
+    """
+    return digests(requests, machine, None if owner is None else calls_of(owner).canonical_forms(machine, requests))
+
+
+def validated(machine: StateMachine, values: Sequence[bytes]) -> list[bytes]:
+    """Calls ``validate`` once for each value, and returns the values to propose.
+
+    Raises InvalidValue for the first value that is refused, or whose replacement is not valid.
+    """
+    VALIDATING.add(thread := threading.get_ident())
+    try:
+        return _validated(machine, values)
+    finally:
+        VALIDATING.discard(thread)
+
+
+def _validated(machine: StateMachine, values: Sequence[bytes]) -> list[bytes]:
+    found = []
+    for i, value in enumerate(values):
+        value = value if type(value) is bytes else memoryview(value).tobytes()
+        try:
+            other = machine.validate(value)
+        except BaseException as error:  # an escaping CancelledError would end the caller's task or connection
+            if ends_process(error):
+                raise
+            why = f"{type(error).__name__}: {error_text(error)}"
+            raise _invalid(machine, "refused", i, len(values), value, why) from error
+        if other is not None:
+            if isinstance(other, Command) and machine.commands_of is not None:
+                other = other.data
+            if not isinstance(other, bytes):
+                why = f"its result has the type {type(other).__name__}. Return None to keep the value, or bytes to replace it"
+                raise _invalid(machine, "not accepted", i, len(values), value, why)
+            other = bytes(memoryview(other))
+            if (wrong := _misfit(machine, value, other)) is not None:
+                raise _invalid(machine, "replaced", i, len(values), value, wrong)
+            value = other
+        found.append(value)
+    return found
+
+
+def _misfit(machine: StateMachine, value: bytes, other: bytes) -> str | None:
+    """Returns why ``other`` cannot take the place of a command, or None."""
+    if machine.commands_of is None:
+        return None
+    command_check(machine)([value])  # name_in() below requires a call
+    try:
+        Command.decode(machine.commands_of, other)
+    except InvalidValue as error:
+        return str(error)
+    if (old := name_in(value)) != (new := name_in(other)):
+        return (
+            f"it has returned the command {new}, but the caller waits for a result of {old}. Change only the arguments"
+        )
+    return None
+
+
+def _invalid(machine: StateMachine, did: str, index: int, count: int, value: bytes, why: str) -> InvalidValue:
+    which = f"value {index} of {count}" if count > 1 else "the value"
+    shown = f"{value[:40]!r}" + (f"... ({len(value)} bytes)" if len(value) > 40 else "")
+    name = type(unwrapped(machine)).__name__
+    return InvalidValue(f"{name}.validate has {did} {which}, {shown}: {why}. Nothing was written")
