@@ -15,6 +15,10 @@ from paxos.machine.topics import topic_text
 #: The numbers of an epoch begin at ``epoch << COUNTER_BITS``. Epochs are milliseconds, and no group uses 2**22 numbers per ms.
 COUNTER_BITS: Final = 22
 _FACTS: Final = "emitted", "epoch", "instance", "now", "paused", "quota", "steady", "version"
+#: Epochs count milliseconds from 2020 on. This is the start of 2020, in ns since 1970.
+_BEGIN_NS: Final = 1_577_836_800 * 10**9
+#: A wall clock after the year 2087 is clamped to that year. So a wrong clock leaves room for 2**36 further epochs.
+_LATEST_MS: Final = (1 << (63 - COUNTER_BITS)) - (1 << 36)
 
 
 class Context:
@@ -204,3 +208,8 @@ def record_event(context: Context, topic: bytes, data: bytes) -> None:
 def read_without_node(machine: object) -> bool:
     """Returns whether some code has read the context of a state machine that does not yet belong to a node."""
     return type(_contexts.get(id(machine))) in (_WithoutNode, _OfCommands)
+
+
+def epoch_at(wall: int) -> int:
+    """Returns the lowest epoch that may begin at the wall-clock time ``wall``, which is in ns since 1970."""
+    return min(max((wall - _BEGIN_NS) // 10**6, 0), _LATEST_MS)

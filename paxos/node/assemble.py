@@ -6,6 +6,7 @@ import itertools
 from collections.abc import Mapping
 from functools import partial
 from operator import call
+from typing import TYPE_CHECKING
 
 from paxos.alarm import Alarms
 from paxos.config import Options, parse_address
@@ -44,11 +45,6 @@ from paxos.group.tasks.background import Guard, Shared
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Tasks
 from paxos.machine.statemachine import StateMachineFactory, has_marks
-from paxos.node.archive.archiver import Archiver
-from paxos.node.archive.backlog import Backlog
-from paxos.node.archive.checkpoint_uploads import CheckpointUploads
-from paxos.node.archive.store_requests import Requests
-from paxos.node.archive.uploaders import Uploaders
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
 from paxos.node.checkpoints.checkpoint_scheduler import CheckpointScheduler
 from paxos.node.checkpoints.log_budget import LogBudget
@@ -70,6 +66,10 @@ from paxos.node.runtime import NodeRuntime
 from paxos.node.status.survey import Survey
 from paxos.node.upkeep import Upkeep
 
+if TYPE_CHECKING:
+    from paxos.node.archive.archiver import Archiver
+    from paxos.node.archive.backlog import Backlog
+
 
 def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms) -> NodeRuntime:
     """Returns a node that is not started yet; see :meth:`NodeRuntime.start`. Makes the state machines of the first group."""
@@ -81,7 +81,11 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     slow = SlowCalls(engine, options.slow_call, alarms, platform.simulated)
     changes = TableChanges()
     table = GroupTable(changes)
-    backlog = None if platform.archive is None else Backlog(table, engine.now)
+    backlog = None
+    if platform.archive is not None:
+        from paxos.node.archive.backlog import Backlog  # lazy: only a node with an archive needs it
+
+        backlog = Backlog(table, engine.now)
     builder = _GroupBuilder(platform, options, kinds, alarms, scheduler, running, shutdown_checksums, slow, backlog)
     kinds.learn_all()
     first = running[0] = builder.first(table)
@@ -155,6 +159,11 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
 
 
 def _archiver(platform: Platform, groups: Groups, tasks: Tasks, backlog: Backlog, survey: Survey) -> Archiver:
+    from paxos.node.archive.archiver import Archiver
+    from paxos.node.archive.checkpoint_uploads import CheckpointUploads
+    from paxos.node.archive.store_requests import Requests
+    from paxos.node.archive.uploaders import Uploaders
+
     assert platform.archive is not None
     uploaders = Uploaders(groups.first, backlog, platform.wall_clock, platform.archive[0].window)
     requests = Requests(*platform.archive, groups.first, tasks, uploaders, platform.salt)

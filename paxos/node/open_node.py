@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Mapping
 from functools import cache
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from paxos.alarm import Alarm, Alarms
 from paxos.config import (
@@ -40,8 +40,6 @@ from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.network._engine import Engine
 from paxos.native.network.credentials import Sources
-from paxos.node.archive.archive_format import Archive
-from paxos.node.archive.stores import RequestThreads
 from paxos.node.assemble import assemble
 from paxos.node.certificate_expiry_and_renewal import NodeCertificates
 from paxos.node.cluster.kinds import Kinds
@@ -49,6 +47,10 @@ from paxos.node.joining import Sockets, has_joined, joined_addresses, refuse_hal
 from paxos.node.mounts import check_mount, has_log, misplaced, warn_of_volume
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime
+
+if TYPE_CHECKING:
+    from paxos.node.archive.archive_format import Archive
+    from paxos.node.archive.stores import RequestThreads
 
 #: Size of the segment that the largest value of any node needs, in bytes.
 LARGEST_FILE_BYTES: Final = int(BOUNDS["max_value"].most) + (128 << 10)
@@ -139,7 +141,7 @@ def open_node(
         new_maker=new_maker, policy=CheckpointPolicy.of(options), directory=directory,
         addresses={node: address_text(*address) for node, address in book.items()},
         free_space=lambda: shutil.disk_usage(directory).free, obstacles=engine.obstacles, shared=shared,
-        salt=os.urandom(16), archive=None if archive is None else (archive, RequestThreads(threads)),
+        salt=os.urandom(16), archive=None if archive is None else (archive, _request_threads(threads)),
         call_slots=mapped_slots(directory), on_loopback=local,
     )  # fmt: skip
     alarms, runtime = Alarms(node_id, options.on_alarm, call, engine.now), None
@@ -166,6 +168,8 @@ def open_node(
 
 def archive_beside(path: str | os.PathLike[str], url: str | os.PathLike[str]) -> Archive:
     """Returns the archive of a node with this data directory, without contacting the store. Raises ConfigError."""
+    from paxos.node.archive.archive_format import Archive  # lazy: only a node with an archive needs it
+
     parsed = ArchiveUrl.parse(url)
     # Path.resolve raises RuntimeError for a loop of symbolic links.
     if parsed.is_folder and Path(os.path.realpath(parsed.location)).is_relative_to(os.path.realpath(path)):
@@ -173,6 +177,12 @@ def archive_beside(path: str | os.PathLike[str], url: str | os.PathLike[str]) ->
             f"option archive: {parsed.location} would be lost with the data directory: name a folder outside it"
         )
     return Archive.at(url, patient=False)  # a node retries its requests itself, and raises an alarm
+
+
+def _request_threads(threads: Threads) -> RequestThreads:
+    from paxos.node.archive.stores import RequestThreads  # already imported by archive_beside
+
+    return RequestThreads(threads)
 
 
 def _check_surroundings(path: str | os.PathLike[str], options: Options) -> None:

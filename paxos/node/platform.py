@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from mmap import mmap
 from pathlib import Path
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.checkpoints.maker import AppliedMachines, Maker
@@ -19,9 +19,11 @@ from paxos.group.tasks.background import Background, NodeBackground, Workers
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.engine._node_engine import GroupEngine, NodeEngine
 from paxos.native.engine._running import SIZE
-from paxos.node.archive.archive_format import Archive
-from paxos.node.archive.store_requests import RunApart
 from paxos.node.cluster.restore_group import STRIDE_INSTANCES
+
+if TYPE_CHECKING:
+    from paxos.node.archive.archive_format import Archive
+    from paxos.node.archive.store_requests import RunApart
 
 
 class NewMaker(Protocol):

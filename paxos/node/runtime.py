@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Hashable
 from functools import partial
 from mmap import mmap
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary, ref
 
 from paxos.errors import IF_MAJORITY_LOST, NodeClosed, error_repr
@@ -23,7 +23,6 @@ from paxos.group.group import REST, GroupRuntime
 from paxos.group.life_cycle.state import node_closed
 from paxos.group.tasks.runner import Tasks
 from paxos.native.engine.engine_events import EngineEvent, ReadAnswer
-from paxos.node.archive.archiver import Archiver
 from paxos.node.checkpoints.checkpoint_scheduler import CheckpointScheduler
 from paxos.node.checkpoints.log_budget import LogBudget
 from paxos.node.checks.comparisons import Comparisons
@@ -40,6 +39,9 @@ from paxos.node.status.state_machine_figures import Reports
 from paxos.node.status.survey import Survey
 from paxos.node.upkeep import Upkeep
 from paxos.status import NodeStatus
+
+if TYPE_CHECKING:
+    from paxos.node.archive.archiver import Archiver
 
 #: The largest number of values that a single group applies in one turn of the event loop. ``TURN_NS`` limits the time.
 VALUES_OF_ONE: Final = 2048

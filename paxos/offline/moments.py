@@ -11,7 +11,7 @@ from paxos.errors import ConfigError, StorageError, group_title
 from paxos.group.checkpoints.snapshot import position_of
 from paxos.group.system.agreed import wall_of
 from paxos.group.system.answers import Runs
-from paxos.group.system.epochs import epoch_at
+from paxos.machine.context import epoch_at
 from paxos.offline.replay import GroupSource
 
 #: An instance, or a time with a zone. A time stands for the first instance whose timestamp is at or after that time.

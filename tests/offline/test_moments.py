@@ -6,8 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from paxos.group.system.epochs import epoch_at
 from paxos.group.system.records import SYSTEM_ID, Stamp
+from paxos.machine.context import epoch_at
 from paxos.offline import moments
 from paxos.offline.history import history
 

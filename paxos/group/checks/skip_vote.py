@@ -41,7 +41,7 @@ from paxos.errors import (
 from paxos.group.applying.applier import Applier
 from paxos.group.calls.proposals import Proposals
 from paxos.group.checkpoints.manager import CheckpointManager
-from paxos.group.checks.voters import electorate
+from paxos.group.members.current_members import electorate
 from paxos.group.members.member_table import MembershipTable
 from paxos.group.system.answers import Runs
 from paxos.group.system.machines import ValueHeld, checks_in

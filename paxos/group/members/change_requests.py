@@ -28,6 +28,7 @@ from paxos.errors import (
     NotAvailable,
     OutcomeUnknown,
     Overloaded,
+    PaxosError,
 )
 from paxos.group.members.current_members import KnownMembers
 from paxos.group.members.known_leader import Leader, Leadership
@@ -42,9 +43,9 @@ from paxos.group.members.member_table import (
 )
 from paxos.group.members.own_membership import OwnMembership
 from paxos.group.tasks.completion import Completion, nanoseconds
-from paxos.group.tasks.messages import ChangeDenied, ChangeDone, RequestChange
+from paxos.group.tasks.messages import AskToJoin, ChangeDenied, ChangeDone, JoinAnswer, RequestChange
 from paxos.group.tasks.peers import Peers
-from paxos.group.tasks.runner import Signal, Task, Tasks
+from paxos.group.tasks.runner import Future, Signal, Task, Tasks
 from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 
@@ -57,6 +58,10 @@ SECOND: Final = 1_000_000_000
 #: this many requests. It ignores further requests from other nodes, and these nodes send them again.
 MAX_CHANGES: Final = 1024
 MOST_SECONDS: Final = 4_294_967  # maximum timeout of a request: a message has 32 bits for the milliseconds
+#: Seconds for which a member waits for the leader. The joining node waits a little longer, and then retries.
+LEADER_WAIT_SECONDS: Final = 3.0
+#: A pseudo node id. The engine sends messages with this destination to all nodes that are asking to join.
+ASKING_ID: Final = 0
 
 
 @dataclass(slots=True)
@@ -397,3 +402,29 @@ class MembershipChanges:
             self._on_answer(node, answer)
         else:
             self._peers.send(node, answer)
+
+
+def admit_nodes(
+    engine: GroupEngine, peers: Peers, tasks: Tasks, changes: MembershipChanges, configured: Mapping[int, str]
+) -> None:
+    """Forwards each join request to the leader as a membership change. ``configured`` are the addresses in ``cluster=``."""
+
+    async def answer(node: int, address: str) -> None:
+        changed: Future[Members] = Future()
+        try:
+            changes.request(changed, MembershipChange.checked(ChangeKind.JOIN, node, 0, address), LEADER_WAIT_SECONDS)
+            await changed.wait()
+            members = changed.result()
+        except PaxosError as error:
+            final = isinstance(error, ChangeRefused | ConfigError)
+            peers.send(ASKING_ID, JoinAnswer(node, address, str(error).encode(), final))
+            return
+        if len(configured) == 1:
+            logger.warning(
+                "node %d joins, and cluster= names only this node. After the loss of its disk, it would not find the others, "
+                "and with auto_init it would form a second cluster. Give it join= with the address of another member", node,
+            )  # fmt: skip
+        addresses = {m.node_id: at for m in members.members if (at := m.address or configured.get(m.node_id))}
+        peers.send(ASKING_ID, JoinAnswer(node, address, b"", True, engine.node.signature(), members.version, addresses))
+
+    peers.on(AskToJoin, lambda node, question: tasks.start(answer(node, question.address)))

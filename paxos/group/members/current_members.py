@@ -3,18 +3,25 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
-from functools import lru_cache
+from collections.abc import Callable, Mapping
+from functools import lru_cache, partial
+from typing import Final, NamedTuple, TypeVar
 
 from paxos.alarm import Alarms
 from paxos.errors import ConfigError
 from paxos.group.members.member_table import Member, Members, MembershipTable, called
 from paxos.group.tasks.callbacks import Subscriptions
+from paxos.group.tasks.completion import nanoseconds
 from paxos.group.tasks.messages import AskMembers, MemberTable
 from paxos.group.tasks.peers import Peers
+from paxos.group.tasks.runner import Signal, Tasks
+from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
+from paxos.native.engine.known_members import keep
 
 NO_MEMBERS = Members(0, (), False)
+RETRY_SECONDS: Final = 10.0  # seconds until the node writes its copy again after a failure
+T = TypeVar("T")
 
 
 @lru_cache(maxsize=256)
@@ -155,3 +162,44 @@ class KnownMembers:
 
 def _at(member: Member) -> str:
     return member.address or "the address in cluster="
+
+
+async def keep_copy(engine: GroupEngine, known: KnownMembers, tasks: Tasks) -> None:
+    """Keeps a copy of the members outside the log, because a start after the loss of the log needs it (rule 9)."""
+    files, changed = engine.files(), Signal()
+    known.watch(lambda members: changed.notify())
+    while True:
+        members, status, again = known.now, engine.status(), None
+        # Skip the copy if this node has never been a member with this log, because no other node relies on the log then.
+        if members.members and (status.replaced or not status.outsider):
+            error = await tasks.submit(partial(keep, files, engine.membership())).error()
+            if error is not None:
+                logger.warning("the copy of the members in %s was not written: %s", files.path, error)
+                again = tasks.now() + nanoseconds(RETRY_SECONDS)
+        if known.now is members:
+            await changed.wait(again)
+
+
+class Voters(NamedTuple):
+    """The voters of a group, as the node ``own`` knows them. Observers, learners and leaving voters are not among them."""
+
+    own: int
+    nodes: frozenset[int]
+
+    @property
+    def majority(self) -> int:
+        return len(self.nodes) // 2 + 1
+
+    def votes(self, own: T, answers: Mapping[int, T]) -> list[T]:
+        """Returns the answers of the voters. ``own`` is the answer of this node, and ``answers`` has the others by node."""
+        return [answer for node, answer in {**answers, self.own: own}.items() if node in self.nodes]
+
+
+@lru_cache(maxsize=256)  # each busy group asks several times in a second, and most groups have the same members
+def _voters(own: int, membership: bytes) -> Voters:
+    return Voters(own, MembershipTable.decode(membership).voters)
+
+
+def electorate(engine: GroupEngine) -> Voters:
+    """Returns the voters that the engine knows at this moment."""
+    return _voters(engine.node.node_id, engine.membership())

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, ClassVar, Final, NoReturn, Self, cast
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, Self, cast
 
 from paxos.config import CATCH_UP_SECONDS
 from paxos.errors import ConfigError, NodeClosed, NotAvailable, PaxosError, UnknownGroup, no_cluster_advice
@@ -25,10 +25,12 @@ from paxos.group.tasks.completion import Completion, Then, ThenEach, complete, c
 from paxos.machine._calls import Query
 from paxos.machine.calls import Command, method_for, value_bytes
 from paxos.native.engine._receiver import raw_size
-from paxos.node.backups.backup_stream import BackupStream
 from paxos.node.calls import execute, keyed
 from paxos.node.cluster.lookups import Absent, Reference
 from paxos.node.runtime import NodeRuntime
+
+if TYPE_CHECKING:
+    from paxos.node.backups.backup_stream import BackupStream
 
 YEAR_SECONDS: Final = 365 * 86400
 MOST_KEYS: Final = 10**9
@@ -508,6 +510,8 @@ class LocalNode(LocalGroup):
         self._runtime.balancer.transfer_all(done, node_id, timeout)
 
     def open_backup(self, partial: bool, timeout: float) -> BackupStream:
+        from paxos.node.backups.backup_stream import BackupStream  # lazy: many nodes never make a backup
+
         self._runtime.engine.ensure_process()
         return BackupStream(self._runtime.groups, partial, timeout, self._applying.thread)
 

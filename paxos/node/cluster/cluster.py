@@ -21,19 +21,18 @@ from paxos.errors import (
     no_cluster_advice,
 )
 from paxos.group.group import GroupRuntime
-from paxos.group.members.change_requests import MembershipChanges
+from paxos.group.members.change_requests import MembershipChanges, admit_nodes
+from paxos.group.members.current_members import keep_copy
 from paxos.group.members.group_members import staying_voters
-from paxos.group.members.join_requests import admit_nodes
-from paxos.group.members.members_copy import keep_copy
 from paxos.group.members.own_membership import OwnMembership
 from paxos.group.members.wait_reasons import group_waits_for
-from paxos.group.system.epochs import epoch_at
 from paxos.group.system.group_names import checked_name
 from paxos.group.system.group_table import GroupAnswer, GroupRow, Site
 from paxos.group.system.records import EMPTY, CreateGroup, KnownKinds, RestoreGroup, SetVoters
 from paxos.group.tasks.callbacks import Subscriptions
 from paxos.group.tasks.completion import Completion, nanoseconds
 from paxos.group.tasks.runner import Task, Tasks
+from paxos.machine.context import epoch_at
 from paxos.node.cluster.deploy.deployment import Deployment
 from paxos.node.cluster.deploy.rollback import Rollbacks
 from paxos.node.cluster.deploy.versions import Versions

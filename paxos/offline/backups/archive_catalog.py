@@ -10,9 +10,9 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, UnknownGroup, group_title, listed
-from paxos.group.system.epochs import epoch_at
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.skip_list import SkipList
+from paxos.machine.context import epoch_at
 from paxos.native.log._log_tail import values_of_run
 from paxos.native.protocol.signatures import made_at
 from paxos.node.archive.archive_format import (

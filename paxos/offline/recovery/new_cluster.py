@@ -32,7 +32,6 @@ from paxos.group.checkpoints.checkpoint import CheckpointStore
 from paxos.group.checkpoints.manifest import PIECE_BYTES, UNCOMPRESSED, Manifest, ManifestEntry
 from paxos.group.checkpoints.snapshot import TABLE_FILE
 from paxos.group.members.member_table import ALPHA, VOTER, MembershipTable, Row
-from paxos.group.system.epochs import epoch_at
 from paxos.group.system.group_table import GroupRow, GroupTable, Site, files_of_group
 from paxos.group.system.records import (
     SKIPS_ID,
@@ -49,6 +48,7 @@ from paxos.group.system.records import (
 )
 from paxos.group.system.skip_list import SkipList, record_in, value_of
 from paxos.kernel import sync_all
+from paxos.machine.context import epoch_at
 from paxos.native.log._data_dir import sync_directory
 from paxos.native.log._python_files import Files
 from paxos.native.log._segments import LogStore

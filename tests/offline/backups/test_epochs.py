@@ -12,7 +12,7 @@ import pytest
 import paxos
 from backups import SMALL
 from mirror_machines import EpochJournal
-from paxos.group.system.epochs import epoch_at
+from paxos.machine.context import epoch_at
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.recipes import Dict, Lock, Queue, run_on_leader
 from paxos.testing import SimCluster
