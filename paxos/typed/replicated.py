@@ -351,7 +351,7 @@ def serve_with(root: StateMachine, kind: type | None) -> None:
         applied.show_in(root)
         return
     for store in stores_in(root).values():
-        store.load(Rows())  # its class could misread later rows
+        store.load(Rows(), None, [])  # its class could misread later rows
     if kind is not None:
         running.view = object_beside(root, kind, root.paxos)
         _running_of(running.view).applied = applied

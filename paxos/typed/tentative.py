@@ -13,8 +13,9 @@ from paxos.typed.declarations import rules_of
 from paxos.typed.replicated import applied_state, first_state, object_beside, unknown_command
 from paxos.typed.tables._journal import Journal
 from paxos.typed.tables._transaction import TRANSACTIONS
+from paxos.typed.tables.chores import do_page
 from paxos.typed.tables.loading import attribute_names, load
-from paxos.typed.tables.stored import held_by
+from paxos.typed.tables.stored import StoredState, held_by
 
 #: The limits for the changes, events and outcomes of one call, and of all calls of a commit.
 MOST_CALL_BYTES: Final = 64 << 20
@@ -24,7 +25,8 @@ MOST_COMMIT_BYTES: Final = 100 << 20
 class Tentative:
     """A new object of ``kind`` on a copy of the applied state of ``root``. Both share each block until one changes it.
 
-    The first changes are those that the class itself makes: the state of ``__init__``, another schema, or new indexes.
+    If there is no state yet, the first changes are those of ``__init__``, and record the class under its ``checksum``.
+    Without a ``kind`` it runs no code, and serves only for layouts and chores.
     Raises TypeError if the data do not fit the class. ``failed(what, error)`` gets each undeclared exception of a command.
 
     See :class:`CommandRunner` for ``run``, ``wake`` and ``ask``, and :class:`Journal` for the other methods.
@@ -33,35 +35,63 @@ class Tentative:
     def __init__(
         self,
         root: StateMachine,
-        kind: type,
+        kind: type | None,
         context: Context,
         failed: Callable[[str, BaseException], object],
         others: int = 0,
+        checksum: str = "",
     ) -> None:
         applied = applied_state(root).pinned()
+        if kind is None:
+            self._begin(applied, {}, others)
+            return
         self.machine = object_beside(root, kind, context)
         load(self.machine, applied if applied.recorded else first_state(root, kind))
         own, transaction = held_by(self.machine), TRANSACTIONS[id(self.machine)]
-        stored_names = {name: stored.encode() for stored, name in attribute_names(kind).items()}
-        self._journal = transaction.journal = Journal(own.sections(), stored_names, MOST_CALL_BYTES, MOST_COMMIT_BYTES)
-        self.leave_room(others)
-        layout = own.layout()
+        if not applied.recorded:
+            own = own._replace(classes={checksum: own.classes[""]})
+        self._begin(own, {name: stored.encode() for stored, name in attribute_names(kind).items()}, others)
+        transaction.journal, layout = self._journal, own.layout()
         try:
             self._journal.start_from(
                 applied.laid_out(layout).sections(), None if layout == applied.layout() else layout
             )
         except OverflowError:
             raise TypeError(
-                f"the first rows or the new indexes of {kind.__name__} are larger than {MOST_COMMIT_BYTES:,} bytes. Begin with "
-                "an empty table, and fill it in pages with a command"
+                f"the first rows of {kind.__name__} are larger than {MOST_COMMIT_BYTES:,} bytes. Begin with an empty table, "
+                "and fill it in pages with a command"
             ) from None
         runner = CommandRunner(self.machine, rules_of(kind), transaction, partial(unknown_command, root), failed)
         self.run, self.wake, self.ask = runner.run, runner.wake, runner.ask
+
+    def _begin(self, state: StoredState, stored_names: dict[str, bytes], others: int) -> None:
+        self._state = state
+        self._journal = Journal(state.sections(), stored_names, MOST_CALL_BYTES, MOST_COMMIT_BYTES)
         self.take, self.checksum = self._journal.take, self._journal.checksum
+        self.leave_room(others)
 
     def leave_room(self, others: int) -> None:
         """Notes how many bytes of the open commit the other state machines of the group have taken."""
+        self._others = others
         self._journal.set_limit(max(MOST_COMMIT_BYTES - others, 0))
+
+    def lay_out(self, layout: bytes) -> None:
+        """Gives the state another layout. No code may run afterwards. Raises ValueError, and has then changed nothing."""
+        self._state = self._state._replace(assigned=self._journal.assigned_attributes()).laid_out(layout)
+        sections = self._state.sections()
+        self.leave_room(self._others)  # ends the limit of the last call
+        self._journal.follow(sections)
+        self._journal.start_from(sections, layout)
+
+    @property
+    def has_chores(self) -> bool:
+        return self._state.chores.count > 0
+
+    def do_chores(self) -> None:
+        """Does one page, if any. Call this before the calls of a commit. After an exception, drop this object."""
+        self.leave_room(self._others)
+        for section in do_page(self._state):
+            section.write_to(self._journal, False)
 
     @property
     def size(self) -> int:

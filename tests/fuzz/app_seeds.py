@@ -39,8 +39,9 @@ from paxos.remote.rpc.events import Added, Request
 from paxos.remote.rpc.replies import NAME, VERSION
 from paxos.remote.rpc.verbs import VERBS
 from paxos.typed.declarations import rules_of
+from paxos.typed.tables.enum_keys import written_key_type
 from paxos.typed.tables.row_codec import BareCodec
-from paxos.typed.tables.stored import Stored, _written, held_by
+from paxos.typed.tables.stored import Stored, held_by
 from paxos.typed.tables.view import Recorded, view_of
 from ports import free_port
 
@@ -127,7 +128,7 @@ def _tables(rows: list[Any], hidden: str = "", **defaults: bytes) -> bytes:
         parts["notes"] = msgspec.structs.replace(parts["notes"], allows="list[int | str] | Literal['a', 1]")
     if hidden:
         _hide(hidden, recorded, orders)
-    heads = {name: (_written(each.key_type), 0, []) for name, each in state.tables.items()}
+    heads = {name: (written_key_type(each.key_type), 0, []) for name, each in state.tables.items()}
     first = map(msgspec.msgpack.encode, (recorded, ({"old": b"\1"}, state.defaults, heads)))
     return CUT.join([*first, *(b"".join(each.rows.pieces()) for each in state.tables.values())])
 

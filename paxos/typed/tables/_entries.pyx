@@ -4,7 +4,6 @@
 An *entry* is a key of `Rows`. It begins with its *head*, the encoded fields of a row, and ends with the encoded key of that row.
 Its value is the length of that key. A unique index has the same entries, because a command may have duplicates until it ends.
 """
-cimport cython
 from paxos.typed.codec._objects cimport int_bytes
 from paxos.typed.tables._journal cimport Journal
 from paxos.typed.tables._keys cimport decode_key, encode_key
@@ -24,28 +23,71 @@ cdef bytes row_key(bytes entry, bytes value):
     return entry[max(len(entry) - size, 0):]
 
 
-@cython.final
-cdef class Entries:
+cdef class TrackedRows:
     """See the stub _entries.pyi."""
 
-    def __init__(self, spec, Rows rows=None):
+    def __init__(self, Rows rows not None):
+        self.rows, self.original_zones, self.swaps = rows, rows.zones, []
+
+    cpdef bytes swap(self, bytes key, bytes value):
+        if self.original is None:
+            self.swaps.append((key, self.rows.get(key), value))
+            if len(self.swaps) > MOST_SWAPS:
+                self.original = self.undone(self.rows.copy())
+        return self.rows.swap(key, value)
+
+    cpdef int clear(self) except -1:
+        if self.original is None:
+            self.original = self.undone(self.rows.copy())
+        self.rows.become(Rows())
+        self.rows.zones = (0,) * len(self.rows.zones)
+        return 0
+
+    cpdef int write_to(self, Journal journal, bint is_cleared) except -1:
+        if self.original is None:
+            for key, _, value in self.swaps:
+                journal.put(self.rows, key, value)
+        else:
+            journal.add_rows(self.rows, None if is_cleared else self.original)
+        return journal.add_zones(self.rows, self.original_zones)
+
+    cdef Rows undone(self, Rows rows):
+        for key, value, _ in reversed(self.swaps):
+            rows.swap(key, value)
+        return rows
+
+    cdef int undo(self) except -1:
+        if self.original is None:
+            self.undone(self.rows)
+        else:
+            self.rows.become(self.original)
+        self.rows.zones = self.original_zones
+        return 0
+
+    cdef int end(self) except -1:
+        self.original, self.original_zones = None, self.rows.zones
+        if self.swaps:
+            self.swaps = []
+        return 0
+
+
+cdef class Entries(TrackedRows):
+    """See the stub _entries.pyi."""
+
+    def __init__(self, spec, Rows rows not None):
+        TrackedRows.__init__(self, rows)
         self.spec, self.fields, self.key_type, self.is_unique = spec, spec.fields, spec.key_type, spec.unique
         self.moments = tuple([at for at, each in enumerate(spec.key_type) if has_datetimes(each)])
-        self.swaps, self.suspects = [], set()
-        if rows is None:
-            rows = Rows()
-            rows.zones = (0, 0) * len(spec.fields)
-        self.rows, self.original_zones = rows, rows.zones
+        self.suspects = set()
 
-    cdef bytes head(self, tuple values):
-        """Returns None if a row with these values has no entry. An absent row has no values. Raises TypeError or ValueError."""
+    cpdef bytes head(self, tuple values):
         if self.is_unique:
             for value in values:
                 if value is None:
                     return None
         return encode_key(self.key_type, values) if values else None
 
-    cdef int move(self, bytes key, tuple old, bytes old_head, tuple new, bytes new_head) except -1:
+    cpdef int move(self, bytes key, tuple old, bytes old_head, tuple new, bytes new_head) except -1:
         if old_head == new_head:
             return 0
         if old_head is not None:
@@ -70,13 +112,6 @@ cdef class Entries:
         self.swap(found[0], None)
         return 0
 
-    cdef bytes swap(self, bytes entry, bytes value):
-        if self.original is None:
-            self.swaps.append((entry, self.rows.get(entry), value))
-            if len(self.swaps) > MOST_SWAPS:
-                self.original = self.undone(self.rows.copy())
-        return self.rows.swap(entry, value)
-
     cdef int count_zones(self, tuple values, int step) except -1:
         for at in self.moments:
             if isinstance(values[at], datetime):
@@ -85,7 +120,7 @@ cdef class Entries:
                 self.rows.zones = tuple(zones)
         return 0
 
-    cdef list keys_at(self, bytes head):
+    cpdef list keys_at(self, bytes head):
         cdef list keys = []
         found = self.rows.after(head, True)
         while len(keys) < 2 and found is not None and (<bytes>found[0]).startswith(head):
@@ -93,8 +128,7 @@ cdef class Entries:
             found = self.rows.after(found[0], False)
         return keys
 
-    cdef int check(self, location) except -1:
-        """Raises DuplicateKey or TypeError if no transaction may end with these entries. `location` names a row by its key."""
+    cpdef int check(self, location) except -1:
         for at in self.moments:
             if self.rows.zones[2 * at] and self.rows.zones[2 * at + 1]:
                 raise TypeError(f"{self.spec.title} cannot sort its rows, because `{self.fields[at]}` would have a time zone in "
@@ -109,38 +143,7 @@ cdef class Entries:
                 )
         return 0
 
-    cdef int clear(self) except -1:
-        if self.original is None:
-            self.original = self.undone(self.rows.copy())
-        self.rows.become(Rows())
-        self.rows.zones = (0, 0) * len(self.fields)
-        return 0
-
-    cdef int write_to(self, Journal journal, bint is_cleared) except -1:
-        if self.original is None:
-            for entry, _, value in self.swaps:
-                journal.put(self.rows, entry, value)
-        else:
-            journal.add_rows(self.rows, None if is_cleared else self.original)
-        return journal.add_zones(self.rows, self.original_zones)
-
-    cdef Rows undone(self, Rows rows):
-        for entry, value, _ in reversed(self.swaps):
-            rows.swap(entry, value)
-        return rows
-
-    cdef int undo(self) except -1:
-        if self.original is None:
-            self.undone(self.rows)
-        else:
-            self.rows.become(self.original)
-        self.rows.zones = self.original_zones
-        return 0
-
     cdef int end(self) except -1:
-        self.original, self.original_zones = None, self.rows.zones
-        if self.swaps:
-            self.swaps = []
         if self.suspects:
             self.suspects.clear()
-        return 0
+        return TrackedRows.end(self)

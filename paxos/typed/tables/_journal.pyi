@@ -50,6 +50,12 @@ class Journal:
     def set_limit(self, most_bytes: int) -> None:
         """Replaces ``most_bytes``. Call this between two calls."""
 
+    def follow(self, sections: dict[bytes, Rows]) -> None:
+        """Replaces the sections by those of a new layout. Call :meth:`start_from` next."""
+
+    def assigned_attributes(self) -> dict[str, bytes]:
+        """Returns the attributes after the last call, by their stored names."""
+
     def start_from(self, sections: dict[bytes, Rows], layout: bytes | None) -> None:
         """Adds a new layout, if any, and the changes that lead from other ``sections`` of that layout to the own ones."""
 

@@ -138,10 +138,19 @@ cdef class Journal:
     """See the stub _journal.pyi."""
 
     def __init__(self, dict sections not None, dict stored_names not None, Py_ssize_t most_call_bytes, Py_ssize_t most_bytes):
-        self.state, self.attributes, self.stored_names = Sections(sections), sections[ATTRIBUTES], stored_names
-        self.names = {rows: name for name, rows in sections.items()}
+        self.stored_names = stored_names
         self.most_call_bytes, self.most_bytes, self.most_size = most_call_bytes, most_bytes, most_bytes
         self.buffer, self.large, self.newest, self.assigned = bytearray(), [], {}, []
+        self.follow(sections)
+
+    def follow(self, dict sections not None):
+        self.settle()
+        self.state, self.attributes, self.selected = Sections(sections), sections[ATTRIBUTES], None
+        self.names = {rows: name for name, rows in sections.items()}
+
+    def assigned_attributes(self):
+        self.settle()
+        return {name.decode(): data for name, data in self.attributes.changes_since(Rows())}
 
     def set_limit(self, Py_ssize_t most_bytes):
         self.most_bytes = self.most_size = most_bytes

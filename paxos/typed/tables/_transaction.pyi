@@ -3,13 +3,15 @@ from typing import Any, Final, Self, TypeVar, final
 
 from typing_extensions import disjoint_base
 
-from paxos.typed.codec._shapes import Shape
 from paxos.typed._call_limit import CallLimit
+from paxos.typed.codec._shapes import Shape
 from paxos.typed.tables._entries import Entries
 from paxos.typed.tables._journal import Journal
 from paxos.typed.tables._keys import RangeEnd
 from paxos.typed.tables._rows import Rows
+from paxos.typed.tables.class_indexes import ClassIndexes
 from paxos.typed.tables.index import IndexSpec
+from paxos.typed.tables.index_keeper import IndexKeeper
 from paxos.typed.tables.row_codec import RowCodec
 from paxos.typed.tables.stored import StoredState
 
@@ -32,16 +34,13 @@ class RowStore:
         self, transaction: TableTransaction, name: str, stored_name: str, key_type: Any, key_text: str, shape: Shape,
         specs: Iterable[IndexSpec],
     ) -> None: ...  # fmt: skip
-    def load(self, rows: Rows, indexes: Iterable[Entries] = ()) -> None:
+    def load(self, rows: Rows, source: ClassIndexes, keepers: list[IndexKeeper]) -> None:
         """Replaces the content, which no undo brings back. An open transaction must not have used a row of the table."""
-
-    def build_indexes(self) -> None:
-        """Builds the missing indexes, outside a transaction. Raises DuplicateKey, TypeError or ValueError."""
 
     def entries(self, spec: IndexSpec) -> Entries:
         """Returns an index, with the changes of this thread's transaction. Equal declarations share one index.
 
-        A view builds a missing index for each use, because no commit would keep it up to date.
+        Raises VersionRefused if it is not complete. An object that writes must get each index before its first transaction.
         """
 
     def clear(self) -> None: ...
@@ -87,7 +86,7 @@ class TableTransaction:
 
     codec: Final[RowCodec]
     hidden: StoredState
-    """The recorded schema, and the attributes and tables that the class lacks."""
+    """The state with the very rows of all tables. Of its attributes, only those count that the class lacks."""
     kept: dict[str, bytes]
     """The bytes of each attribute whose objects may have hidden fields. A commit keeps them up to date."""
     unreadable: dict[str, str]

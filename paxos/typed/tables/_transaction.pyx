@@ -23,7 +23,7 @@ from paxos.typed.codec._shapes cimport misfit_in_row
 from paxos.typed.codec._values cimport Codec, is_scalar
 from paxos.machine._checksums cimport checksum_of_bytes, joined_checksum
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
-from paxos.typed.tables._entries cimport Entries, row_key
+from paxos.typed.tables._entries cimport Entries, TrackedRows, row_key
 from paxos.typed.tables._journal cimport EVENT, Journal
 from paxos.typed.tables._keys cimport RangeEnd, decode_key, encode_key
 from paxos.typed.tables._rows cimport Rows
@@ -32,6 +32,7 @@ import zlib
 from functools import partial
 from weakref import getweakrefcount
 
+from paxos.errors import VersionRefused
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
 from paxos.typed.tables.row_codec import comes_back_alike
@@ -119,10 +120,17 @@ cdef class HeldRow:
         if not self.store.indexes:
             return None
         if self.indexed is None:
-            self.indexed = self.store.values_of(self.store.codec.read_row(self.before) if self.before else MISSING)
+            try:
+                self.indexed = self.store.values_of(self.store.codec.read_row(self.before) if self.before else MISSING)
+                return self.moves()
+            except (TypeError, ValueError, VersionRefused):
+                # A class may replace or delete a row that it cannot read. If the new row is at fault, it raises again below.
+                self.indexed = None
+                self.store.source.remove(self.store.indexes, self.key, self.before)
+                self.indexed = ()
         if self.store.has_values(self.row, self.indexed):
             return None
-        return self.store.moves(self.store.indexes, self.key, self.indexed, self.store.values_of(self.row))
+        return self.store.moves(self.key, self.indexed, self.store.values_of(self.row))
 
     cdef int reindex(self, list moves) except -1:
         if moves is not None:
@@ -254,9 +262,12 @@ cdef class RowStore:
     cdef readonly dict specs
     cdef readonly list indexes
     cdef tuple fields           # of all indexes, one index after the other
+    cdef object source          # the ClassIndexes
+    cdef list keepers           # an IndexKeeper for each index that the class lacks
 
     # Of the open transaction:
     cdef bint used, is_cleared
+    cdef list followed          # the TrackedRows of the keepers, once they have been told of changes; or None
     cdef dict held              # by the encoded key
     cdef Rows original          # the rows as they were at the beginning; None until a changed row is released
     cdef Rows added             # for each key that was added during a loop: the value of `additions` then; or None
@@ -269,16 +280,8 @@ cdef class RowStore:
         self.weight = zlib.crc32(stored_name.encode()) | 1
         self.specs, self.indexes, self.fields = {each.name: each for each in specs}, [], ()
 
-    def load(self, Rows rows not None, indexes=()):
-        self.rows, self.indexes = rows, [*indexes]
-        self.fields = tuple([name for index in self.indexes for name in index.spec.fields])
-
-    def build_indexes(self):
-        for spec in self.specs.values():
-            if (index := self.entries(spec)) not in self.indexes:
-                self.load(self.rows, [*self.indexes, index])
-        self.check_indexes()
-        self.end()
+    def load(self, Rows rows not None, source, list keepers not None):
+        self.rows, self.source, self.keepers, self.indexes, self.fields = rows, source, keepers, [], ()
 
     cdef str misfit(self, bytes key, row):
         if (found := misfit_in_row(self.shape, row)) is None:
@@ -394,6 +397,7 @@ cdef class RowStore:
         try:
             held.reindex(held.moves())
             self.check_indexes()
+            self.tell_keepers([(key, held.before, data)])
         except BaseException:
             self.undo()
             raise
@@ -411,18 +415,23 @@ cdef class RowStore:
         cdef HeldRow held
         if not self.transaction.is_open():
             self.check_alone()
-            self.load(Rows())
-            self.build_indexes()
+            self.clear_rows()
+            self.tell_keepers([])
+            self.end()
         elif self.rows.count:
             self.note_use()
             self.keep_original()
-            self.is_cleared = True
             self.transaction.changes += 1
-            self.rows.become(Rows())
+            self.clear_rows()
             for held in self.held.values():
                 held.row, held.stored, held.is_mutable, held.indexed = MISSING, None, False, ()
-            for index in self.indexes:
-                (<Entries>index).clear()
+
+    cdef int clear_rows(self) except -1:
+        self.is_cleared = True
+        self.rows.become(Rows())
+        for index in self.indexes:
+            (<Entries>index).clear()
+        return 0
 
     cdef inline int note_use(self) except -1:
         if not self.used:
@@ -458,8 +467,8 @@ cdef class RowStore:
                     journal.put(self.rows, held.key, held.stored)
         else:
             journal.add_rows(self.rows, None if self.is_cleared else self.original)
-        for index in self.indexes:
-            (<Entries>index).write_to(journal, self.is_cleared)
+        for each in self.tracked():
+            (<TrackedRows>each).write_to(journal, self.is_cleared)
         return 0
 
     cdef int undo(self) except -1:
@@ -467,8 +476,8 @@ cdef class RowStore:
             self.undone(self.rows)
         else:
             self.rows.become(self.original)
-        for index in self.indexes:
-            (<Entries>index).undo()
+        for each in self.tracked():
+            (<TrackedRows>each).undo()
         return 0
 
     cdef int end(self) except -1:
@@ -477,8 +486,9 @@ cdef class RowStore:
         for held in self.held.values():
             (<HeldRow>held).note_size()
         self.held.clear()
-        for index in self.indexes:
-            (<Entries>index).end()
+        for each in self.tracked():
+            (<TrackedRows>each).end()
+        self.followed = None
         return 0
 
     # -- indexes
@@ -490,16 +500,29 @@ cdef class RowStore:
         for index in self.indexes:
             if index.spec is spec or (index.fields == spec.fields and index.is_unique == spec.unique):
                 return index
-        return self.build(Entries(spec))
-
-    cdef Entries build(self, Entries index):
-        found = self.rows.after(b"", True)
-        while found is not None:
-            key, data = found
-            row = self.codec.read_row(data)
-            _move(key, self.moves([index], key, (), tuple([_field(row, name) for name in index.fields])))
-            found = self.rows.after(key, False)
+        index = self.source.entries(spec)      # a view gets an index at its first use, once that is complete
+        self.indexes, self.fields = [*self.indexes, index], self.fields + index.fields
         return index
+
+    cdef inline list tracked(self):
+        return self.indexes if self.followed is None else self.indexes + self.followed
+
+    cdef list changed_rows(self):
+        """Returns the key, the old and the new bytes of each row that the transaction has stored."""
+        cdef HeldRow held
+        if self.original is None:
+            return [(held.key, held.before, held.stored) for held in self.held.values() if held.stored != held.before]
+        cdef Rows before = Rows() if self.is_cleared else self.original
+        return [(key, before.get(key), data) for key, data in self.rows.changes_since(before)]
+
+    cdef int tell_keepers(self, list changes) except -1:
+        """No code reads the indexes that the class lacks, so they change only at the end of a transaction."""
+        self.followed = [each for keeper in self.keepers for each in keeper.tracked]
+        for each in self.followed:
+            (<TrackedRows>each).end()       # a chore may have changed the zones since the last transaction
+        for keeper in self.keepers:
+            keeper.follow(changes, self.is_cleared, (<object>self).location)
+        return 0
 
     def scan_index(self, spec, bytes low, bytes high, bint reverse, bint keys, bint rows, RangeEnd stop):
         cdef Entries index = self.entries(spec)
@@ -542,11 +565,11 @@ cdef class RowStore:
                 return False
         return True
 
-    cdef list moves(self, list indexes, bytes key, tuple old, tuple new):
+    cdef list moves(self, bytes key, tuple old, tuple new):
         cdef Entries index
         cdef list moves = []
         cdef Py_ssize_t start, end = 0
-        for index in indexes:
+        for index in self.indexes:
             start, end = end, end + len(index.fields)
             before, after = old[start:end], new[start:end]
             try:
@@ -698,6 +721,8 @@ cdef class TableTransaction:
             _store_rows(_held_in(self.used))
             for store in self.used:
                 (<RowStore>store).check_indexes()
+                if (<RowStore>store).keepers:
+                    (<RowStore>store).tell_keepers((<RowStore>store).changed_rows())
                 if self.journal is not None:
                     (<RowStore>store).write_to(self.journal)
         if self.journal is None:

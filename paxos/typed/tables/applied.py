@@ -31,7 +31,14 @@ class AppliedState(Sections, StateMachine):
         self.sections = state.sections() if state.recorded else {}
         self._state = state._replace(assigned={})  # their section has the attributes
         self.has_layout = bool(state.recorded)
+        self.classes, self.index_state = state.classes, self._state.index_state
+        #: Has a row for each chore.
+        self.chores = state.chores
         self.show_in(None)
+
+    @property
+    def has_chores(self) -> bool:
+        return self.chores.count > 0
 
     def _present(self) -> StoredState:
         attributes = self.sections.get(ATTRIBUTES, Rows()).changes_since(Rows())

@@ -6,17 +6,18 @@ import inspect
 import weakref
 from functools import partial
 
+from paxos.machine.statemachine import StateMachine
 from paxos.typed.codec._shapes import Shape
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.stored_names import stored_name
-from paxos.machine.statemachine import StateMachine
 from paxos.typed.declarations import rules_of
 from paxos.typed.methods import in_transaction
 from paxos.typed.tables._transaction import TRANSACTIONS, RowStore, TableTransaction
+from paxos.typed.tables.class_indexes import attach_tables, with_class
 from paxos.typed.tables.declared import indexes_of, key_hint, key_type, row_hint, text_of, why_refused
 from paxos.typed.tables.names import shapes_of
-from paxos.typed.tables.stored import StoredState
+from paxos.typed.tables.stored import NO_STATE
 from paxos.typed.tables.table import Table
 from paxos.typed.tables.view import view_of
 
@@ -36,15 +37,14 @@ def bind(machine: object) -> None:
         return
     rules, view = rules_of(owner), view_of(owner, b"")
     transaction = TableTransaction(view.codec, frozenset(rules.hints), partial(why_refused, owner))
-    transaction.hidden = StoredState(view.recorded, {}, {}, {})
     for name, shape in row_shapes(owner).items():
         keys, title = key_hint(rules.hints[name]), f"{owner.__name__}.{name}"
         indexes = [each for each in indexes_of(owner) if each.table == name]
         store = RowStore(transaction, title, stored_name(owner, name), key_type(keys), text_of(keys), shape, indexes)
-        store.build_indexes()
         vars(machine)[name] = transaction.tables[name] = Table(store)
     TRANSACTIONS[id(machine)] = transaction
     weakref.finalize(machine, _forget, id(machine)).atexit = False
+    attach_tables(machine, with_class(NO_STATE._replace(recorded=view.recorded), owner, ""), writes=True)
     for name in "__init__", "wake":
         _wrap(next(base for base in owner.__mro__ if name in vars(base)), name)
 

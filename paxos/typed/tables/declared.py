@@ -39,7 +39,6 @@ from paxos.typed.codec.classes import (
 )
 from paxos.typed.codec.errors import IN_THE_BODY, Unstorable
 from paxos.typed.codec.hints import alias_value, annotations_of, choices_of, is_alias, is_type
-from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
 from paxos.typed.tables.enum_keys import KeyEnum
 from paxos.typed.tables.index import Index, IndexSpec, declared_indexes
@@ -275,26 +274,22 @@ def why_refused(owner: type, name: str, value: object) -> str:
 def indexes_of(owner: type) -> list[IndexSpec]:
     """Returns the indexes of a class that has passed :func:`check_state`."""
     return [
-        index._replace(
-            key_type=[key_type(_fields(owner, index)[name]) for name in index.fields],
-            stored_fields=_stored_fields(owner, index),
-        )
+        index._replace(key_type=[key_type(_fields(owner, index)[name]) for name in index.fields])
         for index in declared_indexes(owner)
     ]
 
 
-def _stored_fields(owner: type, index: IndexSpec) -> tuple[tuple[str, ...], ...]:
+def row_classes(owner: type, index: IndexSpec, stored: Collection[type]) -> list[type]:
+    """Returns the classes of the rows of an index, with their subclasses among the ``stored`` ones."""
     rows = [get_origin(_bare(each)) or _bare(each) for each in _row_choices(owner, index)]
-    return tuple(
-        tuple(sorted(f"{type_name(kind)}.{stored_name(kind, name)}" for kind in rows)) for name in index.fields
-    )
+    return [*rows, *(each for each in stored if any(base in rows for base in each.__mro__[1:]))]
 
 
 def check_indexed_fields(owner: type, stored: Collection[type]) -> None:
     """Raises TypeError if a class of rows, or a subclass, computes a field of an index. Its bytes would not give its entry."""
     for index in indexes_of(owner):
-        rows = {get_origin(_bare(each)) or _bare(each) for each in _row_choices(owner, index)}
-        for kind, name in itertools.product([each for each in stored if rows.intersection(each.__mro__)], index.fields):
+        kinds = [each for each in row_classes(owner, index, stored) if each in stored]
+        for kind, name in itertools.product(kinds, index.fields):
             getter = getattr(found := inspect.getattr_static(kind, name, None), "__get__", None)
             if name not in _fields_of(kind) or isinstance(found, property) or inspect.ismethod(getter):
                 raise TypeError(

@@ -9,6 +9,7 @@ from typing import Any
 
 from paxos.typed.codec.classes import name_of_member
 from paxos.typed.codec.texts import brief
+from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
 
 
 @dataclass(slots=True)
@@ -40,3 +41,22 @@ def keeps_keys(old: Any, new: Any) -> bool:
     if old == new and isinstance(old, KeyEnum):
         return all(name in new.by_name for name in old.by_name)
     return old == new and (isinstance(old, int) or all(map(keeps_keys, old, new)))
+
+
+def written_key_type(key_type: Any) -> Any:
+    """Returns a key type as a layout has it."""
+    return with_enums(key_type, lambda each: {"enum": each.name, "members": sorted(each.by_name)})
+
+
+def read_key_type(written: object) -> Any:
+    """Reverses :func:`written_key_type`. Compiled code trusts a key type, and uses its numbers as indexes."""
+    match written:
+        case [inner, int(mark)] if mark in (DOTS, OR_NONE):
+            return [read_key_type(inner), mark]
+        case [*parts] if parts:
+            return [*map(read_key_type, parts)]
+        case {"enum": str(name), "members": [*names]} if all(type(each) is str for each in names):
+            return KeyEnum(name, dict.fromkeys(names))
+    if type(written) is not int or written not in CODES.values():
+        raise ValueError("a table has an unknown type of keys")
+    return written

@@ -82,9 +82,6 @@ class IndexSpec(NamedTuple):
     fields: tuple[str, ...]
     unique: bool
     key_type: list[Any]
-    stored_fields: tuple[
-        tuple[str, ...], ...
-    ] = ()  # the classes of the rows may have different stored names for a field
 
     @property
     def has_bare_keys(self) -> bool:

@@ -9,7 +9,7 @@ import itertools
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from paxos.errors import DuplicateKey, error_text
+from paxos.errors import error_text
 from paxos.typed.codec._shapes import ABSENT, row_misfit
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.class_codec import stands_for
@@ -18,14 +18,16 @@ from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.codec.texts import path_text, path_to, with_class
 from paxos.typed.declarations import rules_of
+from paxos.typed.tables import class_indexes
 from paxos.typed.tables._keys import decode_key
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS, RowStore
 from paxos.typed.tables.binding import row_shapes
+from paxos.typed.tables.chores import finish_chores
 from paxos.typed.tables.enum_keys import keeps_keys, with_enums
 from paxos.typed.tables.names import shapes_of
 from paxos.typed.tables.row_codec import class_id
-from paxos.typed.tables.stored import Stored, StoredState, sorts_by, stores_in
+from paxos.typed.tables.stored import Stored, StoredState, stores_in
 from paxos.typed.tables.view import View, view_of
 
 _SCALARS: Final = type(None), bool, int, float, str, bytes
@@ -42,14 +44,17 @@ def load(machine: object, state: StoredState) -> None:
     """Replaces the state of an object. Raises TypeError if the stored data do not fit its class. The object is then unusable."""
     owner: type = type(machine)
     view, transaction = view_of(owner, state.recorded), TRANSACTIONS[id(machine)]
-    check, tables = _Check(owner, view), state.copy().tables
+    check, state = _Check(owner, view), state.copy()
     transaction.use(view.codec, view.has_changed)
     for name, store in stores_in(machine).items():
-        stored = tables.pop(stored_name(owner, name), None) or Stored(store.key_type, Rows())
-        was_read = check.table(name, store, stored)
-        # The entry of an unchanged row may differ now, for example by the new value of an IntEnum.
-        store.load(stored.rows, () if was_read else stored.indexes_for(store))
-        _build_indexes(store)
+        check.table(name, store, state.tables.get(stored_name(owner, name)) or Stored(store.key_type, Rows()))
+    if view.recorded != state.recorded or "" in state.classes or not transaction.has_node:
+        tables = {stored_name(owner, name): store.key_type for name, store in stores_in(machine).items()}
+        own = {name: each._replace(key_type=tables.get(name, each.key_type)) for name, each in state.tables.items()}
+        extended = class_indexes.with_class(state._replace(recorded=view.recorded, tables=own), owner, "")
+        state = state.laid_out(extended.layout())
+        finish_chores(state)
+    class_indexes.attach_tables(machine, state, writes=True)
     names = attribute_names(owner)
     try:
         _load_attributes(machine, names, state, check)
@@ -60,11 +65,9 @@ def load(machine: object, state: StoredState) -> None:
             raise TypeError(
                 f"this group has no value for {owner.__name__}.{name}. Deploy a release that gives it a default"
             )
-    transaction.hidden = StoredState(
-        view.recorded,
-        {name: data for name, data in state.assigned.items() if name not in names},
-        {name: data for name, data in state.defaults.items() if name not in names},
-        {name: each._replace(indexes={}) for name, each in tables.items()},
+    transaction.hidden = state._replace(
+        assigned={name: data for name, data in state.assigned.items() if name not in names},
+        defaults={name: data for name, data in state.defaults.items() if name not in names},
     )
 
 
@@ -93,12 +96,7 @@ def show(machine: object, state: StoredState) -> ShownAttributes:
     owner: type = type(machine)
     view = view_of(owner, state.recorded)
     TRANSACTIONS[id(machine)].use(view.codec, view.has_changed)
-    for name, store in stores_in(machine).items():
-        # The leader's release of a recipe may lack a table (rule 84).
-        stored = state.tables.get(stored_name(owner, name)) or Stored(store.key_type, Rows())
-        if stored.key_type != store.key_type:
-            raise TypeError(f"{store.name} is stored with another type of keys")
-        store.load(stored.rows, stored.indexes_for(store))
+    class_indexes.attach_tables(machine, state, writes=False)
     attributes = ShownAttributes(machine, state.defaults)
     for name in attribute_names(owner):
         attributes.update(name, state.assigned.get(name))
@@ -138,23 +136,9 @@ def scans_rows(machine: object, state: StoredState) -> bool:
     for name, store in stores_in(machine).items():
         stored = state.tables.get(name := stored_name(type(machine), name))
         if stored is not None and stored.rows.count:
-            lacks_index = len(stored.indexes_for(store)) < len({*map(sorts_by, store.specs.values())})
-            if lacks_index or view.narrowed_classes or name in view.narrowed_parts:
+            if view.narrowed_classes or name in view.narrowed_parts:
                 return True
     return False
-
-
-def _build_indexes(store: RowStore) -> None:
-    try:
-        store.build_indexes()
-    except DuplicateKey as error:
-        index = next(each for each in store.indexes if each.spec.name == error.index)
-        values = (decode_key(index.spec.key_type, entry) for entry, _ in Stored(None, index.rows).encoded())
-        counts = (sum(1 for _ in equal) for _, equal in itertools.groupby(values))
-        count = sum(each for each in counts if each > 1)
-        raise TypeError(f"{count:,} of {store.rows.count:,} rows of {store.name} have a duplicate. {error}") from None
-    except ValueError as error:  # such as NaN
-        raise TypeError(f"{error}. {_WAY_OUT}") from None
 
 
 class _Check:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
@@ -12,62 +12,53 @@ from paxos.typed.codec.errors import Unstorable
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.codec.texts import path_to
 from paxos.typed.declarations import rules_of
-from paxos.typed.tables._entries import Entries
 from paxos.typed.tables._journal import ATTRIBUTES
-from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS, RowStore, store_of
-from paxos.typed.tables.enum_keys import KeyEnum, with_enums
-from paxos.typed.tables.index import IndexSpec
+from paxos.typed.tables.enum_keys import read_key_type, written_key_type
+from paxos.typed.tables.stored_index import LACKING, IndexDefinition, IndexState, StoredIndex, read_definition
 from paxos.typed.tables.table import Table
+from paxos.typed.tables.view import Recorded
 
 #: The section of an index has the name of its table, this mark, and its position. No text has this byte.
 INDEX_MARK: Final = b"\xff"
-_MOST_ZONES: Final = 8192  # two for each field of a class
-
-
-def sorts_by(index: IndexSpec) -> bytes:
-    """Returns what determines the entries for given rows. No name in the code does."""
-    key_type = with_enums(index.key_type, lambda each: each.name)
-    return msgspec.msgpack.encode((index.stored_fields, index.unique, key_type))
+#: The name of the section that has the cursors.
+CHORES: Final = INDEX_MARK
+#: A cursor is this byte and the key at which its chore goes on. That key may be empty, but no row is.
+CURSOR: Final = b">"
 
 
 class _TableLayout(msgspec.Struct, array_like=True):
     key_type: Any
-    indexes: dict[bytes, Annotated[int, msgspec.Meta(ge=0, le=_MOST_ZONES)]]  # the number of zones, by `sorts_by`
+    sweeps: int
 
 
 class _Layout(msgspec.Struct, array_like=True):
     recorded: bytes
     defaults: dict[str, bytes]
     tables: dict[Annotated[str, msgspec.Meta(min_length=1)], _TableLayout]
+    classes: dict[str, dict[str, bytes]]
+    key_values: dict[str, Annotated[bytes, msgspec.Meta(min_length=1)]]
 
 
 class _Head(msgspec.Struct, array_like=True):
     layout: bytes
     assigned: dict[str, Annotated[bytes, msgspec.Meta(min_length=1)]]
-    #: The checksum and the zones of each table and index.
+    #: The checksum and the zones of each section.
     sums: list[tuple[int, tuple[Annotated[int, msgspec.Meta(le=(1 << 63) - 1)], ...]]]
 
 
 class Stored(NamedTuple):
-    """The content of a table. The keys of ``indexes`` come from :func:`sorts_by`."""
+    """The content of a table. The keys of ``indexes`` are the bytes of their definitions."""
 
     key_type: Any
     rows: Rows
-    indexes: Mapping[bytes, Rows] = {}
+    indexes: Mapping[bytes, StoredIndex] = {}
+    sweeps: int = 0
+    """A layout that raises this number starts the chore that removes dropped values from the rows."""
 
     def copy(self) -> Stored:
-        return Stored(self.key_type, self.rows.copy(), {name: rows.copy() for name, rows in self.indexes.items()})
-
-    def indexes_for(self, table: RowStore) -> list[Entries]:
-        """Returns the stored indexes that a table can use."""
-        found, unused = [], dict(self.indexes)
-        for spec in table.specs.values():
-            rows = unused.pop(sorts_by(spec), None)
-            if rows is not None and len(rows.zones) == 2 * len(spec.fields):
-                found.append(Entries(spec, rows))
-        return found
+        return self._replace(rows=self.rows.copy(), indexes={name: each.copy() for name, each in self.indexes.items()})
 
     def encoded(self) -> Iterator[tuple[bytes, bytes]]:
         found = self.rows.after(b"", True)
@@ -85,17 +76,28 @@ class StoredState(NamedTuple):
     defaults: dict[str, bytes]
     """The values in the class, which count for the attributes that are not assigned. A later class may have others."""
     tables: dict[str, Stored]
+    classes: dict[str, dict[str, bytes]]
+    """For the checksum of each class: its indexes by their names in the code. An object without a node has the checksum ""."""
+    key_values: dict[str, bytes]
+    """The first ones that any class has had; see :mod:`paxos.typed.tables.key_values`."""
+    chores: Rows
+    """The cursor of each chore that is not done; see :mod:`paxos.typed.tables.chores`."""
 
     def copy(self) -> StoredState:
         """Returns a snapshot without copying rows. A change of one state does not reach the other."""
-        return self._replace(tables={name: each.copy() for name, each in self.tables.items()})
+        return self._replace(
+            tables={name: each.copy() for name, each in self.tables.items()}, chores=self.chores.copy()
+        )
 
     def all_rows(self) -> Iterator[tuple[str, bytes, Rows]]:
-        """Yields the rows of each table and index, after the names of the table and of the section."""
+        """Yields the rows of each section but the attributes, after the names of the table and of the section."""
         for name, table in sorted(self.tables.items()):
             yield name, name.encode(), table.rows
-            for position, (_, rows) in enumerate(sorted(table.indexes.items())):
-                yield name, b"%b%b%d" % (name.encode(), INDEX_MARK, position), rows
+            for position, index in enumerate(sorted(table.indexes)):
+                section = b"%b%b%d" % (name.encode(), INDEX_MARK, position)
+                yield name, section, table.indexes[index].entries
+                yield name, section + INDEX_MARK, table.indexes[index].notes
+        yield "of chores", CHORES, self.chores
 
     def sections(self) -> dict[bytes, Rows]:
         """Returns the tables, the indexes and a copy of the attributes, by the names that commits use."""
@@ -104,33 +106,129 @@ class StoredState(NamedTuple):
             attributes.swap(name.encode(), data)
         return {ATTRIBUTES: attributes} | {section: rows for _, section, rows in self.all_rows()}
 
+    # -- the layout
+
     def layout(self) -> bytes:
-        """Returns all that no command changes: the schema, the defaults, and the list of the tables and indexes."""
-        tables = {}
-        for name, table in sorted(self.tables.items()):
-            indexes = {index: len(rows.zones) for index, rows in sorted(table.indexes.items())}
-            tables[name] = _TableLayout(_written(table.key_type), indexes)
-        return msgspec.msgpack.encode(_Layout(self.recorded, dict(sorted(self.defaults.items())), tables))
+        """Returns all that no command changes: the schema, the defaults, the tables, and the classes with their indexes."""
+        tables = {
+            name: _TableLayout(written_key_type(each.key_type), each.sweeps) for name, each in self.tables.items()
+        }
+        layout = _Layout(self.recorded, self.defaults, tables, self.classes, self.key_values)
+        return msgspec.msgpack.encode(layout, order="deterministic")
 
     def laid_out(self, data: bytes) -> StoredState:
-        """Returns a state with another layout and the same rows. New tables and indexes are empty. Raises ValueError."""
+        """Returns a state with another layout, the same rows, and the chores that this needs. Raises ValueError."""
         try:
-            layout = msgspec.msgpack.decode(data, type=_Layout)
-            tables = {name: self._table_for(name, each) for name, each in layout.tables.items()}
+            return self._laid_out(msgspec.msgpack.decode(data, type=_Layout))
         except (msgspec.DecodeError, RecursionError) as error:
             raise ValueError(f"the list of the tables is not valid: {error}") from None
-        return StoredState(layout.recorded, self.assigned, layout.defaults, tables)
 
-    def _table_for(self, name: str, layout: _TableLayout) -> Stored:
-        old, indexes = self.tables.get(name, Stored(None, Rows())), {}
-        for index, zones in layout.indexes.items():
-            empty = Rows()
-            empty.zones = (0,) * zones
-            indexes[index] = old.indexes.get(index, empty)
-        return Stored(_key_type(layout.key_type), old.rows, indexes)
+    def _laid_out(self, layout: _Layout) -> StoredState:
+        tables, chores = {}, self.chores.copy()
+        for name, new in layout.tables.items():
+            old = self.tables.get(name, Stored(None, Rows()))
+            indexes = {index: each for index, each in old.indexes.items() if not self._outdates(each, layout.recorded)}
+            tables[name] = Stored(read_key_type(new.key_type), old.rows, indexes, new.sweeps)
+            if new.sweeps != old.sweeps and old.rows.count:
+                chores.swap(_chore(name), CURSOR)
+        state = self._replace(
+            recorded=layout.recorded,
+            defaults=layout.defaults,
+            tables=tables,
+            key_values=layout.key_values,
+            chores=chores,
+        )
+        return state.with_indexes(layout.classes)
+
+    def _outdates(self, index: StoredIndex, recorded: bytes) -> bool:
+        """Whether another schema may give a value to a row that has lacked a field of the index."""
+        if recorded == self.recorded or index.notes.get(LACKING) is None:
+            return False
+        return _defaults_for(index.definition, recorded) != _defaults_for(index.definition, self.recorded)
+
+    def with_indexes(self, classes: dict[str, dict[str, bytes]]) -> StoredState:
+        """Returns a state with these classes, and with exactly their indexes. Each new one gets a chore. Raises ValueError."""
+        indexes: dict[str, dict[bytes, StoredIndex]] = {name: {} for name in self.tables}
+        chores = Rows()
+        for name in self.tables:
+            chores.swap(_chore(name), self.chores.get(_chore(name)))
+        for index in sorted({index for each in classes.values() for index in each.values()}):
+            definition = read_definition(index)
+            if (table := self.tables.get(definition.table)) is None:
+                raise ValueError(f"an index needs the table {definition.table!r:.100}, which the layout lacks")
+            indexes[definition.table][index] = table.indexes.get(index) or StoredIndex.empty(definition)
+            chore = _chore(definition.table, index)
+            if index in table.indexes:
+                chores.swap(chore, self.chores.get(chore))
+            elif table.rows.count:
+                chores.swap(chore, CURSOR)
+        tables = {name: each._replace(indexes=indexes[name]) for name, each in self.tables.items()}
+        return self._replace(tables=tables, classes=classes, chores=chores)
+
+    def with_classes(self, kept: Container[str]) -> StoredState:
+        """Returns a state that has forgotten all other classes, and the indexes that only they have."""
+        return self.with_indexes({checksum: each for checksum, each in self.classes.items() if checksum in kept})
+
+    def without_class(self, checksum: str) -> bytes:
+        """Returns the layout that forgets one class."""
+        return self.with_classes(self.classes.keys() - {checksum}).layout()
+
+    # -- chores and indexes
+
+    def cursor(self, table: str, index: bytes = b"") -> bytes | None:
+        """Returns the key at which the sweep of a table or the filling of an index goes on. None: it is done."""
+        found = self.chores.get(_chore(table, index))
+        return None if found is None else found.removeprefix(CURSOR)
+
+    def stored_index(self, index: bytes) -> StoredIndex:
+        return self.tables[read_definition(index).table].indexes[index]
+
+    def _has(self, index: bytes) -> bool:
+        return any(index in each.values() for each in self.classes.values())
+
+    def is_complete(self, index: bytes) -> bool:
+        """Whether an index is filled and has no fault. It then refuses each fault, so only a layout can end this."""
+        if not self._has(index) or self.cursor(read_definition(index).table, index) is not None:
+            return False
+        return self.stored_index(index).is_sound()
+
+    def state_of(self, title: str, index: bytes) -> IndexState:
+        if self.is_complete(index):
+            return IndexState(True)
+        if not self._has(index):
+            return IndexState(False, False, f"the group has not recorded the index {title} yet")
+        stored = self.stored_index(index)
+        table = self.tables[stored.definition.table]
+        if self.cursor(stored.definition.table, index) is not None:
+            progress = f"{stored.entries.count:,} of {table.rows.count:,} rows have an entry"
+            return IndexState(False, False, f"the index {title} is being filled: {progress}")
+        why = stored.why_unsound(table.key_type, table.rows.count)
+        way_out = "Correct or delete these rows with a command, while a release without this index runs"
+        return IndexState(False, True, f"the index {title} cannot be built: {why}. {way_out}")
+
+    def index_state(self, checksum: str) -> IndexState:
+        """Returns the worst state among the indexes of a class. It reads no row."""
+        if checksum not in self.classes:
+            return IndexState(False, False, "the group has not recorded the class yet")
+        states = [self.state_of(name, index) for name, index in self.classes[checksum].items()]
+        return max(states, key=lambda each: (each.is_refused, not each.is_complete), default=IndexState(True))
 
 
-NO_STATE: Final = StoredState(b"", {}, {}, {})
+NO_STATE: Final = StoredState(b"", {}, {}, {}, {}, {}, Rows())
+
+
+def _chore(table: str, index: bytes = b"") -> bytes:
+    return table.encode() + INDEX_MARK + index
+
+
+def _defaults_for(definition: IndexDefinition, recorded: bytes) -> dict[tuple[str, str], object]:
+    """Returns what each class reads for the fields of an index, if a row has no value."""
+    return {
+        (name, field): (form.fields[field], form.fillers.get(field))
+        for name, form in Recorded.decode(recorded).forms.items()
+        for field in definition.renamed.get(name, definition.fields)
+        if field in form.fields
+    }
 
 
 def tables_in(machine: object) -> Mapping[str, Table[Any, Any]]:
@@ -175,13 +273,7 @@ def held_by(machine: object) -> StoredState:
             except TypeError:
                 if name not in vars(machine):  # otherwise the default is only a placeholder
                     raise
-    tables = {
-        stored_name(owner, name): Stored(
-            store.key_type, store.rows, {sorts_by(each.spec): each.rows for each in store.indexes}
-        )
-        for name, store in stores_in(machine).items()
-    }
-    return StoredState(hidden.recorded, assigned | hidden.assigned, defaults | hidden.defaults, tables | hidden.tables)
+    return hidden._replace(assigned=assigned | hidden.assigned, defaults=defaults | hidden.defaults)
 
 
 def write_state(state: StoredState, write: Callable[[Iterable[bytes]], object]) -> None:
@@ -200,24 +292,6 @@ def _verified(name: str, rows: Rows) -> Iterator[bytes]:
             f"the table {name} is damaged in the memory of this process: {error}. Restart this node, which builds the table "
             "again from its disk"
         ) from None
-
-
-def _written(key_type: Any) -> Any:
-    return with_enums(key_type, lambda each: {"enum": each.name, "members": sorted(each.by_name)})
-
-
-def _key_type(written: object) -> Any:
-    """Reverses :func:`_written`. Compiled code trusts a key type, and uses its numbers as indexes."""
-    match written:
-        case [inner, int(mark)] if mark in (DOTS, OR_NONE):
-            return [_key_type(inner), mark]
-        case [*parts] if parts:
-            return [*map(_key_type, parts)]
-        case {"enum": str(name), "members": [*names]} if all(type(each) is str for each in names):
-            return KeyEnum(name, dict.fromkeys(names))
-    if type(written) is not int or written not in CODES.values():
-        raise ValueError("a table has an unknown type of keys")
-    return written
 
 
 def read_state(more: Callable[[], bytes]) -> StoredState:
