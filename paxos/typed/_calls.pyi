@@ -94,7 +94,7 @@ class Answerer:
     """Runs the queries of one class. ``calls`` decodes them, and ``results`` encodes their results.
 
     ``check(root, query)`` raises an error if a query of another class does not suit ``root``. ``refused(root, error)``
-    returns the outcome of a query that the class lacks, or raises an error.
+    returns the error for a query that does not fit the class.
     """
 
     def __init__(

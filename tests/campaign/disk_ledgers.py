@@ -140,7 +140,7 @@ class DiskLedger(BytesMethods):
 
 def _classes(release: Release) -> Code:
     class Plain(DiskLedger):
-        versions = range(1 if release.copies else release.number, release.number + 1)
+        versions = range(1 if release.old_rules else release.number, release.number + 1)
 
     class WithThread(Plain):
         own_thread = True
@@ -149,7 +149,7 @@ def _classes(release: Release) -> Code:
 
 
 ON_DISK: Final = {
-    each: _classes(each) for number in (1, 2, 3) for each in (Release(number), Release(number, copies=False))
+    each: _classes(each) for number in (1, 2, 3) for each in (Release(number), Release(number, old_rules=False))
 }
 
 

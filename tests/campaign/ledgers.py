@@ -150,6 +150,11 @@ class AnyLedger(Replicated):
         """Is ``stumble`` with a declared exception. A nested command makes the changes."""
         raise Stumble(self.enter(request, payload, True))
 
+    @command
+    def release(self) -> int:
+        """Returns the release of the leader."""
+        return self.RELEASE
+
     @query
     def length(self) -> int:
         return len(self.entries())
@@ -214,8 +219,8 @@ class Release(NamedTuple):
     """The code of a node."""
 
     number: int
-    copies: bool = True
-    """Whether it has frozen copies of the other releases, or their rules on disk. Release 1 never has any."""
+    old_rules: bool = True
+    """Whether a ledger of bytes still has the rules of the earlier releases."""
 
 
 class Code(NamedTuple):
@@ -225,9 +230,7 @@ class Code(NamedTuple):
     with_thread: type[StateMachine]
 
 
-def _release(ledger: Any, *copies: Code) -> Code:
-    """Returns new classes with these frozen copies. For a cluster, all classes from the same ``ledger`` are the same code."""
-
+def _release(ledger: Any) -> Code:
     @stored_as("Ledger")
     class Plain(ledger):  # type: ignore[misc]
         pass
@@ -237,9 +240,7 @@ def _release(ledger: Any, *copies: Code) -> Code:
 
 def releases(*ledgers: type[AnyLedger]) -> dict[Release, Code]:
     """Returns the classes of all releases."""
-    bare = {Release(number, copies=False): _release(ledger) for number, ledger in enumerate(ledgers, 1)}
-    later = {Release(number): _release(ledger, *bare.values()) for number, ledger in enumerate(ledgers[1:], 2)}
-    return bare | later | {Release(1): bare[Release(1, copies=False)]}
+    return {Release(number): _release(ledger) for number, ledger in enumerate(ledgers, 1)}
 
 
 SIMPLE: Final = releases(Ledger, NewLedger, CorrectedLedger)

@@ -23,7 +23,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from campaign.archives import Archives, is_listed
-from campaign.deployments import Version
 from campaign.ledgers import AnyLedger, Entry
 from campaign.procedures import SlowOperator
 from campaign.restored_states import entries_in
@@ -151,7 +150,7 @@ def _restore(
     kept |= dict.fromkeys(kept.keys() & made.cut_short if old.zones else (), 0)  # the restore has named these losses
     nodes = max(count, 4)
     schedule = [replace(fault, target=min(fault.target, nodes)) for fault in old.schedule if fault.kind in AGAIN]
-    release = service.deployments.versions[-1].release
+    release = service.deployments.release_for_restore()
     with ServiceCluster(
         old.seed,
         nodes,
@@ -184,7 +183,6 @@ class _RestoredService(Service):
         self._count = count
         self._began = old.real_time() - sim.cluster.now / SECOND
         self.groups = list(kept)
-        self.deployments.versions = [Version(each.release) for each in old.deployments.versions]
         self.wanted = {group: old.ever_wanted[group] for group in kept if group != FIRST}
 
     def real_time(self) -> float:
@@ -195,8 +193,7 @@ class _RestoredService(Service):
         old_states = [self.state_faults.run(self._old.state_faults.seen)] if self._sim.on_disk else []
         await asyncio.gather(self._end_faults(), self._grow(), self._continue(), *old_states)
         self._calm_since = self._sim.now
-        if not 2 <= (version := await self.deployments.upgrade()) <= len(self.deployments.versions):
-            raise Violation(f"all nodes have the last release, but upgrade() has returned version {version}")
+        await self.deployments.continue_after_restore(self._old.deployments)  # type: ignore[arg-type]
         await self._judge_all()
 
     async def _grow(self) -> None:
@@ -221,7 +218,7 @@ class _RestoredService(Service):
             handle = self._handle(self._any_node(), group)
             return await handle.read(AnyLedger.epoch(), timeout=1), (await handle.read(AnyLedger.state(), timeout=1))[0]
 
-        found = await self._repeat(group, "the first read", read)
+        found = await self.repeat(group, "the first read", read)
         assert found is not None
         (epoch, entries), old = found, self._old.answers[group]
         if epoch <= old.epoch:
@@ -233,7 +230,7 @@ class _RestoredService(Service):
         self.answers[group] = Answers(length=length, asked=dict(old.asked))
         await self._repeat_key(group, requests)
         if subscriber := (self._old.subscribers or {}).get(group):
-            await self._repeat(
+            await self.repeat(
                 group, "a subscription", lambda: subscriber.judge_restored(self._handle(self._any_node(), group))
             )
 
@@ -242,5 +239,5 @@ class _RestoredService(Service):
         sent = self._old.answers[group].with_key
         for request in [entry.request for entry in restored if entry.request in sent][-1:]:
             payload, timer = sent[request]
-            await self._repeat(group, request, partial(self._execute, group, request, payload, request, timer))
+            await self.repeat(group, request, partial(self._execute, group, request, payload, request, timer))
             self._old.hits["keys repeated after a restore"] += 1

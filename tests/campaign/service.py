@@ -2,11 +2,11 @@
 
 All features run together. Clients call ``execute`` with and without keys, with small values and with values that travel
 in parts. Each group has a typed state machine that uses the agreed time and timers. Tenants come and go. An operator
-deploys new code: see :mod:`campaign.deployments`.
+deploys new code: see :mod:`campaign.restarts`.
 
 Each state machine lists all that it has applied. At the end, ``judge`` compares this list with the answers to clients.
 
-The workload ``files`` is the same service with its state on disk: see :mod:`campaign.disk_ledgers`.
+The workload ``files`` is the same service with its state on disk: see :mod:`campaign.disk_ledgers` and :mod:`campaign.upgrades`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ from zlib import crc32
 from campaign.all_faults import AllFaults
 from campaign.as_bytes import as_bytes
 from campaign.brought_back import bring_back
-from campaign.deployments import Deployments, judge_releases
+from campaign.upgrades import Upgrades
+from campaign.restarts import Restarts
 from campaign.disk_ledgers import ON_DISK, damage_ledger, with_companion
 from campaign.ledger_readers import LedgerReader
 from campaign.ledgers import EMITS, KIND, LUCKY, SIMPLE, THREAD_KIND, AnyLedger, AnyNewLedger, Entry, Release, Stumble
@@ -38,7 +39,7 @@ from campaign.procedures import SlowOperator
 from campaign.reused_names import WITNESS, ReusedNames, Witness
 from campaign.settings import TILL, TenantWithSettings, Till, till_of
 from campaign.state_faults import StateFaults
-from campaign.table_ledgers import WITH_TABLES, account_of
+from campaign.table_ledgers import WITH_TABLES, AnyTableLedger, account_of
 from campaign.undone_calls import FATES, STRAINED, STRAINS, HostError, Strain
 from campaign.upset_leaders import upset_leaders
 from paxos import Tuning
@@ -180,8 +181,6 @@ class ServiceCluster(SimCluster):
         code = Release(release)
         self.code = dict.fromkeys(range(1, nodes + 1), code)
         self.on_disk, self.zones = on_disk, zones
-        #: Whether a node may get an older state of its disk.
-        self.disks_go_back = any(fault.kind == "rollback" for fault in schedule)
         #: Whether the ledgers are those of :mod:`campaign.table_ledgers`.
         self.tables = not on_disk and seed % 11 in (2, 3, 6, 9)
         #: Whether some calls meet errors of the hosts, or the time limit.
@@ -242,8 +241,8 @@ class ServiceCluster(SimCluster):
     def install(self, node: int, code: Release) -> None:
         """Gives a node other code, for its next start."""
         self.code[node] = code
-        if self.on_disk and not code.copies:
-            # The node stops at old values, until it has a checkpoint or the copies.
+        if not code.old_rules:
+            # The node stops at old values, until it has a checkpoint.
             self.cluster.may_raise += (UnknownVersion,)
         plain, with_thread = self._machines_of(code)
         self._factories[node] = with_thread if self._first_has_thread else plain
@@ -284,7 +283,7 @@ class Service:
         self._dice = sim.random
         self._tenants = tenants
         self._rate = rate
-        self._changing = changing
+        self.changing = changing
         self._leased = leased
         self._majorities = Majorities(sim.cluster, sim.faults, changing=changing)
         self.groups = [FIRST]  # the groups that were made, and that no client has tried to drop
@@ -301,7 +300,7 @@ class Service:
             {} if sim.on_disk or sim.tables or sim.seed % 8 in (4, 5, 6) else None
         )
         self.state_faults = StateFaults(sim, self.hits, damage_ledger)
-        self.deployments = Deployments(sim, partial(self._repeat, FIRST), self.real_time, self.hits, changing=changing)
+        self.deployments = Upgrades(sim, self) if sim.on_disk else Restarts(sim, self)
         self._connected: Client | None = None
         self._known = list(sim.code)  # the nodes whose addresses the client is given
         self._calm_since = sim.seconds  # the time of the last fault, or of the last step of an operator
@@ -311,9 +310,7 @@ class Service:
         clients = self._dice.choice([2, 3, 5])
         self._follow(FIRST)
         skipping = asyncio.create_task(self._skip_poisoned_values())
-        copying = asyncio.create_task(self.deployments.add_copies())
-        for operator in (skipping, copying):
-            operator.add_done_callback(lambda task: task.cancelled() or task.result())  # an error ends the run at once
+        skipping.add_done_callback(lambda task: task.cancelled() or task.result())  # an error ends the run at once
         troubled = TroubledTenant(self._sim, self._sim.troubles, self._voters_for_tenant, self.hits)
         settings = TenantWithSettings(self._sim, self._sim.fees, self.hits)
         await asyncio.gather(
@@ -321,17 +318,16 @@ class Service:
             self._move_tenants(), self._set_one_clock(), self._close_a_node(), *([troubled.run()] if self._tenants else []),
             *(self._client(clients / self._rate) for _ in range(clients)),
             *([self._strain_hosts()] if self._sim.strained else []),
-            *([self._call_across_releases()] if self._sim.tables else []),
+            *([self._call_across_releases(), self._change_rows_of_others()] if self._sim.tables else []),
             *([self._bring_back()] if self._tenants else []),
             *([self.state_faults.run()] if self._sim.on_disk else [self._stumble()]),
             *([settings.run()] if self._tenants and not self._sim.on_disk else []),
             *([] if self._sim.on_disk else [upset_leaders(self._sim, self.groups, self.hits), self._peek()]),
         )  # fmt: skip
-        if self._changing:
+        if self.changing:
             await asyncio.sleep(REQUEST_SECONDS + 1)  # until then, the last requests may still change the members
         await self._judge_all()  # while the troubled tenant still fails or hangs
         await troubled.recover()
-        copying.cancel()
         if await self._follow_procedure():
             self._calm_since = self._sim.now
             await self._judge_all()
@@ -365,7 +361,7 @@ class Service:
         self.hits["calls through a client"] += 1
         return self._sim.ledger(self._connected, group), AnyLedger  # it fits each node
 
-    async def _repeat(self, group: str, what: str, attempt: Callable[[], Awaitable[T]]) -> T | None:
+    async def repeat(self, group: str, what: str, attempt: Callable[[], Awaitable[T]]) -> T | None:
         """Repeats a call until it succeeds. Returns None if the group is dropped first."""
         pause = 0.02
         while group in self.groups:
@@ -440,7 +436,7 @@ class Service:
         self.answers[group].with_key[request] = payload, timer
 
         def call() -> Awaitable[Entry | None]:
-            return self._repeat(group, request, lambda: self._execute(group, request, payload, request, timer))
+            return self.repeat(group, request, lambda: self._execute(group, request, payload, request, timer))
 
         if chance < 0.15:
             await asyncio.gather(call(), call())
@@ -474,7 +470,7 @@ class Service:
 
         async def abandon() -> None:
             await asyncio.sleep(self._dice.choice([0, 0.001, 0.05]))
-            outcome = await self._repeat(group, request, ask)
+            outcome = await self.repeat(group, request, ask)
             if outcome is None:
                 return
             self.hits["keys abandoned too late" if outcome.applied else "keys abandoned"] += 1
@@ -602,12 +598,12 @@ class Service:
                         self.answers[group].results.append(entry)
 
     async def _call_across_releases(self) -> None:
-        """Sends an object of any release to the code in force. Its names and defaults must survive both ways."""
+        """Sends an object of any release to the leader. Its names and defaults must survive both ways."""
         sim, dice = self._sim, random.Random(f"other releases {self._sim.seed}")
         while sim.now < sim.seconds or not self.deployments.done:
             await asyncio.sleep(dice.expovariate(20 / sim.seconds))
             own = dice.choice([1, 2, 3])
-            code: Any = sim.releases[Release(own, copies=False)].plain
+            code: Any = sim.releases[Release(own)].plain
             try:
                 handle, _ = await self._caller(self._any_node(), dice.choice(self.groups))
                 signed = await handle.execute(code.sign(account_of(own, [0])), timeout=1)
@@ -615,28 +611,53 @@ class Service:
                 if isinstance(error, VersionRefused | InvalidValue):
                     raise Violation(f"a caller of release {own} was refused: {error}") from error
                 continue
-            other = next((each for each in (1, 2, 3) if signed == account_of(own, [0, each])), None)
+            other = next((each for each in (1, 2, 3, 4) if signed == account_of(own, [0, each])), None)
             if other is None:
                 raise Violation(f"a caller of release {own} has sent {account_of(own, [0])}, and got {signed}")
             self.hits["calls of an older release"] += own < other
             self.hits["calls of a newer release"] += own > other
 
+    async def _change_rows_of_others(self) -> None:
+        """Sends rows back that a node has read with its own class. The ledgers notice if that erases a field."""
+        sim, dice = self._sim, random.Random(f"rows of others {self._sim.seed}")
+        while sim.now < sim.seconds or not self.deployments.done:
+            await asyncio.sleep(dice.expovariate(30 / sim.seconds))
+            group, number = dice.choice(self.groups), dice.randrange(1, 5)
+            await self._refusable(group, AnyTableLedger.widen, "rows too wide for the leader")
+            with suppress(Refused, OutcomeUnknown):
+                handle = self._handle(node := self._any_node(), group)
+                code = type(sim.machine(node))
+                await handle.read(code.length(), timeout=0.3)  # compares all rows and indexes with the model
+                if (account := await handle.read(code.take(number), timeout=0.3)) is not None:
+                    try:
+                        await handle.execute(code.put_back(number, account), timeout=0.3)
+                        self.hits["rows sent back"] += 1
+                    except VersionRefused:
+                        self.hits["rows sent back and refused"] += 1
+
     async def _new_command(self, group: str) -> None:
-        """Calls the command of release 2. Before the upgrade, the command must be refused and have no effect."""
+        """Calls the command of release 2, also at nodes that lack it."""
+        code: Any = AnyNewLedger if self._sim.on_disk else self._sim.releases[Release(2)].plain
+        entry = await self._refusable(group, code.enter_new, "too early")
+        if entry is not None and entry.release == 1:
+            raise Violation(f"group {group!r} has applied a command of release 2 too early: {entry}")
+
+    async def _refusable(self, group: str, command: Callable[[str, bytes], Any], refusal: str) -> Entry | None:
+        """Makes a call that only some releases take. After a refusal, no other leader may run a late attempt of it."""
         request, payload = self._new_request()
         try:
-            if self._sim.code[node := self._any_node()].number == 1:
-                return
-            entry = await self._handle(node, group).execute(AnyNewLedger.enter_new(request, payload), timeout=1)
+            handle, _ = await self._caller(self._any_node(), group)
+            key = self._dice.choice([None, request])
+            entry: Entry = await handle.execute(command(request, payload), key=key, timeout=1)
         except Refused as error:
             self.answers[group].refused.append(request)
-            self.hits["too early" if isinstance(error, VersionRefused) else "refused"] += 1
+            self.hits[refusal if isinstance(error, VersionRefused) else "refused"] += 1
         except OutcomeUnknown:
             self.hits["unknown"] += 1
         else:
-            if entry.release == 1:
-                raise Violation(f"group {group!r} has applied a command of release 2 too early: {entry}")
             self._note(group, request, payload, entry)
+            return entry
+        return None
 
     async def _read(self, group: str) -> None:
         answers = self.answers[group]
@@ -710,12 +731,12 @@ class Service:
         """In a third of the runs, brings the last checkpoint of a group back under a new name (rule 73)."""
         sim, dice = self._sim, random.Random(f"bring back {self._sim.seed}")
         if dice.random() < 1 / 3:
-            await bring_back(sim, dice, self.groups, partial(self._repeat, FIRST), self.hits)
+            await bring_back(sim, dice, self.groups, partial(self.repeat, FIRST), self.hits)
 
     async def _change_tenants(self) -> None:
         """Makes the groups of the tenants. From time to time, drops one group and makes another one."""
         names = (f"t{number}" for number in itertools.count())
-        kinds = self._dice.sample([KIND, KIND, THREAD_KIND], 1 if self.deployments.varied else 3)
+        kinds = self._dice.sample([KIND, KIND, THREAD_KIND], 1 if self._sim.on_disk and self.deployments.varied else 3)
         while self._tenants and self._sim.now < self._sim.seconds:
             name = next(names)
             try:
@@ -802,7 +823,7 @@ class Service:
         While the members change, one node may be the majority of a group. Then its clock would rightly count.
         """
         sim, dice = self._sim, random.Random(f"one clock {self._sim.seed}")
-        if dice.random() < 0.25 and not self._changing and len(sim.cluster.replicas) >= 3:
+        if dice.random() < 0.25 and not self.changing and len(sim.cluster.replicas) >= 3:
             await asyncio.sleep(dice.uniform(0, sim.seconds))
             sim.set_clock(dice.choice(sim.cluster.replicas).id, YEAR_SECONDS)
             self.hits["clocks a year ahead"] += 1
@@ -825,17 +846,17 @@ class Service:
     # -- after the last fault
 
     async def _follow_procedure(self) -> bool:
-        """In some runs, changes the members or prunes the frozen copies. Returns whether it has done so."""
+        """In some runs, changes the members or removes old rules. Returns whether it has done so."""
         sim, dice = self._sim, random.Random(f"changed members {self._sim.seed}")
         nodes = [replica.id for replica in sim.cluster.replicas]
         # These procedures destroy a disk. So all other nodes must be voters, and must still have their logs.
-        if not sim.procedure or self._changing or len(nodes) < 3 or sim.faults.rotten or sim.faults.older:
+        if not sim.procedure or self.changing or len(nodes) < 3 or sim.faults.rotten or sim.faults.older:
             return False
         sim.cluster.end_copies()
         operator = SlowOperator(sim, nodes, self.hits)
         await operator.settle()
         if sim.procedure == "retire":
-            pruned = Release(self.deployments.versions[-1].release, copies=False)
+            pruned = Release(self.deployments.last, old_rules=not sim.on_disk)
             await operator.remove_old_rules(self._checkpoint_ledgers, lambda node: sim.install(node, pruned))
             self.hits["old values at a new disk"] += sim.alarms["unknown-version"] > 0
             return True
@@ -867,7 +888,7 @@ class Service:
         await judge_logs(self._sim)
         self.state_faults.judge()
 
-    def _hosts(self, group: str) -> list[int]:
+    def hosts(self, group: str) -> list[int]:
         """Returns the ids of the voters of a group, except those that cannot start because their log is damaged."""
         newest = self._sim.cluster.newest()
         if newest is None:
@@ -884,7 +905,7 @@ class Service:
 
     async def _check_voters(self, group: str) -> None:
         """Raises NotAvailable unless a tenant has the voters that it wants, as far as there are nodes."""
-        members, voters = set(self._hosts(FIRST)), set(self._hosts(group))
+        members, voters = set(self.hosts(FIRST)), set(self.hosts(group))
         if any(replica.damaged is not None for replica in self._sim.cluster.replicas):
             return  # a node that cannot start may hold up a change, until its operator acts
         counts = {min(count or len(members), len(members)) for count in self.wanted[group]}
@@ -894,21 +915,21 @@ class Service:
 
     async def _judge(self, group: str) -> None:
         """Checks that each voter of a group serves the new rules, and that all voters have the same correct state."""
-        name, versions = f"r{next(self._requests)}", self.deployments.versions_of(group)
+        name = f"r{next(self._requests)}"
 
         async def execute_everywhere() -> None:
             nonlocal name
-            for node in self._hosts(group):
+            for node in self.hosts(group):
                 request = f"{name} at node {node}"
                 entry = await self._handle(node, group).execute(AnyNewLedger.enter_new(request, b""), key=request)
                 self._note(group, request, b"", entry)
-                if entry.release != versions[-1].release:
+                if entry.release != self.deployments.last:
                     name = f"r{next(self._requests)}"
-                    raise NotAvailable(f"node {node} has made {entry} after the last upgrade")
+                    raise NotAvailable(f"node {node} has made {entry} after the last deployment")
 
         async def read_everywhere() -> dict[int, list[Entry]]:
             states = {}
-            for node in self._hosts(group):
+            for node in self.hosts(group):
                 states[node], timers = await self._handle(node, group).read(AnyLedger.state())
                 self.answers[group].epoch = await self._handle(node, group).read(AnyLedger.epoch())
                 if timers:
@@ -916,31 +937,31 @@ class Service:
             return states
 
         if group != FIRST:
-            await self._repeat(group, "the check of the voters", lambda: self._check_voters(group))
-        await self._repeat(group, "a command of release 2", execute_everywhere)
+            await self.repeat(group, "the check of the voters", lambda: self._check_voters(group))
+        await self.repeat(group, "a command of release 2", execute_everywhere)
         for _ in range(2 * self._sim.tables):  # the last release may have come after all other calls
             await self._raise(group, self._dice)
-        states = await self._repeat(group, "the last read", read_everywhere)
+        states = await self.repeat(group, "the last read", read_everywhere)
         assert states
         (first, entries), *others = states.items()
         for node, other in others:
             if other != entries:
                 ours, theirs = next(pair for pair in itertools.zip_longest(entries, other) if pair[0] != pair[1])
                 raise Violation(f"group {group!r} has {ours} on node {first}, but {theirs} on node {node}")
-        judge(group, answers := self.answers[group], entries)
-        judge_releases(group, versions, entries, answers.asked, answers.answered)
+        judge(group, self.answers[group], entries)
         if self.subscribers and group in self.subscribers:
             await self.subscribers[group].judge([entry.request for entry in entries])
         if self._sim.on_disk:
-            await self._repeat(group, "the kept results and events", partial(self._judge_kept, group, entries))
+            await self.repeat(group, "the kept results and events", partial(self._judge_kept, group, entries))
         self.answers[group].entries = list(entries)
+        await self.repeat(group, "the check of the releases", partial(self.deployments.judge, group))
         self.hits["timers"] += sum(not entry.request for entry in entries)
 
     async def _judge_kept(self, group: str, entries: Sequence[Entry]) -> None:
         """Checks that each voter has all results of keys, and all events. No replay brings them back to a state on disk."""
         sent = self.answers[group].with_key
         keyed = [entry for entry in entries if entry.request in sent]
-        for node in self._hosts(group):
+        for node in self.hosts(group):
             handle = self._handle(node, group)
             calls = [handle.execute(AnyLedger.enter(e.request, *sent[e.request]), key=e.request) for e in keyed]
             for entry, result in zip(keyed, await asyncio.gather(*calls, return_exceptions=True), strict=True):

@@ -1,8 +1,8 @@
 """A part of the workload ``service``: in some runs the ledgers have more tables, and their schema changes (rules 38, 77 and 79).
 
 The judge of the service compares the entries with the answers. All other rows, the attributes and the effects follow from these
-entries, and each read checks that. So any trace of a command that was undone ends the run. So does a value that an upgrade or a
-rollback has changed or lost: each release checks all that it has ever written.
+entries, and each read checks that. So any trace of a command that was undone ends the run. So does a value that another
+release has changed or lost: each release checks all that it has ever written.
 """
 
 from __future__ import annotations
@@ -12,16 +12,20 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from campaign.ledgers import AnyLedger, AnyNewLedger, Entry, expect, releases
-from paxos import Index, Table, command, retired, stored_as
+from paxos import Index, Table, command, query, retired, stored_as
 from paxos.recipes import Outbox
+from paxos.testing.cluster import Violation
 
-__all__ = ["WITH_TABLES", "AnyTableLedger", "account_of"]
+__all__ = ["ADDED_NAMES", "RETIRED_NAMES", "WITH_TABLES", "AnyTableLedger", "account_of"]
 
 #: The entries go to so many accounts in turn. After ``ERA_ENTRIES``, a new account replaces one of them.
 ACCOUNTS: Final = 5
 ERA_ENTRIES: Final = 10
 #: So many entries are in the index. Each further one deletes a row.
 RECENT_ENTRIES: Final = 3
+#: The stored names that release 2 retires, and those that release 3 adds.
+RETIRED_NAMES: Final = ["Account.early", "early_count", "early_places"]
+ADDED_NAMES: Final = ["Account.points", "points"]
 
 
 def _number_of(entry: Entry) -> int:
@@ -40,6 +44,10 @@ def _places(entries: list[Entry], release: int | None = None) -> list[int]:
     return [entry.place for entry in entries if release in (None, entry.release)]
 
 
+def _schema_of(release: int) -> int:
+    return min(release, 3)
+
+
 @dataclass
 class Label:
     code: int
@@ -51,12 +59,17 @@ class AnyTableLedger(AnyLedger):
     first_release: int
     recent: Table[tuple[str, int], None]
     labels: Table[int, Label]
+    narrowed: Table[int, int | None]
+    widened: Table[int, int]
+    refuses: int = 0  # the release that the rows do not fit
 
     def __init__(self) -> None:
         super().__init__()
-        self.first_release = self.RELEASE
+        self.first_release = _schema_of(self.RELEASE)
 
     def note(self, request: str, payload: bytes) -> Entry:
+        if self.refuses == self.RELEASE:
+            raise Violation(f"a ledger has the release {self.RELEASE} as its leader, although the rows do not fit")
         entry = super().note(request, payload)
         self.recent[request, entry.place] = None
         if old := self.listed.get(entry.place - RECENT_ENTRIES):
@@ -69,9 +82,22 @@ class AnyTableLedger(AnyLedger):
         return entries
 
     @command
-    def spoil(self, spoiled: bool) -> None:
-        """Stores rows that do not fit other releases, or corrects them. First checks that this release has not taken any."""
-        raise NotImplementedError
+    def spoil(self, release: int) -> None:
+        """Stores rows that do not fit a release that has not appeared yet. 0: makes the rows fit all releases."""
+        self.refuses = release
+        self.narrowed[0] = None if release == 2 else 0
+        self.labels.update({0: Label(0), 1: Label(0 if release == 3 else 1)})
+        self.widened[0] = 0
+
+    @command
+    def widen(self, request: str, payload: bytes) -> Entry:
+        """Makes an entry, and stores a row that release 1 cannot hold. That release must then refuse this call."""
+        entry = self.enter(request, payload, False)
+        if self.RELEASE == 1:
+            expect("row of a wider type", self.widened.get(0, 0), 0)
+        else:
+            self.widened[0] = None  # type: ignore[assignment]
+        return entry
 
 
 # -- release 1
@@ -99,8 +125,6 @@ class FirstLedger(AnyTableLedger):
     accounts: Table[int, Account]
     early_count: int = 0
     early_places: Table[int, None]
-    narrowed: Table[int, int | None]
-    widened: Table[int, int]
 
     def note(self, request: str, payload: bytes) -> Entry:
         number = _number_of(entry := super().note(request, payload))
@@ -115,19 +139,23 @@ class FirstLedger(AnyTableLedger):
     def entries(self) -> list[Entry]:
         early = _places(entries := super().entries(), 1)
         model = {
-            number: Account(_places(own), Side(number % 2), own[0].release, tuple(_places(own, 1)))
+            number: Account(_places(own), Side(number % 2), _schema_of(own[0].release), tuple(_places(own, 1)))
             for number, own in _by_account(entries).items()
         }
         expect("accounts", dict(self.accounts), model)
         expect("attributes", (self.count, self.begun_by), (len(entries), self.first_release))
         expect("retired values", ([*self.early_places], self.early_count), (early, len(early)))
-        expect("row of a wider type", self.widened.get(0, 0), 0)
         return entries
 
+    @query
+    def take(self, number: int) -> Account | None:
+        return self.accounts.get(number)
+
     @command
-    def spoil(self, spoiled: bool) -> None:
-        self.entries()
-        self.narrowed[0] = None if spoiled else 0
+    def put_back(self, number: int, account: Account) -> None:
+        """Replaces a row by the caller's copy, which may lack the fields of other releases."""
+        if account.places == self.accounts[number].places:
+            self.accounts[number] = account
 
     @command
     def sign(self, account: Account) -> Account:
@@ -162,8 +190,8 @@ class RenamedLedger(AnyTableLedger, AnyNewLedger, Outbox[Entry]):
     begun_by: int = 2
     total: int = 0
     books: Table[int, Book]
-    narrowed: Table[int, int]
-    widened: Table[int, int | None]
+    narrowed: Table[int, int]  # type: ignore[assignment]
+    widened: Table[int, int | None]  # type: ignore[assignment]
     by_request = Index[Entry]("listed", "request", "place", unique=True)
 
     def book(self, number: int) -> Any:
@@ -177,19 +205,21 @@ class RenamedLedger(AnyTableLedger, AnyNewLedger, Outbox[Entry]):
 
     def entries(self) -> list[Entry]:
         accounts = _by_account(entries := super().entries())
-        model = {number: (_places(own), Column(number % 2), own[0].release) for number, own in accounts.items()}
+        model = {number: (_places(own), Column(number % 2), _schema_of(own[0].release)) for number, own in accounts.items()}
         expect("books", {number: (each.lines, each.side, each.opened_by) for number, each in self.books.items()}, model)
         expect("attributes", (self.total, self.begun_by), (len(entries), self.first_release))
         expect("effects", [*self._job_items.values()], [each for each in entries if each.release > 1])
         expect("declared index", [*self.by_request], sorted((each.request, each.place) for each in entries))
-        expect("row of a wider type", self.narrowed.get(0, 0), 0)
         return entries
 
+    @query
+    def take(self, number: int) -> Book | None:
+        return self.books.get(number)
+
     @command
-    def spoil(self, spoiled: bool) -> None:
-        self.entries()
-        self.widened[0] = None if spoiled else 0
-        self.labels.update({0: Label(0), 1: Label(0 if spoiled and self.RELEASE == 2 else 1)})
+    def put_back(self, number: int, account: Book) -> None:
+        if account.lines == self.books[number].lines:
+            self.books[number] = account
 
     @command
     def sign(self, account: Book) -> Book:
@@ -226,14 +256,32 @@ class WiderLedger(RenamedLedger):
         self.points += number % 2
         return book
 
+    def all_points(self) -> dict[int | None, int]:
+        """Returns the points of each account. None stands for their sum."""
+        return {None: self.points, **{number: each.points for number, each in self.books.items()}}
+
+    def model_of_points(self, givers: set[int]) -> dict[int | None, int]:
+        accounts = _by_account(list(self.listed.values()))
+        model = {number: number % 2 * sum(each.release in givers for each in own) for number, own in accounts.items()}
+        return {None: sum(model.values()), **model}
+
+    def check_points(self) -> None:
+        expect("points", self.all_points(), self.model_of_points({3}))
+
     def entries(self) -> list[Entry]:
-        accounts = _by_account(entries := super().entries())
-        model = {number: number % 2 * len(_places(own, 3)) for number, own in accounts.items()}
-        expect("points", {number: each.points for number, each in self.books.items()}, model)
-        expect("sum of the points", self.points, sum(model.values()))
-        expect("ranking", [*self.by_points], sorted((points, number) for number, points in model.items()))
+        self.check_points()
+        expect("ranking", [*self.by_points], sorted((each.points, number) for number, each in self.books.items()))
         expect("codes", [*self.by_code], [*self.labels])
-        return entries
+        return super().entries()
+
+    @query
+    def take(self, number: int) -> WiderBook | None:  # type: ignore[override]
+        return self.books.get(number)
+
+    @command
+    def put_back(self, number: int, account: WiderBook) -> None:  # type: ignore[override]
+        if account.lines == self.books[number].lines:
+            self.books[number] = account
 
     @command
     def sign(self, account: WiderBook) -> WiderBook:  # type: ignore[override]
@@ -241,9 +289,21 @@ class WiderLedger(RenamedLedger):
         return account
 
 
+class ReturnedLedger(WiderLedger):
+    """Is the class of release 3, after an operator has dropped its points. An older backup may still have them."""
+
+    RELEASE = 4
+
+    def check_points(self) -> None:
+        own, with_dropped = self.model_of_points({4}), self.model_of_points({3, 4})
+        for number, points in self.all_points().items():
+            if points != with_dropped[number]:
+                expect("points", points, own[number])
+
+
 def account_of(release: int, places: list[int]) -> object:
     """Returns an account as a caller of this release makes it."""
     return (Account(places, Side.LEFT), Book(Column.DEBIT, places), WiderBook(Column.DEBIT, places))[release - 1]
 
 
-WITH_TABLES: Final = releases(FirstLedger, RenamedLedger, WiderLedger)
+WITH_TABLES: Final = releases(FirstLedger, RenamedLedger, WiderLedger, ReturnedLedger)

@@ -56,7 +56,7 @@ class ZonedService(Service):
 
     async def _caller(self, node: int, group: str) -> tuple[Group, type[AnyLedger]]:
         """Prefers the voters of the group, because the other nodes only refuse."""
-        return await super()._caller(self._dice.choice([node, *self._hosts(group)]), group)
+        return await super()._caller(self._dice.choice([node, *self.hosts(group)]), group)
 
     # -- during the faults
 
@@ -66,7 +66,7 @@ class ZonedService(Service):
     async def _operate(self) -> None:
         sim, dice = self._sim, self._dice
         await asyncio.sleep(dice.choice([0, 0, sim.seconds / 4]))  # until then, new groups are on all nodes
-        await self._repeat(FIRST, "set_replicas()", lambda: self._node().admin.set_replicas(REPLICAS, timeout=1))
+        await self.repeat(FIRST, "set_replicas()", lambda: self._node().admin.set_replicas(REPLICAS, timeout=1))
         while sim.now + (pause := dice.expovariate(5 / sim.seconds)) < sim.seconds:
             await asyncio.sleep(pause)
             with suppress(PaxosError, TimeoutError):
@@ -89,7 +89,7 @@ class ZonedService(Service):
                 row = dice.choice(rows)
                 home = [*dict.fromkeys([*row.voters, *ZONES])][:REPLICAS]
                 for voters in dice.sample(sorted(ZONES.keys() - home), REPLICAS), home:
-                    moved = await self._repeat(row.name, "set_voters()", partial(move, row.name, voters))
+                    moved = await self.repeat(row.name, "set_voters()", partial(move, row.name, voters))
                     await asyncio.sleep(dice.choice([0, 0.3, 3]) * dice.random())
                 self.hits["zones: moves away and back"] += moved is not None
 
@@ -102,11 +102,11 @@ class ZonedService(Service):
 
     async def _follow_procedure(self) -> bool:
         self._calm_since = self._sim.now
-        await self._repeat(FIRST, "rebalance()", self._rebalance)
+        await self.repeat(FIRST, "rebalance()", self._rebalance)
         for name in self.groups[1:]:
-            if sorted(ZONES[node] for node in self._hosts(name)) != [*"abc"]:
-                raise Violation(f"after a rebalancing, group {name!r} has the voters {self._hosts(name)}")
-            await self._repeat(name, "the deletion of the old copies", partial(self._check_freed, name))
+            if sorted(ZONES[node] for node in self.hosts(name)) != [*"abc"]:
+                raise Violation(f"after a rebalancing, group {name!r} has the voters {self.hosts(name)}")
+            await self.repeat(name, "the deletion of the old copies", partial(self._check_freed, name))
         for zone in "abc":
             await self._lose(zone)
         await super()._follow_procedure()
@@ -115,8 +115,8 @@ class ZonedService(Service):
     async def _check_freed(self, name: str) -> None:
         replicas = self._sim.cluster.replicas
         holders = [each.id for each in replicas if any(side.name == name for side in each.sides.values())]
-        if holders != sorted(self._hosts(name)):
-            raise NotAvailable(f"the nodes {holders} run the group, but its voters are {self._hosts(name)}")
+        if holders != sorted(self.hosts(name)):
+            raise NotAvailable(f"the nodes {holders} run the group, but its voters are {self.hosts(name)}")
 
     async def _check_votes(self) -> None:
         cluster = self._sim.cluster
@@ -136,7 +136,7 @@ class ZonedService(Service):
                 raise Violation(f"group {group!r} does not serve at the loss of zone {zone}: {error!r}") from error
             self._note(group, request, payload, entry)
 
-        await self._repeat(FIRST, "the check of the votes", self._check_votes)
+        await self.repeat(FIRST, "the check of the votes", self._check_votes)
         async with await sim.connect(*self._known) as client:
             await asyncio.gather(*map(write, self.groups[::2]))  # the client now knows the way to some of the groups
             if self._dice.random() < 0.5:

@@ -73,17 +73,12 @@ RENAME = '@paxos.stored_as(renamed="lists")\n'
 
 
 def make_releases(folder: Path) -> None:
-    """The second release renames the tables. The data must survive each upgrade and each rollback."""
+    """The second release renames the tables. The data must survive each deployment and each rollback."""
     first = Path(__file__).with_name("app.py").read_text()
     second = re.sub(r"(?=class \w+\(paxos.Replicated)", RENAME, first.replace("lists", "renamed"))
-    (work := folder / "checkout").mkdir()
     for number, text in enumerate([first, second], 1):
-        (work / "app.py").write_text(text)
-        command = [sys.executable, "-B", "-m", "paxos", "freeze", "app:Objects", "app:Tables"]
-        subprocess.run(
-            command, cwd=work, env={**os.environ, "PYTHONPATH": str(TOP)}, check=True, stdout=subprocess.DEVNULL
-        )
-        shutil.copytree(work, folder / f"release{number}")
+        (release := folder / f"release{number}").mkdir()
+        (release / "app.py").write_text(text)
 
 
 def end(processes: Iterable[subprocess.Popen[bytes]]) -> None:

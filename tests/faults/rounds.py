@@ -188,11 +188,9 @@ def deploy(life: Life) -> Iterator[None]:
     restart(life, life.machines[:2])
     yield
     restart(life, life.machines[2:])
-    life.operate("the upgrade", lambda client: client.admin.upgrade() % 2 == 0)  # a rollback also raises the version
 
 
 def rollback(life: Life) -> Iterator[None]:
-    life.operate("the rollback", lambda client: client.admin.rollback())
     life.cluster.release = 1
     restart(life, life.machines[:2])
     yield

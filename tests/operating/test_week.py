@@ -103,7 +103,6 @@ def test_a_week(tmp_path: Path, seed: int) -> None:
 def the_launch(week: Week) -> None:
     """run.md, security.md, sqlite.md and groups.md"""
     shutil.copytree(TOP / "examples" / "shop", week.source.folder / "shop")
-    week.desk.run("paxos freeze booking:Bookings")
     week.desk.run("paxos certs ../certs --nodes 1,2,3 --name shop")
     for machine in week.machines:
         week.install(machine)
@@ -121,13 +120,11 @@ def the_launch(week: Week) -> None:
 def deploy(week: Week, release: str) -> None:
     """change-your-code.md"""
     week.source.write({"booking.py": release})
-    week.desk.run("paxos freeze booking:Bookings")
     for machine in week.one_by_one():
         week.copy_code(machine)
         machine.stop("node")
         machine.start_node()
         machine.wait_ready()
-    week.some_machine().run("paxos admin upgrade -c node.toml")
 
 
 def a_deployment_with_a_bug(week: Week) -> None:

@@ -67,7 +67,7 @@ class Story:
 
     def send_release(self, machine: Machine) -> None:
         (self.desk / "node.toml").write_text(self.settings.replace("node_id = 1", f"node_id = {machine.id}"))
-        machine.receive(*(self.desk / name for name in ("bank.py", "paxos_frozen", "node.toml", "archive.env")))
+        machine.receive(*(self.desk / name for name in ("bank.py", "node.toml", "archive.env")))
 
     def set_up_machines(self) -> None:
         def install(machine: Machine) -> None:
@@ -122,7 +122,6 @@ class Story:
         (self.desk / "bank.py").write_text(BANK)
         assert block('archive = "s3://backups/bank?login=archive.env"\n') in self.settings
         self.at_desk(block("paxos certs certs"))
-        self.at_desk(block("paxos freeze"))
         self.set_up_machines()
 
     def start_with_wrong_settings(self) -> None:
@@ -156,16 +155,10 @@ class Story:
         until(lambda: len(prometheus("paxos_ready == 1")) == 3, "Prometheus sees three ready nodes")
 
     def deploy_and_roll_back(self) -> None:
-        self.at_desk("mkdir previous; cp -r bank.py paxos_frozen previous")
         (self.desk / "bank.py").write_text(BANK_WITH_FEE)
-        self.at_desk(block("paxos freeze"))
         self.restart_one_by_one()
-        assert self.deposit(10) == 20
-        self.first.run(block("admin upgrade"))
-        assert self.deposit(10) == 29
-        self.first.run(block("admin rollback"))
-        assert self.deposit(10) == 39
-        self.at_desk("rm -r paxos_frozen; mv previous/* .")
+        assert self.deposit(30) == 39
+        (self.desk / "bank.py").write_text(BANK)
         # The next chapters need these services.
         self.settings += 'databases = ["shop"]\nredis.bind = "127.0.0.1:6379"\n'
         self.restart_one_by_one()

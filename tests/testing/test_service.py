@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from campaign.deployments import Version, judge_releases
+from campaign.upgrades import Version, judge_releases
 from campaign.ledgers import Entry, Ledger
 from campaign.poisoned_values import POISON
 from campaign.restored_states import entries_in
@@ -29,10 +29,10 @@ RARE_FEATURES = (
     "calls while a node halts", "restarts between steps", "versions retired", "late additions",
     "late replacements", "forced removals held up", "backups", "restores", "keys repeated after a restore",
     "late additions after a restore", "late replacements after a restore", "calls through a client", "connections broken",
-    "ways back", "deployments replaced", "further upgrades", "upgrades to earlier code", "upgrades without copies",
-    "copies added", "rollbacks", "rollbacks to release 1", "declined calls undone", "failed calls undone",
-    "upgrades refused by a trial", "upgrades refused by a group", "rollbacks refused by a group", "upgrades given up",
-    "rollbacks given up", "calls of an older release", "calls of a newer release", "answered with real chance", "bases changed",
+    "ways back", "three releases at once", "restarts of all nodes at once", "leads of the newest class", "drops of data",
+    "rows that refuse release 2", "rows that refuse release 3", "rows too wide for the leader", "rows sent back",
+    "rows sent back and refused", "declined calls undone", "failed calls undone",
+    "calls of an older release", "calls of a newer release", "answered with real chance", "bases changed",
     "leaders blocked", "calls that have run again", "calls failed while a node is down", "undone calls failed with MemoryError",
     "undone calls failed with TimeoutError", "tills with other arguments",
 )  # fmt: skip
@@ -54,7 +54,7 @@ def test_all_features_together_keep_their_promises_under_faults(spares: int, fir
         words = f"--seeds {seed} --nodes mixed --minutes 0.1 --spares {spares} --workload service"
         assert outcome.violation is None, f"make proof KIND=campaign ARGS='{words}': {outcome.violation}"
         total.add(outcome)
-    assert total.operations["upgrades"] == seeds
+    assert total.operations["deployments"] == seeds
     assert total.faults.total() > seeds
     if spares:
         assert total.operations["memberships"] > seeds

@@ -58,7 +58,7 @@ def decided(admission: Admission, record: Request, time: int, values: list[bytes
     if isinstance(record, Calls):
         refusal = admission.batch(record, time)
         return values if refusal is None else [int(refusal)] * len(values)
-    refusals = admission.keyed(record, time, values)
+    refusals = admission.keyed(record, time, len(values))
     return [int(refusals[at]) if at in refusals else value for at, value in enumerate(values)]
 
 

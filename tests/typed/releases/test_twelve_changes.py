@@ -1,7 +1,7 @@
 """A shop goes through twelve usual changes of its schema, as change-your-code.md teaches them.
 
-A client writes all the time, and keeps the same facts in plain dicts. Each release is deployed, taken back, and deployed
-again. No call may fail, and after each step the shop must report what the dicts have.
+A caller writes all the time, and keeps the same facts in plain dicts. It is a client, or it runs in the nodes with their classes.
+Each release is rolled in, out and in again. No call may fail, and after each restart the shop must report what the dicts have.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import pytest
 
 import paxos
 from paxos.testing import SimCluster
+from releases import roll
 from tests.support.two_releases import module
 
 FIRST = """
@@ -268,18 +269,28 @@ CHANGES = {
 
 
 class Caller:
-    """A client with the classes of one release, and the facts that it has written."""
+    """Makes calls, and keeps the facts that it has written. ``code`` is the release of the client, if there is one."""
 
-    def __init__(self, cluster: SimCluster, client: paxos.Client, code: dict[str, Any]) -> None:
+    def __init__(self, cluster: SimCluster, client: paxos.Client | None, code: dict[str, Any]) -> None:
         self.cluster, self.client, self.code = cluster, client, code
+        self.ready = dict.fromkeys((1, 2, 3), code)  # the nodes that get requests, with their releases
         self.people: Facts = {}
         self.orders: Facts = {}
         self.calls = 0
         self._turn = asyncio.Lock()  # no write is on its way during a comparison
 
+    def places(self) -> list[tuple[Any, dict[str, Any]]]:
+        if self.client is not None:
+            return [(self.client, self.code)]
+        return [(self.cluster.node(node), code) for node, code in self.ready.items()]
+
     async def call(self, command: str, *arguments: Any) -> Any:
         self.calls += 1
-        return await self.client.execute(getattr(self.code["Store"], command)(*arguments), timeout=60)
+        group, code = self.cluster.random.choice(self.places())
+        if command == "place":
+            arguments = *arguments[:3], code["Status"](arguments[3]), *arguments[4:]
+        key = self.cluster.random.choice([None, str(self.calls)])
+        return await group.execute(getattr(code["Store"], command)(*arguments), key=key, timeout=60)
 
     async def register(self, email: str, tel: str | None) -> None:
         who = len(self.people)
@@ -288,7 +299,7 @@ class Caller:
 
     async def place(self, who: int, status: str) -> None:
         key, amount, road, text = len(self.orders), self.calls, f"Road {who}", f"call {self.calls}"
-        assert (await self.call("place", key, who, amount, self.code["Status"](status), road, text)).status == status
+        assert (await self.call("place", key, who, amount, status, road, text)).status == status
         self.orders[key] = {"who": who, "amount": amount, "status": status, "road": road, "text": text, "done": False}
         self.people[who]["paid"] += status == "paid"
 
@@ -320,18 +331,23 @@ class Caller:
         async with self._turn:
             for _ in range(5):
                 await self.write()
-            assert await self.client.read(self.code["Store"].report(), timeout=60) == (self.people, self.orders), step
+            for group, code in self.places():
+                assert await group.read(code["Store"].report(), timeout=60) == (self.people, self.orders), step
 
-
-async def restart_nodes(cluster: SimCluster, code: dict[str, Any]) -> None:
-    for node in 1, 2, 3:
-        await (await cluster.deploy(node, code["Store"])).wait_ready(timeout=60)
+    async def restart_nodes(self, code: dict[str, Any], step: str) -> None:
+        for node in self.cluster.random.sample([1, 2, 3], 3):
+            async with self._turn:  # a load balancer lets the requests of a process end before it stops
+                del self.ready[node]
+            await self.cluster.sleep(self.cluster.random.uniform(0, 0.06))
+            if self.cluster.random.random() < 0.5:  # otherwise it is killed
+                await self.cluster.node(node).close()
+            await roll(self.cluster, code["Store"], nodes=[node])
+            self.ready[node] = code
+            await self.compare(f"{step}, at node {node}")
 
 
 async def deploy(caller: Caller, release: Release, code: dict[str, Any], title: str) -> None:
-    await restart_nodes(caller.cluster, code)
-    await caller.cluster.node(1).admin.upgrade(timeout=60)
-    await caller.compare(f"{title}: old caller, after the upgrade")
+    await caller.restart_nodes(code, title)
     caller.code = code
     for table in release.fills:
         after = None
@@ -343,11 +359,9 @@ async def deploy(caller: Caller, release: Release, code: dict[str, Any], title: 
 
 
 async def take_back(caller: Caller, previous: dict[str, Any], title: str) -> None:
-    await caller.cluster.node(1).admin.rollback(timeout=60)
-    await caller.compare(f"{title}: new caller, after the rollback")
+    await caller.restart_nodes(previous, f"{title}: back")
     caller.code = previous
-    await restart_nodes(caller.cluster, previous)
-    await caller.compare(f"{title}: old caller, with the previous build")
+    await caller.compare(f"{title}: old caller, with the previous release")
 
 
 async def deploy_all(caller: Caller) -> None:
@@ -365,11 +379,12 @@ async def deploy_all(caller: Caller) -> None:
 
 
 @pytest.mark.proof
-def test_twelve_changes_lose_no_value_and_fail_no_call() -> None:
+@pytest.mark.parametrize("callers", ["client", "embedded"])
+def test_twelve_changes_lose_no_value_and_fail_no_call(callers: str) -> None:
     first = module(FIRST)
 
     async def story() -> None:
-        caller = Caller(cluster, await cluster.connect(timeout=60), first)
+        caller = Caller(cluster, await cluster.connect(timeout=60) if callers == "client" else None, first)
         # Later releases must correct the missing phone, the shared e-mail address and the order on hold.
         await caller.register("0@example.org", None)
         await caller.register("0@example.org", "1")
@@ -378,7 +393,8 @@ def test_twelve_changes_lose_no_value_and_fail_no_call() -> None:
             load = tasks.create_task(caller.keep_writing())
             await deploy_all(caller)
             load.cancel()
-        await caller.client.close()
+        if caller.client is not None:
+            await caller.client.close()
 
     with SimCluster(first["Store"], nodes=3, limit=3000) as cluster:
         cluster.run(story())
