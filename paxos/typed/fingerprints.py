@@ -5,16 +5,17 @@ The fingerprint is computed from the bytes of a call, not from its objects. So i
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from functools import lru_cache
 from typing import Final
 
 import msgspec
 
 from paxos.typed.codec.call_codec import MAX_NAME_CHARS
-from paxos.typed.codec.class_codec import ClassCodec, read_layout
-from paxos.typed.codec.classes import FIELDS_SET, describe, type_name
-from paxos.typed.codec.errors import Malformed, Unknown
+from paxos.typed.codec.class_codec import read_layout
+from paxos.typed.codec.classes import FIELDS_SET, type_name
+from paxos.typed.codec.containers import CONTAINERS
+from paxos.typed.codec.errors import Malformed
 
 _CACHED_ENTRIES: Final = 256  # entries in each cache (call heads, layouts)
 _LONGEST_CACHED_BYTES: Final = 1 << 14  # a longer head or layout is not cached
@@ -24,10 +25,9 @@ _Names = tuple[bytes | None, ...]
 
 
 class Labels:
-    """Provides the encoded names from which the canonical form of a call is built, for one class."""
+    """Provides the encoded names from which the canonical form of a call is built."""
 
-    def __init__(self, codec: ClassCodec) -> None:
-        self._codec = codec
+    def __init__(self) -> None:
         self._known_head = lru_cache(_CACHED_ENTRIES)(self._head)
         self._known_layout = lru_cache(_CACHED_ENTRIES)(self._layout)
 
@@ -44,7 +44,7 @@ class Labels:
 
     def _layout(self, text: bytes) -> tuple[bytes, int | None, _Names]:
         try:
-            name, fields, names, _ = read_layout(text)
+            name, fields, names, base = read_layout(text)
         except (msgspec.DecodeError, UnicodeError) as error:
             raise Malformed(f"a layout is not valid: {error}") from error
         if any(len(each) > MAX_NAME_CHARS for each in (name, *fields, *(names or ()))):  # refused calls come here, too
@@ -52,13 +52,12 @@ class Labels:
         # Ignore pydantic's set of given fields: a retry may pass a field that the first call left at its default.
         labels = tuple(None if each == FIELDS_SET else _label(each) for each in (fields if names is None else names))
         equal = type_name(set) if name == type_name(frozenset) else name
-        return _label(equal), self._together(name), labels
+        return _label(equal), _together(name, base), labels
 
-    def _together(self, name: str) -> int | None:
-        try:
-            kind = self._codec.class_named(name.encode())
-        except Unknown:
-            return None  # do not fail: the key may have a stored outcome. Assume the usual case: not a container
-        if (container := describe(kind).container) is None:
-            return None
-        return 0 if issubclass(kind, OrderedDict) else container.keys
+
+def _together(name: str, base: str) -> int | None:
+    """Returns how many items of a container are sorted as one: 0 if their order counts. None: the class is no container."""
+    for kind, container in CONTAINERS.items():
+        if base == kind.__name__ or (not base and name == type_name(kind)):
+            return 0 if kind is OrderedDict else container.keys
+    return CONTAINERS[dict].keys if name == type_name(Counter) else None

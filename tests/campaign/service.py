@@ -26,8 +26,6 @@ from zlib import crc32
 from campaign.all_faults import AllFaults
 from campaign.as_bytes import as_bytes
 from campaign.brought_back import bring_back
-from campaign.upgrades import Upgrades
-from campaign.restarts import Restarts
 from campaign.disk_ledgers import ON_DISK, damage_ledger, with_companion
 from campaign.ledger_readers import LedgerReader
 from campaign.ledgers import EMITS, KIND, LUCKY, SIMPLE, THREAD_KIND, AnyLedger, AnyNewLedger, Entry, Release, Stumble
@@ -36,11 +34,13 @@ from campaign.many_groups import Majorities
 from campaign.member_changes import REQUEST_SECONDS
 from campaign.poisoned_values import POISON, Poisoned, SkippingOperator
 from campaign.procedures import SlowOperator
+from campaign.restarts import Restarts
 from campaign.reused_names import WITNESS, ReusedNames, Witness
 from campaign.settings import TILL, TenantWithSettings, Till, till_of
 from campaign.state_faults import StateFaults
 from campaign.table_ledgers import WITH_TABLES, AnyTableLedger, account_of
 from campaign.undone_calls import FATES, STRAINED, STRAINS, HostError, Strain
+from campaign.upgrades import Upgrades
 from campaign.upset_leaders import upset_leaders
 from paxos import Tuning
 from paxos.alarm import Alarm

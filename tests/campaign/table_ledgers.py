@@ -205,7 +205,9 @@ class RenamedLedger(AnyTableLedger, AnyNewLedger, Outbox[Entry]):
 
     def entries(self) -> list[Entry]:
         accounts = _by_account(entries := super().entries())
-        model = {number: (_places(own), Column(number % 2), _schema_of(own[0].release)) for number, own in accounts.items()}
+        model = {
+            number: (_places(own), Column(number % 2), _schema_of(own[0].release)) for number, own in accounts.items()
+        }
         expect("books", {number: (each.lines, each.side, each.opened_by) for number, each in self.books.items()}, model)
         expect("attributes", (self.total, self.begun_by), (len(entries), self.first_release))
         expect("effects", [*self._job_items.values()], [each for each in entries if each.release > 1])

@@ -8,15 +8,13 @@ from __future__ import annotations
 import asyncio
 import math
 import random
-from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import nullcontext
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from campaign.ledgers import Entry, Release
-from paxos.errors import NotAvailable, OutcomeUnknown, Refused, UnknownVersion, VersionRefused
+from paxos.errors import OutcomeUnknown, Refused, VersionRefused
 from paxos.testing.cluster import SimReplica, Violation
 
 if TYPE_CHECKING:

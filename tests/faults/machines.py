@@ -7,7 +7,6 @@ import itertools
 import json
 import os
 import re
-import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Mapping
@@ -70,12 +69,14 @@ redis.password_file = "password"
 redis.timeout = 1.5
 """
 RENAME = '@paxos.stored_as(renamed="lists")\n'
+INDEX = '    by_id = paxos.Index[Ticket]("tickets", "id", unique=True)\n'
 
 
 def make_releases(folder: Path) -> None:
-    """The second release renames the tables. The data must survive each deployment and each rollback."""
+    """The second release renames the tables, and adds an index. The data must survive each deployment and each rollback."""
     first = Path(__file__).with_name("app.py").read_text()
     second = re.sub(r"(?=class \w+\(paxos.Replicated)", RENAME, first.replace("lists", "renamed"))
+    second = second.replace("Table[str, Ticket]\n", "Table[str, Ticket]\n" + INDEX)
     for number, text in enumerate([first, second], 1):
         (release := folder / f"release{number}").mkdir()
         (release / "app.py").write_text(text)

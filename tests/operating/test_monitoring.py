@@ -69,7 +69,7 @@ def test_files_and_pages_name_only_metrics_that_exist() -> None:
         *FOLDER.iterdir(),
         *[TOP / f"docs/how-to/{name}.md" for name in ("deploy", "metrics", "monitor")],
     ]:
-        named = set(re.findall(r"\bpaxos_(?!frozen\b)(\w+?)(?:_bucket|_sum|_count)?\b", path.read_text()))
+        named = set(re.findall(r"\bpaxos_(\w+?)(?:_bucket|_sum|_count)?\b", path.read_text()))
         assert named <= {*OF_NODE, *OF_GROUP}, path
 
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from campaign.upgrades import Version, judge_releases
 from campaign.ledgers import Entry, Ledger
 from campaign.poisoned_values import POISON
 from campaign.restored_states import entries_in
 from campaign.runner import Outcome, Plan, run, workload_of
 from campaign.service import Answers, judge
+from campaign.upgrades import Version, judge_releases
 from marks import nightly, proofs
 from paxos.testing.cluster import EPOCH_NS, SECOND, Violation
 
