@@ -9,7 +9,6 @@ from paxos.machine.calls import Command, Request
 from paxos.typed.codec._canonical import canonical_forms
 from paxos.typed.codec.classes import type_name
 from paxos.typed.commands import command_in
-from paxos.typed.declarations import rules_of
 from paxos.typed.events import event_value
 from paxos.typed.fingerprints import Labels
 
@@ -22,7 +21,7 @@ class ClassCalls:
 
     @cached_property
     def _labels(self) -> Labels:
-        return Labels(rules_of(self._owner).commands.codec)
+        return Labels()
 
     def command_in(self, data: bytes) -> Command[Any]:
         return command_in(self._owner, data, logged=False)
