@@ -50,8 +50,8 @@ class StateSpec:
             if not is_constant(value := vars(base)[name]):
                 raise TypeError(
                     f"{base.__name__}.{name} is a {type(value).__name__} in the class body, so all objects share it, and a "
-                    f"checkpoint would lose its changes. Set `self.{name} = ...` in __init__ instead. If no command changes it, "
-                    f"annotate it as ClassVar{_or_replace(base, owner)}"
+                    f"checkpoint would lose its changes. Set `self.{name} = ...` in __init__, and only annotate it in the body. "
+                    f"If no command changes it, annotate it as ClassVar{_or_replace(base, owner)}"
                 )
 
     def class_values(self) -> tuple[object, ...]:

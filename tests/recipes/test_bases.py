@@ -67,14 +67,19 @@ def test_each_base_keeps_its_data_its_index_and_its_timer(bases: tuple[type, ...
 def test_a_name_that_a_recipe_needs_is_refused() -> None:
     with pytest.raises(TypeError, match="Mine has _remove, which Dict needs"):
         type("Mine", (Dict,), {"_remove": lambda self: None})
-    with pytest.raises(TypeError, match="Mine has _token, which Lock needs"):
-        type("Mine", (Lock,), {"__annotations__": {"_token": "str"}})
-    with pytest.raises(TypeError, match="Mine has _newest, which Dict needs"):
+    with pytest.raises(TypeError, match="Mine has _lines, which Lock needs"):
+        type("Mine", (Lock,), {"__annotations__": {"_lines": "str"}})
 
-        class Mine(Dict):
-            @paxos.command
-            def count(self) -> None:
-                self._newest += 1
+
+@pytest.mark.parametrize("name", ["_token", "_newest", "_newest_job", "_lines", "_entries", "_remove"])
+def test_a_subclass_cannot_assign_the_state_of_a_recipe_by_chance(name: str) -> None:
+    class Mine(Dict, Lock, Queue):
+        @paxos.command
+        def assign(self) -> None:
+            setattr(self, name, 0)
+
+    with pytest.raises(TypeError, match=name):
+        Mine().assign()
 
 
 @pytest.mark.parametrize("hint", ["list[str]", "dict[str, int]"])

@@ -84,10 +84,7 @@ WORKS = {
     "an attribute that only a command sets": shop("n: int", step="self.n = getattr(self, 'n', 0) + 1; return self.n"),
     "an attribute that a command deletes": shop("n: int", "self.n = 0", "return vars(self).pop('n', None)"),
     "a private name": shop("__n: int", "self.__n = 0", COUNT.replace(".n", ".__n")),
-    "a nested attribute without annotation": row(
-        "Order", "Order()", INNER, before="class Order: n = 0"
-    ),
-    "a plain class": row("Order", "Order()", INNER, before="class Order:\n def __init__(self): self.n = 0"),
+    "a plain class": row("Order", "Order()", INNER, before="class Order:\n n: int\n def __init__(self): self.n = 0"),
     "a __post_init__": row(
         "Order", "Order()", INNER, before=ORDER + "; __post_init__ = lambda o: vars(o).update(n=0)"
     ),
@@ -173,7 +170,8 @@ AT_OPEN = {
     ),
     "a list in the body of a nested class": Refusal(
         row("Order", "Order()", "self.x.lines.append(1); return self.x.lines", before="class Order: lines = []"),
-        r"Order\.lines is a list in the class body.*Set `self.lines", {" lines = []": "\n def __init__(self): self.lines = []"},
+        r"Order\.lines is a list in the class body.*Set `self.lines",
+        {" lines = []": "\n lines: list[int]\n def __init__(self): self.lines = []"},
     ),
     "a lambda as a factory": Refusal(
         row("Any", "defaultdict(lambda: defaultdict(int))", "self.x[len(self.x)][0] += 1; return len(self.x)"),
@@ -274,7 +272,7 @@ WITH_A_LINE = [
     (shop("", "self.x = {}"), "construction", PUT),
     (shop("x: Any", "self.x = []"), "construction", PUT),
     (shop("def __post_init__(self): self.x = []", "", before="@dataclass"), "construction", PUT),
-    (shop("n = 0", step=COUNT), "open", COUNT),
+    (shop("n = 0", step=COUNT), "command", COUNT),
     (shop(step="setattr(self, 'x', {})"), "command", PUT),
 ]  # fmt: skip
 
@@ -308,7 +306,7 @@ def test_an_attribute_is_refused_early_and_the_advised_line_works(
     [
         (shop("", "self.n = 0"), "construction", "Write `n: int` there"),
         (shop("", "self.n = None"), "construction", "Write `n: TYPE | None = None` there"),
-        (shop("def rare(self): self.n = 1"), "open", "Shop.n has no annotation"),
+        (shop(step="self.n = 1"), "command", "Shop.n has no annotation"),
         (shop("tell: typing.Callable[[], None] | None = None"), "definition", "emit an event"),
         (shop("", "self.tell = print"), "construction", "emit an event"),
         (shop("", "self.lock = threading.Lock()"), "construction", "in the module"),
@@ -327,23 +325,18 @@ def test_a_refusal_names_the_way_out(source: str, when: str, words: str, load: L
     assert words in message
 
 
-def test_the_advised_line_has_the_types_of_an_annotation_in_init() -> None:
-    class Shop(paxos.Replicated):
-        def __init__(self) -> None:
-            self.x: dict[str, list[int]] = {}
-
-    with pytest.raises(TypeError, match=r"Write `x: paxos.Table\[str, list\[int\]\]` in the class body"):
-        Shop()
-
-
 #: Neither the annotations nor a new object show these mistakes.
 LATER = {
+    "an attribute of a row without an annotation": Refusal(
+        row("Order", "Order()", "self.x.m = 0; " + INNER, before="class Order: n: int = 0"),
+        r"Shop\.x\[0\]\.m is not a field of Order.*annotate it", {"n: int = 0": "n: int = 0; m: int = 0"},
+    ),
     "a class that nothing declares": Refusal(
         row("list[Any]", "[]", "self.x.append(Order()); return len(self.x)", before=ORDER),
         r"Shop\.x\[0\]\[0\] needs the class Order.*Name Order in the annotation", {"list[Any]": "list[Order]"},
     ),
     "a function": Refusal(
-        row("Order", "Order()", "self.x.key = lambda: 0; " + INNER, before="class Order: n = 0"),
+        row("Order", "Order()", "self.x.key = lambda: 0; " + INNER, before="class Order: n: int = 0; key: Any = 0"),
         r"Shop\.x\[0\]\.key is a function", {"lambda: 0": "0"},
     ),
     "an attribute of the class": Refusal(

@@ -6,11 +6,9 @@ hides the class ``list`` even in the lines above it. Older Pythons evaluate each
 
 from __future__ import annotations
 
-import ast
 import builtins
 import inspect
 import sys
-import threading
 import types
 import typing
 from collections.abc import Callable, Mapping
@@ -18,13 +16,6 @@ from typing import Any, Final
 
 _TYPING: Final = ("typing", "typing_extensions", "annotationlib")
 _BODY: Final = "__classdict__"  # the cell through which lazy annotations access their class namespace
-_parsing: Final = threading.RLock()
-
-
-def parsed(source: str | bytes, path: str = "<unknown>", mode: str = "exec") -> Any:
-    """Like ``ast.parse``. Some Pythons raise SystemError if two threads parse at once (cpython#106905)."""
-    with _parsing:
-        return ast.parse(source, path, mode)
 
 
 def resolved(hint: Any, module: str, names: Mapping[str, Any], what: str) -> Any:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import collections
 import re
 from collections import abc
@@ -11,7 +10,6 @@ from typing import Final
 
 from paxos.typed.codec.classes import type_name
 from paxos.typed.codec.containers import CONTAINERS
-from paxos.typed.codec.hints import parsed
 from paxos.typed.codec.leaves import LEAVES
 
 ANY: Final = "Any"
@@ -29,6 +27,11 @@ _PLAIN: Final = {
 
 #: One member of a union: its name, and its type arguments.
 _Choice = tuple[str, list[str]]
+#: How the texts of the literals of each class begin.
+_LITERALS: Final = {
+    "NoneType": "None$", "bool": "(True|False)$", "str": "['\"]", "bytes": "b['\"]", "int": r"-?\d+$",
+    "float": r"-?(\d|inf$|nan$)", "list": r"\[", "tuple": r"\(", "dict": "{",
+}  # fmt: skip
 
 
 def _masked(text: str) -> str:
@@ -94,10 +97,10 @@ def _class_of(choice: _Choice) -> _Choice:
         return choice
     if arguments[0].startswith("<"):
         return arguments[0][1:].partition(" ")[0], []
-    try:
-        return type(ast.literal_eval(parsed(arguments[0], mode="eval"))).__name__, []
-    except (SyntaxError, ValueError, MemoryError):  # the parser raises the last one for a deep, forged text
-        return arguments[0].rpartition(".")[0], []  # a member of an enum
+    for kind, pattern in _LITERALS.items():
+        if re.match(pattern, arguments[0]):
+            return kind, []
+    return arguments[0].rpartition(".")[0], []  # a member of an enum
 
 
 class TypeOrder:

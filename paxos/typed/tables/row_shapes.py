@@ -13,7 +13,7 @@ from typing import Annotated, Any, Final, Literal, get_args, get_origin
 
 from paxos.typed.codec._shapes import Misfit, Shape, row_misfit
 from paxos.typed.codec.annotations import ANY_NAME, Annotations, AnnotationSite
-from paxos.typed.codec.classes import Description, describe, type_name
+from paxos.typed.codec.classes import Description, describe, is_foreign, type_name
 from paxos.typed.codec.urls import with_url_class
 
 _SITE: Final = AnnotationSite("a row", False)
@@ -88,10 +88,11 @@ class RowShapes(Annotations):
 
     def _check_attributes(self, description: Description) -> None:
         kind, slots = description.kind, description.slots
-        unannotated = [each.name for each in getattr(kind, "__attrs_attrs__", ())]
+        unannotated = [*slots, *(each.name for each in getattr(kind, "__attrs_attrs__", ()))]
         # A default or a property in the class stands in for an attribute of the object.
         required = tuple(name for name in description.fields if name in slots or name not in dir(kind))
-        further = ANY_NAME if description.style.startswith("a class") else self._within(kind).further
+        # No release could check, hide or keep an attribute that its class does not declare.
+        further = ANY_NAME if is_foreign(kind) else self._within(kind).further
         if description.validates:  # pydantic allows private attributes without a declaration
             further += ("_",)
         self._checked[kind] = Shape("").keys(dict.fromkeys(unannotated, _ANY) | self.fields[kind], required, further)

@@ -152,17 +152,6 @@ def test_a_rollback_needs_a_default_for_the_rows_without_the_field(style: str) -
         assert [each.b for each in root.t.values()] == [2, 9]
 
 
-def test_an_attribute_without_an_annotation_can_be_retired() -> None:
-    classes = "«→@paxos.retired('y')»\nclass A:\n    def __init__(self, x): self.x «= self.y →»= x"
-    body, first = "t: paxos.Table[int, A]", "self.t[0] = A(1)"
-    assert vars(there_and_back(classes, body, first, "self.t[0] = A(len(vars(self.t[0])) + 1)").t[0]) == {
-        "x": 2,
-        "y": 1,
-    }
-    with pytest.raises(TypeError, match="has the attribute y, but only another release"):
-        there_and_back(classes, body, first, "self.t[0].y = 5")
-
-
 def test_a_retired_key_stays_in_its_dict() -> None:
     classes = "«→@paxos.retired('y')»\nclass A(TypedDict): x: int«; y: int→»"
     machine = there_and_back(classes, "t: paxos.Table[int, A]", "self.t[0] = dict(x=1, y=2)", "self.t[0]['x'] = 3")

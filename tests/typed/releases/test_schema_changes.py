@@ -112,8 +112,8 @@ def test_a_name_never_gets_an_incompatible_type(place: str, old: str, new: str, 
         ("class A(enum.Flag): X = «1→2»", "t: paxos.Table[int, A]", "the flag 1, and cannot become the flag 2"),
         ("class A(enum.Flag): «X→Y» = 1", "t: paxos.Table[int, A]", r'(?s)stored_as\(Y="X"\).*stands for X'),
         ("class A(TypedDict): «x→y»: int", "t: paxos.Table[int, A]", r"name x\. For a removal"),
-        ("class A:\n def __init__(self): self.«x→y» = 1", "t: paxos.Table[int, A]", r'stored_as\(y="x"\)'),
-        ("class A:\n def __init__(self): «pass→self.y = 1»", "t: paxos.Table[int, A]", "A.y is new, and no constructor"),
+        ("class A: __slots__ = ('«x→y»',)", "t: paxos.Table[int, A]", r'stored_as\(y="x"\)'),
+        ("class A: __slots__ = («→'y',»)", "t: paxos.Table[int, A]", "A.y is new, and no constructor"),
         ("class A(pydantic.BaseModel): «_x: int = 0→...»", "t: paxos.Table[int, A]", "lacks the stored name _x"),
         ("class A(pydantic.BaseModel«, extra='allow'→»): ...", "t: paxos.Table[int, A]", "name __pydantic_extra__"),
         ("class A: ...\n@dataclass\nclass B: «x→y»: int", "t: paxos.Table[int, A]; emits = B", "B lacks the stored name x"),
@@ -240,13 +240,6 @@ def test_a_model_gets_its_new_private_attributes_and_extras() -> None:
     assert (after.t[0]._seen, after.t[0].y) == ([1], 2)
 
 
-def test_an_attribute_of_a_plain_class_may_get_its_annotation_and_lose_it_again() -> None:
-    classes = "class A:\n    «→x: int = 0»\n    def __init__(self, x): self.x = x"
-    machine, new = pair(classes, "t: paxos.Table[int, A]", "self.t[0] = A(5)")
-    (after := upgraded(machine, new)).run("self.t[1] = A(self.t[0].x + 1)")
-    assert [each.x for each in moved(after, type(machine)).t.values()] == [5, 6]
-
-
 @pytest.mark.parametrize("place", ["@dataclass\nclass A: {}", "class A(paxos.Replicated): {}"])
 def test_a_name_keeps_its_type_while_it_is_hidden(place: str) -> None:
     def release(line: str) -> Any:
@@ -298,7 +291,9 @@ def test_an_attribute_must_fit_its_narrower_type_unless_it_has_its_default() -> 
 
 
 def test_a_retired_attribute_that_returns_as_a_field_is_checked() -> None:
-    classes = "«class A:\n def __init__(self): self.x = 'a'→@paxos.retired('x')\n@dataclass\nclass A: ...»"
+    classes = (
+        "«class A:\n __slots__ = 'x'\n def __init__(self): self.x = 'a'→@paxos.retired('x')\n@dataclass\nclass A: ...»"
+    )
     machine, new = pair(classes, "t: paxos.Table[int, A]", "self.t[0] = A()")
     machine = upgraded(machine, new)
     with pytest.raises(TypeError, match=r"M\.t\[0\]\.x is the str"):

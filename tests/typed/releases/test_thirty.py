@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import io
-import linecache
 import re
 import sys
 import types
@@ -34,7 +33,6 @@ def _modules() -> Iterator[None]:
     yield
     for name in ("money", "program"):
         sys.modules.pop(name, None)
-        linecache.cache.pop(f"{name}.py", None)
 
 
 def load(source: str, names: dict[str, Any]) -> Any:
@@ -42,7 +40,6 @@ def load(source: str, names: dict[str, Any]) -> Any:
     for name, text in (("money", MONEY), ("program", source)):
         module = sys.modules[name] = types.ModuleType(name)
         vars(module).update(names, partial=functools.partial)
-        linecache.cache[f"{name}.py"] = (len(text), None, text.splitlines(keepends=True), f"{name}.py")
         exec(compile(text, f"{name}.py", "exec", dont_inherit=True), vars(module))
     return module
 

@@ -69,10 +69,7 @@ def test_a_changed_row_must_fit(style: str) -> None:
     refuses(shop, lambda rows: drop(rows[3], "price"), ".price is missing, but must be float")
     refuses(shop, lambda rows: rows.update({3: None}), " is None, but must be Order")
     refuses(shop, lambda rows: rows.update({3: {}}), " is a dict, but must be Order")
-    if style == "plain":
-        shop.do(lambda rows: put(rows[3], "prize", 1))
-        refuses(shop, lambda rows: drop(rows[3], "price"), ".price is missing")
-    elif hasattr(row, "__dict__"):
+    if hasattr(row, "__dict__"):
         refuses(shop, lambda rows: put(rows[3], "prize", 1), ".prize is not a field of Order")
     shop.do(lambda rows: (put(rows[3], "price", "for a moment"), put(rows[3], "price", 2)))
     assert shop.rows[3].price == 2
