@@ -1,11 +1,7 @@
-"""The classes that users write. Nothing here knows of a node or of the log.
+"""The state machine, as the kernel sees it. Nothing here knows of a node or of the log.
 
-    statemachine   the base class: it takes values as bytes
-    replicated     its subclass with typed commands and queries. Begin here
-    codec/         Python values to bytes and back, exactly
-    tables/        tables, and the transaction that undoes a failed command
-
-**The path of a command.** The caller encodes it once. The leader runs it on its `tentative` state, and logs the changes.
-
-    Bank.deposit(5) --methods--> bytes --_calls--> bank.deposit(5) --outcomes--> result or exception
+statemachine   the base class: it takes values as bytes. Begin here
+context        the facts in ``self.paxos``
+calls          commands and queries, and the checks of a value before it is proposed
+choice         finds the state machine for a call
 """

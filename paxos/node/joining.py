@@ -27,7 +27,6 @@ from paxos.kernel import sync_all
 from paxos.logger import logger
 from paxos.native.engine.known_members import copy_in, newest, owner_of, signature_of
 from paxos.native.log._data_dir import DataDir, sync_directory
-from paxos.native.network._join_request import ask
 from paxos.native.network.credentials import Credentials, Sources
 
 #: The connect timeout and the response timeout, in seconds. A member closes the connection after 5 s.
@@ -226,6 +225,7 @@ def _ask(
     credentials: Credentials | None,
 ) -> JoinAnswer:
     """Asks one member. Raises OSError or EOFError if a later attempt may succeed."""
+    from paxos.native.network._join_request import ask  # lazy: a member never asks
 
     def take(reason: int, data: bytes) -> JoinAnswer | None:
         if reason == OTHER_CLUSTER_CODE:

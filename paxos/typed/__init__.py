@@ -1,1 +1,13 @@
-"""Typed classes: a state machine of the kernel whose values are changed rows."""
+"""Typed classes: a state machine of the kernel whose values are changed rows.
+
+    replicated     the base class, with commands and queries. Begin here
+    codec/         Python values to bytes and back, exactly
+    tables/        tables, and the transaction that undoes a failed command
+    commits/       the leader runs calls, and each node applies their changes
+    releases/      the classes of a kind across releases
+    extension      the parts that the kernel asks for. The kernel imports nothing from this folder
+
+**The path of a command.** The caller encodes it once. The leader runs it on its `tentative` state, and logs the changes.
+
+    Bank.deposit(5) --methods--> bytes --_calls--> bank.deposit(5) --outcomes--> result or exception
+"""

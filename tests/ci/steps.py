@@ -80,7 +80,7 @@ CORE: Final = ("paxos/_core.pyx", "paxos/_core.pxd", *compiled("paxos/native/pro
 JUDGES: Final = compiled("paxos/testing", "tests/proof")
 #: The code that depends on the internals of Python.
 INTERNALS: Final = (
-    *compiled("paxos/machine", "paxos/typed"), "paxos/typed/codec/hints.py",
+    *compiled("paxos/machine", "paxos/typed"), "paxos/machine/inspection.py", "paxos/typed/codec/hints.py",
     "paxos/group/tasks/_pending.pyx", "paxos/native/engine/_wakeups.pyx",
     "paxos/sql/connection.py",
 )  # fmt: skip

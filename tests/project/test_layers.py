@@ -16,7 +16,6 @@ from sources import TOP, imports
 #: From the top down. A module belongs to the longest name that fits it. "" has the modules of ``paxos/`` itself.
 LAYERS = (
     "",
-    "machine.codec",
     "machine",
     "native",
     "native.protocol",
@@ -41,6 +40,8 @@ LAYERS = (
     "node",
     "node.backups",
     "node.calls",
+    "typed.codec",
+    "typed",
     "remote",
     "remote.rpc",
     "remote.client",
@@ -62,7 +63,10 @@ APART = {
     "remote.rpc": "native.*|_core|node.*|group(?!.tasks|.events$|.members).*",
     "remote.client": "native.*|_core|node.*|group.checkpoints",
     "remote.server": "remote.client",
+    "typed.codec": "native.*|_core|group.*|node.*",
 }
+#: Its signatures name the parts of a group, for type checkers only.
+EXTENSION = "paxos.group.system.extension"
 #: Modules for the operating system, time and random numbers, which pure functions do not use.
 IMPURE = {"posix", "os", "time", "socket", "random", "threading"}
 PURE = ("native/protocol/*", "_core", "native/log/_log_format", "native/log/_recovery")
@@ -97,6 +101,7 @@ def against_the_rule(path: Path, text: str) -> list[str]:
         for line, module in imports(path, text)
         if module.split(".")[0] == "paxos"
         if (own, module) != ("paxos", "paxos.sql")  # for type checkers: the package loads it at its first use
+        if not (own == EXTENSION and within(module, "paxos.group"))
         if not may_import(layer(own), layer(module))
     ]
 
@@ -106,10 +111,17 @@ def test_folders_import_only_from_folders_above_them() -> None:
     assert not wrong, "\n".join(wrong)
 
 
+def test_no_stub_of_the_kernel_imports_typed_classes() -> None:
+    stubs = [path for name in ("machine", "native", "group", "node") for path in (TOP / "paxos" / name).rglob("*.pyi")]
+    assert not [
+        path for path in stubs for _, module in imports(path, path.read_text()) if within(module, "paxos.typed")
+    ]
+
+
 def test_every_folder_of_the_package_is_a_layer() -> None:
     folders = {path.parent.name for path in (TOP / "paxos").glob("*/__init__.py")}
     assert folders <= set(LAYERS)
-    assert len(folders) <= 12
+    assert len(folders) <= 13
 
 
 @pytest.mark.parametrize(
@@ -121,6 +133,10 @@ def test_every_folder_of_the_package_is_a_layer() -> None:
         ("group/group.py", "from ..api.node import Node"),
         ("remote/server/backups.py", "from paxos.remote.client.link import ClientLink"),
         ("testing/cluster.py", "from paxos import cli"),
+        ("machine/choice.py", "from paxos.typed.codec.classes import type_name"),
+        ("native/engine/_running.pyx", "from paxos.typed._call_limit cimport CallLimit"),
+        ("group/system/extension.py", "if TYPE_CHECKING:\n    from paxos.typed.tentative import Tentative"),
+        ("node/calls/local.py", "def f():\n    from paxos import Replicated"),
     ],
 )
 def test_an_import_from_below_is_found(file: str, text: str) -> None:
@@ -187,7 +203,8 @@ def within(name: str, outer: str) -> bool:
 
 def interface(folder: str) -> set[str]:
     """The hooks and the dotted names that the tables of ``PAGE`` give to a folder."""
-    section = (TOP / PAGE).read_text().split("### The interface for recipes, sql and kv")[1].split("\n#")[0]
+    title = "typed classes" if folder == "typed" else "recipes, sql and kv"
+    section = (TOP / PAGE).read_text().split(f"### The interface for {title}")[1].split("\n#")[0]
     given: set[str] = set()
     for row in re.findall(r"^\| (`.*)\|.*\|$", section, re.MULTILINE):
         folders, first, *rest = (re.findall(r"`(.+?)`", cell) for cell in row.split("|"))
@@ -227,6 +244,8 @@ def private_uses(path: Path, text: str) -> set[str]:
     free += [f"paxos.errors.{name}" for name in paxos.errors.__all__]
     names = {name for name in names_in(path, text) if name.startswith("paxos.")}
     private = {name for name in names if not any(within(name, each) for each in free)}
+    if path.is_relative_to(TOP / "paxos/typed"):  # its other hooks are those that it offers to the recipes
+        return private | hooks().intersection(dir(paxos.StateMachine), re.findall(r"\b_\w+", text))
     return private | hooks().intersection(re.findall(r"\b_\w+", text))
 
 
@@ -235,7 +254,7 @@ def beyond(used: set[str], folder: str) -> set[str]:
     return {name for name in used if not any(within(name, each) for each in given)}
 
 
-@pytest.mark.parametrize("folder", [*ON_TOP, "cli"])
+@pytest.mark.parametrize("folder", ["typed", *ON_TOP, "cli"])
 def test_folders_on_top_use_only_public_names_and_their_interface(folder: str) -> None:
     files = [path for path in sources() if path.is_relative_to(TOP / "paxos" / folder)]
     used = {name for path in files for name in private_uses(path, path.read_text())}
@@ -262,6 +281,7 @@ def test_folders_on_top_use_only_public_names_and_their_interface(folder: str) -
         ("recipes/lock.py", "self._paxos_refuse(value)"),
         ("cli/run.py", "from paxos.group.tasks.runner import run_call"),
         ("cli/run.py", "from paxos import machine"),
+        ("typed/commits/committer.py", "from paxos.group.applying.fetcher import Fetcher"),
     ],
 )
 def test_a_use_beyond_the_interface_is_found(file: str, text: str) -> None:

@@ -116,6 +116,32 @@ def test_calls_and_the_end_of_a_node_import_nothing(tmp_path: Path) -> None:
     assert loaded_by(SERVED % (str(tmp_path), free_port())) == set()
 
 
+OF_BYTES = """
+import paxos
+class Length(paxos.StateMachine):
+    def apply(self, instance, value):
+        return len(value)
+    def read(self, query):
+        return query
+    def snapshot(self, writer):
+        pass
+    def restore(self, reader):
+        pass
+with paxos.SyncNode.open(%r, node_id=1, cluster={1: "127.0.0.1:%d"}, state_machine=Length) as node:
+    at_open = set(sys.modules)
+    assert node.execute(b"abc", timeout=60) == node.execute(b"def", key="a", timeout=60) == node.read(3, timeout=60)
+    node.admin.checkpoint()
+assert not [name for name in set(sys.modules) - at_open if name.startswith("paxos")]
+"""
+
+
+def test_a_node_of_bytes_loads_only_the_kernel(tmp_path: Path) -> None:
+    loaded = {name for name in loaded_by(OF_BYTES % (str(tmp_path), free_port())) if name.startswith("paxos.")}
+    assert not {"paxos.typed", "paxos.node.archive", "paxos.node.backups", "paxos.remote"} & loaded
+    folders = {name.rpartition(".")[0] for name in loaded}
+    assert len(loaded - folders) <= 230, "load a feature only if it is set"
+
+
 @pytest.mark.proof
 @pytest.mark.parametrize("name", [names[0] for names in paxos._MODULES.values()])
 def test_a_public_name_needs_no_other_before_it(name: str) -> None:

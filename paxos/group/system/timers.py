@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import shlex
+from collections.abc import Mapping
 from typing import Final
 
+from paxos.group.system.records import TimerPauses
 from paxos.machine.statemachine import StateMachine
 
 NEVER_SECONDS: Final = 9e9  # later times do not fit into a timestamp
+UNTIL_RESUMED: Final = NEVER_SECONDS, 0.0
 
 
 def has_timers(kind: type[StateMachine]) -> bool:
@@ -29,3 +33,12 @@ def due_ns(seconds: float) -> int | None:
 def upkeep_bases(machine: StateMachine) -> list[type[StateMachine]]:
     """Returns the bases whose timers run even in a paused group. These timers only free expired locks and the like (rule 43)."""
     return [each for each in type(machine).__mro__ if "_paxos_upkeep" in vars(each)]
+
+
+def awaits_resume(pauses: Mapping[int, TimerPauses]) -> bool:
+    """Whether a timer of a group pauses until an operator resumes it."""
+    return any(UNTIL_RESUMED in each.values() for each in pauses.values())
+
+
+def how_to_resume(group: str) -> str:
+    return f"Deploy a correction. Or remove the cause, and run `paxos admin resume --group {shlex.quote(group)}`"

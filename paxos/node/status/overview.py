@@ -22,6 +22,7 @@ from paxos.group.members.member_table import Member, node_names
 from paxos.group.members.placement import Placement
 from paxos.group.members.wait_reasons import waits_for
 from paxos.group.system.group_table import GroupRow
+from paxos.group.system.timers import how_to_resume
 from paxos.group.tasks.messages import MOST_FACTS, Facts, LinkFact
 from paxos.native.network.obstacles import explain
 from paxos.native.protocol.signatures import age_of, id_of
@@ -29,7 +30,6 @@ from paxos.node.cluster.groups import Groups
 from paxos.node.runtime import NodeRuntime
 from paxos.node.status.survey import DEADLY_TIMER, FAILED, HANGS, MAX_LAG_INSTANCES, NO_VOTE, printable
 from paxos.status import GroupInfo
-from paxos.typed.commits.timers import how_to_resume
 
 #: Seconds to wait for the members that have a connection.
 WAIT_SECONDS: Final = 2.0

@@ -17,6 +17,7 @@ from paxos.group.calls.slow import SWITCH
 from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.group import GroupRuntime
 from paxos.group.members.member_table import node_names
+from paxos.group.system.timers import awaits_resume
 from paxos.group.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts, LinkFact
 from paxos.native.network.obstacles import OTHER_CLUSTER_CODE
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
@@ -26,7 +27,6 @@ from paxos.node.cluster.timestamps import FAR_AHEAD_SECONDS
 from paxos.node.release import __version__
 from paxos.node.status.limits import fullest
 from paxos.node.status.room_to_grow import Room
-from paxos.typed.commits.timers import awaits_resume
 from paxos.typed.releases.schema import CODE
 
 #: A group counts as caught up while at most this number of chosen instances is not applied.

@@ -23,13 +23,13 @@ from paxos.group.calls.proposals import give_back
 from paxos.group.system.deploy.code_in_force import Plan
 from paxos.group.system.machines import ValueHeld
 from paxos.group.system.records import COMMIT_ID_BYTES, Commit, Switch
+from paxos.group.system.timers import how_to_resume
 from paxos.group.tasks.background import Background
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._running import SWITCH
 from paxos.native.engine.engine_events import GivenRequest
 from paxos.typed.commits.branch import Branch
 from paxos.typed.commits.sender import CommitSender
-from paxos.typed.commits.timers import how_to_resume
 
 #: A commit takes no further request after this many ns or bytes. The disks then work while the leader runs the next one.
 COMMIT_NS: Final = 2_000_000

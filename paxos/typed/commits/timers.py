@@ -5,20 +5,19 @@ A timer that has raised an exception pauses for a while. One that has ended the 
 
 from __future__ import annotations
 
-import shlex
 import zlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
 from paxos.alarm import is_from_signal
 from paxos.group.system.machines import ValueHeld
 from paxos.group.system.records import TimerPauses
-from paxos.group.system.timers import NEVER_SECONDS, checked_wake_at, upkeep_bases
-from paxos.typed.codec.classes import type_name
+from paxos.group.system.timers import NEVER_SECONDS, UNTIL_RESUMED, checked_wake_at, upkeep_bases
 from paxos.machine.context import Context
 from paxos.native.engine._running import NEXT_WAKE, TIMER, RunningCall
 from paxos.typed._calls import NotUndone
+from paxos.typed.codec.classes import type_name
 from paxos.typed.tentative import Tentative
 
 #: The pause after a timer's first exception, in seconds of steady time. Each later pause doubles, up to the longest.
@@ -29,16 +28,6 @@ TIME_LIMIT_FACTOR: Final = 3
 #: The name of the timer of the whole class. While it pauses, each recipe among the bases runs its own, under its own name.
 WHOLE: Final = ""
 _NO_PAUSE: Final = 0.0, 0.0
-_UNTIL_RESUMED: Final = NEVER_SECONDS, 0.0
-
-
-def awaits_resume(pauses: Mapping[int, TimerPauses]) -> bool:
-    """Whether a timer of a group pauses until an operator resumes it."""
-    return any(_UNTIL_RESUMED in each.values() for each in pauses.values())
-
-
-def how_to_resume(group: str) -> str:
-    return f"Deploy a correction. Or remove the cause, and run `paxos admin resume --group {shlex.quote(group)}`"
 
 
 class Timers:
@@ -116,7 +105,7 @@ class Timers:
             raise error
         if isinstance(error, ValueHeld):
             self._failed(f"the timer of {name or type(self._state.machine).__name__} pauses", error)
-            self.pauses[name] = _UNTIL_RESUMED
+            self.pauses[name] = UNTIL_RESUMED
             return
         self._failed(f"{type(self._state.machine).__name__}.{method} has raised {type_name(type(error))}", error)
         length = min(2 * self.pauses.get(name, _NO_PAUSE)[1] or FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
