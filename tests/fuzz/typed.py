@@ -49,7 +49,7 @@ def arguments(data: bytes) -> None:
     box = Box()
     try:
         paxos.Command.decode(type(box), data)
-    except (paxos.InvalidValue, paxos.VersionRefused):
+    except paxos.InvalidValue:
         return
     box.apply_batch(0, [data])
     box.digest()

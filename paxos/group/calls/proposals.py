@@ -12,7 +12,16 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from paxos.config import Options
-from paxos.errors import DiskFull, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, ValueTooLarge
+from paxos.errors import (
+    DiskFull,
+    InvalidValue,
+    NodeClosed,
+    NotAvailable,
+    OutcomeUnknown,
+    Overloaded,
+    PaxosError,
+    ValueTooLarge,
+)
 from paxos.group.calls._batches import CallCollector
 from paxos.group.calls._reads import Read
 from paxos.group.calls.caller_numbers import Numbers
@@ -190,6 +199,14 @@ class Proposals(Callers):
         """Raises an error if the state machine takes only commands, and one of the values is not a command."""
         if (taker := self.machines.get(machine)) is not None and taker.commands_of is not None:
             command_check(taker)(values)
+
+    def takes_all(self, values: Sequence[bytes], machine: int, head_bytes: int) -> bool:
+        """Whether no value of a batch needs a closer look. Most batches then need no loop in Python."""
+        try:
+            self.check_commands(values, machine)
+        except InvalidValue:
+            return False
+        return not self.validates(machine) and max(map(len, values)) <= self.max_value - head_bytes
 
     def submit(self, completion: Completion, value: bytes, timeout: float, machine: int) -> None:
         """Hands one value to the engine. ``completion`` receives the result of the value, or an error.

@@ -207,9 +207,10 @@ async def send_keyed(
         raise refusal
     values = list(values)
     batch = _KeyedBatch(call, list(zip(keys, values, strict=True)), values, machine, (), user)
-    if proposals.validates(machine) or max(map(len, values)) > proposals.max_value - HEAD_BYTES:
+    if not proposals.takes_all(values, machine, HEAD_BYTES):
         for index, value in enumerate(values):
             try:
+                proposals.check_commands((value,), machine)
                 (values[index],) = checked(group, (value,), machine, HEAD_BYTES)
             except PaxosError as error:
                 batch.fail(index, error)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
 from paxos.errors import InvalidValue, NotAvailable, PartialOutcome, PaxosError
@@ -91,11 +90,8 @@ def _checked(group: GroupRuntime, values: list[bytes], machine: int) -> tuple[li
     proposals = group.proposals
     if (refusal := group.state.refusal(machine)) is not None:
         raise refusal
-    # Most batches have no bad value, and need no loop in Python.
-    if not proposals.validates(machine) and max(map(len, values)) <= proposals.max_value - HEAD_BYTES:
-        with suppress(InvalidValue):  # the loop below finds the bad values
-            proposals.check_commands(values, machine)
-            return values, {}
+    if proposals.takes_all(values, machine, HEAD_BYTES):
+        return values, {}
     accepted: list[bytes] = []
     refusals: dict[int, PaxosError] = {}
     for index, value in enumerate(values):

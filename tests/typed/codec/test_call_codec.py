@@ -41,7 +41,6 @@ from paxos.testing import SimCluster
 from paxos.typed.codec._values import crowd_together
 from paxos.typed.codec.containers import CONTAINERS
 from paxos.typed.codec.leaves import LEAVES, leaf_of
-from paxos.typed.commands import command_in
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables.applied import read_changes
 
@@ -196,7 +195,7 @@ LIMITS: dict[str, tuple[Any, Any, str]] = {
 
 
 @pytest.mark.parametrize("name", LIMITS)
-def test_callers_and_nodes_have_the_same_limits_but_the_log_has_none(name: str) -> None:
+def test_callers_and_nodes_have_the_same_limits_but_rows_have_none(name: str) -> None:
     (good, bad, why), box = LIMITS[name], Box()
     assert paxos.Command.decode(Box, Box.put(good).data).arguments == {"value": good}
     assert Box.put(good).data == b"put(value)" + unchecked(good)
@@ -206,13 +205,15 @@ def test_callers_and_nodes_have_the_same_limits_but_the_log_has_none(name: str) 
     data = b"put(value)" + unchecked(bad)
     with pytest.raises(paxos.InvalidValue, match=why):
         paxos.Command.decode(type(box), data)
-    with pytest.raises(paxos.InvalidValue, match=why):
+    with pytest.raises(paxos.VersionRefused, match=why):
         box.read(b"has(value)" + unchecked(bad))
+    with pytest.raises(paxos.VersionRefused, match=why):
+        Box.put(good).method.result(*box.apply_batch(0, [data]))
 
-    assert box.apply_batch(0, [data]) == [b"\x80"]
+    box.put(bad)
     box.snapshot(stored := io.BytesIO())
     box.restore(io.BytesIO(stored.getvalue()))
-    assert unchecked(box.rows[0]) == unchecked(command_in(Box, data, logged=True).arguments["value"]) == unchecked(bad)
+    assert unchecked(box.rows[0]) == unchecked(bad)
 
 
 def test_a_set_searches_other_slots_than_a_dict() -> None:
@@ -229,12 +230,9 @@ def test_ordinary_keys_do_not_count_as_colliding() -> None:
         paxos.Command.decode(Box, Box.put(dict.fromkeys(keys)).data)
 
 
-def test_a_repeated_part_is_copied_but_the_log_may_have_references() -> None:
-    part, box = [Key()], Box()
+def test_a_repeated_part_is_copied() -> None:
+    part = [Key()]
     assert Box.put([part, part]).data == Box.put([[Key()], [Key()]]).data
-    box.apply_batch(0, [b"put(value)\x89\2\x8f\x89\0\x90\0"])
-    first, second = box.rows[0]
-    assert first is second
 
 
 FORGED = {
@@ -265,14 +263,13 @@ def test_a_node_skips_a_plain_default_of_newer_code() -> None:
     paxos.Command.decode(Box, b"put(other,value)\x91" + sized(default) + b"\0")
 
 
-def test_only_a_new_call_pays_for_its_check() -> None:
+def test_a_call_pays_for_its_check() -> None:
     with pytest.raises(paxos.InvalidValue, match="must be a list, or a shorter range"):
         Box.typed(counts=range(10_000))
     paxos.Command.decode(Box, Box.typed(counts=range(2000), tree=[[0]] * 10_000).data)
     changed_field = b"put(value)" + layout("Model", {"counts": 0}, None) + unchecked(range(10_000))
-    with pytest.raises(paxos.VersionRefused, match=r"Model\.counts cannot be"):
+    with pytest.raises(paxos.InvalidValue, match=r"Model\.counts cannot be"):
         paxos.Command.decode(Box, changed_field)
-    assert Box().apply_batch(0, [FORGED["shorter range"], changed_field]) == [b"\x80"] * 2
 
 
 @pytest.mark.parametrize("wrong", [("end",), Key("end")], ids=["tuple", "object"])
@@ -312,7 +309,8 @@ def test_no_way_leads_forged_bytes_into_the_log(kind: type[Box], count: int) -> 
 
     async def story() -> None:
         client = await world.connect()
-        for caller, bad in (world.node(1), data), (client, paxos.Command(good.method, data)):
+        bad = paxos.Command(good.method, data)
+        for caller in world.node(1), client:
             for send in caller.propose, caller.execute, partial(caller.execute, key="k"):
                 refused, result = await asyncio.gather(attempt(send, bad), caller.execute(good))
                 assert "has a reference" in refused
@@ -325,9 +323,9 @@ def test_no_way_leads_forged_bytes_into_the_log(kind: type[Box], count: int) -> 
         await client.close()
 
     async def attempt(send: Callable[[Any], Any], value: object) -> str:
-        with pytest.raises(paxos.InvalidValue) as caught:
+        with pytest.raises((paxos.InvalidValue, paxos.VersionRefused, paxos.PartialOutcome)) as caught:
             await send(value)
-        return str(caught.value)
+        return str(getattr(caught.value, "outcomes", caught.value))
 
     with SimCluster(kind, max_value=4 << 20) as world:
         world.run(story())

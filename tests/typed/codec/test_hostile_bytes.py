@@ -253,7 +253,7 @@ def test_the_bytes_of_these_tests_are_valid_without_an_attack() -> None:
 
     assert restored(Target, as_state(harmless(InRow))).value == (Key(5), Key(5))
     assert Target.put(None).method.result(harmless(InCall)) == (Key(5), Key(5))
-    assert call(Target(), b"put(value)" + harmless(InCall)) == b"\x80"
+    assert call(Target(), b"put(value)" + InCall.begin(0, "Key", "inner") + b"\5" + InCall.end) == b"\x80"
 
 
 @pytest.mark.parametrize(
