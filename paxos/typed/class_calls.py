@@ -24,7 +24,7 @@ class ClassCalls:
         return Labels()
 
     def command_in(self, data: bytes) -> Command[Any]:
-        return command_in(self._owner, data, logged=False)
+        return command_in(self._owner, data)
 
     def canonical_forms(self, machine: int, requests: list[Request]) -> list[bytes]:
         return canonical_forms(requests, machine, self._labels.head_of, self._labels.layout_of)

@@ -24,10 +24,10 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-def command_in(kind: type[StateMachine], data: bytes, *, logged: bool) -> Command[Any]:
-    """Like :meth:`Command.decode`. The limits of arguments do not apply to a ``logged`` call."""
+def command_in(kind: type[StateMachine], data: bytes) -> Command[Any]:
+    """Like :meth:`Command.decode`."""
     try:
-        return Command(rules_of(kind).commands.decode(data, logged)[0].method, data)
+        return Command(rules_of(kind).commands.decode(data)[0].method, data)
     except (Malformed, MissingResource) as error:
         raise InvalidValue(f"{data[:40]!r} is not a command of {kind.__name__}: {error}") from None
 

@@ -94,7 +94,7 @@ def test_a_command_that_the_class_does_not_know_changes_nothing() -> None:
 
     bank = Bank()
     with pytest.raises(
-        paxos.VersionRefused, match=r"NewBank\.close does not fit the code in force: .* no command close"
+        paxos.VersionRefused, match=r"NewBank\.close does not fit the leader's class.* no command close"
     ):
         applied(bank, NewBank.close("a"))
     assert vars(bank) == vars(Bank())

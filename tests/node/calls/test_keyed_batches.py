@@ -149,7 +149,7 @@ async def test_a_first_attempt_expires_within_a_lifetime_after_the_present_time(
     seen = node._calls.group.agreed.times.steady
     with patch("paxos.node.calls.keyed.KeyedCalls", wraps=KeyedCalls) as record:
         await node.execute(Bank.deposit(1), key="b", timeout=600)
-    kept, expiry = record.call_args.args[4:6]
+    kept, expiry = record.call_args.args[3:5]
     assert kept + 30 * 10**9 <= expiry <= seen + 60 * 10**9
 
 

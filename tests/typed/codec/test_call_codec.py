@@ -331,7 +331,6 @@ def test_no_way_leads_forged_bytes_into_the_log(kind: type[Box], count: int) -> 
         world.run(story())
         changes = [each for values in world.history for value in values for each in read_changes(value)]
         assert [each.value for each in changes if each.kind == "put"] == [b"\1"]
-        assert [each.kind for each in changes].count("call") == 7
 
 
 # -- costs

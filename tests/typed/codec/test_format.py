@@ -148,7 +148,7 @@ def test_calls_and_outcomes() -> None:
     assert Shop.put(times=1, value=5).data == b"put(value,times)\x05\x91\x01\x01"
     assert outcome(b"put(value)\x05") == b"\x05"
     assert outcome(b"put(value)\x89\x01\x89\x00") == b"\x89\x01\x89\x00"
-    assert outcome(b"get()").startswith(b"\xc1r" + b"does not fit the code in force")
+    assert outcome(b"get()").startswith(b"\xc1r" + b"does not fit the leader's class")
     assert Shop().read(Shop.function().data).startswith(b"\xc1u" + b"its result is a function")
     raised = outcome(Shop.put(0, 0).data)
     classes = [(__name__, "Empty"), ("builtins", "Exception"), ("builtins", "BaseException")]

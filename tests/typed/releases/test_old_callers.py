@@ -92,7 +92,7 @@ def test_an_old_caller_ignores_a_new_field(style: str) -> None:
     for order in answer(new, old.Shop.find()), event(new, old), raised.value.order:
         assert order == old.ORDER
         assert not hasattr(order, "net")
-    with pytest.raises(TypeError, match="no such query"):  # a node ignores nothing
+    with pytest.raises(paxos.VersionRefused, match="query does not fit"):  # a node ignores nothing
         answer(old, new.Shop.find(new.ORDER))
 
 
@@ -168,5 +168,3 @@ def test_an_old_worker_reads_the_effects_of_an_outbox() -> None:
 
     with SimCluster(new.Shop) as world:
         world.run(story())
-
-
