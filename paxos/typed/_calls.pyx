@@ -16,8 +16,9 @@ from paxos.typed.tables._transaction cimport TableTransaction
 import inspect
 
 from paxos.alarm import ends_process, is_from_signal
+from paxos.typed.codec.call_codec import LACKED
 from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
-from paxos.errors import DamagedState
+from paxos.errors import DamagedState, VersionRefused
 from paxos.typed import outcomes as _outcomes
 
 cdef extern from "Python.h":
@@ -160,6 +161,7 @@ cdef class CommandRunner:
     def run(self, calls):
         cdef list outcomes = [], values
         cdef CallPlan plan, timed = None
+        cdef set lacked = LACKED.fields
         cdef CommandTimer command_timer = command_timer_used()
         cdef int64_t begun = 0 if command_timer is None else command_timer.now(command_timer.context), count = 0
         if command_timer is not None:
@@ -175,6 +177,8 @@ cdef class CommandRunner:
                         begun = command_timer.record(timed.label, count, begun)
                     timed, count = plan, 0
                 count += 1
+                if lacked:
+                    lacked.clear()
                 values = self.calls.arguments(plan, <bytes>call, True)
                 values.insert(0, self.machine)
             except BaseException as error:
@@ -182,6 +186,8 @@ cdef class CommandRunner:
                 outcomes.append(self.counted(self.refused(error)) if isinstance(error, Malformed) else self.failure(plan, error))
                 continue
             self.mark(plan)
+            if lacked:
+                self.transaction.lacked = frozenset(lacked)
             outcomes.append(self.outcome(plan, values))
         if count and command_timer is not None:
             command_timer.record(timed.label, count, begun)
@@ -211,6 +217,8 @@ cdef class CommandRunner:
         except BaseException as error:
             result = outcome = None
             self.undo(plan.label, error)
+            if (refusal := _refusal(self.transaction, error)) is not None:
+                return self.counted(_outcomes.refused(f"is refused: {refusal!s:.2000}. Nothing was changed"))
             if isinstance(error, plan.method.raises) and error is not limit.error:
                 return self.declared(plan, error)
             return self.failure(plan, error)
@@ -258,7 +266,7 @@ cdef class CommandRunner:
             self.transaction.commit(self.machine)
         except BaseException as error:
             self.undo(f"{type(self.machine).__name__}.wake", error)
-            raise
+            raise _refusal(self.transaction, error) or error
 
     def ask(self, call):
         self.transaction.begin_query(self.machine)
@@ -267,7 +275,7 @@ cdef class CommandRunner:
             self.transaction.check_query(self.machine, "wake_at")
         except BaseException as error:
             _free_variables(error)
-            raise
+            raise _refusal(self.transaction, error) or error
         finally:
             self.transaction.end_query(self.machine)
         return result
@@ -278,6 +286,13 @@ cdef class CommandRunner:
             return call()
         finally:
             self.transaction.limit.stop()
+
+
+cdef _refusal(TableTransaction transaction, error):
+    """Returns VersionRefused if a call has met data of another release, whatever its code has made of that (rule 85)."""
+    if isinstance(error, VersionRefused):
+        return error
+    return None if transaction.misread is None or is_from_signal(error) else VersionRefused(transaction.misread)
 
 
 cdef _free_variables(error):
@@ -347,8 +362,6 @@ cdef class Answerer:
             try:
                 if limit is not None:
                     limit.start()
-                if self.transaction.unreadable:
-                    raise TypeError(min(self.transaction.unreadable.values()))
                 if len(values) == 1:
                     result = plan.run(machine, values[0])
                 else:
@@ -360,6 +373,7 @@ cdef class Answerer:
                     outcome = self.encode(result)
                 except Unstorable as error:
                     outcome = _outcomes.of_query(result, error, self.results)
+                    self.transaction.check_query(machine, plan.label)       # a generator has run only now
             finally:
                 if limit is not None:
                     limit.stop()
@@ -367,6 +381,8 @@ cdef class Answerer:
             _free_variables(error)
             if ends_process(error) or isinstance(error, DamagedState):
                 raise
+            if (refusal := _refusal(self.transaction, error)) is not None:      # a client then asks another node
+                raise refusal
             if method is not None and isinstance(machine, method.owner):    # a caller of another release has other classes
                 raise
             outcome = _outcomes.raised_by_query(error, self.results)

@@ -18,7 +18,6 @@ from paxos.typed.codec.classes import describe, is_foreign, is_immutable, type_n
 from paxos.typed.codec.errors import Unstorable
 from paxos.typed.codec.hints import annotations_of, choices_of
 from paxos.typed.codec.urls import check_urls
-from paxos.machine.inspection import of_library
 from paxos.typed.methods import CallDecoder, Declaration, Method, Signature
 from paxos.typed.tables.declared import SETTINGS, check_indexed_fields, check_state, table_shape
 
@@ -65,13 +64,8 @@ class ClassRules:
         check_urls(known.classes)
         #: The codec for results, exceptions and queries.
         self.results = ClassCodec(known.classes, known.fields)
-        # No caller sends a private command of a recipe.
-        private = {name for base in filter(of_library, owner.__mro__) for name in vars(base) if name.startswith("_")}
-        sent = [each.shape for name in commands.keys() - private for each in signatures[name].parameters.values()]
-        #: The classes that a caller can send back. A caller that ignored a new field in them would erase that field (rule 38).
-        self.sendable = self.logged.classes_in(sent) | self.logged.in_commands.keys()
         #: The codecs that a caller tries for an outcome or an event.
-        self.readers = self.results, TolerantCodec(self.results, known.classes.keys() - self.sendable)
+        self.readers = self.results, TolerantCodec(self.results, self.stored.in_state)
 
         def calls(noun: str, found: dict[str, Declaration], codec: CallCodec) -> CallDecoder:
             methods = {

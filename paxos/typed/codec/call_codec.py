@@ -7,6 +7,7 @@ So they may change with a release, and may depend on the process, as hashes do.
 
 from __future__ import annotations
 
+import threading
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Collection, Iterable
 from functools import partial
@@ -29,6 +30,15 @@ _PLAIN_FACTORIES: Final = (
 )  # fmt: skip
 
 
+class _Lacked(threading.local):
+    def __init__(self) -> None:
+        self.fields: set[tuple[type, str]] = set()
+
+
+#: Collects each field that got its default because the caller's class lacks it. The leader clears it before each call.
+LACKED: Final = _Lacked()
+
+
 class CallCodec(ClassCodec):
     """Writes and reads new calls with the classes of ``logged``, which has no limits. The checks raise Unstorable."""
 
@@ -45,6 +55,10 @@ class CallCodec(ClassCodec):
         name, fields, names, _ = read_layout(text)
         _check_layout(None, self.class_named(name.encode()), fields if names is None else names)
         return super().layout_to_read(text)
+
+    def _default_for(self, kind: type, name: str) -> object:
+        LACKED.fields.add((kind, name))
+        return super()._default_for(kind, name)
 
     def _fits(self, kind: type, name: str, value: object) -> bool:
         size = len(self.encode_arguments(b"", (value,), None))

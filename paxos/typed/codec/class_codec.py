@@ -195,10 +195,10 @@ class ClassCodec(Codec):
         return found
 
     def layout_to_read(self, text: bytes) -> Layout:
-        return self._layout(text, ())
+        return self._layout(text, is_tolerant=False)
 
-    def _layout(self, text: bytes, tolerant: Collection[type]) -> Layout:
-        """The ``tolerant`` classes ignore the fields that only the writer has."""
+    def _layout(self, text: bytes, *, is_tolerant: bool, in_state: Collection[type] = ()) -> Layout:
+        """See :class:`TolerantCodec` for the arguments."""
         name, theirs, names, base = read_layout(text)
         kind = self.class_named(name.encode())
         if not self.has_layout(kind):
@@ -209,7 +209,7 @@ class ClassCodec(Codec):
         stored = tuple(theirs if names is None else names)
         if issubclass(kind, tuple):
             if [*theirs] != [*own]:
-                is_known = own.keys() == theirs.keys() or (kind in tolerant and own.keys() < theirs.keys())
+                is_known = own.keys() == theirs.keys() or (is_tolerant and own.keys() < theirs.keys())
                 if not (own and is_known and not stored):
                     raise Unknown(f"{kind.__name__} has other fields than {', '.join(theirs):.200}")
                 positions = tuple([*own].index(each) if each in own else -1 for each in theirs)
@@ -225,8 +225,10 @@ class ClassCodec(Codec):
             raise Unknown(f"the field {kind.__name__}.{lacking[0]} is missing")
         if skipped := description.skipped.intersection(stored).difference(unknown):
             raise Unknown(f"{kind.__name__}.{min(skipped)} is not stored")
-        # If a field is missing, an unknown field may have its value. The default would then hide the real value.
-        ignored = {FIELDS_SET, *(() if missing else unknown if kind in tolerant else retired_of(kind))}
+        ignored = {FIELDS_SET}
+        # After a rename, an unknown field has the value of a missing one. The default would then hide the real value.
+        if not missing or kind in in_state:
+            ignored.update(unknown if is_tolerant else retired_of(kind))
         refusals = {each: False if each in ignored else f"field {kind.__name__}.{each:.80}" for each in unknown}
         names = tuple(in_code.get(each, each) for each in stored)
         setters = [
@@ -259,12 +261,16 @@ class ClassCodec(Codec):
             )
             values = dict.fromkeys(slots) | values | {FIELDS_SET: given & {*description.fields, *(extra or ())}}
         for name in missing:
-            values[name] = description.defaults[name]()
+            values[name] = self._default_for(kind, name)
         for name in dict.fromkeys([*description.fields, *values]):
             if name in values:
                 set_attribute(target, name, setter_of(description, name), values[name])
         if (complete := completion_of(kind)) is not None:
             complete(target)
+
+    def _default_for(self, kind: type, name: str) -> object:
+        """Returns the value for a field that the writer's class lacks."""
+        return describe(kind).defaults[name]()
 
     def _fits(self, kind: type, name: str, value: object) -> bool:
         try:
@@ -275,14 +281,15 @@ class ClassCodec(Codec):
 
 
 class TolerantCodec(ClassCodec):
-    """Reads the results of newer code. The ``tolerant`` classes ignore the fields that they lack.
+    """Reads the results of newer code, and ignores the fields that its classes lack.
 
+    A class that has also lost a field may have renamed it, and is refused. The classes ``in_state`` keep their stored names.
     An ignored field may hold a class or an enum member that ``codec`` lacks. A stand-in replaces that value during decoding.
     """
 
-    def __init__(self, codec: ClassCodec, tolerant: Collection[type]) -> None:
+    def __init__(self, codec: ClassCodec, in_state: Collection[type]) -> None:
         super().__init__(codec._names, codec._fields)
-        self._codec, self._tolerant = codec, tolerant
+        self._codec, self._in_state = codec, in_state
 
     def decode_result(self, data: bytes, start: int = 0) -> Any:
         value = super().decode_result(data, start)
@@ -308,7 +315,7 @@ class TolerantCodec(ClassCodec):
 
     def layout_to_read(self, text: bytes) -> Layout:
         try:
-            return self._codec._layout(text, self._tolerant)
+            return self._codec._layout(text, is_tolerant=True, in_state=self._in_state)
         except Unknown as error:
             return _layout_of_stand_in(str(error), text)
 

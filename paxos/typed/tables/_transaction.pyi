@@ -3,6 +3,7 @@ from typing import Any, Final, Self, TypeVar, final
 
 from typing_extensions import disjoint_base
 
+from paxos.errors import VersionRefused
 from paxos.typed._call_limit import CallLimit
 from paxos.typed.codec._shapes import Shape
 from paxos.typed.tables._entries import Entries
@@ -12,6 +13,7 @@ from paxos.typed.tables._rows import Rows
 from paxos.typed.tables.class_indexes import ClassIndexes
 from paxos.typed.tables.index import IndexSpec
 from paxos.typed.tables.index_keeper import IndexKeeper
+from paxos.typed.tables.row_check import RowCheck
 from paxos.typed.tables.row_codec import RowCodec
 from paxos.typed.tables.stored import StoredState
 
@@ -90,7 +92,9 @@ class TableTransaction:
     kept: dict[str, bytes]
     """The bytes of each attribute whose objects may have hidden fields. A commit keeps them up to date."""
     unreadable: dict[str, str]
-    """In a view: the message for each attribute that this process cannot decode. Queries fail while there is one."""
+    """The reason for each attribute whose stored value the object does not get."""
+    fallbacks: dict[str, bytes]
+    """The value that an attribute gets after ``del``, if the class body does not have the recorded default."""
     has_node: bool
     """If True, only :meth:`begin` opens a transaction, and no table changes outside of one."""
     journal: Journal | None
@@ -100,8 +104,11 @@ class TableTransaction:
     def __init__(self, codec: RowCodec, annotated: frozenset[str], refusal: Callable[[str, object], str]) -> None: ...
     @property
     def tables(self) -> dict[str, Any]: ...
-    def use(self, codec: RowCodec, has_changed: bool) -> None:
-        """Replaces the codec, also in the tables. ``has_changed``: another class may have written the rows."""
+    def use(self, codec: RowCodec, has_changed: bool, checks: dict[str, RowCheck]) -> None:
+        """Replaces the codec, also in the tables. A :class:`View` explains the arguments."""
+
+    def refuse(self, why: str) -> VersionRefused:
+        """Returns the error for a value that the class cannot hold. The running call fails, even if it catches the error."""
 
     def is_open(self) -> bool: ...
     def emit(self, topic: bytes, data: bytes) -> None:

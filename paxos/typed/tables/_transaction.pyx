@@ -35,6 +35,8 @@ from weakref import getweakrefcount
 from paxos.errors import VersionRefused
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
+from paxos.errors import VersionRefused
+from paxos.typed.tables.lacked_fields import refuse_reset
 from paxos.typed.tables.row_codec import comes_back_alike
 from paxos.typed.codec.texts import brief, path_text, path_to, with_class
 from paxos.typed.tables._keys import check_zones, encode_bound, has_datetimes
@@ -45,6 +47,9 @@ cdef extern from "Python.h":
     Py_ssize_t PyDict_GET_SIZE(object value)
     PyObject *item_at "PyList_GET_ITEM"(PyObject *items, Py_ssize_t at)
     unsigned long PyThread_get_thread_ident()
+
+cdef extern from "<string.h>":
+    void *memmem(const void *data, size_t size, const void *part, size_t part_size)
 
 cdef enum:
     HELD_BYTES = 0x80000  # the weight of the rows between two releases
@@ -92,22 +97,32 @@ cdef class HeldRow:
     cdef bytes checked(self, list shared):
         """Returns the bytes to store. Raises TypeError if the transaction has changed the row, and it does not fit."""
         cdef bytes data = self.encoded(shared) if self.is_mutable else self.stored
-        if self.store.codec.hiding and self.is_mutable:
+        if self.is_mutable and (self.store.codec.hiding or self.store.check is not None):
             data = self.with_hidden(data)
+        if self.is_mutable and self.store.transaction.lacked is not None and (first := self.first()) and first != data:
+            refuse_reset(self.store.codec, self.store.transaction.lacked, self.store.location(self.key), first, data)
         if data is not None and data != self.before and (why := self.store.misfit(self.key, self.row)):
             if self.store.original is None or data != self.store.original.get(self.key):
                 raise TypeError(why)
         return data
 
+    cdef bytes first(self):
+        """Returns the row as it was when the transaction began. So a release in between changes nothing."""
+        return self.before if self.store.original is None else self.store.original.get(self.key)
+
     cdef bytes with_hidden(self, bytes data):
-        """Adds the hidden values that the row had when the transaction began. So a release in between changes nothing."""
+        """Adds the hidden values of the first row. Raises VersionRefused if data of another release would be lost."""
         cdef RowStore store = self.store
         if store.is_cleared or (store.deleted is not None and self.key in store.deleted):
             return data
+        cdef bytes first = self.first()
+        if store.check is not None and first and first != data and _has_mark(first, store.check.marks_of_unknown):
+            if why := store.check.misfit(first):
+                raise VersionRefused(f"{store.location(self.key)}{why}. Delete the row first, or use the release that wrote it")
         try:
-            return store.codec.replacing(self.before if store.original is None else store.original.get(self.key), data)
+            return store.codec.replacing(first, data)
         except Unstorable as error:
-            raise TypeError(f"{store.location(self.key)} {error}") from None
+            raise VersionRefused(f"{store.location(self.key)} {error}") from None
 
     cdef int write(self, bytes data) except -1:
         if data != self.stored:
@@ -168,6 +183,14 @@ cdef tuple _move(bytes key, list moves):
 cdef inline object _field(row, name):
     is_item = isinstance(row, dict) and (type(row) is dict or name not in describe(type(row)).fields)       # of a TypedDict
     return dict.get(<dict>row, name) if is_item else getattr(row, name, None)
+
+
+cdef bint _has_mark(bytes data, tuple marks) except -1:
+    cdef bytes mark
+    for mark in marks:
+        if memmem(<const char *>data, len(data), <const char *>mark, len(mark)) != NULL or not mark:
+            return True
+    return False
 
 
 cdef bint _is_in_reach(HeldRow held) except -1:
@@ -258,6 +281,7 @@ cdef class RowStore:
     cdef uint64_t weight        # makes the checksums of two tables with the same rows differ
     cdef bint has_datetimes
     cdef object shape
+    cdef object check           # a RowCheck, if another class can store rows that this one cannot hold; or None
     cdef Py_ssize_t additions, loops
     cdef readonly dict specs
     cdef readonly list indexes
@@ -292,8 +316,32 @@ cdef class RowStore:
         return f"{where} is {with_class(found.value)}, but must be {found.expected}. Store such a value, or change the annotation"
 
     cpdef str location(self, bytes encoded):
-        key = decode_key(self.key_type, encoded)
+        try:
+            key = decode_key(self.key_type, encoded)
+        except Malformed:       # only another release has a member of the key
+            key = encoded
         return f"{self.name}[{key if isinstance(key, tuple) else brief(key)!s:.100}]"
+
+    cdef object decoded_key(self, key_type, bytes encoded):
+        try:
+            return decode_key(key_type, encoded)
+        except Malformed as error:
+            raise self.transaction.refuse(f"{self.name} has a key that this code cannot read: {error}") from None
+
+    cdef object checked_row(self, bytes key, bytes data):
+        """Decodes a row that another class may have written. Raises VersionRefused."""
+        if not _has_mark(data, self.check.marks):
+            return self.codec.read_row(data)
+        if self.check.sees_all:     # then a row that fits needs no Python code
+            try:
+                row = self.codec.read_row(data)
+                if misfit_in_row(self.shape, row) is None:
+                    return row
+            except Malformed:
+                pass                # the check below reports it
+        if why := self.check.misfit(data):
+            raise self.transaction.refuse(self.location(key) + why)
+        return self.codec.read_row(data)
 
     def scan(self, bytes low, bytes high, bint reverse, bint keys, bint rows, RangeEnd stop):
         cdef Py_ssize_t additions = self.additions
@@ -314,9 +362,9 @@ cdef class RowStore:
                     is_new = data == PENDING
                 if not is_new:
                     if keys and rows:
-                        yield decode_key(self.key_type, key), self.fetch(key, data)
+                        yield self.decoded_key(self.key_type, key), self.fetch(key, data)
                     else:
-                        yield self.fetch(key, data) if rows else decode_key(self.key_type, key) if keys else None
+                        yield self.fetch(key, data) if rows else self.decoded_key(self.key_type, key) if keys else None
                 found = _next_row(self.visible(), key, False, reverse, stop)
         finally:
             self.loops -= 1
@@ -343,7 +391,7 @@ cdef class RowStore:
                 data = self.visible().get(key)
             if not data:
                 return MISSING
-            row = self.codec.read_row(data)
+            row = self.codec.read_row(data) if self.check is None else self.checked_row(key, data)
             if not is_open:
                 return row
             held = self.hold(key, data)
@@ -371,7 +419,7 @@ cdef class RowStore:
         else:
             if row is not MISSING:
                 data = self.codec.write_row(<PyObject *>row, None)
-            elif self.codec.hiding:
+            elif self.codec.hiding or self.check is not None:
                 self.deleted = self.deleted or set()
                 self.deleted.add(key)
             old = self.rows.swap(key, data)
@@ -542,8 +590,8 @@ cdef class RowStore:
                 is_raced = self.transaction.thread and not self.transaction.is_open()
                 if row is not MISSING and not (is_raced and self.lacks(index, entry, key)):
                     if keys:
-                        values = decode_key(index.key_type, entry)
-                        shown = spec.key_of(values) if index.is_unique else (*values, decode_key(self.key_type, key))
+                        values = self.decoded_key(index.key_type, entry)
+                        shown = spec.key_of(values) if index.is_unique else (*values, self.decoded_key(self.key_type, key))
                     yield (shown, row) if keys and rows else shown if keys else row
             walked = index.rows if index.rows.blocks is pinned.blocks else pinned     # the first search in a copy is slow
             found = _next_row(walked, entry, False, reverse, stop)
@@ -677,12 +725,19 @@ cdef class TableTransaction:
     def __init__(self, Codec codec not None, frozenset annotated not None, refusal):
         self.codec, self.annotated, self.refusal, self.tables, self.names, self.values = codec, annotated, refusal, {}, [], []
         self.used, self.watches, self.least_room, self.limit = [], [], HELD_BYTES, CallLimit()
-        self.kept, self.unreadable, self.deferred = {}, {}, []
+        self.kept, self.unreadable, self.fallbacks, self.deferred = {}, {}, {}, []
 
-    def use(self, Codec codec not None, bint has_changed):
+    def use(self, Codec codec not None, bint has_changed, dict checks not None):
         self.codec, self.has_changed = codec, has_changed
-        for table in self.tables.values():
+        for name, table in self.tables.items():
             (<BaseTable>table).store.codec = codec
+            (<BaseTable>table).store.check = checks.get(name)
+
+    def refuse(self, str why not None):
+        why += ". Use a node with the release that wrote the value, or replace it with a command"
+        if self.is_open() or self.queries:
+            self.misread = why
+        return VersionRefused(why)
 
     def close(self):
         self.tables, self.names, self.values, self.hidden, self.journal = {}, [], [], None, None
@@ -705,11 +760,13 @@ cdef class TableTransaction:
         if self.thread:
             raise RuntimeError(f"two commands of one {type(machine).__name__} object run at once. Use it on one thread")
         _start_from_attributes(self, machine)
-        self.room = self.least_room
+        self.room, self.misread = self.least_room, None
         self.checksum_before, self.thread = self.checksum() if self.tables else 0, PyThread_get_thread_ident()
         return 0
 
     cpdef int commit(self, machine) except -1:
+        if self.misread is not None:
+            raise VersionRefused(self.misread)
         if self.half_done is not None:
             name, error = self.half_done
             raise RuntimeError(
@@ -748,7 +805,7 @@ cdef class TableTransaction:
 
     cdef int end(self) except -1:
         cdef RowStore store
-        self.thread, self.half_done = 0, None
+        self.thread, self.half_done, self.lacked = 0, None, None
         if self.deferred:       # the next transaction reuses an empty list
             self.deferred = []
         for store in self.used:
@@ -813,6 +870,7 @@ cdef class TableTransaction:
     cdef int begin_query(self, machine) except -1:
         _start_from_attributes(self, machine)
         self.queries += 1
+        self.misread = None
         return 0
 
     cdef int end_query(self, machine) except -1:
@@ -820,6 +878,8 @@ cdef class TableTransaction:
         return self.reset_attributes(machine)
 
     cdef int check_query(self, machine, name) except -1:
+        if self.misread is not None:
+            raise VersionRefused(self.misread)
         if not self.has_attributes(machine):
             raise TypeError(f"the query {name} assigns an attribute. A query runs on one node only, so make it a command")
         return 0
@@ -889,6 +949,9 @@ cdef class TableTransaction:
             if attributes.get(name) is not table:
                 raise TypeError(f"{(<BaseTable>table).store.name} is a table, so it cannot be replaced. It begins empty by itself. "
                                 f"Use self.{name}.clear() and self.{name}.update(...)")
+        for name, data in self.fallbacks.items():
+            if name not in attributes and name in self.names:       # other nodes would show the recorded default
+                attributes[name] = self.codec.read_row(data)
         cdef Py_ssize_t at
         cdef list names = [*attributes], values = [*attributes.values()]
         for at, value in enumerate(values):
@@ -900,6 +963,9 @@ cdef class TableTransaction:
                 raise TypeError(self.refusal(name, value))
             if not is_scalar(value):
                 _check_immutable(self, type(machine).__name__, name, value, old)
+                if self.lacked is not None:
+                    before = self.kept.get(name) or self.codec.encode_row(self.saved().get(name, getattr(type(machine), name, None)))
+                    refuse_reset(self.codec, self.lacked, f"{type(machine).__name__}.{name}", before, self.codec.encode_row(value))
         if self.kept:
             self.kept = _with_hidden(self, type(machine).__name__, attributes)
         self.names, self.values = names, values
@@ -985,13 +1051,14 @@ cdef dict _with_hidden(TableTransaction transaction, owner, dict attributes):
     """Returns the new bytes of the attributes that may have hidden values."""
     cdef dict kept = {}, saved = transaction.saved()
     for name, before in transaction.kept.items():
-        if is_scalar(value := attributes.get(name)):
+        value = attributes.get(name, MISSING)
+        is_same = value is saved.get(name, MISSING)     # an unreadable attribute is missing in both
+        if not is_same and (value is MISSING or is_scalar(value)):
             continue
         try:
-            is_same = value is saved.get(name)
             kept[name] = before if is_same else transaction.codec.replacing(before, transaction.codec.encode_row(value))
         except Unstorable as error:
-            raise TypeError(f"{owner}.{name} {error}") from None
+            raise VersionRefused(f"{owner}.{name} {error}") from None
     return kept
 
 

@@ -1,18 +1,17 @@
-"""Compares the stored names of two releases: which changes are refused, and which depend on the rows (rule 85)."""
+"""Compares the stored names of two releases, and finds the changes that the classes alone rule out (rule 85)."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 from paxos.errors import listed
 from paxos.typed.codec.classes import type_name
-from paxos.typed.codec.type_texts import ANY, TypeOrder
+from paxos.typed.codec.type_texts import TypeOrder
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables.names import (
     ATTRIBUTE,
     ENUM,
     FLAGS,
-    HASHED,
     ITEMS,
     ROOT,
     TYPED_DICT,
@@ -22,7 +21,6 @@ from paxos.typed.tables.names import (
     names_of,
     stored_by_value,
 )
-from paxos.typed.tables.row_codec import Form
 
 
 class Changes:
@@ -58,12 +56,16 @@ class Changes:
         gone = {name: each.sort for name, each in self._old.items() if name not in self._new and each.in_state}
         for name, sort in gone.items():
             if added := [
-                self._titles[each] for each in self._new if each not in self._old and self._new[each].sort == sort
+                self._titles[each] for each in self._new if self._new[each].sort == sort and self._may_be(name, each)
             ]:
                 yield f'If you have renamed {name} to {" or ".join(added)}, write @paxos.stored_as("{name}") above that class'
         for title, old, new in self._pairs():
             if old.sort == new.sort and old.sort in (ENUM, FLAGS) and (rename := _rename(old, new)):
                 yield f"If you have renamed a member, write {rename} above {title}"
+
+    def _may_be(self, gone: str, present: str) -> bool:
+        """A union may already have the new name. The same fields then suggest a rename."""
+        return present not in self._old or self._old[gone].parts.keys() == self._new[present].parts.keys()
 
     def _other_values(self) -> Iterator[str]:
         traits = {trait for each in self._old.values() if each.in_state for trait in each.traits}
@@ -95,49 +97,6 @@ class Changes:
                 elif not self._types.overlaps(was.type, now.type):
                     yield f"{where} is stored as `{was.type}`, and cannot become `{now.type}`. {_another_name(name)}"
 
-    # -- what depends on the rows
-
-    def narrowed_classes(self, forms: Mapping[str, Form]) -> set[str]:
-        """Returns the classes whose stored objects may not fit. ``forms`` are the recorded ones, without the new fields."""
-        found = {*self.validated_fields()}
-        for name in self._old.keys() - {ROOT}:
-            old, new = self._old[name], self._new.get(name)
-            if new is None or self._is_narrowed(old, new, forms.get(name, Form())):
-                found.add(name)
-        return found | (forms.keys() & self._new.keys() - self._old.keys())  # these return from an earlier release
-
-    def validated_fields(self) -> dict[str, list[str]]:
-        """Returns the fields whose annotation is narrower, although their validator lets a command store any type."""
-        found: dict[str, list[str]] = {}
-        for kind in self._old.keys() & self._new.keys() - {ROOT}:
-            for name, now in self._new[kind].parts.items():
-                if now.allows == ANY and not self._types.widens(self._old[kind].parts.get(name, now).type, now.type):
-                    found.setdefault(kind, []).append(now.name)
-        return found
-
-    def _is_narrowed(self, old: StoredClass, new: StoredClass, form: Form) -> bool:
-        if not {*old.traits} <= {*new.traits} or (old.is_open and not new.is_open):
-            return True
-        is_whole = old.sort in (ENUM, FLAGS, TYPED_DICT)
-        # Two keys of a dict may differ only in the field that is gone.
-        if (is_whole or HASHED in new.traits) and not old.parts.keys() <= new.parts.keys():
-            return True
-        for name, now in new.parts.items():
-            if (was := old.parts.get(name)) is None:
-                # Objects may have this name from an earlier release, or as a further attribute.
-                if not now.default or name in form.fields or name in old.retired or old.is_open:
-                    return True
-            elif not self._types.widens(was.allows, now.allows) or (is_whole and was.default not in ("", now.default)):
-                return True
-        return False
-
-    def narrowed_parts(self, classes: set[str]) -> set[str]:
-        """Returns the attributes and tables in which any value may not fit. ``classes`` are the narrowed ones."""
-        old, new = self._old[ROOT].parts, self._new[ROOT].parts
-        if any(self._old[each].sort == TYPED_DICT for each in classes & self._old.keys()):
-            return {*new}  # the bytes of a dict do not show its class
-        return {name for name in new if name not in old or not self._types.widens(old[name].allows, new[name].allows)}
-
 
 def _another_name(name: str) -> str:
     if name == ITEMS:
@@ -151,7 +110,8 @@ def _gone(old: StoredClass, new: StoredClass) -> list[str]:
 
 def _rename(old: StoredClass, new: StoredClass) -> str:
     """Returns the decorator for the names that are gone, if the class has also added names. Pairs only what is unambiguous."""
-    added = [each for name, each in new.parts.items() if name not in (*old.parts, ITEMS)]
+    in_all = [name for name, each in old.parts.items() if not each.may_lack]  # a union may already have the new names
+    added = [each for name, each in new.parts.items() if name not in (*in_all, ITEMS)]
     gone = {name: old.parts[name] for name in _gone(old, new)}
 
     def alike(one: StoredPart, others: list[StoredPart]) -> list[str]:

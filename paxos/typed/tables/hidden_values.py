@@ -1,4 +1,4 @@
-"""Keeps the fields that the class in force lacks, when a command changes their row (rule 85).
+"""Keeps the fields that a class lacks, when a command changes their row (rule 85).
 
 The outermost object keeps them, as after an UPDATE in SQL. An object further down has no key. So it keeps them only while it is
 unchanged and in its place. Otherwise its retired values go with it, and any other value refuses the write.
@@ -11,7 +11,7 @@ from typing import Any
 
 from paxos.typed.codec._values import Codec
 from paxos.typed.codec.class_codec import stands_for
-from paxos.typed.codec.errors import Unstorable
+from paxos.typed.codec.errors import Malformed, Unstorable
 from paxos.typed.codec.texts import parts_of
 
 
@@ -44,7 +44,12 @@ class HiddenValues:
 
     def _rewritten(self, data: bytes) -> bytes:
         """The class may write an unchanged object with other bytes, for example with a filler."""
-        return self._codec.encode_row(self._codec.decode_row(data))
+        try:
+            return self._codec.encode_row(self._codec.decode_row(data))
+        except (Malformed, Unstorable):
+            raise Unstorable(
+                None, "has values that this code can neither read nor keep. Use the release that wrote them"
+            ) from None
 
     def _take(self, part: Any) -> dict[str, object]:
         own, hidden = vars(part), self._hidden[type(part)]

@@ -1,0 +1,163 @@
+"""Finds the stored values that another class may have written, and that this class cannot hold (rule 85)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from paxos.typed.codec._shapes import ABSENT, Shape, row_misfit
+from paxos.typed.codec._values import NO_VALUE
+from paxos.typed.codec.class_codec import stands_for
+from paxos.typed.codec.classes import EXTRA, describe, type_name
+from paxos.typed.codec.errors import Malformed, Unstorable
+from paxos.typed.codec.texts import path_text, path_to, with_class
+from paxos.typed.codec.type_texts import ANY, TypeOrder, unusual_names
+from paxos.typed.declarations import rules_of
+from paxos.typed.tables.declared import row_hint
+from paxos.typed.tables.names import ENUM, FLAGS, HASHED, ITEMS, ROOT, TYPED_DICT, Names, names_of, shapes_of
+from paxos.typed.tables.row_codec import RowCodec, class_id
+
+
+class RowCheck:
+    """Checks the values of one attribute or table.
+
+    Only bytes with one of the ``marks`` need the check. If the ``shape`` ``sees_all`` parts of a value, it decides alone.
+    """
+
+    def __init__(self, narrowing: Narrowing, shape: Shape, marks: tuple[bytes, ...], sees_all: bool) -> None:
+        self._narrowing, self.shape, self.marks, self.sees_all = narrowing, shape, marks, sees_all
+        #: A write must not replace a row with one of these marks unchecked, because it could not keep the unknown fields.
+        self.marks_of_unknown = narrowing.marks_of_unknown
+
+    def may_misfit(self, data: bytes) -> bool:
+        return any(map(data.__contains__, self.marks))
+
+    def misfit(self, data: bytes) -> str:
+        """Returns the path to a part that does not fit, and the reason. Returns an empty text if the value fits."""
+        if not self.may_misfit(data):
+            return ""
+        codec, objects = self._narrowing.codec, list[object]()
+        try:
+            row = codec.decode_row(data, objects)
+            found = row_misfit(self.shape, row)
+            if found is None and self.sees_all:
+                return ""
+            codec.encode_row(row)  # finds the stand-ins
+        except Malformed as error:
+            return f" cannot be read: {error}"
+        except Unstorable as error:
+            name = stands_for(error.value)
+            return path_to(error.value, row) + (f" needs {name}, which this code lacks" if name else f" {error}")
+        if found is not None:
+            return _reason(found)
+        for each in objects:  # the shape does not look into Any
+            if why := self._narrowing.object_misfit(each):
+                return path_to(each, row) + why
+        return ""
+
+
+class Narrowing:
+    """The ways in which the class ``owner`` allows less than a ``union`` that includes it."""
+
+    def __init__(self, union: Names, owner: type, codec: RowCodec) -> None:
+        stored = rules_of(owner).stored
+        self._union, self._own, self._owner, self.codec = union, names_of(owner), owner, codec
+        self._types, self._shapes = TypeOrder([*stored.classes, *stored.fields]), shapes_of(owner)
+        in_state = [name for name, each in union.items() if name != ROOT and each.in_state]
+        known = [name for name in in_state if name in self._own]
+        self._unknown = [name for name in in_state if name not in self._own and union[name].sort != TYPED_DICT]
+        self._validated = {name: [*self._validated_fields(name)] for name in known}
+        self._narrowed = [name for name in known if self._validated[name] or self._is_narrowed(name)]
+        marks = [*map(class_id, self._unknown + self._narrowed)]
+        for name in known:
+            if union[name].sort == ENUM:
+                marks += [member.encode() for member in self._lacking(name)]
+        self._marks = codec.with_defaults(marks)
+        self.marks_of_unknown = codec.with_defaults(map(class_id, self._unknown))
+        if any(union[name].sort == TYPED_DICT for name in self._narrowed):
+            self._marks = self.marks_of_unknown = (b"",)  # the bytes of a dict do not show its class
+
+    def _lacking(self, kind: str) -> list[str]:
+        return [name for name in self._union[kind].parts if name not in self._own[kind].parts]
+
+    def _validated_fields(self, kind: str) -> Iterator[str]:
+        """Yields the fields whose annotation is narrower, although their validator lets a command store any type."""
+        for name, own in self._own[kind].parts.items():
+            if own.allows == ANY and not self._types.widens(self._union[kind].parts[name].type, own.type):
+                yield own.name
+
+    def _is_narrowed(self, kind: str) -> bool:
+        union, own, lacking = self._union[kind], self._own[kind], self._lacking(kind)
+        if union.traits != own.traits or union.is_open != own.is_open:
+            return True
+        if lacking and HASHED in own.traits:  # two keys of a dict may differ only in a hidden field
+            return True
+        if own.sort in (FLAGS, TYPED_DICT) and any(name not in own.retired for name in lacking):
+            return True
+        for name, part in own.parts.items():
+            if not self._types.widens(union.parts[name].allows, part.allows):
+                return True
+            # An open class that lacks the field may have stored any value under its name.
+            if union.parts[name].may_lack and (union.is_open or not (part.default or self._has_default(kind, name))):
+                return True
+        return False
+
+    def _has_default(self, kind: str, name: str) -> bool:
+        form = self.codec.forms.get(kind)
+        return form is not None and (form.fields | form.fillers).get(name) not in (None, NO_VALUE)
+
+    def checks(self) -> dict[str, RowCheck]:
+        """Returns a check for each attribute and table that needs one, by its name in the code."""
+        checks = {}
+        for stored, part in self._own[ROOT].parts.items():
+            is_narrower = not self._types.widens(self._union[ROOT].parts[stored].allows, part.allows)
+            marks = (b"",) if is_narrower else self._marks
+            if marks and stored != ITEMS:
+                checks[part.name] = RowCheck(self, self._shape(part.name), marks, self._sees_all(part.allows))
+        return checks
+
+    def _shape(self, name: str) -> Shape:
+        hint = rules_of(self._owner).hints[name]
+        if name in describe(self._owner).tables:
+            return self._shapes.shape(row_hint(hint))
+        shape = self._shapes.shape(hint)
+        return self._shapes.or_none(shape) if getattr(self._owner, name, ABSENT) is None else shape
+
+    def _sees_all(self, text: str) -> bool:
+        """Whether a type leaves no room for a part that its shape does not check, as Any would."""
+        forms = self.codec.forms
+        if any(name in forms and forms[name].base for name in self._unknown + self._narrowed):
+            return False  # such an object passes for its built-in base
+        abstract = {type_name(kind) for kind, _ in rules_of(self._owner).stored.abstract}
+        names = [*unusual_names(text)]
+        for name in names:  # the list grows
+            own = self._own.get(name)
+            if own is None or own.is_open or name in abstract or (name in forms and forms[name].base):
+                return False
+            found = [subclass for subclass, each in self._own.items() if name in each.traits]
+            if own.sort not in (ENUM, FLAGS):
+                found += [each for part in own.parts.values() for each in unusual_names(part.allows)]
+            names += sorted({*found}.difference(names))
+        return True
+
+    def object_misfit(self, value: Any) -> str:
+        """Like :meth:`RowCheck.misfit`, for an object in any place."""
+        kind: type = type(value)
+        if type_name(kind) not in self._narrowed:
+            return ""
+        if (found := self._shapes.object_misfit(value)) is not None:
+            return _reason(found)
+        for name in self._validated[type_name(kind)]:
+            if (found := row_misfit(self._shapes.annotated(kind, name), getattr(value, name, ABSENT))) is not None:
+                return f".{name}{_reason(found)}"
+        if hasattr(kind, EXTRA) and (both := describe(kind).fields.keys() & (getattr(value, EXTRA, None) or ())):
+            return f" has the extra {min(both)}, which a field of that name would hide"
+        return ""
+
+
+def _reason(found: Any) -> str:
+    if found.expected is None:
+        return f"{path_text(found.path)} is not a field of {type(found.value).__name__}"
+    if found.value is ABSENT:
+        return f"{path_text(found.path)} is missing, and the field has no constant default"
+    return f"{path_text(found.path)} is {with_class(found.value)}, but must be {found.expected}"

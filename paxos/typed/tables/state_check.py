@@ -1,0 +1,97 @@
+"""Checks in pages that a class can hold all values of a group, before it leads there for the first time (rule 85)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from paxos.typed.codec.errors import Malformed, MissingResource
+from paxos.typed.codec.stored_names import stored_name
+from paxos.typed.declarations import rules_of
+from paxos.typed.tables._keys import decode_key
+from paxos.typed.tables._rows import Rows
+from paxos.typed.tables.applied import AppliedState
+from paxos.typed.tables.attributes import attribute_misfit, attribute_names, defaults_of
+from paxos.typed.tables.binding import row_shapes
+from paxos.typed.tables.changes import Changes
+from paxos.typed.tables.declared import key_hint, key_type
+from paxos.typed.tables.enum_keys import KeyEnum, keeps_keys, with_enums
+from paxos.typed.tables.stored import NO_STATE, Stored, StoredState
+from paxos.typed.tables.view import view_of
+
+_PAGE_BYTES: Final = 64 << 10
+_ROW_OVERHEAD_BYTES: Final = 100
+#: Writers may be faster than the check. A row that it misses still refuses each call that reads it.
+_MOST_PASSES: Final = 4
+
+
+def check_rows(applied: AppliedState, owner: type) -> Iterator[None]:
+    """Yields after each page; commits may be applied then. Raises TypeError if a stored value does not fit the class."""
+    earlier = NO_STATE
+    for _ in range(_MOST_PASSES):
+        state, checksum = applied.pinned(), applied.checksum()
+        try:
+            yield from StateCheck(owner, state).pages(earlier)
+        except MissingResource as error:
+            raise TypeError(f"this node cannot read a value of {owner.__name__}: {error}") from None
+        if applied.checksum() == checksum:
+            return
+        earlier = state
+
+
+class StateCheck:
+    """One pass over a pinned ``state`` for the class ``owner``."""
+
+    def __init__(self, owner: type, state: StoredState) -> None:
+        self._owner, self._state, self._view = owner, state, view_of(owner, state.recorded)
+
+    def pages(self, earlier: StoredState) -> Iterator[None]:
+        """Checks the attributes, and the rows that differ from an ``earlier`` state."""
+        owner, state = self._owner, self._state
+        values = defaults_of(owner, self._view) | state.defaults | state.assigned
+        for stored in attribute_names(owner):
+            if why := attribute_misfit(owner, self._view, stored, values.get(stored)):
+                raise self._refusal(why)
+        for name in row_shapes(owner):
+            stored = stored_name(owner, name)
+            if stored in state.tables:
+                checked = earlier.tables[stored].rows if stored in earlier.tables else Rows()
+                yield from self._table(name, state.tables[stored], checked)
+
+    def _table(self, name: str, table: Stored, checked: Rows) -> Iterator[None]:
+        check, own_keys = self._view.checks.get(name), key_type(key_hint(rules_of(self._owner).hints[name]))
+        lacks_members = not keeps_keys(table.key_type, own_keys)
+        if check is None and not lacks_members:
+            return
+        count, example, size = 0, "", 0
+        for key, data in table.rows.changes_since(checked):
+            if size >= _PAGE_BYTES:
+                size = 0
+                yield
+            size += _ROW_OVERHEAD_BYTES + len(data or b"")
+            if data is None:
+                continue
+            why = "" if check is None else check.misfit(data)
+            if lacks_members and not _is_key(own_keys, key):
+                why = " has a key with a member that this code lacks"
+            if why:
+                count += 1
+                example = example or f"[{decode_key(with_enums(table.key_type, KeyEnum.with_texts), key)!r:.500}]{why}"
+        if count:
+            title = f"{self._owner.__name__}.{name}"
+            raise self._refusal(
+                f"{count:,} of {table.rows.count:,} rows of {title} would not fit. For example, {title}{example}"
+            )
+
+    def _refusal(self, why: str) -> TypeError:
+        advice = Changes(self._view.names, self._owner).renames()
+        way_out = "Correct or delete the data with a command first, or let the class allow them"
+        return TypeError(". ".join([why, *advice, way_out]))
+
+
+def _is_key(keys: object, data: bytes) -> bool:
+    try:
+        decode_key(keys, data)
+    except Malformed:
+        return False
+    return True
