@@ -38,7 +38,8 @@ from paxos.typed.tables._transaction import TRANSACTIONS, TableTransaction
 from paxos.typed.tables.applied import AppliedState
 from paxos.typed.tables.binding import bind
 from paxos.typed.tables.declared import check_state
-from paxos.typed.tables.loading import load, scans_rows
+from paxos.typed.tables.loading import load_alone
+from paxos.typed.tables.state_check import check_rows
 from paxos.typed.tables.stored import StoredState, held_by, stores_in
 
 M = TypeVar("M", bound=StateMachine)
@@ -198,7 +199,9 @@ class Replicated(StateMachine):
             return
         (state := AppliedState()).restore(reader)
         try:
-            load(self, state.pinned())
+            for _ in check_rows(state, type(self)):
+                pass
+            load_alone(self, state.pinned())
         except (TypeError, Malformed, OverflowError, RecursionError) as error:  # all but the first need forged bytes
             raise ValueError(f"the state in the checkpoint does not fit {type(self).__name__}: {error}") from None
 
@@ -361,7 +364,7 @@ def serve_with(root: StateMachine, kind: type | None) -> None:
 def reads_rows(root: StateMachine, kind: type) -> bool:
     """Whether a switch to ``kind`` may take long."""
     try:
-        return scans_rows(_empty_object(kind), applied_state(root).pinned())
+        return False
     except TypeError:
         return False  # the class is refused by its types alone
 

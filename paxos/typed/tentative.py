@@ -13,9 +13,10 @@ from paxos.typed.declarations import rules_of
 from paxos.typed.replicated import applied_state, first_state, object_beside, unknown_command
 from paxos.typed.tables._journal import Journal
 from paxos.typed.tables._transaction import TRANSACTIONS
+from paxos.typed.tables.attributes import attribute_names
 from paxos.typed.tables.chores import do_page
-from paxos.typed.tables.loading import attribute_names, load
-from paxos.typed.tables.stored import StoredState, held_by
+from paxos.typed.tables.loading import load
+from paxos.typed.tables.stored import StoredState
 
 #: The limits for the changes, events and outcomes of one call, and of all calls of a commit.
 MOST_CALL_BYTES: Final = 64 << 20
@@ -27,7 +28,7 @@ class Tentative:
 
     If there is no state yet, the first changes are those of ``__init__``, and record the class under its ``checksum``.
     Without a ``kind`` it runs no code, and serves only for layouts and chores.
-    Raises TypeError if the data do not fit the class. ``failed(what, error)`` gets each undeclared exception of a command.
+    Raises TypeError if the layout lacks the class. ``failed(what, error)`` gets each undeclared exception of a command.
 
     See :class:`CommandRunner` for ``run``, ``wake`` and ``ask``, and :class:`Journal` for the other methods.
     """
@@ -46,8 +47,8 @@ class Tentative:
             self._begin(applied, {}, others)
             return
         self.machine = object_beside(root, kind, context)
-        load(self.machine, applied if applied.recorded else first_state(root, kind))
-        own, transaction = held_by(self.machine), TRANSACTIONS[id(self.machine)]
+        own = load(self.machine, applied if applied.recorded else first_state(root, kind))
+        transaction = TRANSACTIONS[id(self.machine)]
         if not applied.recorded:
             own = own._replace(classes={checksum: own.classes[""]})
         self._begin(own, {name: stored.encode() for stored, name in attribute_names(kind).items()}, others)

@@ -7,7 +7,19 @@ from typing import Any
 from paxos.machine.context import Context
 from paxos.typed.events import event_value
 from paxos.typed.replicated import applied_state, join_node, serve_with
+from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tentative import Tentative
+
+
+def record_class(root: Any, kind: Any) -> bytes:
+    """Adds a class to the layout, and fills its indexes. Returns the changes, which it has applied."""
+    applied, tentative = applied_state(root), Tentative(root, None, Context(), print)
+    if (layout := extended_layout(applied.pinned(), kind, "")) is not None:
+        tentative.lay_out(layout)
+    while tentative.has_chores:
+        tentative.do_chores()
+    applied.apply_changes(changes := tentative.take(), print)
+    return changes
 
 
 class LoneLeader:
@@ -23,9 +35,10 @@ class LoneLeader:
     def lead(self, kind: Any) -> bytes:
         """Makes a new tentative state, as after an election or for an upgrade. Returns the changes that this needs."""
         failures = self.failures
+        changes = record_class(self.root, kind) if self.applied.has_layout else b""
         self.tentative = Tentative(self.root, kind, self.context, lambda what, _: failures.append(what))
         self.kind = kind
-        return self.commit()
+        return changes + self.commit()
 
     def commit(self) -> bytes:
         self.changes = self.tentative.take()

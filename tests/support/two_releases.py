@@ -10,10 +10,14 @@ import types
 from typing import Any
 
 from lone_leader import LoneLeader
-from paxos.typed.replicated import _empty_object, join_node
+from paxos.typed.replicated import _empty_object, applied_state, join_node
 from paxos.typed.tables._transaction import TRANSACTIONS
+from paxos.typed.tables.applied import AppliedState
 from paxos.typed.tables.changes import Changes
+from paxos.typed.tables.loading import extended_layout, load_alone
 from paxos.typed.tables.names import names_of
+from paxos.typed.tables.state_check import check_rows
+from paxos.typed.tables.view import view_of
 
 HEAD = """
 from __future__ import annotations
@@ -79,8 +83,7 @@ def moved(machine: Any, kind: Any) -> Any:
     root.restore(io.BytesIO(before.getvalue()))
     leader = LoneLeader(root)
     assert leader.lead(kind) == b"", "the next leader has nothing left to change"
-    leader.applied.snapshot(after := io.BytesIO())()
-    new.restore(io.BytesIO(after.getvalue()))
+    load_alone(new, leader.applied.pinned())
     assert new.digest() == root.digest()
     return new
 
@@ -88,4 +91,12 @@ def moved(machine: Any, kind: Any) -> Any:
 def upgraded(machine: Any, kind: Any) -> Any:
     """Like :func:`moved`, but with the rules for a new release. A rollback needs none of them."""
     Changes(names_of(type(machine)), kind).check_release()
+    state = applied_state(machine).pinned()
+    layout = extended_layout(state, kind, "") or state.layout()
+    list(check_rows(AppliedState(state.laid_out(layout)), kind))
     return moved(machine, kind)
+
+
+def reads_rows(machine: Any, kind: Any) -> bool:
+    """Whether a class would have to check the values of this state."""
+    return bool(view_of(kind, applied_state(machine).pinned().recorded).checks)

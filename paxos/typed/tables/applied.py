@@ -13,7 +13,8 @@ from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMach
 from paxos.typed.state import next_piece, write_pieces
 from paxos.typed.tables._journal import ATTRIBUTES, Sections, split_changes
 from paxos.typed.tables._rows import Rows
-from paxos.typed.tables.loading import ShownAttributes, show
+from paxos.typed.tables.attributes import Attributes
+from paxos.typed.tables.loading import show
 from paxos.typed.tables.stored import INDEX_MARK, NO_STATE, StoredState, read_state, write_state
 
 _FORMAT: Final = 5  # of the snapshots
@@ -50,7 +51,7 @@ class AppliedState(Sections, StateMachine):
 
     def show_in(self, view: object | None) -> None:
         """Lets an object share the rows and follow the attributes, until the next layout or restore. Raises TypeError."""
-        self._shown: ShownAttributes | None = None if view is None else show(view, self._present())
+        self._shown: Attributes | None = None if view is None else show(view, self._present())
         self.is_shown = view is not None
 
     # -- apply_changes() calls these methods

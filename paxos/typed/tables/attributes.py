@@ -13,6 +13,7 @@ from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.names import ROOT
+from paxos.typed.tables.row_codec import RowCodec
 from paxos.typed.tables.view import View
 
 
@@ -22,13 +23,13 @@ def attribute_names(owner: type) -> dict[str, str]:
     return {stored_name(owner, name): name for name in rules_of(owner).hints if name not in describe(owner).tables}
 
 
-def defaults_of(owner: type, view: View) -> dict[str, bytes]:
+def defaults_of(owner: type, codec: RowCodec) -> dict[str, bytes]:
     """Returns the constant defaults of the attributes of a class, by stored name."""
     defaults, makers = {}, describe(owner).defaults
     for stored, name in attribute_names(owner).items():
         if name in makers:
             with contextlib.suppress(Unstorable):  # such a default is a placeholder, which __init__ replaces
-                defaults[stored] = view.codec.encode_row(makers[name]())
+                defaults[stored] = codec.encode_row(getattr(owner, name) if hasattr(owner, name) else makers[name]())
     return defaults
 
 
@@ -62,19 +63,23 @@ class Attributes:
         except Exception as error:  # for example, this host lacks a time zone
             self._withhold(name, f"this node cannot read {self._owner.__name__}.{name}: {error_text(error)}")
 
-    def load(self, assigned: dict[str, bytes]) -> None:
+    def load(self, machine: object, assigned: dict[str, bytes]) -> None:
         """Sets all attributes of an object that will run commands. Raises Malformed and MissingResource."""
-        owner, transaction = self._owner, self._transaction
-        own_defaults = defaults_of(owner, self._view)
-        transaction.kept, transaction.fallbacks = {}, {}
+        codec, transaction = self._view.codec, self._transaction
+        own_defaults, kept, fallbacks = defaults_of(self._owner, codec), {}, {}
         for stored, name in self._names.items():
             first = self._defaults.get(stored)
-            is_in_class = hasattr(owner, name) and own_defaults.get(stored) == first
-            self._set(stored, name, assigned.get(stored, first))
+            self._set(stored, name, data := assigned.get(stored, first))
+            is_in_class = hasattr(self._owner, name) and own_defaults.get(stored) == first
             if is_in_class and stored not in assigned:
                 self._own.pop(name, None)
             if first is not None and not is_in_class:
-                transaction.fallbacks[name] = own_defaults.get(stored, first)
+                fallbacks[name] = own_defaults.get(stored, first)
+            if data is not None and any(mark in data for mark in codec.hiding):
+                kept[name] = data
+        transaction.kept, transaction.fallbacks = {}, {}
+        transaction.accept_attributes(machine)
+        transaction.kept, transaction.fallbacks = kept, fallbacks
 
     def _set(self, stored: str, name: str, data: bytes | None) -> None:
         if self._view.has_changed and (why := attribute_misfit(self._owner, self._view, stored, data)):

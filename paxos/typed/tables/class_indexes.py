@@ -16,7 +16,7 @@ from paxos.typed.tables._entries import Entries
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.declared import indexes_of, key_hint, key_type, row_classes
-from paxos.typed.tables.enum_keys import with_enums
+from paxos.typed.tables.enum_keys import with_enums, with_members
 from paxos.typed.tables.index import IndexSpec
 from paxos.typed.tables.index_keeper import IndexKeeper
 from paxos.typed.tables.key_values import key_values_of, may_hold
@@ -69,8 +69,11 @@ def _key_types(owner: type) -> dict[str, object]:
 
 def with_class(state: StoredState, owner: type, checksum: str) -> StoredState:
     """Returns a state with the same rows, and with the tables and indexes of a class. The new ones are empty."""
-    tables = {name: Stored(keys, Rows()) for name, keys in _key_types(owner).items()}
-    state = state._replace(tables=tables | state.tables, key_values=declared_by(owner)[1] | state.key_values)
+    tables = dict(state.tables)
+    for name, keys in _key_types(owner).items():
+        table = tables.get(name, Stored(keys, Rows()))
+        tables[name] = table._replace(key_type=with_members(table.key_type, keys))
+    state = state._replace(tables=tables, key_values=declared_by(owner)[1] | state.key_values)
     return state.with_indexes(state.classes | {checksum: _indexes_in(state, owner)})
 
 

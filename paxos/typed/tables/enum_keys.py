@@ -36,6 +36,15 @@ def with_enums(key_type: Any, change: Callable[[KeyEnum], object]) -> Any:
     return change(key_type) if isinstance(key_type, KeyEnum) else key_type
 
 
+def with_members(stored: Any, own: Any) -> Any:
+    """Returns a stored key type that also has the members of an equal one."""
+    if stored != own or isinstance(stored, int):
+        return stored
+    if isinstance(stored, KeyEnum):
+        return KeyEnum(stored.name, stored.by_name | own.by_name)
+    return [*map(with_members, stored, own)]
+
+
 def keeps_keys(old: Any, new: Any) -> bool:
     """Whether each key of one key type has the same bytes in another. A member may have gone, or have become an alias."""
     if old == new and isinstance(old, KeyEnum):

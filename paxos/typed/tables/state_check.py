@@ -48,7 +48,7 @@ class StateCheck:
     def pages(self, earlier: StoredState) -> Iterator[None]:
         """Checks the attributes, and the rows that differ from an ``earlier`` state."""
         owner, state = self._owner, self._state
-        values = defaults_of(owner, self._view) | state.defaults | state.assigned
+        values = defaults_of(owner, self._view.codec) | state.defaults | state.assigned
         for stored in attribute_names(owner):
             if why := attribute_misfit(owner, self._view, stored, values.get(stored)):
                 raise self._refusal(why)

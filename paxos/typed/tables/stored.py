@@ -9,12 +9,11 @@ import msgspec
 
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.errors import Unstorable
-from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.codec.texts import path_to
-from paxos.typed.declarations import rules_of
 from paxos.typed.tables._journal import ATTRIBUTES
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS, RowStore, store_of
+from paxos.typed.tables.attributes import attribute_names, defaults_of
 from paxos.typed.tables.enum_keys import read_key_type, written_key_type
 from paxos.typed.tables.stored_index import LACKING, IndexDefinition, IndexState, StoredIndex, read_definition
 from paxos.typed.tables.table import Table
@@ -74,7 +73,7 @@ class StoredState(NamedTuple):
     """The schema; see :mod:`paxos.typed.tables.view`."""
     assigned: dict[str, bytes]
     defaults: dict[str, bytes]
-    """The values in the class, which count for the attributes that are not assigned. A later class may have others."""
+    """The first default of each attribute, which counts while it is not assigned. A later class may have another."""
     tables: dict[str, Stored]
     classes: dict[str, dict[str, bytes]]
     """For the checksum of each class: its indexes by their names in the code. An object without a node has the checksum ""."""
@@ -255,25 +254,26 @@ def held_by(machine: object) -> StoredState:
     """Returns the state of an object, with the very rows that its commands change. Raises TypeError."""
     owner: type = type(machine)
     transaction = TRANSACTIONS[id(machine)]
-    hidden, names = transaction.hidden, [each for each in rules_of(owner).hints if each not in transaction.tables]
+    loaded = transaction.hidden
+    assigned, defaults = dict(loaded.assigned), defaults_of(owner, transaction.codec) | loaded.defaults
 
-    def encoded(name: str, value: object) -> bytes:
+    def encoded(name: str) -> bytes:
         try:
-            return transaction.codec.encode_row(value)
+            return transaction.kept.get(name) or transaction.codec.encode_row(getattr(machine, name))
         except Unstorable as error:
-            raise TypeError(f"{owner.__name__}.{name}{path_to(error.value, value)} {error}") from None
+            raise TypeError(f"{owner.__name__}.{name}{path_to(error.value, getattr(machine, name))} {error}") from None
 
-    assigned, defaults = {}, {}
-    for name in names:
+    for stored, name in attribute_names(owner).items():
         if name in vars(machine):
-            assigned[stored_name(owner, name)] = transaction.kept.get(name) or encoded(name, vars(machine)[name])
-        if name in describe(owner).defaults and hasattr(owner, name):
-            try:
-                defaults[stored_name(owner, name)] = encoded(name, getattr(owner, name))
-            except TypeError:
-                if name not in vars(machine):  # otherwise the default is only a placeholder
-                    raise
-    return hidden._replace(assigned=assigned | hidden.assigned, defaults=defaults | hidden.defaults)
+            data = encoded(name)
+            is_recorded_default = name in transaction.fallbacks and stored not in assigned and data == defaults[stored]
+            if not is_recorded_default:
+                assigned[stored] = data
+        elif name not in transaction.unreadable:
+            assigned.pop(stored, None)
+            if name in describe(owner).defaults and hasattr(owner, name) and stored not in defaults:
+                encoded(name)  # says why the default cannot be stored
+    return loaded._replace(assigned=assigned, defaults=defaults)
 
 
 def write_state(state: StoredState, write: Callable[[Iterable[bytes]], object]) -> None:

@@ -6,9 +6,8 @@ from typing import Any
 
 import pytest
 
-from paxos.typed.replicated import reads_rows, serving
 from paxos.typed.tables.stored import held_by
-from tests.support.two_releases import FROZEN, MUTABLE, machine_text, module, moved, releases, upgraded
+from tests.support.two_releases import FROZEN, MUTABLE, machine_text, module, moved, reads_rows, releases, upgraded
 
 TYPES = """
 class Color(enum.Enum):
@@ -194,7 +193,6 @@ def test_a_unique_index_counts_its_duplicates() -> None:
     machine, new = pair(
         "@dataclass\nclass A: x: str | None", body, "self.t.update(enumerate(map(A, [*'abbccc', None, None])))"
     )
-    assert reads_rows(machine, new)
     with pytest.raises(TypeError, match=r"5 of 8 rows of M\.t have a duplicate\. .*M\.t\[1\] and M\.t\[2\]"):
         upgraded(machine, new)
 
@@ -250,10 +248,10 @@ def test_a_name_keeps_its_type_while_it_is_hidden(place: str) -> None:
     machine = release("x: int = 0")()
     machine = moved(machine, release("..."))
     machine = upgraded(machine, release("y: int = 0"))
-    before = serving(machine)
+    before = held_by(machine).layout()
     with pytest.raises(TypeError, match="x is stored as `int`, and cannot become `str`"):
         upgraded(machine, release("y: int = 0; x: str = ''"))
-    assert serving(machine) is before
+    assert held_by(machine).layout() == before
 
 
 def test_values_that_return_are_checked() -> None:

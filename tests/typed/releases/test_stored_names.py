@@ -9,8 +9,7 @@ import pytest
 
 import paxos
 from paxos.testing import SimCluster
-from paxos.typed.replicated import reads_rows
-from tests.support.two_releases import FROZEN, MUTABLE, machine_text, module, modules, releases, upgraded
+from tests.support.two_releases import FROZEN, MUTABLE, machine_text, module, modules, reads_rows, releases, upgraded
 
 RENAMED = """
 «→@paxos.stored_as("Color", SCARLET="RED")»
