@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import re
 import functools
 import io
 import random
+import re
 from typing import Any
 
 import pytest
@@ -107,7 +107,11 @@ RELEASES = [
     ("name: str; size: int; price: float = 1.0", {"a": "size name", "b": "price"}, "A = 1; B = 2"),
     ("name: str; code: int | None = None; rank: Rank = Rank.B", {"unique": "code", "a": "rank"}, "A = 1; B = 2; C = 0"),
     ("name: str; size: int | None = 7; at: datetime.datetime | None = None", {"a": "at size"}, "A = 1; B = 2"),
-    ("name: str; size: int; code: int | None = None; rank: Rank = Rank.A", {"a": "size name", "b": "rank"}, "A = 1; B = 5"),
+    (
+        "name: str; size: int; code: int | None = None; rank: Rank = Rank.A",
+        {"a": "size name", "b": "rank"},
+        "A = 1; B = 5",
+    ),
     ("name: str; size: int; at: datetime.datetime | None = None", {"unique": "name size", "a": "at"}, "A = 1; B = 2"),
 ]
 VALUES = {
@@ -125,7 +129,10 @@ KEYS = ["", *"abcdefgh"]
 def classes() -> dict[Any, tuple[list[str], dict[str, str]]]:
     found = {}
     for fields, indexes, members in RELEASES:
-        body = [f"{name} = paxos.Index('rows', *{each.split()}, unique={name == 'unique'})" for name, each in indexes.items()]
+        body = [
+            f"{name} = paxos.Index('rows', *{each.split()}, unique={name == 'unique'})"
+            for name, each in indexes.items()
+        ]
         text = source(fields, "; ".join(["best: Rank = Rank.A", *body]), f"class Rank(enum.IntEnum): {members}", "str")
         found[module(text)["M"]] = [each.split(":")[0] for each in fields.split("; ")], indexes
     return found
@@ -150,7 +157,11 @@ def content(state: StoredState) -> dict[bytes, object]:
     found: dict[bytes, object] = {}
     for name, index in state.tables["rows"].indexes.items():
         index.notes.swap(LACKING, None)
-        found[name] = [*Stored(None, index.entries).encoded()], index.entries.zones, [*Stored(None, index.notes).encoded()]
+        found[name] = (
+            [*Stored(None, index.entries).encoded()],
+            index.entries.zones,
+            [*Stored(None, index.notes).encoded()],
+        )
     return found
 
 
@@ -217,7 +228,9 @@ def test_leaders_take_turns_and_each_index_equals_a_fresh_one(seeds: range, monk
             seen["refusal"] += found.is_refused
             if found.is_complete:
                 check_sorts(group.view(kind), classes()[kind][1])
-    assert all(seen[each] for each in ("write", "write while filling", "DuplicateKey", "VersionRefused", "refusal")), seen
+    assert all(seen[each] for each in ("write", "write while filling", "DuplicateKey", "VersionRefused", "refusal")), (
+        seen
+    )
 
 
 # -- single cases
