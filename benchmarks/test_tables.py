@@ -112,9 +112,6 @@ def test_longest_pause(report: Report, tmp_path: Path, tiny: bool) -> None:
     rows, between_checkpoints = (1000, 1000) if tiny else (5_000_000, 1_000_000)
     code = shutil.copytree(Path(shops.__file__).parent, tmp_path / "code/harness")
 
-    def freeze() -> None:
-        subprocess.run([sys.executable, "-m", "paxos", "freeze", "harness.shops:Shop"], cwd=code.parent, check=True)
-
     def measure() -> dict[str, float]:
         with Nodes(tmp_path / "nodes", shops.Shop, checkout=code.parent) as nodes:
             nodes.call_at(nodes.members, shops.watch_loop)
@@ -125,16 +122,39 @@ def test_longest_pause(report: Report, tmp_path: Path, tiny: bool) -> None:
                     nodes.call_at(nodes.members, shops.admin, action="checkpoint")
             pauses = [*nodes.call_at(nodes.members, shops.longest_pause).values()]
             source = code / "shops.py"
-            source.write_text(source.read_text().replace("# the upgrade adds a field here", "\n    note: str = ''"))
-            freeze()
+            source.write_text(source.read_text().replace("# a release adds a field here", "\n    note: str = ''"))
             for node in nodes.members.values():
                 node.close()
                 node.start()
-            nodes.call_at(nodes.members, shops.watch_loop)
-            assert nodes.members[1].call(shops.admin, action="upgrade", timeout=CALL_LIMIT_SECONDS) == 2
+                node.call(shops.watch_loop)
             nodes.call_at(nodes.members, shops.admin, action="checkpoint")
             pauses += nodes.call_at(nodes.members, shops.longest_pause).values()
         return {f"{clock}_s": max(each[clock] for each in pauses) for clock in ("cpu", "wall")}
 
-    freeze()
     report_medians(report, "cpu_s", [measure()])
+
+
+def test_new_index(report: Report, tmp_path: Path, tiny: bool) -> None:
+    """The longest wait of a write while one node brings an index of a million rows, and takes it away again. Goal: 200 ms.
+
+    Each write moves an entry. The figures include the restarts of that node, and the changes of the leader.
+    """
+    rows = 1000 if tiny else 1_000_000
+    source = shutil.copytree(Path(shops.__file__).parent, tmp_path / "code/harness") / "shops.py"
+    plain = source.read_text()
+    indexed = plain.replace("# a release adds an index here", "\n    by_stock = paxos.Index('products', 'stock', 'customer')")
+    figures = {}
+    with Nodes(tmp_path / "nodes", shops.Shop, checkout=tmp_path / "code") as nodes:
+        writer, canary = nodes.members[nodes.leader()], nodes.members[nodes.follower()]
+        writer.call(shops.grow, rows=rows)
+        nodes.call_at(nodes.members, shops.admin, action="checkpoint")
+        for name, text, classes in ("build", indexed, 2), ("removal", plain, 1):
+            source.write_text(text)
+            writer.call(shops.begin_writes, rows=rows)
+            canary.close()
+            canary.start()
+            waits = writer.call(shops.end_writes, classes=classes)
+            figures[f"{name}_s"] = sum(waits)
+            figures[f"{name}_p50_ms"] = statistics.median(waits) * 1000
+            figures[f"{name}_longest_ms"] = max(waits) * 1000
+    report_medians(report, "build_s", [figures])

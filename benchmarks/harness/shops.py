@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any
 
 import paxos
+from paxos.typed.replicated import applied_state
 
 from . import groups
 from .load import Clients
@@ -30,12 +31,12 @@ class Product:
     customer: str
     stock: int
     price: Decimal
-    lines: list[int]  # the upgrade adds a field here
+    lines: list[int]  # a release adds a field here
 
 
 class Shop(paxos.Replicated):
     items: paxos.Table[int, bytes]
-    products: paxos.Table[str, Product]
+    products: paxos.Table[str, Product]  # a release adds an index here
 
     @paxos.command
     def put(self, key: int, value: bytes) -> None:
@@ -162,3 +163,31 @@ def watch_loop(node: paxos.Node | None) -> None:
 async def longest_pause(node: paxos.Node) -> dict[str, float]:
     await node.execute(Shop.put(0, b""), timeout=300)
     return _longest
+
+
+_waits: list[float] = []
+_writers: list[asyncio.Task[None]] = []
+
+
+def begin_writes(node: paxos.Node, rows: int) -> None:
+    """Changes one row after the other, until :func:`end_writes`."""
+
+    async def write() -> None:
+        while _writers:
+            begun = time.perf_counter()
+            await node.execute(Shop.change(next(_writes) * STRIDE % rows), timeout=300)
+            _waits.append(time.perf_counter() - begun)
+
+    _waits.clear()
+    _writers.append(asyncio.create_task(write()))
+
+
+async def end_writes(node: paxos.Node, classes: int) -> list[float]:
+    """Returns the seconds of each write, once the group has so many classes, and no chores."""
+    state = applied_state(node.state_machine)
+    async with asyncio.timeout(300):
+        while len(state.classes) != classes or state.has_chores:
+            await asyncio.sleep(0.05)
+    await asyncio.sleep(0.2)  # the other nodes apply the last commit, too
+    await _writers.pop()
+    return _waits

@@ -6,6 +6,7 @@ from proof.mutant import Mutant
 
 _MODEL = "test typed/tables/test_table_model.py::test_"
 _RELEASE = "test typed/tables/test_released_rows.py::test_"
+_FILLING = "test typed/tables/test_filling.py::test_"
 _INDEXES = "test typed/tables/test_index_model.py::test_each_index_equals_a_sort_of_its_table"
 _JOURNAL = "test typed/tables/test_journal.py::test_"
 _CHECK = "test group/checks/test_checks.py::test_one_different_row_stops_its_node"
@@ -87,7 +88,7 @@ TABLES = (
         "undo-leaves-entries",
         "79: a command that raises keeps its entries",
         "typed/tables/_transaction.pyx:undo",
-        "(<Entries>index).undo()",
+        "(<TrackedRows>each).undo()",
         "pass",
         hunt=_INDEXES,
     ),
@@ -108,12 +109,60 @@ TABLES = (
         hunt=_INDEXES,
     ),
     Mutant(
+        "foreign-index-lags",
+        "79: a leader does not change an index that its class lacks",
+        "typed/tables/_transaction.pyx:tell_keepers",
+        "keeper.follow(changes,",
+        "keeper.follow([],",
+        hunt=_FILLING + "leaders_take_turns_and_each_index_equals_a_fresh_one",
+    ),
+    Mutant(
+        "row-at-cursor-has-two-entries",
+        "79: a write changes the entry of a row that the index has not seen",
+        "typed/tables/index_keeper.py:follow",
+        "key < cursor",
+        "key <= cursor",
+        hunt=_FILLING + "leaders_take_turns_and_each_index_equals_a_fresh_one",
+    ),
+    Mutant(
+        "unfilled-index-is-read",
+        "79: a query misses the rows that an index has not seen",
+        "typed/tables/class_indexes.py:entries",
+        "not self._state.is_complete(index)",
+        "False",
+        hunt=_FILLING + "no_code_uses_an_index_before_it_is_complete",
+    ),
+    Mutant(
+        "foreign-duplicate-is-committed",
+        "79: another class puts a duplicate into a complete index",
+        "typed/tables/index_keeper.py:follow",
+        "self._entries.check(location)",
+        "pass",
+        hunt=_FILLING + "leaders_take_turns_and_each_index_equals_a_fresh_one",
+    ),
+    Mutant(
+        "corrected-duplicate-refuses",
+        "79: a row stays a fault when its twin is gone",
+        "typed/tables/index_keeper.py:_remove",
+        "self._notes.swap(FAULT + left[0], None)",
+        "pass",
+        hunt=_FILLING + "leaders_take_turns_and_each_index_equals_a_fresh_one",
+    ),
+    Mutant(
+        "filler-gets-no-entry",
+        "79: an index lacks the rows that a later default has made readable",
+        "typed/tables/stored.py:_outdates",
+        "recorded == self.recorded",
+        "True",
+        hunt=_FILLING + "a_later_default_gives_an_entry_to_a_row_without_the_field",
+    ),
+    Mutant(
         "other-index-is-kept",
-        "79: new code takes the entries of an index with other fields",
-        "typed/tables/stored.py:indexes_for",
-        "sorts_by(spec)",
-        "next(iter(unused), None)",
-        hunt=_INDEXES,
+        "79: a class takes entries that have another value of a member",
+        "typed/tables/class_indexes.py:_indexes_in",
+        "key_values=own",
+        "key_values={}",
+        hunt=_FILLING + "a_value_sorts_as_the_class_of_the_index_reads_it",
     ),
     Mutant(
         "event-before-the-commit",

@@ -209,7 +209,8 @@ def take_step(rng: random.Random, group: Group, seen: collections.Counter[str]) 
             seen["write while filling" if group.applied.has_chores else "write"] += 1
         except paxos.PaxosError as error:
             expected = "KeyError", "but must be", "NaN", "time zone", "is unique"
-            assert isinstance(error, paxos.VersionRefused) or any(each in str(error) for each in expected), error
+            if not isinstance(error, paxos.VersionRefused) and not any(each in str(error) for each in expected):
+                raise
             seen[type(error).__name__] += 1
     assert all(group.state_of(each).is_complete for each in able), "a complete index stays complete"
 
