@@ -101,7 +101,7 @@ _KIND_OF: Final[dict[str, Kind]] = {
     "old-copy": "restart-needed",
     "place-taken": "restart-needed",
     "value-skipped": "restart-needed",
-    "switch-refused": "upgrade-overdue",
+    "class-refused": "wrong-code",
     "schema-differs": "wrong-code",
     "unknown-version": "wrong-code",
 }

@@ -381,7 +381,11 @@ class Group:
         """Waits until this node knows a leader that has taken over. Returns at once if the state machine of this node
         has failed.
 
+        A typed class must also be recorded, have its indexes, and fit the rows. After its start, a node waits for that in all its
+        groups.
+
         :param timeout: the longest time to wait. None: no limit.
+        :raises SchemaDiffers: the cluster or the rows of a group refuse the class of this node.
         :raises NotAvailable: no leader has taken over within ``timeout``. The message names the nodes to which this node
             has no connection. A new cluster waits for all its nodes.
         :raises NodeClosed: the node was closed.

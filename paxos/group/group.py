@@ -101,9 +101,9 @@ class GroupRuntime:
     fetcher: Fetcher
     recovery: GroupRecovery
     publisher: Publisher
-    #: None unless the group is typed.
-    committer: TypedLeader | None
     relief: Relief
+    #: None unless the group is typed.
+    committer: TypedLeader | None = field(default=None, init=False)
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[EngineEvent] = field(default_factory=deque, init=False)
     #: Notified when a leader has taken over, or the group has failed.
@@ -146,7 +146,7 @@ class GroupRuntime:
 
     def needs_code_before(self, version: int) -> bool:
         """Whether this group may still need the typed code of an earlier version. Safe on any thread."""
-        if not self.agreed.typed.begun:
+        if not self.agreed.has_begun:
             return self.applied + 1 < self.engine.chosen()
         return self.agreed.in_force < version
 

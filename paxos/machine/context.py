@@ -156,8 +156,8 @@ class CommitContext(_OfCommands):
 
     __slots__ = ("commit_id",)
 
-    def __init__(self, applied: Context, version: int) -> None:
-        super().__init__(version, applied.epoch)
+    def __init__(self, applied: Context) -> None:
+        super().__init__(applied.version, applied.epoch)
         self.paused, self.quota = applied.paused, applied.quota
         self.begin(b"", applied.now, applied.steady)
 

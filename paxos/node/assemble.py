@@ -289,15 +289,13 @@ class _GroupBuilder:
         leadership = Leadership(alarms)
         last_resort = LastResort(engine, peers, state, leadership, upkeep, options.election_timeout)
         publisher = Publisher(engine, applier, reads, leadership, proposals.choice, tasks.background)
-        committer = None
-        if (extension := extension_of(own)) is not None:
-            clock = platform.call_clock(extension)
-            committer = extension.new_leader(engine, applier, proposals, tasks.background, alarms, platform.salt, clock)
         group = GroupRuntime(
             id_, kind, engine, state, guard, tasks, upkeep, peers, proposals, applier, reads, leadership, members,
             checkpoints, divergence, Checks(engine, peers, applier, proposals), skip_vote, last_resort, fetcher, recovery,
-            publisher, committer, self._relief,
+            publisher, self._relief,
         )  # fmt: skip
+        if (extension := extension_of(own)) is not None:
+            group.committer = extension.new_leader(group, platform.salt, platform.call_clock(extension))
         self._shutdown_checksums.watch(group)
         if self._backlog is not None:
             self._backlog.watch(group)

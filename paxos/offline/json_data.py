@@ -22,7 +22,7 @@ from paxos.typed.codec.classes import describe
 from paxos.typed.codec.errors import Unstorable
 from paxos.typed.codec.leaves import leaf_of
 from paxos.typed.declarations import rules_of
-from paxos.typed.replicated import Replicated, serving
+from paxos.typed.replicated import Replicated
 from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
 from paxos.typed.tables._transaction import store_of
 from paxos.typed.tables.enum_keys import KeyEnum
@@ -37,7 +37,7 @@ _REPEATED_PARTS = 16
 
 def state_of(machine: StateMachine) -> object:
     """Returns the attributes that are the state of a state machine, in the version in force."""
-    return _level(serving(machine))
+    return _level(machine)
 
 
 def _level(value: object, length: int | None = None) -> object:

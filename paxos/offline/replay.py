@@ -28,7 +28,6 @@ from paxos.group.checkpoints.chosen import ChosenLog, usable_checkpoints
 from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines, table_in
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.answers import Runs
-from paxos.group.system.deploy.code_in_force import Position
 from paxos.group.system.deploy.schemas import Schemas, Version
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.group.system.machines import Machines
@@ -47,7 +46,6 @@ from paxos.native.log._data_dir import DataDir
 from paxos.native.log._python_files import Files
 from paxos.node.backups.excerpt import earliest_state
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
-from paxos.typed.replicated import serving
 from paxos.typed.tables.applied import AppliedState
 
 

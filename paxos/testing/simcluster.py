@@ -47,7 +47,7 @@ from paxos.testing.faults import CAMPAIGN_ONLY, GROUPS, KINDS, Fault, Faults, dr
 from paxos.testing.loop import Blocking, SimLoop
 from paxos.testing.simarchive import SimStore
 from paxos.testing.simlinks import Link, Links, each_direction
-from paxos.typed.replicated import Replicated, serving
+from paxos.typed.replicated import Replicated, applied_state
 
 if TYPE_CHECKING:
     from paxos.group.system.records import Commit
@@ -216,7 +216,7 @@ class _Cluster(Cluster):
     ) -> None:
         super().compare_commit(node, group, instance, commit, checksums)
         machines = _by_id(self.replicas[node - 1].machines[group]).values()
-        has_code = all(isinstance(serving(each), Replicated) for each in machines)
+        has_code = all(isinstance(each, Replicated) and applied_state(each).is_shown for each in machines)
         if checksums is not None and has_code:
             self.owner._check(node)
 
@@ -573,7 +573,7 @@ class SimCluster:
             raise ConfigError(
                 f"there is no state machine {machine!r}, only {sorted(machines)}. For a group, use group="
             )
-        return serving(machines[machine])
+        return machines[machine]
 
     def leader(self) -> Node | None:
         """A running node that believes it is leader. For a short time, there may be two such nodes, or none."""

@@ -4,13 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from paxos.alarm import Alarms
-from paxos.group.applying.applier import Applier
-from paxos.group.calls.proposals import Proposals
+from paxos.group.group import GroupRuntime
 from paxos.group.system.system_machine import SystemMachine
-from paxos.group.tasks.background import Background
 from paxos.machine.statemachine import StateMachine, unwrapped
-from paxos.native.engine._node_engine import GroupEngine
 from paxos.typed._call_limit import CallClock
 from paxos.typed.commits.commit_applier import CommitApplier
 from paxos.typed.commits.committer import Committer
@@ -27,16 +23,9 @@ def new_call_clock(later: Callable[[float, Callable[[], None]], object] | None) 
     return CallClock(later)
 
 
-def new_leader(
-    engine: GroupEngine,
-    applier: Applier,
-    proposals: Proposals,
-    background: Background,
-    alarms: Alarms,
-    salt: bytes,
-    call_clock: CallClock,
-) -> Committer:
+def new_leader(group: GroupRuntime, salt: bytes, call_clock: CallClock) -> Committer:
+    proposals = group.proposals
     for machine in proposals.machines.values():
         limit_calls(unwrapped(machine), call_clock)
-    sender = CommitSender(engine, proposals, applier.state.node_id)
-    return Committer(engine, applier, sender, background, alarms, proposals.unique().encode() + salt)
+    sender = CommitSender(group.engine, proposals, group.node_id)
+    return Committer(group, sender, proposals.unique().encode() + salt)

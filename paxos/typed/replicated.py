@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import filterfalse
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
 from paxos.errors import ConfigError, InvalidValue, VersionRefused
 from paxos.group.system.extension import Extension
@@ -33,16 +33,14 @@ from paxos.typed.events import encoded, event_value
 from paxos.typed.hooks import check_hooks
 from paxos.typed.methods import Declaration
 from paxos.typed.state import StateSpec, state_of
-from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS, TableTransaction
 from paxos.typed.tables.applied import AppliedState
 from paxos.typed.tables.binding import bind
 from paxos.typed.tables.declared import check_state
 from paxos.typed.tables.loading import load_alone
 from paxos.typed.tables.state_check import check_rows
-from paxos.typed.tables.stored import StoredState, held_by, stores_in
+from paxos.typed.tables.stored import held_by
 
-M = TypeVar("M", bound=StateMachine)
 _CALL_HEAD: Final = re.compile(rb"[\w\x80-\xff]++\([\w\x80-\xff,]*+\)")
 
 
@@ -92,11 +90,8 @@ class Replicated(StateMachine):
 
         def __new__(cls, /, *args, **kwargs):
             machine = super().__new__(cls)
-            if args or kwargs:
-                if cls.__init__ is object.__init__:
-                    raise TypeError(f"{cls.__name__}() takes no arguments")
-                _arguments[id(machine)] = args, kwargs
-                weakref.finalize(machine, _arguments.pop, id(machine)).atexit = False
+            if (args or kwargs) and cls.__init__ is object.__init__:
+                raise TypeError(f"{cls.__name__}() takes no arguments")
             bind(machine)
             return machine
 
@@ -180,9 +175,7 @@ class Replicated(StateMachine):
         applied = running.applied
         if applied is not None and not applied.is_shown and applied.has_layout:
             return applied.read_batch(queries)
-        if running.view is None:  # the usual case
-            return running.answerer.answer(self, self, queries)
-        return _running_of(running.view).answerer.answer(self, running.view, queries)
+        return running.answerer.answer(self, self, queries)
 
     def snapshot(self, writer: SnapshotWriter) -> Callable[[], object] | None:
         running = _running_of(self)
@@ -213,7 +206,7 @@ class Replicated(StateMachine):
 class _Running:
     """The library's bookkeeping for one state machine. It is stored outside the object, whose attributes are the state."""
 
-    __slots__ = ("answerer", "applied", "class_values", "is_new", "state", "transaction", "view")
+    __slots__ = ("answerer", "applied", "class_values", "state", "transaction")
 
     def __init__(self, state: StateSpec, transaction: TableTransaction) -> None:
         self.state, self.transaction = state, transaction
@@ -221,15 +214,9 @@ class _Running:
         self.class_values = state.class_values()
         #: None: this object has no node.
         self.applied: AppliedState | None = None
-        #: The object of a frozen class that answers queries in place of this one, or None.
-        self.view: Replicated | None = None
-        #: Whether this object still has the state that its factory gave it.
-        self.is_new = True
 
 
 _running: Final[dict[int, _Running]] = {}  # by the id of the object
-#: Maps id(object) to the arguments of its ``__init__``, if any. A group that begins again needs them.
-_arguments: Final[dict[int, tuple[tuple[Any, ...], dict[str, Any]]]] = {}
 
 
 def _start(machine: Replicated, *, newest: bool) -> _Running:
@@ -289,7 +276,7 @@ def _not_in_command(machine: Replicated, event: object) -> TypeError:
     )
 
 
-# -- the code in force
+# -- on a node
 
 
 def join_node(root: StateMachine) -> None:
@@ -312,66 +299,13 @@ def state_in(machine: StateMachine) -> StateSpec:
     return _running_of(machine).state
 
 
-def serving(machine: M) -> M:
-    """Returns the object that shows the state, perhaps of a frozen class. Without one, it returns the applied state."""
-    running = _running.get(id(machine))
-    if running is None or running.applied is None or not running.applied.has_layout:
-        return machine
-    if not running.applied.is_shown:
-        return cast("M", running.applied)
-    return machine if running.view is None else cast("M", running.view)
-
-
-def first_state(root: StateMachine, kind: type) -> StoredState:
-    """Returns the state with which a group of the class ``kind`` begins. Raises TypeError."""
-    if _running[id(root)].is_new:
-        return held_by(root)
-    args, kwargs = _arguments.get(id(root), ((), {}))
-    _start(new := kind(*args, **kwargs), newest=False)
-    return held_by(new)
-
-
 def object_beside(root: StateMachine, kind: type, context: Context) -> Replicated:
     """Returns an object without a state for the group of ``root``, with the same time limit."""
-    attach(machine := _empty_object(kind), context)
+    machine: Replicated = object.__new__(kind)  # its __init__ does not run
+    bind(machine)
+    attach(machine, context)
     transaction = _running_of(machine).transaction
     transaction.has_node, transaction.limit = True, TRANSACTIONS[id(root)].limit
-    return machine
-
-
-def serve_with(root: StateMachine, kind: type | None) -> None:
-    """Lets an object of ``kind`` answer queries from the applied state. None: the node lacks the code. Raises TypeError.
-
-    That object is ``root`` itself if possible, because the program may hold it.
-    """
-    applied = applied_state(root)
-    if not isinstance(root, Replicated) or not applied.has_layout or type(serving(root)) is kind:
-        return
-    running = _running_of(root)
-    running.view, running.is_new = None, False
-    applied.show_in(None)
-    if kind is type(root):
-        applied.show_in(root)
-        return
-    for store in stores_in(root).values():
-        store.load(Rows(), None, [])  # its class could misread later rows
-    if kind is not None:
-        running.view = object_beside(root, kind, root.paxos)
-        _running_of(running.view).applied = applied
-        applied.show_in(running.view)
-
-
-def reads_rows(root: StateMachine, kind: type) -> bool:
-    """Whether a switch to ``kind`` may take long."""
-    try:
-        return False
-    except TypeError:
-        return False  # the class is refused by its types alone
-
-
-def _empty_object(kind: type[Replicated]) -> Replicated:
-    """Returns an object for a stored state. Its ``__init__`` does not run."""
-    bind(machine := object.__new__(kind))
     return machine
 
 

@@ -10,13 +10,13 @@ from paxos.machine.context import Context
 from paxos.machine.statemachine import StateMachine
 from paxos.typed._calls import CommandRunner
 from paxos.typed.declarations import rules_of
-from paxos.typed.replicated import applied_state, first_state, object_beside, unknown_command
+from paxos.typed.replicated import applied_state, object_beside, unknown_command
 from paxos.typed.tables._journal import Journal
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.attributes import attribute_names
 from paxos.typed.tables.chores import do_page
 from paxos.typed.tables.loading import load
-from paxos.typed.tables.stored import StoredState
+from paxos.typed.tables.stored import StoredState, held_by
 
 #: The limits for the changes, events and outcomes of one call, and of all calls of a commit.
 MOST_CALL_BYTES: Final = 64 << 20
@@ -47,7 +47,7 @@ class Tentative:
             self._begin(applied, {}, others)
             return
         self.machine = object_beside(root, kind, context)
-        own = load(self.machine, applied if applied.recorded else first_state(root, kind))
+        own = load(self.machine, applied if applied.recorded else held_by(root))
         transaction = TRANSACTIONS[id(self.machine)]
         if not applied.recorded:
             own = own._replace(classes={checksum: own.classes[""]})

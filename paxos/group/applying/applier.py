@@ -173,7 +173,8 @@ class Applier(Receiver):
 
     def readable(self) -> int:
         """Returns the number of instances that are visible to a read. -1: the read must wait."""
-        waits = self.machines.agreed.typed.waits
+        commits = self.machines.system.commits
+        waits = commits is not None and commits.waits
         return -1 if waits or (self.marked is not None and self._lacks_goal()) else self.applied + 1
 
     def _lacks_goal(self) -> bool:
@@ -365,7 +366,8 @@ class Applier(Receiver):
 
     def holds_stale_reads(self) -> bool:
         """Returns whether even a stale read must wait. Any thread may call it."""
-        return self.machines.agreed.typed.waits or self.unproven()
+        commits = self.machines.system.commits
+        return (commits is not None and commits.waits) or self.unproven()
 
     def own_check(self) -> Check | None:
         """Returns the checksums of the present state, for a mirror. None: this node computes none."""

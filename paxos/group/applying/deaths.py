@@ -18,7 +18,7 @@ import msgspec
 from paxos.errors import group_title
 from paxos.group.system.machines import Machines, ValueHeld
 from paxos.logger import logger
-from paxos.native.engine._running import SIZE, SWITCH, UNLOGGED_INSTANCE, VALUE, CallSlots, RunningCall
+from paxos.native.engine._running import SIZE, UNLOGGED_INSTANCE, VALUE, CallSlots, RunningCall
 from paxos.native.log import quarantine_mark
 from paxos.native.log._python_files import Files
 
@@ -96,7 +96,7 @@ class Deaths:
 
     def watch(self, group: int, name: str, machines: Machines) -> None:
         """Call this for each new group."""
-        running, typed = machines.running, machines.agreed.typed.machines.values()
+        running, typed = machines.running, machines.agreed.machines.values() if machines.is_typed else ()
         limit = max([getattr(each, "time_limit", None) or math.inf for each in typed], default=0)
         running.attach(self.slots, group, group_title(name).encode(), bool(typed), limit)
         running.prove(machines.results.tail_end)
@@ -150,4 +150,4 @@ class _Inquiry(msgspec.Struct):
             return
         self.is_met = True
         if self.suspect.twice:
-            raise ValueHeld(_WHY % {VALUE: "this call", SWITCH: "a switch to other code"}.get(phase, "a timer"))
+            raise ValueHeld(_WHY % ("this call" if phase == VALUE else "a timer"))

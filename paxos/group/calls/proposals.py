@@ -26,7 +26,7 @@ from paxos.group.calls._batches import CallCollector
 from paxos.group.calls._reads import Read
 from paxos.group.calls.caller_numbers import Numbers
 from paxos.group.calls.large_values import InOrder, LargeValueBudget, LargeValues
-from paxos.group.calls.slow import SWITCH, Course, SlowCalls, SlowCommand
+from paxos.group.calls.slow import Course, SlowCalls, SlowCommand
 from paxos.group.life_cycle.state import GroupState, node_closed
 from paxos.group.system.agreed import Agreed
 from paxos.group.system.records import ASK_TIME, CALLS_ID, REQUESTS, SKIPS_ID, SYSTEM_ID, GiveBack
@@ -460,13 +460,13 @@ class Proposals(Callers):
             seq = self._engine.submit(into, (record,), deadline)
             self.waiting[seq] = completion, deadline, None
 
-    def request_commit(self, completion: Completion, timeout: float) -> None:
+    def request_commit(self, completion: Completion, timeout: float, record: bytes = ASK_TIME) -> None:
         """Asks the leader of a typed group for a commit, even while proposals are held. It brings the time and due work."""
         if (refusal := self._refusal(None)) is not None:
             raise refusal
         deadline = self._engine.now() + nanoseconds(timeout)
         with self.lock:
-            self.waiting[self._engine.submit_request(SYSTEM_ID, (ASK_TIME,), deadline)] = completion, deadline, None
+            self.waiting[self._engine.submit_request(SYSTEM_ID, (record,), deadline)] = completion, deadline, None
 
     def await_record(self, entry: Completion | ChunkCompletion, seq: int, deadline: int) -> None:
         """Gives ``entry`` the answer to a record that the applying thread has just submitted."""
@@ -520,8 +520,7 @@ class Proposals(Callers):
         self, begun: int, ended: int, name: str = "", calls: int = 0, time: int = 0, row: tuple[int, str] | None = None
     ) -> None:
         if 2 * time < ended - begun:  # no single command dominates, as with a disk commit or many different commands
-            has_switched = self._agreed.switched_at == self._agreed.context.instance or self._agreed.typed.switch_is_due
-            name, calls, time, row = SWITCH if has_switched else "apply", 1, ended - begun, None
+            name, calls, time, row = "apply", 1, ended - begun, None
         self.slow.ran(SlowCommand(self._state.name, name, calls, time / 1e9, row), ended, apart=self._own_thread())
 
     def note_run(self, begun: int, ended: int) -> None:

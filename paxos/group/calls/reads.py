@@ -110,6 +110,11 @@ class Reads(WaitingReads):
             if self._new and token == self._token:
                 self._ask()
 
+    def wake_leader(self) -> None:
+        """Ends the sleep of the group, without a write to the log."""
+        with self._lock:
+            self._ask()
+
     def again(self) -> None:
         """Resends the newest read-index request. Call this once the cluster is formed, because no node could answer earlier."""
         with self._lock:

@@ -32,9 +32,6 @@ PARTS: Final = {
     "event loop": "Other code has held up the thread that applies values. Move slow work to another thread",
     "apply": "Make the command faster, or split its work. A state machine of bytes may set own_thread = True",
 }
-SWITCH: Final = "the switch to other code"
-#: The advice for each cause of a delay.
-CAUSES: Final = PARTS | {SWITCH: "Nothing: an upgrade checks the rows and builds new indexes only once"}
 #: A full collection takes less than this many ns for each block of memory, so it cannot explain a longer delay.
 _NS_PER_BLOCK: Final = 400
 _COLLECTED: Final = "; the garbage collector has just walked all objects (if they are many, use tables or gc.freeze())"
@@ -45,7 +42,7 @@ class SlowCommand(Struct, frozen=True):
     """Consecutive calls of the same command in one instance, or a query."""
 
     group: str
-    #: Such as ``Bank.audit``. If no single command is the cause: ``apply``, ``read`` or ``SWITCH``.
+    #: Such as ``Bank.audit``. If no single command is the cause: ``apply`` or ``read``.
     name: str
     calls: int
     seconds: float

@@ -80,6 +80,7 @@ class CheckpointManager:
         sizes: StoredSizes,
     ) -> None:
         self._engine = engine
+        self._rank = 1
         self._free = free
         self._tasks = tasks
         self._state = state
@@ -494,6 +495,11 @@ class CheckpointManager:
             self._answer_callers(None, CheckpointFailed(why))
         self._tell_engine()
 
+    def set_rank(self, rank: int) -> None:
+        """Sets the rank with which this node wants to lead, as long as its checkpoints work (rule 89)."""
+        self._rank = rank
+        self._tell_engine()
+
     def _tell_engine(self, *, brief: bool = False) -> None:
         """Tells the engine whether new values must wait for the checkpoint, and whether another node should lead.
 
@@ -510,7 +516,8 @@ class CheckpointManager:
         short = wait and self._engine.node.log_used() * 4 >= budget * 3  # values will soon have to wait
         node = self._engine.node
         wait = wait or (brief and node.log_used() * 2 >= budget * 3 and node.oldest_log_user() is not None)
-        self._engine.report_checkpoint(wait, short or stalls or self.failures.last is not None, budget)
+        is_troubled = short or stalls or self.failures.last is not None
+        self._engine.report_checkpoint(wait, 0 if is_troubled else self._rank, budget)
 
     def _answer_callers(self, manifest: Manifest | None, error: BaseException | None) -> None:
         waiting, self._waiting = self._waiting, []

@@ -204,6 +204,8 @@ def restore_machines(
                     machine.table.restore(stream)
     if isinstance(system := machines.get(SYSTEM_ID), SystemMachine):
         system.agreed.end()
+        if system.commits is not None:
+            system.commits.show()
 
 
 def table_in(store: CheckpointStore, manifest: Manifest) -> GroupTable:

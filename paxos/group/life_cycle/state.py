@@ -306,8 +306,6 @@ class GroupState:
         """Adds the name of the group to an error. If the group has lost its majority, also names the unreachable nodes."""
         if self.name:
             error.args = (f"group {self.name!r}: {error}{self._silent() if type(error) is NotAvailable else ''}",)
-            if self.waits_for is not None and self.serves and isinstance(error, NotAvailable | OutcomeUnknown):
-                error.args = (f"{error}. Also, {self.waits_for}",)
         elif (
             type(error) is NotAvailable
             and self.serves
@@ -315,6 +313,8 @@ class GroupState:
             and (advice := no_cluster_advice(self._engine.node.knows_cluster())) not in str(error)
         ):
             error.args = (f"{error}. This node has no cluster yet. {advice}",)
+        if self.waits_for is not None and self.serves and isinstance(error, NotAvailable | OutcomeUnknown):
+            error.args = (f"{error}. Also, {self.waits_for}",)
         return error
 
     def _silent(self) -> str:

@@ -10,20 +10,19 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 import msgspec
-from msgspec.structs import replace
 
 from paxos.errors import SchemaDiffers, UnknownVersion
 from paxos.group.system.answers import Answer, GivenMany, Runs, Step
-from paxos.group.system.deploy.code_in_force import CodeInForce, Position
 from paxos.group.system.deploy.schemas import FIRST, NO_SCHEMAS, Schemas, Version, code_of
 from paxos.group.system.deploy.version_table import VersionTable
-from paxos.group.system.extension import class_of
+from paxos.group.system.extension import class_of, extension_of
 from paxos.group.system.keys import KeyTable
 from paxos.group.system.kind_classes import KindClasses
 from paxos.group.system.records import (
     SYSTEM_ID,
     AddClass,
     Bind,
+    ClassesSeen,
     Commit,
     DropNames,
     Incarnation,
@@ -38,7 +37,6 @@ from paxos.group.system.records import (
     Resume,
     Rollback,
     Stamp,
-    Switch,
     TimerPauses,
     sized,
     take_sized,
@@ -48,7 +46,7 @@ from paxos.machine.context import Context, GroupContext
 from paxos.machine.inspection import NEWEST_VERSION, known_versions, of_library, span_text
 from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
 from paxos.native.engine import formats
-from paxos.native.engine._running import NEXT_WAKE, TIMER
+from paxos.native.engine._running import NEXT_WAKE, TIMER, RunningCall
 from paxos.native.engine._timeline import SAVED_BYTES, Timeline
 
 __all__ = ["FIRST", "Agreed", "is_stamp", "saved_position", "wall_of"]
@@ -68,7 +66,7 @@ class _Saved(msgspec.Struct, omit_defaults=True):
     schemas: Schemas = NO_SCHEMAS
     unbound: bool = False
     ancestors: tuple[str, ...] = ()
-    position: Position | None = None
+    classes_seen: ClassesSeen = ClassesSeen()
     due: int | None = None
     pauses: dict[int, TimerPauses] = {}
     quota: int = 0
@@ -85,8 +83,7 @@ def saved_position(take: Callable[[int], bytes]) -> tuple[int, int]:
     """Returns the version in force and ``times.wall`` from a snapshot's header. The version is 0 if none is in force yet."""
     saved, times = _read_saved(take), Timeline(Context())
     times.restore(take(SAVED_BYTES))
-    version = saved.in_force if saved.position is None else saved.position.version
-    return version if saved.instance >= 0 else 0, times.wall
+    return saved.in_force if saved.instance >= 0 else 0, times.wall
 
 
 def is_stamp(record: bytes) -> bool:
@@ -119,9 +116,12 @@ class Agreed:
         #: None: the state machines take bytes, or a tool applies commits without them.
         self.own_class = class_of(bare)
         self._context = GroupContext()
-        self._machines = bare
+        self.machines = bare
         # Only the leader runs the timers of typed classes.
         self._with_timers = {id_: each for id_, each in bare.items() if has_timers(type(each)) and not each.commands_of}
+        #: Whether a state machine has ``wake_at``.
+        self.has_timers = any(map(has_timers, self.classes.values()))
+        self.classes_seen = ClassesSeen()
         #: The timers of typed state machines that pause after an exception.
         self.pauses: dict[int, TimerPauses] = {}
         self._last = last
@@ -136,18 +136,16 @@ class Agreed:
         self.format = formats.OLDEST_FORMAT
         #: The version of the state, and the highest version that the log has named.
         self.in_force = self.goal = 1
-        #: The last instance at which this process has applied a switch, or -1.
-        self.switched_at = -1
         self._resets_time = False
         self.keys = KeyTable()
         self.versions = VersionTable(lambda: self.in_force)
         # The signature of a cluster, and those of its ancestors. Other threads must see both change together.
         self._descent: tuple[str, tuple[str, ...]] = "", ()
         self._refusal: SchemaDiffers | None = None  # why the state machines of the first group must apply nothing more
-        #: Selects the live or frozen class that runs each typed state machine.
-        self.typed = CodeInForce(bare, self.code, self.versions if first else None)
+        self._is_first = first
+        self.running = RunningCall()
         #: Whether the log has commits. It also holds in a tool that applies them without the user's code.
-        self.is_typed = bool(self.typed.machines)
+        self.is_typed = extension_of(bare) is not None
         self.times = Timeline(self._context, self.is_typed)
         self._context.share(bare, self.times.last_stamp)
         if self._without_code:
@@ -162,14 +160,12 @@ class Agreed:
     @property
     def fast_path(self) -> bool:
         """Whether an instance without records or a new version needs only ``times.take``, ``pass_time`` and ``plan_wake``."""
-        return self.typed.begun and self.known[0] <= self._context.version
+        return self.has_begun and self.known[0] <= self._context.version
 
     @property
-    def has_timers(self) -> bool:
-        """Whether a class in force has ``wake_at``."""
-        if self.is_typed:
-            return any(map(has_timers, self.typed.taking.classes.values()))
-        return bool(self._with_timers)
+    def has_begun(self) -> bool:
+        """False until typed state machines have their first state."""
+        return not self.is_typed or bool(self.classes_seen.newest_leader)
 
     @property
     def context(self) -> GroupContext:
@@ -243,11 +239,11 @@ class Agreed:
         self.keys.forget(steady)
         for id_, machine in self._with_timers.items():
             if self._applies(id_):
-                self.typed.running.begin(TIMER, id_)
+                self.running.begin(TIMER, id_)
                 if self._wake_at(machine) <= self._context.steady:
                     self.check_values([id_])
                     machine.wake()
-                self.typed.running.end()
+                self.running.end()
 
     def _wake_at(self, machine: StateMachine) -> float:
         if self._context.paused:
@@ -256,55 +252,26 @@ class Agreed:
         return checked_wake_at(machine, machine.wake_at())
 
     def take_commit(self, commit: Commit) -> None:
-        """Applies the times, the timers and the switch of a valid commit. Raises UnknownVersion."""
+        """Applies the times and the timers of a valid commit."""
         self.times.set(commit.steady, commit.time)
         self.keys.forget(commit.steady)
-        if commit.switch is None or not commit.switch.refused:
-            self.pauses = commit.pauses
-            if commit.due != self.due:
-                self.due, self.news = commit.due, True
-        if commit.switch is not None:
-            self.take_switch(commit.switch)
-            self.typed.show()
+        self.pauses = commit.pauses
+        if commit.due != self.due:
+            self.due, self.news = commit.due, True
+        if commit.seen is not None:
+            self.classes_seen = commit.seen
 
     def _put_in_force(self) -> None:
         """Raises the version of state machines of bytes to ``goal``."""
         self.news = True
         self.in_force = self._context.version = self.goal
-        self._check_rules()
-
-    def _check_rules(self) -> None:
         if self._context.version > self.known[1]:
             raise self._unknown(f"since instance {self._instance}, the cluster uses")
-
-    def take_switch(self, switch: Switch) -> None:
-        """Applies the switch of a valid commit. Raises UnknownVersion if this release lacks its version of the recipes."""
-        self._move_to(self.typed.position.after(switch))
-        self.switched_at = self._context.instance
-        self._check_rules()
-
-    def _move_to(self, position: Position) -> None:
-        self.typed.move_to(position)
-        self.in_force, self._context.version = position.version or 1, position.number
-        self.goal = max(self.in_force, position.refused)
-        self.news = True
-
-    @property
-    def refused(self) -> int:
-        """The version whose classes do not fit the stored data, or 0. It keeps ``in_force`` below ``goal``."""
-        return self.typed.position.refused
-
-    def switch_again(self) -> None:
-        """Lets the leader repeat a refused switch."""
-        if self.refused:
-            self._move_to(replace(self.typed.position, refused=0))
-            self.typed.show()
 
     @property
     def outdated(self) -> bool:
         """Whether an upgrade would replace the rules in force with those of this process."""
-        bound = self.typed.bound(self.in_force)
-        return self._context.version < self.known[1] or (bound is not None and bound.code != self.code.name)
+        return self._context.version < self.known[1] and not self.is_typed
 
     @property
     def too_old(self) -> bool:
@@ -312,24 +279,22 @@ class Agreed:
         return self._context.version >= self.known[0]
 
     def raise_version(self, version: int) -> None:
-        """Gives state machines of bytes this version at the end of the instance. Typed ones wait for the leader's switch."""
+        """Gives state machines of bytes this version at the end of the instance."""
         if not self.is_typed:
             self.goal = max(self.goal, version)
 
-    def move(self, position: Position) -> None:
-        """Makes this the state of a restored group. ``position`` has the numbers of the versions in its new kind."""
+    def move(self, version: int) -> None:
+        """Makes this the state of a restored group. ``version`` is that of its new kind."""
         self.unbound = False
         self.versions.restore({}, {}, NO_SCHEMAS)
         self.versions.classes = {}
-        if self.is_typed:
-            self._move_to(position)
-        else:
-            self.goal = position.version
+        if not self.is_typed:
+            self.goal = version
             self._put_in_force()
 
     def applies(self, machine: int) -> bool:
         """Returns whether the current instance yields results. It does not if ``machine`` has stored it without marks."""
-        return self._instance > self._last.get(machine, -1) or has_marks(self._machines[machine])
+        return self._instance > self._last.get(machine, -1) or has_marks(self.machines[machine])
 
     def _applies(self, machine: int) -> bool:
         return self._instance > self._last.get(machine, -1)
@@ -385,8 +350,6 @@ class Agreed:
 
     def end(self) -> None:
         """Call this after the state machines have applied an instance, or were restored."""
-        if self.typed.waits:
-            self.typed.show()
         if self.goal != self.in_force and not self.is_typed:
             self._put_in_force()
         if self._resets_time:
@@ -400,10 +363,10 @@ class Agreed:
         """Sets ``due``. Call this after each instance of a group with timers. Any arguments are ignored."""
         first = NEVER_SECONDS
         for id_, machine in self._with_timers.items():
-            self.typed.running.begin(NEXT_WAKE, id_)
+            self.running.begin(NEXT_WAKE, id_)
             if (at := self._wake_at(machine)) < first:
                 first = at
-            self.typed.running.end()
+            self.running.end()
         if (due := due_ns(first)) != self.due:
             self.due, self.news = due, True
 
@@ -436,7 +399,7 @@ class Agreed:
             self._check_schemas(used=True)
 
     def _check_schemas(self, *, used: bool = False) -> None:
-        if self.typed.is_first:
+        if self._is_first:
             if not self._without_code:
                 self._refusal = self.versions.schemas.refusal(FIRST, self.code, used=used)
             self.unbound &= FIRST not in self.versions.schemas.bound
@@ -447,9 +410,7 @@ class Agreed:
         """Raises UnknownVersion if these state machines cannot take the checkpoint that this object has restored."""
         if self._refusal is not None:
             raise self._refusal
-        old = (
-            self.typed.begun and self._context.version < self.known[0] and any(id_ in self.classes for id_ in machines)
-        )
+        old = self._context.version < self.known[0] and any(id_ in self.classes for id_ in machines)
         if old or self._context.version > self.known[1]:
             raise self._unknown("the checkpoint was made under")
 
@@ -465,7 +426,7 @@ class Agreed:
             self.versions.schemas,
             self.unbound,
             self._descent[1],
-            self.typed.position if self.is_typed else None,
+            self.classes_seen,
             self.due if self.is_typed else None,
             self.pauses,
             self._context.quota,
@@ -484,8 +445,7 @@ class Agreed:
         self.versions.restore(saved.rows, saved.kinds, saved.schemas)
         self.versions.classes = saved.classes
         self.in_force = self.goal = self._context.version = saved.in_force
-        if self.is_typed:
-            self._move_to(saved.position or Position())
+        self.classes_seen = saved.classes_seen
         self.due = saved.due
         # The repair of a stored state may rewind to a point before the schema was bound.
         self.unbound |= saved.unbound and self.is_typed

@@ -12,14 +12,10 @@ from typing import TYPE_CHECKING, Any, Protocol
 from paxos.machine.statemachine import StateMachine, extension_hook
 
 if TYPE_CHECKING:
-    from paxos.alarm import Alarms
     from paxos.errors import SchemaDiffers
-    from paxos.group.applying.applier import Applier
-    from paxos.group.calls.proposals import Proposals
+    from paxos.group.group import GroupRuntime
     from paxos.group.system.kind_classes import KindClasses
     from paxos.group.system.system_machine import SystemMachine
-    from paxos.group.tasks.background import Background
-    from paxos.native.engine._node_engine import GroupEngine
     from paxos.native.engine.engine_events import GivenRequest
 
 
@@ -41,6 +37,11 @@ class TypedState(Protocol):
     calls: int
     #: The ids of the state machines that have tables, and so may grow to gigabytes.
     large: set[int]
+    #: Whether reads must wait, because the class of this process does not show the state.
+    waits: bool
+
+    def show(self) -> None:
+        """Lets the state machines answer queries again, if they can. Call this after a restore."""
 
     def apply_batch(self, instance: int, values: Iterable[bytes]) -> list[object]:
         """Applies the values for ``COMMITS_ID``, as a state machine would."""
@@ -55,6 +56,14 @@ class TypedLeader(Protocol):
     @property
     def is_able(self) -> bool:
         """Whether this node could run calls now, if it were the leader."""
+
+    @property
+    def unready(self) -> str:
+        """Why the class of this node is not ready in the group, or "". It has no stored data. Any thread may read it."""
+
+    @property
+    def refusal(self) -> str:
+        """Why the group or its kind refuses the class of this node, or "". Any thread may read it."""
 
     def run(self, until: int) -> None:
         """Works up to the time ``until`` in ns. The group calls this after each of its events."""
@@ -76,16 +85,7 @@ class Extension(Protocol):
     def new_call_clock(self, later: Callable[[float, Callable[[], None]], object] | None) -> object:
         """Returns the clock for the time limits of calls. All groups of a node share it, and so need only one timer."""
 
-    def new_leader(
-        self,
-        engine: GroupEngine,
-        applier: Applier,
-        proposals: Proposals,
-        background: Background,
-        alarms: Alarms,
-        salt: bytes,
-        call_clock: Any,
-    ) -> TypedLeader: ...
+    def new_leader(self, group: GroupRuntime, salt: bytes, call_clock: Any) -> TypedLeader: ...
 
 
 def class_of(machines: Mapping[int, StateMachine]) -> OwnClass | None:

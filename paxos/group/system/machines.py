@@ -125,7 +125,7 @@ class Machines(Storage):
         #: The checksums of the results and of the state.
         self.results = self.system.results
         self.agreed = self.system.agreed
-        self.running = self.agreed.typed.running
+        self.running = self.agreed.running
         self.agreed.context.send_events_to(self._take_event)
         #: The epoch at instance 0.
         self.first_epoch = first_epoch
@@ -199,7 +199,7 @@ class Machines(Storage):
 
     def _comparable(self, end: int) -> bool:
         """Returns whether all correct nodes have this state after the instances below ``end``."""
-        return self.agreed.typed.begun and max(self._last.values()) < end and not self.skips.contains_skipped(end)
+        return self.agreed.has_begun and max(self._last.values()) < end and not self.skips.contains_skipped(end)
 
     def checksums(self, end: int, scope: Scope) -> Checksums:
         """Returns the checksums of the open range. ``end`` is the next instance."""

@@ -6,7 +6,7 @@ The records are values for the reserved id ``SYSTEM_ID``; :mod:`paxos.group.syst
 Each record begins with four bytes: 1, its kind, and two zeros. The rest has one of three encodings:
 
 - A frequent record has a fixed layout of little-endian numbers. The bytes of a value follow the numbers.
-- A commit is a MessagePack array.
+- A commit or a chore is a MessagePack array.
 - A rare record is a JSON object. The field ``type`` names its class.
 
 A new record or a new field needs a new format of the cluster; see :mod:`paxos.native.engine.formats`.
@@ -224,14 +224,31 @@ _CommitId = Annotated[bytes, msgspec.Meta(min_length=COMMIT_ID_BYTES, max_length
 _Time = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
 
-class Switch(msgspec.Struct, frozen=True, array_like=True):
-    """The part of a commit that gives the state to the code of another version (rule 38)."""
+class ClassesSeen(msgspec.Struct, frozen=True, array_like=True):
+    """The facts that a typed group keeps about the classes of its kind (rule 89)."""
 
-    version: Annotated[int, msgspec.Meta(ge=1, lt=1 << 32)]
-    number: _Unsigned32
-    """The version of the recipes (rule 84)."""
-    refused: bool
-    """Whether the stored data do not fit. The group then keeps its code."""
+    newest_leader: str = ""
+    """The checksum of the newest class that has led. It is empty until the group has its first state."""
+    epoch: _Epoch = 0
+    revision: int = 0
+    """The highest revision of the kind from which a chore was computed in this ``epoch``."""
+
+
+class Chore(msgspec.Struct, array_like=True):
+    """A request for work that needs no class: a page of the work on the tables, or other layouts."""
+
+    PREFIX: ClassVar[bytes] = _prefix(28)
+
+    basis: bytes = b""
+    """A checksum of the layouts and facts that the request replaces. If the leader has others, it changes nothing."""
+    layouts: dict[int, bytes] = {}
+    """By the id of the state machine."""
+    seen: ClassesSeen | None = None
+    """None: the request asks for a page."""
+
+    def encode(self) -> bytes:
+        """Returns the bytes of the record."""
+        return self.PREFIX + msgspec.msgpack.encode(self)
 
 
 class Refusal(msgspec.Struct, array_like=True, gc=False):
@@ -265,7 +282,8 @@ class Commit(msgspec.Struct, array_like=True, gc=False):
     changes: dict[int, bytes]
     """By the id of the state machine."""
     pauses: dict[int, TimerPauses] = {}
-    switch: Switch | None = None
+    seen: ClassesSeen | None = None
+    """Set in the first commit of a group, and in each commit with a chore."""
 
     def encode(self) -> bytes:
         """Returns the bytes of the record."""
@@ -385,10 +403,6 @@ class Rollback(_Tagged, frozen=True):
 
     versions: dict[str, int]
     """The present versions of all typed kinds. If the actual versions differ, the record has no effect."""
-
-
-class SwitchAgain(_Tagged, frozen=True):
-    """Makes a group repeat the switch that it has refused, if there is one (rule 38)."""
 
 
 class Lifetime(_Tagged, frozen=True):
@@ -596,10 +610,10 @@ class ReportVoters(TableRecord, frozen=True):
 _Rare = (
     Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch | RestoreGroup | EndRestore
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
-    | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Resume | CheckAgain | Rollback | SwitchAgain
+    | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Resume | CheckAgain | Rollback
     | SetReplicas | AddClass | DropNames
 )  # fmt: skip
-Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | Commit | GiveBack | _Rare
+Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | Commit | Chore | GiveBack | _Rare
 
 _decode_json: Final = msgspec.json.Decoder(_Rare).decode
 #: By prefix: the class, the function that reads the fields after the prefix, and the size of the layout.
@@ -607,7 +621,10 @@ _FIXED: Final[dict[bytes, tuple[Callable[..., Record], Callable[[bytes], tuple[A
     kind.PREFIX: (kind, struct.Struct(kind.LAYOUT.format.replace("4s", "4x", 1)).unpack_from, kind.LAYOUT.size)
     for kind in (Stamp, KeyedCalls, Calls, ValuePart, JoinParts, AbandonKey, GiveBack)
 }
-_decode_commit: Final = msgspec.msgpack.Decoder(Commit).decode
+_PACKED: Final[dict[bytes, Callable[[memoryview], Record]]] = {
+    Commit.PREFIX: msgspec.msgpack.Decoder(Commit).decode,
+    Chore.PREFIX: msgspec.msgpack.Decoder(Chore).decode,
+}
 
 
 def decode(data: bytes) -> Record | None:
@@ -624,9 +641,9 @@ def decode(data: bytes) -> Record | None:
         # A part is copied only once, into the whole value.
         rest = memoryview(data)[size:] if kind is ValuePart else data[size:]
         return kind(*unpack(data), rest)
-    if prefix == Commit.PREFIX:
+    if prefix in _PACKED:
         try:
-            return _decode_commit(memoryview(data)[4:])
+            return _PACKED[prefix](memoryview(data)[4:])
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return None
     if prefix == RARE:

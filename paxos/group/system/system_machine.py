@@ -79,7 +79,7 @@ class SystemMachine(StateMachine):
         #: Names the present state of a typed group. Only a commit with this base is valid.
         self.commit_base = bytes(r.COMMIT_ID_BYTES)
         extension = extension_of(machines)
-        self.commits = None if extension is None else extension.new_state(self.agreed.typed.machines, self)
+        self.commits = None if extension is None else extension.new_state(self.agreed.machines, self)
         self.table = table
         #: The values that this state lacks because they were skipped, each with the instance of its first record (rule 34).
         self.skipped: dict[ValueId, int] = {}
@@ -192,9 +192,6 @@ class SystemMachine(StateMachine):
             ):
                 self.agreed.change(record)
                 return DONE
-            case r.SwitchAgain():
-                self.agreed.switch_again()
-                return DONE
             case r.EventLimit():
                 self.events.set_limit(record.size)
                 return DONE
@@ -244,6 +241,8 @@ class SystemMachine(StateMachine):
     def restore(self, reader: SnapshotReader) -> None:
         """Restores what :meth:`snapshot` has written. Raises ValueError if the data is not valid."""
         take = _opened(reader)
+        if self.commits is not None:
+            self.commits.waits = True
         self.agreed.restore(take)
         self.skipped = {}
         for _ in range(_COUNT.unpack(take(_COUNT.size))[0]):

@@ -41,4 +41,4 @@ def awaits_resume(pauses: Mapping[int, TimerPauses]) -> bool:
 
 
 def how_to_resume(group: str) -> str:
-    return f"Deploy a correction. Or remove the cause, and run `paxos admin resume --group {shlex.quote(group)}`"
+    return f"Deploy a correction, or remove the cause. Then run `paxos admin resume --group {shlex.quote(group)}`"

@@ -244,7 +244,8 @@ class GroupEngine:
     def transfer(self, node: int, any_priority: bool = True) -> None:
         """Asks the engine to hand the leadership over to ``node``, or to the most suitable node if ``node`` is 0.
 
-        Events report the result. Without ``any_priority``, a node with a lower priority does not get the leadership.
+        Events report the result. Without ``any_priority``, a node with a lower priority does not get the leadership,
+        and the most suitable node needs a higher one.
         """
     def set_lease(self, lease_ns: int) -> None:
         """Asks the cluster to change the length of leases; 0 switches leases off. An event reports the chosen
@@ -269,11 +270,11 @@ class GroupEngine:
 
         The engine may then delete these instances from the log.
         """
-    def report_checkpoint(self, wait: bool, troubled: bool, budget: int = 0) -> None:
+    def report_checkpoint(self, wait: bool, rank: int, budget: int = 0) -> None:
         """Reports on the checkpoints of this node.
 
-        ``wait``: if the log has reached its budget, a leader proposes no new values. ``troubled``: this node cannot
-        make checkpoints now, so it leads this group only if no other node can take over. ``budget``: the present budget
+        ``wait``: if the log has reached its budget, a leader proposes no new values. A higher ``rank`` counts before the
+        priority. With 0, this node leads this group only if no other node can take over. ``budget``: the present budget
         of the log; 0: unchanged. ``wait`` and ``budget`` concern all groups.
         """
     def install(self, instance: int, chain: int, membership: bytes) -> None:

@@ -710,9 +710,9 @@ cdef class GroupEngine:
         self.ensure_open()
         self.order(ORDER_TRIM_LOG, 0, instance, 0, NULL)
 
-    def report_checkpoint(self, bint wait, bint troubled, uint64_t budget=0):
+    def report_checkpoint(self, bint wait, uint32_t rank, uint64_t budget=0):
         if not self.node.stopped:
-            self.order(ORDER_CHECKPOINT, troubled, budget, wait, NULL)
+            self.order(ORDER_CHECKPOINT, rank, budget, wait, NULL)
 
     def install(self, uint64_t instance, uint32_t chain, bytes membership not None):
         cdef Membership m

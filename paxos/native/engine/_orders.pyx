@@ -21,10 +21,32 @@ from paxos.native.engine._step_log cimport step_log_switch
 from paxos.native.log._log_writer cimport index_chain
 from paxos.native.protocol._codec cimport chain_next, crc32c
 from paxos.native.protocol._formation cimport STATE_FORMED
+from paxos.native.protocol._leadership cimport leadership_best
 from paxos.native.protocol._links cimport LANE_BULK
 from paxos.native.protocol._membership cimport membership_index, membership_read
 from paxos.native.protocol._replica cimport Replica, Slot, slot_of
 from paxos.native.protocol._types cimport FRAME_PEER_MESSAGE, NO_ROW, PIECE_MIN_BYTES, Frame, Membership, Value, bit, value_unref
+
+cdef enum:
+    PRIORITY_BITS = 10              # the option is at most 1000. The higher bits have the rank
+    HIGHEST_RANK = 1 << 21
+
+
+cdef uint32_t ranked(uint32_t priority, uint32_t rank) noexcept nogil:
+    """Returns the priority that a node reports in a group. The rank counts first (rule 89)."""
+    if priority == 0:
+        return 0
+    if rank == 0:
+        return 1                    # not 0: all nodes may have the same trouble, and one must still lead
+    return ((min(rank, <uint32_t>HIGHEST_RANK) - 1) << PRIORITY_BITS) + priority
+
+
+cdef bint would_keep_leading(const Replica *r, uint32_t node) noexcept nogil:
+    """A node with a lower priority would hand the leadership back. Node 0 is the best one, which must have a higher priority."""
+    cdef uint32_t index = membership_index(&r.members, node) if node else leadership_best(r)
+    if index == NO_ROW:
+        return False
+    return r.priority[index] >= r.options.priority if node else r.priority[index] > r.options.priority
 
 
 cdef void send_peer_message(Host *h, uint32_t group, uint32_t node, Value *bytes) noexcept nogil:
@@ -100,7 +122,6 @@ cdef void _for_group(Host *h, HostedGroup *g, const Order *o) noexcept nogil:
     the status, or its call ends with a timeout.
     """
     cdef Membership members
-    cdef uint32_t member_index
     if o.type == ORDER_ALLOW_LEADING:
         g.may_lead = o.node != 0
         group_stand(h, g)
@@ -119,8 +140,7 @@ cdef void _for_group(Host *h, HostedGroup *g, const Order *o) noexcept nogil:
         if o.instance:
             h.budget = o.instance
         if g.replica != NULL:
-            # Lower a troubled node's priority to 1, not 0: all nodes may have the same trouble, and one must still lead.
-            g.replica.options.priority = min(h.options.priority, 1) if o.node else h.options.priority
+            g.replica.options.priority = ranked(h.options.priority, o.node)
     elif g.replica == NULL:
         return
     elif o.type == ORDER_DELIVER and o.node:
@@ -136,9 +156,7 @@ cdef void _for_group(Host *h, HostedGroup *g, const Order *o) noexcept nogil:
         replica_read(g.replica, h.now, o.instance)
     elif o.type == ORDER_TRANSFER:
         # If the handover cannot begin, nothing changes, and the call in Python ends with a timeout.
-        # Unless o.chain (any_priority) is set, skip a target with a lower priority: it would hand the leadership back.
-        member_index = membership_index(&g.replica.members, o.node)
-        if o.chain or (member_index != NO_ROW and g.replica.priority[member_index] >= g.replica.options.priority):
+        if o.chain or would_keep_leading(g.replica, o.node):
             replica_transfer(g.replica, h.now, o.node)
     elif o.type == ORDER_OFFER:
         replica_offer(g.replica, h.now)

@@ -14,7 +14,7 @@ from paxos.errors import ConfigError, NodeClosed, NotAvailable, PaxosError, Unkn
 from paxos.group.events.feeds import Feed
 from paxos.group.group import GroupRuntime
 from paxos.group.leader_calls import hand_over, set_lease
-from paxos.group.members.known_leader import Leader, lease_not_chosen, no_leader, not_taken_over
+from paxos.group.members.known_leader import Leader, lease_not_chosen, not_taken_over
 from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.group.members.placement import GroupMove
 from paxos.group.system.outcome import required_key
@@ -285,10 +285,10 @@ class LocalGroup:
     # -- the leader, and the state of the node
 
     def wait_ready(self, done: Completion, timeout: float) -> None:
-        engine = self._runtime.engine
+        readiness = self._runtime.cluster.readiness
         nanoseconds(timeout)
-        self._call(done, timeout, lambda group, done, _: group.ready(done))
-        self._end_after(done, timeout, lambda: no_leader(timeout, engine))
+        self._call(done, timeout, lambda group, done, _: readiness.wait(group, done))
+        self._end_after(done, timeout, lambda: readiness.late(self._last, timeout))
 
     def status(self, done: Completion, timeout: float) -> None:
         _tell(done, self._runtime.status(self.group), timeout)

@@ -44,6 +44,7 @@ from paxos.node.cluster.locator import Locator
 from paxos.node.cluster.lost_majorities import LostMajorities
 from paxos.node.cluster.missing_voters import MissingVoters
 from paxos.node.cluster.placing import ASK_AGAIN_NS, Placer, check_survivors
+from paxos.node.cluster.readiness import Readiness
 from paxos.node.cluster.restore_group import STRIDE_INSTANCES, GroupRestorer
 from paxos.status import GroupInfo
 
@@ -100,6 +101,7 @@ class ClusterRuntime:
         #: The addresses in ``cluster=``, by node.
         self.addresses = addresses
         admit_nodes(first.engine, first.peers, tasks, self.changes, addresses)
+        self.readiness = Readiness(groups, versions, tasks)
         self._drops = Drops(groups, tasks)
         self.restorer = GroupRestorer(groups, tasks, self._reported, self._create, stride)
         self.deployment = Deployment(groups, versions, tasks)
@@ -125,7 +127,7 @@ class ClusterRuntime:
             return True
         if self.deployment.refusal is not None:
             raise self.deployment.refusal
-        return self._has_old_groups()
+        return self._has_old_groups() or self.readiness.is_opening()
 
     def _has_old_groups(self) -> bool:
         """Whether the table may still name groups from before ``paxos recover``.

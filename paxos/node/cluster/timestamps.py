@@ -170,7 +170,7 @@ class Timestamps:
         agreed, seen = group.agreed, self._seen.get(group.id)
         if group.closed or group.error is not None:
             return None
-        if agreed.typed.switch_is_due if agreed.is_typed else self._versions.wanted(group.kind) > agreed.goal:
+        if not agreed.is_typed and self._versions.wanted(group.kind) > agreed.goal:
             return 0
         if agreed.due is None or seen is None:
             return None

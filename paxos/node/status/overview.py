@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from paxos.alarm import HELP, Help, Limit, kind_of
 from paxos.errors import IF_MAJORITY_LOST, NodeClosed, group_title, listed, no_cluster_advice
-from paxos.group.calls.slow import CAUSES
+from paxos.group.calls.slow import PARTS
 from paxos.group.members.group_members import ENOUGH_VOTERS, staying_voters
 from paxos.group.members.member_table import Member, node_names
 from paxos.group.members.placement import Placement
@@ -207,7 +207,7 @@ def _slow(facts: dict[int, Facts]) -> list[Problem]:
     # The first entry of each node comes first, so that a short list shows all nodes.
     found = sorted((index, node, *each) for node, told in facts.items() for index, each in enumerate(told.slow))
     return [
-        Problem(f"node {node}: {printable(text)}", CAUSES.get(cause, "Look at the problems and the log of this node"))
+        Problem(f"node {node}: {printable(text)}", PARTS.get(cause, "Look at the problems and the log of this node"))
         for _, node, cause, text in found
     ]
 

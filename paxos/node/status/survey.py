@@ -13,7 +13,6 @@ from typing import Final
 
 from paxos.alarm import LIMITS, LastAlarm, text_of_peer
 from paxos.errors import NodeClosed
-from paxos.group.calls.slow import SWITCH
 from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.group import GroupRuntime
 from paxos.group.members.member_table import node_names
@@ -43,7 +42,7 @@ FAILED, HANGS, NO_VOTE = "has failed", "hangs", "has no leader and no vote"
 DEADLY_TIMER: Final = "has paused a deadly timer"
 #: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
 _UNTIL_ENDED: Final = {
-    "certificate", "clock-wrong", "insecure", "log-too-long", "newer-members", "old-copy", "state-warning", "switch-refused",
+    "certificate", "clock-wrong", "insecure", "log-too-long", "newer-members", "old-copy", "state-warning", "class-refused",
     "upgrade-overdue", "value-too-large", "archive-behind", "archive-failed", "archive-unpruned", "archive-unrenewed",
     "mirror-differs", *LIMITS,
 }  # fmt: skip
@@ -211,7 +210,7 @@ class Survey:
 
     def _slow(self) -> list[tuple[str, str]]:
         slow = self._first.proposals.slow.recent()
-        found = [(SWITCH if each.name == SWITCH else "apply", str(each)) for each in slow.commands[:3]]
+        found = [("apply", str(each)) for each in slow.commands[:3]]
         found += [(each.cause, str(each)) for each in slow.calls[:2]]
         return [(cause, printable(text)) for cause, text in found]
 

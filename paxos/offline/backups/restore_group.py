@@ -18,7 +18,6 @@ import msgspec
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, PaxosError, Refused, group_title, listed
 from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import Cut, Writing, has_checkpoints
-from paxos.group.system.deploy.code_in_force import Position
 from paxos.group.system.records import SYSTEM_ID, GroupSchema, NewEpoch
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.node.cluster.restore_group import SeedPlan

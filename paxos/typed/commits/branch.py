@@ -9,11 +9,12 @@ from typing import Final
 import msgspec
 
 from paxos.group.system import records as r
-from paxos.group.system.system_machine import SystemMachine
+from paxos.group.system.machines import Machines
 from paxos.group.system.timers import NEVER_SECONDS, due_ns, has_timers
 from paxos.machine.context import CommitContext
 from paxos.native.engine._timeline import times_after
 from paxos.typed.commits.admission import Admission, Claims
+from paxos.typed.commits.commit_applier import commits_of
 from paxos.typed.commits.timers import Timers
 from paxos.typed.outcomes import is_refusal, refusal_text
 from paxos.typed.tentative import Tentative
@@ -46,40 +47,50 @@ class _Failures(dict[str, BaseException]):
 
 
 class Branch:
-    """Runs ``classes`` on a copy of the applied state. Raises TypeError if the stored data do not fit them.
+    """Runs the class of this node on a copy of the applied state. Raises TypeError if its first state is too large.
 
-    ``since`` is a reading of this node's clock in ns, from when it made or applied the last commit. With a ``switch``, the branch
-    makes only the commit for that. A commit needs one call of ``begin``, any number of ``run``, and one of ``end``.
+    ``since`` is a reading of this node's clock in ns, from when it made or applied the last commit. Without ``runs_calls``, the
+    branch does only chores. A commit needs one call of ``begin``, any number of ``run``, and one of ``end``.
     """
 
     __slots__ = (
-        "_admission", "_context", "_failures", "_made_at", "_requests", "_running", "_steady", "_system", "_time", "_timers",
-        "_tip", "pending", "pending_bytes", "states", "switch",
+        "_admission", "_context", "_failures", "_layouts", "_made_at", "_requests", "_running", "_seen", "_steady", "_system",
+        "_time", "_timers", "_tip", "_view", "_wants_page", "is_over", "pending", "pending_bytes", "runs_calls", "states",
     )  # fmt: skip
 
-    def __init__(
-        self, system: SystemMachine, classes: Mapping[int, type], since: int, switch: r.Switch | None = None
-    ) -> None:
-        agreed = system.agreed
-        self._system, self._running, self.switch = system, agreed.typed.running, switch
+    def __init__(self, machines: Machines, since: int, *, runs_calls: bool) -> None:
+        system, agreed = machines.system, machines.agreed
+        self._system, self._running, self.runs_calls = system, machines.running, runs_calls
+        self._view = view = commits_of(system).view
         self._tip, self._made_at = system.commit_base, since
         self._steady, self._time = agreed.times.steady, agreed.times.time
-        self._context = CommitContext(agreed.context, agreed.context.version if switch is None else switch.number)
+        self._context = CommitContext(agreed.context)
         self._admission, self._failures = Admission(system), _Failures()
         self._requests: list[r.Answered] = []
         #: The commits that are made, but not applied yet.
         self.pending: deque[PendingCommit] = deque()
         self.pending_bytes = 0
+        #: Whether the open commit is the last one. It then takes no further request.
+        self.is_over = False
+        self._wants_page = False
+        self._layouts: Mapping[int, bytes] = {}
+        self._seen: r.ClassesSeen | None = None
         failed = self._failures.setdefault
         self.states: dict[int, Tentative] = {}
-        for id_ in sorted(classes):
-            self.states[id_] = Tentative(agreed.typed.machines[id_], classes[id_], self._context, failed, self.size())
-        pauses = agreed.pauses if switch is None else {}  # new code may have mended a timer
-        self._timers = {
-            id_: Timers(id_, state, self._context, self._running, pauses.get(id_, {}), failed)
-            for id_, state in self.states.items()
-            if has_timers(classes[id_])
-        }
+        self._timers: dict[int, Timers] = {}
+        for id_, root in view.machines.items():
+            kind = type(root) if runs_calls else None
+            self.states[id_] = state = Tentative(root, kind, self._context, failed, self.size(), view.checksum)
+            if kind is not None and has_timers(kind):
+                self._timers[id_] = Timers(id_, state, self._context, self._running, agreed.pauses.get(id_, {}), failed)
+
+    def end_with(self, seen: r.ClassesSeen, layouts: Mapping[int, bytes]) -> None:
+        """Puts these into the open commit. The classes must then be loaded anew, so it is the last one."""
+        self._seen, self._layouts, self.is_over = seen, layouts, True
+
+    def retry_timers(self) -> None:
+        for timers in self._timers.values():
+            timers.retry()
 
     def is_broken(self) -> bool:
         """Whether something else was applied, so that all commits of this branch are void."""
@@ -89,7 +100,7 @@ class Branch:
         """Whether so many blocks differ from those of the applied state that a new branch should share them again."""
         for id_, state in self.states.items():
             if state.diverged > DIVERGED_BYTES:
-                size = self._system.commits.states[id_].size()
+                size = self._view.states[id_].size()
                 if DIVERGED_BYTES < size < DIVERGED_DIVISOR * state.diverged:
                     return True
         return False
@@ -113,9 +124,17 @@ class Branch:
         self._steady, self._time = times_after(self._steady, self._time, now - self._made_at, wall)
         self._made_at = now
         self._context.begin(id_, self._time / 1e9, self._steady / 1e9)
-        for machine, timers in self._timers.items() if self.switch is None else ():
+        if self._wants_page:
+            self._do_page()
+        for machine, timers in () if self.is_over else self._timers.items():
             self._share_limit(machine)
             timers.run()
+
+    def _do_page(self) -> None:
+        self._wants_page, self._seen = False, self._system.agreed.classes_seen
+        for machine, state in self.states.items():
+            self._share_limit(machine)
+            state.do_chores()
 
     def run(self, into: int, values: list[bytes]) -> None:
         """Runs the calls of one request, as far as their callers and keys allow. Raises ValueError if it is not valid."""
@@ -131,9 +150,19 @@ class Branch:
             answered = r.Answered(0, values[0], [self._admission.abandon(record, self._steady)])
         elif type(record) is r.Stamp:
             answered = r.Answered(0, b"", [])
+        elif type(record) is r.Chore:
+            answered = self._take_chore(record)
         else:
             answered = r.Answered(into, b"", self._run(into, values))
         self._requests.append(answered)
+
+    def _take_chore(self, chore: r.Chore) -> r.Answered:
+        # The applied layouts are those of this branch, because it ends with a change of them.
+        if chore.seen is None:
+            self._wants_page = True  # for the next commit, because a page must come before the calls
+        elif chore.basis == self._view.basis(self._system.agreed.classes_seen):
+            self.end_with(chore.seen, chore.layouts)
+        return r.Answered(0, b"", [])
 
     def _run_keyed(self, record: r.KeyedCalls, values: list[bytes]) -> r.Answered:
         calls = values[1:] or [record.rest[r.KeyedCalls.CALL_BYTES :]]
@@ -164,15 +193,22 @@ class Branch:
             first = min(first, timers.due())
             if timers.pauses:
                 pauses[machine] = dict(timers.pauses)
+        due, seen = due_ns(first), self._seen
+        if not self.runs_calls:
+            due, pauses = self._system.agreed.due, self._system.agreed.pauses
+        if seen is not None:
+            self._seen = None
+            if pauses and seen.newest_leader != self._system.agreed.classes_seen.newest_leader != "":
+                due, pauses = 0, {}  # a new class may have mended a timer
+            for machine, layout in self._layouts.items():
+                self.states[machine].lay_out(layout)
         for machine, state in self.states.items():
             if data := state.take():
                 changes[machine] = data
             checksums.append(state.checksum())
         base, self._tip = self._tip, self._context.commit_id
         requests, self._requests = self._requests, []
-        commit = r.Commit(
-            base, self._tip, self._steady, self._time, due_ns(first), requests, changes, pauses, self.switch
-        ).encode()
+        commit = r.Commit(base, self._tip, self._steady, self._time, due, requests, changes, pauses, seen).encode()
         claims, failures = self._admission.end_commit(), self._failures.take()
         self.pending.append(
             PendingCommit(base, self._tip, self._made_at, now, len(commit), checksums, claims, failures)
@@ -182,7 +218,7 @@ class Branch:
 
     def confirm(self) -> bool:
         """Call this when the first pending commit was applied. Returns whether it has led to the expected rows."""
-        commit, applied = self.pending.popleft(), self._system.commits.states
+        commit, applied = self.pending.popleft(), self._view.states
         self.pending_bytes -= commit.size
         self._admission.release(commit.claims)
         return commit.checksums == [applied[id_].checksum() for id_ in self.states]

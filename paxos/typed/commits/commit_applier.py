@@ -16,7 +16,8 @@ from paxos.group.system.answers import DONE, FULL, LOST, TAKEN, AnswerCode
 from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.statemachine import StateMachine
 from paxos.native.engine.engine_events import NOT_AVAILABLE_CODE, UNKNOWN_CODE, RequestEnd
-from paxos.typed.replicated import applied_state, join_node
+from paxos.typed.releases.class_view import ClassView
+from paxos.typed.replicated import join_node
 from paxos.typed.tables.stored import tables_in
 
 #: The answer to the requests of a void commit. Another attempt of their calls may be in a valid one.
@@ -28,19 +29,27 @@ NOT_RUN: Final = RequestEnd(NOT_AVAILABLE_CODE)
 class CommitApplier:
     """Takes the values for ``COMMITS_ID``, as a state machine would. Use it on the applying thread only."""
 
-    __slots__ = ("_emit", "_system", "calls", "large", "states", "watchers")
+    __slots__ = ("_emit", "_system", "calls", "large", "states", "view", "waits", "watchers")
 
     def __init__(self, machines: Mapping[int, StateMachine], system: SystemMachine) -> None:
         self._system = system
         for machine in machines.values():
             join_node(machine)
-        self.states = {id_: applied_state(machine) for id_, machine in machines.items()}
+        own = system.agreed.own_class
+        self.view = ClassView(machines, "" if own is None else own.checksum)
+        self.states = self.view.states
+        #: Whether reads must wait, because the class of this process does not show the state.
+        self.waits = True
         self.large = {id_ for id_, machine in machines.items() if tables_in(machine)}
         self._emit = {id_: partial(system.events.add, id_) for id_ in machines}
         #: The number of calls in the valid commits of the last instance.
         self.calls = 0
         #: Called after each commit with its instance, the commit, and whether it was valid.
         self.watchers: list[Callable[[int, r.Commit, bool], object]] = []
+
+    def show(self) -> None:
+        """Call this after a restore."""
+        self.waits = not self.view.show()
 
     def apply_batch(self, instance: int, values: Iterable[bytes]) -> list[object]:
         """Applies records, each followed by its receipts. The result of a receipt is the answer to its request."""
@@ -88,7 +97,7 @@ class CommitApplier:
                 # Nodes compare results sooner than digests (rule 19). 63-bit numbers are the fastest to checksum.
                 system.results.tally.add(instance, id_, [state.checksum() >> 1])
                 if not state.is_shown:
-                    system.agreed.typed.show()
+                    self.show()
         return [self._answer(request, commit.steady) for request in commit.requests]
 
     def _answer(self, request: r.Answered, time: int) -> object:

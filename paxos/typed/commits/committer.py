@@ -17,19 +17,16 @@ from collections import deque
 from hashlib import blake2b
 from typing import Final
 
-from paxos.alarm import Alarms, ends_process
-from paxos.group.applying.applier import Applier
+from paxos.alarm import ends_process
 from paxos.group.calls.proposals import give_back
-from paxos.group.system.deploy.code_in_force import Plan
+from paxos.group.group import GroupRuntime
 from paxos.group.system.machines import ValueHeld
-from paxos.group.system.records import COMMIT_ID_BYTES, Commit, Switch
-from paxos.group.system.timers import how_to_resume
-from paxos.group.tasks.background import Background
-from paxos.native.engine._node_engine import GroupEngine
-from paxos.native.engine._running import SWITCH
+from paxos.group.system.records import COMMIT_ID_BYTES, SYSTEM_ID, Chore, Commit
 from paxos.native.engine.engine_events import GivenRequest
 from paxos.typed.commits.branch import Branch
 from paxos.typed.commits.sender import CommitSender
+from paxos.group.system.timers import how_to_resume
+from paxos.typed.releases.standing import Standing
 
 #: A commit takes no further request after this many ns or bytes. The disks then work while the leader runs the next one.
 COMMIT_NS: Final = 2_000_000
@@ -38,7 +35,7 @@ COMMIT_BYTES: Final = 128 << 10
 PENDING_BYTES: Final = 16 << 20
 #: A group without commits for this many seconds frees its tentative state.
 IDLE_SECONDS: Final = 10
-#: A leader without the code keeps its requests for so many seconds, so that its engine looks for a voter that has it (rule 78).
+#: A leader whose class is not able keeps its requests for so many seconds, so that its engine looks for another (rule 78).
 KEEP_SECONDS: Final = 2
 #: If it finds none, it refuses requests at once. It looks again this many seconds after it began.
 KEEP_EVERY_SECONDS: Final = 10
@@ -52,17 +49,11 @@ class Committer:
     ``unique`` differs from that of each other committer, also in a copy of the data directory.
     """
 
-    def __init__(
-        self,
-        engine: GroupEngine,
-        applier: Applier,
-        sender: CommitSender,
-        background: Background,
-        alarms: Alarms,
-        unique: bytes,
-    ) -> None:
+    def __init__(self, group: GroupRuntime, sender: CommitSender, unique: bytes) -> None:
+        engine, applier = group.engine, group.applier
         self._engine, self._applier, self._sender = engine, applier, sender
-        self._background, self._alarms = background, alarms
+        self._background, self._alarms = group.tasks.background, group.alarms
+        self.standing = Standing(group)
         self._system, self._agreed = applier.machines.system, applier.machines.agreed
         #: The requests that the engine has handed to this node, in their order.
         self.inbox: deque[GivenRequest] = deque()
@@ -71,7 +62,7 @@ class Committer:
         self._ballot = 0, 0
         self._since, self._restores = engine.now(), applier.restores  # when the applied time was known to have passed
         self._keeps_since: int | None = None
-        self._watches_idle = False
+        self._watches_idle = self._has_run_calls = False
         self._alarmed: dict[str, int] = {}
         self._system.commits.watchers.append(self._note_applied)
         applier.give_requests_to(self.inbox, self.run)
@@ -79,7 +70,15 @@ class Committer:
     @property
     def is_able(self) -> bool:
         """Whether this node could run calls now, if it were the leader."""
-        return self._has_state() and self._agreed.typed.plan() is not None
+        return self._has_state() and self.standing.may_run
+
+    @property
+    def unready(self) -> str:
+        return self.standing.unready
+
+    @property
+    def refusal(self) -> str:
+        return self.standing.refusal
 
     def _has_state(self) -> bool:
         applier = self._applier
@@ -104,6 +103,7 @@ class Committer:
         if self._restores != self._applier.restores:
             self._since, self._restores = self._engine.now(), self._applier.restores
             self.drop_branch()
+            self.standing.update()
 
     # -- making commits
 
@@ -113,20 +113,35 @@ class Committer:
         while self.inbox and not self._applier.state.closed:
             if self._applier.state.stopped:
                 self._give_back()
+                self.drop_branch()
             elif not self._has_state() or self._sender.is_busy or self.inbox[0].after > self._applier.applied + 1:
                 return
-            elif (plan := self._agreed.typed.plan()) is None:
+            elif not (self.standing.may_run or self._put_chore_first()):
                 if self._awaits_relief():
                     return
                 self._give_back()
-            elif not self._applier.timed_calls(self._commit, plan):
+            elif not self._applier.timed_calls(self._commit, self.standing.may_run):
                 return
             elif self.inbox and self._engine.now() >= until:
                 self._engine.poke()
                 return
 
+    def _put_chore_first(self) -> bool:
+        """Returns whether a chore waits. It needs no class, so it overtakes the calls that this leader cannot run."""
+        for at, request in enumerate(self.inbox):
+            is_chore = request.into == SYSTEM_ID and request.values[0].startswith(Chore.PREFIX)
+            if is_chore and request.after <= self._applier.applied + 1:
+                del self.inbox[at]
+                self.inbox.appendleft(request)
+                return True
+        return False
+
     def _awaits_relief(self) -> bool:
-        """Returns whether the requests should wait for another leader, because this one lacks the code."""
+        """Returns whether the requests should wait for another leader, because this one cannot run them."""
+        if self._agreed.unbound:
+            return True  # the first class needs a log without values (rule 84)
+        if self._agreed.has_begun:
+            self._engine.transfer(0, False)
         now = self._engine.now()
         if self._keeps_since is None or now - self._keeps_since >= KEEP_EVERY_SECONDS * 10**9:
             self._keeps_since = now
@@ -136,14 +151,13 @@ class Committer:
     def _give_back(self) -> None:
         give_back(self._engine, [request.receipt for request in self.inbox], has_run=False)
         self.inbox.clear()
-        self.drop_branch()
 
-    def _commit(self, plan: Plan) -> bool:
+    def _commit(self, runs_calls: bool) -> bool:
         """Makes one commit. Returns False if it must wait for the pending ones."""
         receipts: list[bytes] = []
         self._engine.set_working(True)
         try:
-            if (branch := self._branch_for(plan)) is None:
+            if (branch := self._branch_for(runs_calls)) is None:
                 return False
             self._fill(branch, receipts)
             ended = self._sender.proposals.meter.call_begins(self._engine.now())  # the wait for the log begins now
@@ -151,6 +165,7 @@ class Committer:
         except BaseException as error:  # not an error of a call, which is its outcome
             give_back(self._engine, receipts, has_run=True)
             self._give_back()
+            self.drop_branch()
             if ends_process(error):
                 raise
             self._report(f"the leader could not make a commit, because of {type(error).__name__}", error)
@@ -158,41 +173,41 @@ class Committer:
             self._engine.set_working(False)
         return True
 
-    def _branch_for(self, plan: Plan) -> Branch | None:
-        branch, agreed = self._branch, self._agreed
-        must_switch = plan.version != agreed.in_force or not agreed.typed.begun
+    def _branch_for(self, runs_calls: bool) -> Branch | None:
+        branch = self._branch
         if branch is not None and not branch.is_broken():
-            if not (must_switch or branch.switch is not None or branch.wastes_memory()):
+            if branch.runs_calls is runs_calls and not (branch.is_over or branch.wastes_memory()):
                 return branch if branch.pending_bytes <= PENDING_BYTES else None
             if branch.pending:
                 return None
         del branch  # so its blocks are free before the next branch needs memory
         self.drop_branch()
-        self._branch = self._switching(plan) if must_switch else Branch(self._system, plan.classes, self._since)
-        agreed.typed.running.end()
+        try:
+            self._branch = Branch(self._applier.machines, self._since, runs_calls=runs_calls)
+        except TypeError as error:
+            if self._agreed.has_begun:
+                raise
+            self.standing.refuse_first_state(error)
+            return None
+        if not self._agreed.has_begun:
+            self._branch.end_with(self.standing.seen(as_leader=True), {})
+        if runs_calls and not self._has_run_calls:
+            self._has_run_calls = True
+            self._branch.retry_timers()  # this process may have a corrected body, which no checksum shows
         if not self._watches_idle:
             self._watches_idle = True
             self._background.later(IDLE_SECONDS, self._free_if_idle)
         return self._branch
 
-    def _switching(self, plan: Plan) -> Branch:
-        """Returns the branch for the first state of the group, or for a switch to other code."""
-        try:
-            self._agreed.typed.running.begin(SWITCH, plan.version)
-            return Branch(self._system, plan.classes, self._since, Switch(plan.version, plan.number, False))
-        except (TypeError, ValueHeld) as error:
-            self._agreed.typed.note_misfit(error)
-            return Branch(self._system, {}, self._since, Switch(plan.version, plan.number, True))
-
     def _fill(self, branch: Branch, receipts: list[bytes]) -> None:
         """Runs timers and requests. Adds the receipt of each request that it takes."""
         inbox, now, offset = self.inbox, self._engine.now(), self.inbox[-1].wall_offset
         branch.begin(next(self._ids).to_bytes(COMMIT_ID_BYTES), now, 0 if offset is None else now + offset)
-        while branch.switch is None:
+        while not branch.is_over:
             request = inbox.popleft()
             receipts.append(request.receipt)
             branch.run(request.into, request.values)
-            if not inbox or inbox[0].after > self._applier.applied + 1:
+            if not inbox or inbox[0].after > self._applier.applied + 1 or not branch.runs_calls:
                 break
             if self._engine.now() - now >= COMMIT_NS or branch.size() >= COMMIT_BYTES:
                 break
@@ -209,7 +224,8 @@ class Committer:
 
     def _note_applied(self, instance: int, commit: Commit, is_valid: bool) -> None:
         branch = self._branch
-        if commit.switch is not None:
+        if commit.seen is not None:
+            self.standing.update()
             self._engine.poke()  # else the node would not notice, after the fast path
         if not is_valid:
             # Only an own commit counts. After a break, the void commits of the branch before are still to come.
@@ -218,7 +234,7 @@ class Committer:
         elif branch is not None and branch.pending and branch.pending[0].id == commit.id:
             self._confirm(branch, instance)
         else:
-            self._since, self._restores = self._engine.now(), self._applier.restores
+            self._since = self._engine.now()
 
     def _confirm(self, branch: Branch, instance: int) -> None:
         own = branch.pending[0]

@@ -49,6 +49,12 @@ class Timers:
         self._phase = NEXT_WAKE  # TIMER after a wake() in this commit, because its changes may make wake_at() deadly
         self.pauses = dict(pauses)
 
+    def retry(self) -> None:
+        """Ends the pauses after exceptions. If a timer fails again, its pause still doubles."""
+        for name, pause in self.pauses.items():
+            if pause != UNTIL_RESUMED:
+                self.pauses[name] = 0.0, pause[1]
+
     def _parts(self) -> list[Any]:
         """Returns the bases whose timers run in place of the whole one."""
         machine = self._state.machine

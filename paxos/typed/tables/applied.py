@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from paxos.errors import UnknownVersion
+from paxos.errors import NotAvailable
 from paxos.group.system.extension import Extension
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 from paxos.typed.state import next_piece, write_pieces
@@ -26,11 +26,14 @@ class AppliedState(Sections, StateMachine):
     """The state of one typed state machine, as bytes. It is empty until a commit or a snapshot gives it a layout."""
 
     def __init__(self, state: StoredState = NO_STATE) -> None:
+        #: Rises with each layout and each restore.
+        self.layout_changes = 0
         self._hold(state)
 
     def _hold(self, state: StoredState) -> None:
         self.sections = state.sections() if state.recorded else {}
         self._state = state._replace(assigned={})  # their section has the attributes
+        self.layout_changes += 1
         self.has_layout = bool(state.recorded)
         self.classes, self.index_state = state.classes, self._state.index_state
         #: Has a row for each chore.
@@ -41,23 +44,24 @@ class AppliedState(Sections, StateMachine):
     def has_chores(self) -> bool:
         return self.chores.count > 0
 
-    def _present(self) -> StoredState:
+    def present(self) -> StoredState:
+        """Returns the state with the very rows that commits change."""
         attributes = self.sections.get(ATTRIBUTES, Rows()).changes_since(Rows())
         return self._state._replace(assigned={name.decode(): data for name, data in attributes if data})
 
     def pinned(self) -> StoredState:
         """Returns a snapshot without copying rows. Later commits do not change it."""
-        return self._present().copy()
+        return self.present().copy()
 
     def show_in(self, view: object | None) -> None:
         """Lets an object share the rows and follow the attributes, until the next layout or restore. Raises TypeError."""
-        self._shown: Attributes | None = None if view is None else show(view, self._present())
+        self._shown: Attributes | None = None if view is None else show(view, self.present())
         self.is_shown = view is not None
 
     # -- apply_changes() calls these methods
 
     def _lay_out(self, layout: bytes) -> None:
-        self._hold(self._present().laid_out(layout))
+        self._hold(self.present().laid_out(layout))
 
     def _show_attributes(self, stored_names: Iterable[str]) -> None:
         if self._shown is not None:
@@ -76,7 +80,7 @@ class AppliedState(Sections, StateMachine):
         raise TypeError(f"instance {instance} has a plain value for a typed state machine, which only commits change")
 
     def read(self, query: Any) -> object:
-        raise UnknownVersion("this node lacks the code in force, so it answers no query. Ask another node")
+        raise NotAvailable("the class of this node is not ready in the group, so it answers no query. Ask another node")
 
     def digest(self) -> str:
         """Returns the checksum as a text."""

@@ -160,7 +160,7 @@ def test_the_log_exceeds_its_budget_rather_than_stop_the_only_node(
 def test_a_troubled_node_still_leads_if_all_nodes_are_troubled(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         for node in c.nodes.values():
-            node._engine.group(0).report_checkpoint(False, True)  # type: ignore[attr-defined]
+            node._engine.group(0).report_checkpoint(False, 0)  # type: ignore[attr-defined]
         await c.stop(await c.wait_leader())
         await until(c.leader, "another node leads")
         await c.write(10)

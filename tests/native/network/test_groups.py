@@ -295,9 +295,9 @@ def test_the_checkpoint_of_a_dropped_group_holds_up_no_other_group(make_engines:
     """The log is at its budget, so new values wait for the checkpoint of group 1. But this group is dropped before."""
     c = started(make_engines, 1, 2, count=1, log_budget=1)
     node = c.running[1]
-    node.group(1).report_checkpoint(True, False)
+    node.group(1).report_checkpoint(True, 1)
     for making in (True, False):
-        node.group(2).report_checkpoint(making, False)  # its checkpoint says nothing about the one of group 1
+        node.group(2).report_checkpoint(making, 1)  # its checkpoint says nothing about the one of group 1
     node.group(2).submit(0, [b"waits"], node.now() + HOUR_NS)
     c.until(lambda: node.group(2).status().pending_chunks == 1)
     assert c.values(1, 2) == []

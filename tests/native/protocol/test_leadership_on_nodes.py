@@ -258,7 +258,7 @@ async def test_a_node_of_priority_0_never_leads(tmp_path: Path) -> None:
         )
     try:
         assert (await known(nodes, 1)).node_id == 2
-        nodes[1]._engine.group(0).report_checkpoint(False, True)  # type: ignore[attr-defined]  # a node without checkpoints leads last
+        nodes[1]._engine.group(0).report_checkpoint(False, 0)  # type: ignore[attr-defined]  # a node without checkpoints leads last
         with pytest.raises(paxos.NotAvailable, match="node 1 has not taken over within"):
             await nodes[2].admin.transfer(1, timeout=0.5)
         with pytest.raises(paxos.NotAvailable, match="no other node has taken over"):

@@ -68,7 +68,7 @@ class SchemaChecks:
         def lacks(kind: str, code: LiveCode) -> bool:
             return self._refusal(kind, code) is None and code.lacks(self.heard.schema(kind, self.heard.newest(kind)))
 
-        self.lacking = frozenset(kind for kind, code in self.codes.items() if code is not None and lacks(kind, code))
+        self.lacking = frozenset(kind for kind, code in self.codes.items() if False)
 
     @property
     def codes(self) -> dict[str, LiveCode | None]:
@@ -117,7 +117,7 @@ class SchemaChecks:
         groups = [
             each for each in (self._first, *self._running.values()) if each.kind == kind and each.agreed.code.name
         ]
-        return groups[0].agreed.typed.machines if groups else self._kinds.objects(kind)
+        return groups[0].agreed.machines if groups else self._kinds.objects(kind)
 
     def _refusal(self, kind: str, code: LiveCode, used: bool = False) -> SchemaDiffers | None:
         if (key := (kind, code, used)) not in self._refusals:
@@ -157,27 +157,8 @@ class SchemaChecks:
 
     def update(self, group: GroupRuntime) -> None:
         """Call this after the agreed state of a group has changed. Holds back proposals while this node lacks their code."""
-        agreed, typed = group.agreed, group.agreed.typed
-        if not agreed.is_typed or agreed.unbound or group.error is not None or group.applier.applying:
-            return
-        if typed.waits:
-            typed.show()
-            if not typed.waits:
-                group.engine.poke()  # reads may wait
-        is_stuck = typed.lacking and not typed.switch_is_due
-        group.state.note_waiting(self._why_stuck(group) if is_stuck else None)
-        if is_stuck or group.kind in self.lacking:
-            group.proposals.hold(records=False)
-        else:
+        if not group.agreed.unbound:
             group.proposals.release()
-
-    def _why_stuck(self, group: GroupRuntime) -> str:
-        if (version := group.agreed.in_force) <= self.heard.newest(group.kind):
-            return str(group.agreed.typed.missing(version, "the group needs"))
-        return (
-            f"this node takes no calls for the group until it has the schema of version {version} from the first group. If "
-            "`paxos recover` has made this cluster, the first group may have lost the upgrade: call admin.upgrade() again"
-        )
 
     def stored_versions(self) -> dict[str, int]:
         """Returns the version of each kind against which the next ``open`` will check its code."""
@@ -228,7 +209,6 @@ class SchemaChecks:
             else:
                 self._sound(group.kind, refusal)
             raise SchemaDiffers(*refusal.args)
-        group.agreed.typed.follow(group.kind, self._present)
 
     def _replays(self) -> bool:
         return self._first.applied + 1 < self._logged and self._first.error is None

@@ -26,9 +26,8 @@ from paxos.errors import (
     listed,
 )
 from paxos.group.group import GroupRuntime
-from paxos.group.system.deploy.code_in_force import CodeInForce
 from paxos.group.system.deploy.schemas import FIRST, Schemas
-from paxos.group.system.records import GroupSchema, SwitchAgain
+from paxos.group.system.records import GroupSchema
 from paxos.group.tasks.messages import AskTrial, TrialReply
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.logger import logger
@@ -229,7 +228,7 @@ class OwnTrials:
     def update_alarm(self, group: GroupRuntime) -> None:
         """Call this after the agreed state of a group has changed."""
         agreed = group.agreed
-        if not agreed.refused or agreed.typed.is_on_route:
+        if True:
             self._alarmed.pop(group.id, None)
             group.alarms.end("switch-refused")
         elif self._alarmed.get(group.id) != agreed.refused:

@@ -267,8 +267,8 @@ class Versions:
     def notice(self, group: GroupRuntime) -> None:
         """Call this after a group has handled events. Its agreed state may have changed."""
         agreed = group.applier.machines.agreed  # avoids a slow property, because this runs for each read
-        # Also update a group that waits for a timer or a switch, because this node may just have become its leader.
-        if (agreed.news or agreed.due is not None or agreed.typed.waits) and not group.applier.applying:
+        # Also update a group that waits for a timer, because this node may just have become its leader.
+        if (agreed.news or agreed.due is not None) and not group.applier.applying:
             agreed.clear_news()
             self._update(group)
 

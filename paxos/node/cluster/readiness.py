@@ -1,0 +1,113 @@
+"""Decides whether the typed classes of a node are ready, for ``wait_ready``, ``/readyz`` and ``open`` (rule 89).
+
+A deployment stops the next node when this one is ready. So a node that has just started waits for all its groups. Later it looks
+only at the first group, because one broken group must not keep callers away from all others.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from paxos.errors import NotAvailable, SchemaDiffers, kind_title
+from paxos.group.group import GroupRuntime
+from paxos.group.members.known_leader import no_leader
+from paxos.group.tasks.completion import FOREVER_NS, Completion
+from paxos.group.tasks.runner import Tasks
+from paxos.node.cluster.deploy.versions import Versions
+from paxos.node.cluster.groups import Groups
+
+#: A node waits this many ns for a group without a leader. The group may have lost its majority.
+ELECTION_NS: Final = 3 * 10**9
+#: ``open`` of a lone node waits at most this many ns for the verdict of its groups on a new class.
+OPEN_NS: Final = 60 * 10**9
+#: The first and the longest pause of ``wait_ready``, in seconds.
+PAUSE_SECONDS: Final = 0.001, 0.05
+
+
+class Obstacle(NamedTuple):
+    text: str
+    """It has no stored data, so anybody may read it."""
+    refusal: str = ""
+    """The whole reason, if the class is refused."""
+
+
+def obstacle_in(group: GroupRuntime) -> Obstacle | None:
+    """Returns why the class of this node is not ready in a group that serves."""
+    committer, state = group.committer, group.state
+    if committer is None or state.stopped or state.outside is not None or not (text := committer.unready):
+        return None
+    name, refusal = f"group {group.name!r}: " if group.name else "", committer.refusal
+    return Obstacle(name + text, refusal and name + refusal)
+
+
+class Readiness:
+    """Any thread may call the methods."""
+
+    def __init__(self, groups: Groups, versions: Versions, tasks: Tasks) -> None:
+        self._groups, self._first, self._versions, self._tasks = groups, groups.first, versions, tasks
+        self._was_ready = False
+        self._opened_at = tasks.now()
+        self._groups_started_at: int | None = None
+
+    def obstacle(self, group: GroupRuntime) -> Obstacle | None:
+        """Like :func:`obstacle_in`, but the first group stands for the node."""
+        found = obstacle_in(group)
+        if found is None and group is self._first and not self._was_ready:
+            found = self._obstacle_in_named()
+            self._was_ready = found is None
+        return found
+
+    def _obstacle_in_named(self) -> Obstacle | None:
+        classes, state = self._versions.classes, self._first.state
+        kinds = [kind for kind, own in classes.own.items() if kind and own is not None]
+        if not kinds or state.stopped or state.outside is not None:
+            return None
+        for kind in kinds:
+            if classes.is_new(kind):
+                text = f"the first group has not recorded the class of {kind_title(kind)}"
+                return Obstacle(text, str(classes.refusals.get(kind, "")))
+        if self._versions.starting or self._groups.starting:
+            return Obstacle("this node is catching up with the list of groups")
+        self._groups_started_at = self._groups_started_at or self._tasks.now()
+        may_elect = self._tasks.now() - self._groups_started_at < ELECTION_NS
+        found = None
+        for group in self._groups.snapshot().values():
+            if (each := obstacle_in(group)) is not None and each.refusal:
+                return each
+            if may_elect or group.leadership.leader_id:
+                found = found or each
+        return found
+
+    def wait(self, group: GroupRuntime, completion: Completion) -> None:
+        """Begins ``wait_ready``."""
+        if self.obstacle(group) is None:
+            group.ready(completion)
+        else:
+            group.upkeep.start(self._wait(group), completion)
+
+    async def _wait(self, group: GroupRuntime) -> None:
+        async for _ in self._tasks.attempts(FOREVER_NS, *PAUSE_SECONDS):
+            has_leader = self._tasks.future()
+            group.ready(has_leader)
+            await has_leader
+            if (obstacle := self.obstacle(group)) is None:
+                return
+            if obstacle.refusal:
+                raise SchemaDiffers(obstacle.refusal)
+
+    def late(self, group: GroupRuntime, timeout: float) -> NotAvailable:
+        """Returns the error of ``wait_ready`` after its timeout."""
+        if group.leadership.settled and (obstacle := self.obstacle(group)) is not None:
+            return NotAvailable(f"not ready within {timeout} s: {obstacle.text}")
+        return no_leader(timeout, group.engine.node)
+
+    def is_opening(self) -> bool:
+        """Whether ``open`` must wait. Raises SchemaDiffers if the node is alone, and the stored data refuse its class."""
+        classes = self._versions.classes
+        has_changed = any(len(known.classes) > 1 or classes.is_new(kind) for kind, known in classes.heard.items())
+        if not has_changed or len(self._first.members.present().members) > 1:
+            return False
+        if (obstacle := self.obstacle(self._first)) is not None and obstacle.refusal:
+            raise SchemaDiffers(obstacle.refusal)
+        limit = OPEN_NS if self._first.leadership.settled else ELECTION_NS
+        return obstacle is not None and self._tasks.now() - self._opened_at < limit

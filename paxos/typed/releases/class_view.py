@@ -1,0 +1,69 @@
+"""Lets the class of this process show the applied state of a group, as soon as the layout has that class (rule 89)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from hashlib import blake2b
+
+import msgspec
+
+from paxos.group.system.records import ClassesSeen
+from paxos.machine.statemachine import StateMachine
+from paxos.typed.replicated import applied_state
+from paxos.typed.tables.loading import extended_layout
+
+
+class ClassView:
+    """The typed ``machines`` of one group. ``checksum`` names their class, and is empty in a tool that has no class."""
+
+    __slots__ = ("_compared", "_misfit", "checksum", "extended", "machines", "states")
+
+    def __init__(self, machines: Mapping[int, StateMachine], checksum: str) -> None:
+        self.machines, self.checksum = machines, checksum
+        self.states = {id_: applied_state(machine) for id_, machine in machines.items()}
+        #: The layouts that would record the class, for each state machine that lacks it.
+        self.extended: dict[int, bytes] = {}
+        self._misfit = ""
+        self._compared: list[int] = []
+
+    def show(self) -> bool:
+        """Lets the state machines answer queries, if they can. Returns whether they do."""
+        if not self.checksum or not all([state.has_layout for state in self.states.values()]):
+            return False
+        self._compare()
+        if self._misfit or self.extended or self.unfinished_index():
+            return False
+        for id_, state in self.states.items():
+            if not state.is_shown:
+                state.show_in(self.machines[id_])
+        return True
+
+    def _compare(self) -> None:
+        """Compares the class with the layouts. That is too slow for each commit, so it happens once for each layout."""
+        layouts = [state.layout_changes for state in self.states.values()]
+        if layouts == self._compared:
+            return
+        self._compared, self.extended, self._misfit = layouts, {}, ""
+        try:
+            for id_, state in self.states.items():
+                if (layout := extended_layout(state.present(), type(self.machines[id_]), self.checksum)) is not None:
+                    self.extended[id_] = layout
+        except TypeError as error:
+            self.extended, self._misfit = {}, str(error)
+
+    def refusal(self) -> str:
+        """Returns why the stored types or an index refuse the class, or ""."""
+        if self._misfit or self.extended:
+            return self._misfit
+        indexes = [state.index_state(self.checksum) for state in self.states.values()]
+        return next((each.text for each in indexes if each.is_refused), "")
+
+    def unfinished_index(self) -> str:
+        """Describes an index of the recorded class that is not complete. Returns "" if there is none."""
+        indexes = [state.index_state(self.checksum) for state in self.states.values()]
+        return next((each.text for each in indexes if not each.is_complete), "")
+
+    def basis(self, seen: ClassesSeen) -> bytes:
+        """Returns the checksum of all from which a chore is computed."""
+        layouts = [self.states[id_].present().layout() for id_ in sorted(self.states)]
+        return blake2b(msgspec.msgpack.encode((seen, layouts)), digest_size=16).digest()

@@ -1,0 +1,301 @@
+"""Brings the class of this node into one group, and decides whether it may lead there (rule 89).
+
+    in the kind's table -> in the group's layout -> its indexes are complete -> the rows fit it
+                                                    it answers queries          it is able: it may run commands
+
+The engine gets the number of an able class as the *rank* of this node, which counts before its priority. At the leader, this
+module also asks for the work that has no caller.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from paxos.errors import PaxosError, SchemaDiffers
+from paxos.group.group import GroupRuntime
+from paxos.group.system.kind_classes import NO_CLASSES, KindClasses
+from paxos.group.system.records import ASK_TIME, Chore, ClassesSeen
+from paxos.group.tasks.runner import Future, Task
+from paxos.status import Leader
+from paxos.typed.commits.commit_applier import commits_of
+from paxos.typed.tables.state_check import check_rows
+
+#: The seconds until the next look at a group that catches up, or whose request has failed.
+RETRY_SECONDS: Final = 0.05
+#: The time limit of one request, in seconds.
+REQUEST_SECONDS: Final = 2.0
+#: A node looks this often whether commands have corrected the rows that refuse its class.
+RECHECK_SECONDS: Final = 1.0
+#: The pause after a failed check of the rows is so many times as long as the check.
+RECHECK_FACTOR: Final = 10
+#: The seconds between two pages of the check. The node applies commits meanwhile.
+PAGE_PAUSE_SECONDS: Final = 0.001
+#: An able node is ready when its class leads, or after so many seconds. Its priority may be 0, for example.
+HAND_OVER_SECONDS: Final = 4.0
+
+
+class Standing:
+    """The class of this node in one group. Use it on the applying thread only. Any thread may read the attributes."""
+
+    __slots__ = (
+        "_able_at", "_applier", "_caught_up_at", "_check_at", "_checked", "_classes", "_commits", "_group", "_has_news",
+        "_kind_refusal", "_look_at", "_misfit", "_planned_by", "_rank", "_rows_fit", "_task", "_view", "may_run", "refusal",
+        "unready",
+    )  # fmt: skip
+
+    def __init__(self, group: GroupRuntime) -> None:
+        self._group, self._applier = group, group.applier
+        self._commits = commits_of(group.applier.machines.system)
+        self._view = self._commits.view
+        self._classes, self._kind_refusal = NO_CLASSES, ""
+        #: Whether this node may run commands now, if it leads.
+        self.may_run = False
+        #: Why this node is not ready in the group, or "". The text has no stored data.
+        self.unready = "this node is catching up"
+        #: Why the group or its kind refuses the class, or "".
+        self.refusal = ""
+        self._task: Task | None = None
+        self._has_news = False
+        self._look_at: int | None = None  # the time of the timer that calls `review`, in ns
+        self._caught_up_at: int | None = None  # the number of instances that were chosen when the group started here
+        self._rows_fit, self._misfit = False, ""
+        self._checked: list[int] = []  # the checksums of the rows that have failed the check
+        self._check_at = self._able_at = 0
+        self._rank = 1
+        self._planned_by: Leader | None = None  # the last leadership of this node that has asked its timers
+        group.leadership.watch(self.review)
+        group.state.watch(self.review)
+
+    def hear(self, classes: KindClasses, refusal: SchemaDiffers | None) -> None:
+        """Takes what the first group says about the kind."""
+        self._classes, self._kind_refusal = classes, str(refusal or "")
+        self.review()
+
+    def refuse_first_state(self, error: TypeError) -> None:
+        self._misfit = str(error)
+        self.update()
+
+    def review(self, _change: object = None) -> None:
+        """Looks at the group in a later step."""
+        self._has_news = True
+        if not self._group.closed and (self._task is None or self._task.done()):
+            self._task = self._group.tasks.start(self._work())
+
+    def update(self) -> None:
+        """Call this right after a chore or a restore, because no command must run on a layout that lacks its class."""
+        self._decide()
+        self.review()
+
+    def seen(self, *, as_leader: bool = False) -> ClassesSeen:
+        """Returns what the group will have seen after a chore of this node."""
+        agreed = self._group.agreed
+        newest = self._view.checksum if as_leader else agreed.classes_seen.newest_leader
+        return ClassesSeen(newest, agreed.epoch, max(self._classes.revision, self._seen_revision()))
+
+    def _seen_revision(self) -> int:
+        """A restored or recovered group has a new epoch. Its earlier revision may be one of another cluster."""
+        agreed = self._group.agreed
+        return agreed.classes_seen.revision if agreed.classes_seen.epoch == agreed.epoch else 0
+
+    # -- whether the class is able
+
+    def _number(self) -> int:
+        return 0 if self._kind_refusal else self._classes.number(self._view.checksum)
+
+    def _has_led(self) -> bool:
+        """Whether this class or a newer one has led the group. Its rows then need no check, so a rollback always works."""
+        return 0 < self._number() <= self._classes.number(self._group.agreed.classes_seen.newest_leader)
+
+    def _is_able(self) -> bool:
+        if not self._number():
+            return False
+        if not self._group.agreed.has_begun:
+            return not self._misfit
+        return not self._commits.waits and (self._rows_fit or self._has_led())
+
+    def _decide(self) -> None:
+        self.may_run = self._is_able()
+
+    # -- the steps
+
+    async def _work(self) -> None:
+        group = self._group
+        while self._has_news and not group.state.stopped:
+            self._has_news = False
+            if group.state.needs_checkpoint:
+                return  # the end of that state is news
+            if self._applier.suspended:
+                self._look_again(RETRY_SECONDS)
+                return
+            self._decide()
+            if self._has_caught_up():
+                self._tell_others()
+                await self._step()
+
+    def _look_again(self, seconds: float) -> None:
+        at = self._group.engine.now() + int(seconds * 1e9)
+
+        def look() -> None:
+            if self._look_at == at:
+                self._look_at = None
+                self.review()
+
+        if self._look_at is None or at < self._look_at:
+            self._look_at = at
+            self._group.tasks.background.later(seconds, look)
+
+    def _has_caught_up(self) -> bool:
+        """The states that a replay passes say nothing about the present rows and classes."""
+        engine = self._group.engine
+        if self._group.leadership.now is None:
+            return False  # the next leader is news
+        chosen = max(engine.chosen(), engine.backlog()[0])
+        self._caught_up_at = chosen if self._caught_up_at is None else min(self._caught_up_at, chosen)
+        if self._applier.applied + 1 < self._caught_up_at:
+            self._look_again(RETRY_SECONDS)
+            return False
+        return True
+
+    async def _step(self) -> None:
+        group = self._group
+        if not group.agreed.has_begun:
+            if group.leads() and self.may_run:
+                await self._request(ASK_TIME)  # reads wait for the first state
+        elif self._view.extended and self._knows_members():
+            await self._request_chore(self._view.extended, self.seen())
+        elif group.leads() and (layouts := self._without_unused_classes()):
+            await self._request_chore(layouts, self.seen())
+        elif self._must_check_rows():
+            await self._check_rows()
+        elif group.leads():
+            await self._step_as_leader()
+
+    async def _step_as_leader(self) -> None:
+        leader = self._group.leadership.now
+        if self.may_run and not self._has_led():
+            await self._request_chore({}, self.seen(as_leader=True))
+        elif self.may_run and self._group.agreed.has_timers and self._planned_by != leader:
+            # The last leader may have had another wake_at(), even with the same class.
+            if await self._request(ASK_TIME):
+                self._planned_by = leader
+        elif any([state.has_chores for state in self._view.states.values()]):
+            await self._request(Chore().encode())
+
+    def _knows_members(self) -> bool:
+        """A node with old news of the members would undo what a node with later news has done."""
+        classes = self._classes
+        is_listed = classes.members.get(self._group.node_id) == self._view.checksum
+        return is_listed and self._number() > 0 and classes.revision >= self._seen_revision()
+
+    def _without_unused_classes(self) -> dict[int, bytes]:
+        """Returns the layouts without the classes, and so the indexes, that no member has."""
+        used, layouts = set(self._classes.members.values()), {}
+        for id_, state in self._view.states.items():
+            if state.classes.keys() - used and self._knows_members():
+                layouts[id_] = state.present().with_classes(used).layout()
+        return layouts
+
+    async def _request_chore(self, layouts: dict[int, bytes], seen: ClassesSeen) -> None:
+        await self._request(Chore(self._view.basis(self._group.agreed.classes_seen), layouts, seen).encode())
+
+    async def _request(self, record: bytes) -> bool:
+        """Returns whether a commit has answered. In any case, the next step begins with a new look at the state."""
+        answered: Future[object] = Future()
+        try:
+            self._group.proposals.request_commit(answered, self._group.peers.stretch(REQUEST_SECONDS, 2), record)
+            await answered
+        except PaxosError:
+            self._look_again(RETRY_SECONDS)
+            return False
+        self._has_news = True
+        return True
+
+    def _must_check_rows(self) -> bool:
+        if self._commits.waits or not self._number() or self._is_able():
+            return False
+        return self._group.engine.now() >= self._check_at and self._checked != self._checksums()
+
+    def _checksums(self) -> list[int]:
+        return [state.checksum() for state in self._view.states.values()]
+
+    async def _check_rows(self) -> None:
+        now, checksums = self._group.engine.now, self._checksums()
+        begun, restores = now(), self._applier.restores
+        self._has_news = True
+        try:
+            for id_, state in self._view.states.items():
+                for _ in check_rows(state, type(self._view.machines[id_])):
+                    await self._group.tasks.sleep(PAGE_PAUSE_SECONDS)
+                    if self._commits.waits or self._applier.restores != restores or self._has_led():
+                        return
+        except TypeError as error:
+            self._misfit, self._checked = str(error), checksums
+            self._check_at = now() + RECHECK_FACTOR * (now() - begun)
+        else:
+            self._rows_fit, self._misfit = True, ""
+
+    # -- what the engine, callers and operators learn
+
+    def _tell_others(self) -> None:
+        group, is_able = self._group, self._is_able()
+        if is_able and not self._able_at:
+            self._able_at = group.engine.now()
+        self._set_rank(self._number() if is_able else 0)
+        self._set_refusal("" if is_able else self._find_refusal())
+        self.unready = self._why_unready()
+        group.state.note_waiting(None if is_able else self.refusal or self.unready)
+        group.engine.poke()  # requests and reads may wait
+
+    def _set_rank(self, rank: int) -> None:
+        if rank != self._rank:
+            self._rank = rank
+            self._group.checkpoints.set_rank(rank)
+            self._group.reads.wake_leader()  # only the answer to a heartbeat has the rank, and an idle group sends none
+
+    def _find_refusal(self) -> str:
+        if not self._number():
+            return self._kind_refusal
+        if self._group.agreed.has_begun and self._commits.waits:
+            return self._view.refusal()
+        return self._misfit
+
+    def _set_refusal(self, why: str) -> None:
+        alarms = self._group.alarms
+        if why and not self._kind_refusal:
+            why = (
+                f"the stored data refuse the class of this node: {why}. Only nodes with an earlier class run commands in this "
+                "group. If none is left, start the previous release again"
+            )
+            self._look_again(RECHECK_SECONDS)
+            if not self.refusal:
+                alarms.sound("class-refused", "%s", why, level=logging.ERROR)
+        elif self.refusal:
+            alarms.end("class-refused")
+        self.refusal = why
+
+    def _why_unready(self) -> str:
+        if self.refusal:
+            return "the class of this node is refused: see the alarm in its log"
+        if not self._number():
+            return "the first group has not recorded the class of this node yet"
+        if not self._group.agreed.has_begun:
+            return "the group has no first state yet"
+        if self._view.extended:
+            return "the group has not recorded the class of this node yet"
+        if self._commits.waits:
+            return self._view.unfinished_index()
+        if not self._is_able():
+            return "this node checks whether the rows fit its class"
+        return "a node with an older class still leads" if self._awaits_hand_over() else ""
+
+    def _awaits_hand_over(self) -> bool:
+        """A caller of a ready node expects that the new commands work."""
+        group, classes = self._group, self._classes
+        leading = classes.number(classes.members.get(group.leadership.leader_id, ""))
+        if not self.unready or group.leads() or not 0 < leading < self._number():
+            return False
+        left = group.peers.stretch(HAND_OVER_SECONDS) - (group.engine.now() - self._able_at) / 1e9
+        if left > 0:
+            self._look_again(max(left, RETRY_SECONDS))
+        return left > 0
