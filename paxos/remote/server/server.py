@@ -770,6 +770,8 @@ def _read(
     *queries: bytes,
 ) -> None:
     into = _machine(group, machine, classes, queries)
+    if group.state.waits_for is not None and group.agreed.has_begun and group.applier.readable() < 0:
+        raise group.state.explain(NotAvailable("this node answers no queries now, so ask another one"))
     # `shape` is 1 for one query, 0 for `read_many`, 3 for `read_many` plus a cursor, and 2 for a batch of separate calls. If a
     # batch's answers are too large, the client retries each call alone, and the retries wait for buffer space.
     most = _REPLY_BYTES if shape == b"2" else _RESULT_BYTES

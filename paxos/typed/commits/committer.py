@@ -19,6 +19,8 @@ from typing import Final
 
 from paxos.alarm import ends_process
 from paxos.group.calls.proposals import give_back
+from paxos.errors import SchemaDiffers
+from paxos.group.system.kind_classes import KindClasses
 from paxos.group.group import GroupRuntime
 from paxos.group.system.machines import ValueHeld
 from paxos.group.system.records import COMMIT_ID_BYTES, SYSTEM_ID, Chore, Commit
@@ -84,8 +86,8 @@ class Committer:
         applier = self._applier
         return not (applier.applying or applier.suspended or applier.state.stopped or applier.state.needs_checkpoint)
 
-    def hear(self, classes: object, refusal: object) -> None:
-        pass
+    def hear(self, classes: KindClasses, refusal: SchemaDiffers | None) -> None:
+        self.standing.hear(classes, refusal)
 
     def follow_leader(self, leader: int, round_: int) -> None:
         """Forgets all requests if the ballot has changed. The engine has then passed them on to the next leader."""

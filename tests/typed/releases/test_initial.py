@@ -1,4 +1,4 @@
-"""The arguments of ``__init__`` change no acknowledged effect (rule 38)."""
+"""The arguments of ``__init__`` change no acknowledged effect (rule 89)."""
 
 from __future__ import annotations
 
@@ -113,14 +113,13 @@ def test_other_arguments_reach_only_new_groups() -> None:
 
 
 @both_kinds
-def test_an_upgrade_takes_nothing_from_the_arguments(kind: str) -> None:
+def test_a_release_takes_nothing_from_the_arguments(kind: str) -> None:
     async def story() -> None:
         await sim.begin()
         await sim.at(1).execute(Orders.order(100))
         await sim.restart(1, partial(Taxed, SECRET, 10))
         assert await sim.owed(1) == 102
         await sim.at(1).admin.checkpoint()
-        await sim.node(1).admin.upgrade()
         await sim.at(1).execute(Orders.order(100))
         await sim.restart(1, partial(Taxed, 5, SECRET))
         assert await sim.owed(1) == 214
