@@ -21,7 +21,7 @@ from typing_extensions import override
 import paxos
 from other_pythons import OTHERS, output_of
 from paxos.group.system.results import Results
-from paxos.typed.replicated import join_node, serve_with
+from paxos.typed.replicated import applied_state, join_node
 
 
 class Color(enum.Enum):
@@ -154,7 +154,7 @@ def test_the_digest_follows_the_class_in_force() -> None:
     old.rows[1] = 2
     join_node(new)
     new.restore(saved(old))
-    serve_with(new, Holder)
+    applied_state(new).show_in(new)
     assert (compared(new), new.digest()) == (compared(old), old.digest())
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from paxos.machine.context import Context
 from paxos.typed.events import event_value
-from paxos.typed.replicated import applied_state, join_node, serve_with
+from paxos.typed.replicated import applied_state, join_node, object_beside
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tentative import Tentative
 
@@ -23,7 +23,7 @@ def record_class(root: Any, kind: Any) -> bytes:
 
 
 class LoneLeader:
-    """``root`` shows the applied state. ``kind`` is the class in force, by default that of ``root``."""
+    """``view`` shows the applied state. It has the class ``kind``, by default that of ``root``."""
 
     def __init__(self, root: Any, kind: Any = None) -> None:
         join_node(root)
@@ -38,12 +38,15 @@ class LoneLeader:
         changes = record_class(self.root, kind) if self.applied.has_layout else b""
         self.tentative = Tentative(self.root, kind, self.context, lambda what, _: failures.append(what))
         self.kind = kind
+        self.view = self.root if kind is type(self.root) else object_beside(self.root, kind, self.context)
+        self.applied.show_in(None)
         return changes + self.commit()
 
     def commit(self) -> bytes:
         self.changes = self.tentative.take()
         self.applied.apply_changes(self.changes, lambda _, data: self.events.append(event_value(self.kind, data)))
-        serve_with(self.root, self.kind)
+        if not self.applied.is_shown:
+            self.applied.show_in(self.view)
         assert self.applied.checksum() == self.tentative.checksum()
         return self.changes
 

@@ -42,6 +42,7 @@ from paxos.errors import (
     Applied,
     ConfigError,
     NodeClosed,
+    NotAvailable,
     NotHere,
     PartialOutcome,
     PaxosError,

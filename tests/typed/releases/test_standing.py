@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -16,7 +15,8 @@ from msgspec.structs import replace
 import paxos
 from nodes import DEADLINE, book
 from paxos.group.system.records import NewEpoch
-from paxos.metrics import Health
+from paxos.node.status.figures import take_snapshot
+from paxos.remote.metrics.health import Health, health_in
 from paxos.testing import SimCluster
 from paxos.typed.releases import standing
 from paxos.typed.tentative import Tentative
@@ -66,6 +66,10 @@ class Larger(Old):
     @paxos.command
     def more(self) -> None:
         pass
+
+
+def health_of(node: paxos.Node) -> Health:
+    return health_in(take_snapshot(node._runtime, named=True), node._runtime)
 
 
 class Shops(SimCluster):
@@ -134,7 +138,8 @@ def test_the_newest_class_leads_when_its_node_is_ready_and_a_rollback_is_a_resta
 
 def test_the_balancer_and_a_closing_node_keep_the_groups_at_the_newest_class() -> None:
     async def story(sim: Shops) -> None:
-        names = [(await sim.node(1).create_group(f"g{number}", kind="shop")).name for number in range(6)]
+        names = [f"g{number}" for number in range(6)]
+        await asyncio.gather(*[sim.node(1).create_group(name, kind="shop") for name in names])
         await sim.roll(Larger, 3)
         leaders = [sim.runtime(1, name).leadership.now for name in names]
         await sim.sleep(25)
@@ -158,7 +163,7 @@ def test_a_group_whose_rows_refuse_a_class_stays_with_the_older_one(group: str, 
         with pytest.raises(paxos.SchemaDiffers, match=f"{group}.*stored data refuse.*(by_name|notes)"):
             await node.wait_ready(30)
         await sim.sleep(70)
-        health = Health.of(node)
+        health = health_of(node)
         assert "refused" in health.reason
         assert group in health.reason
         assert "secret" not in health.reason
@@ -168,7 +173,7 @@ def test_a_group_whose_rows_refuse_a_class_stays_with_the_older_one(group: str, 
         await sim.put(group, 1, "b")
         await sim.sleep(4)
         assert await sim.put(group) == code.__name__
-        assert (sim.alarmed(3), Health.of(node).ready) == ([], True)
+        assert (sim.alarmed(3), health_of(node).ready) == ([], True)
 
     Shops().play(story)
 
@@ -244,7 +249,7 @@ def test_a_node_shows_the_index_that_it_waits_for_and_the_next_leader_fills_it()
             node = await sim.install(3, Unique)
             with pytest.raises(paxos.NotAvailable, match="not ready within 3 s.*by_name"):
                 await node.wait_ready(3)
-            assert "by_name" in Health.of(node).reason
+            assert "by_name" in health_of(node).reason
             assert await sim.put("") == "Old"
             await sim.crash(1)
         await node.wait_ready(30)
