@@ -125,3 +125,8 @@ class Sorted(Shop):
         self.visits.pop(number - 1, None)
         self.visits[number], self.last = Visit(datetime.min, str(len(self.visits)) * number), Key(number)
         self.emit("visits", number)
+
+
+class Unique(Sorted):
+    only_one = paxos.Index[Visit]("visits", "at", unique=True)
+    by_text = paxos.Index[Visit]("visits", "text", "at")

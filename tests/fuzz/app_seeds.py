@@ -25,7 +25,7 @@ import frames as f
 import paxos
 from drawn_values import LEAVES
 from fuzz import seeds
-from fuzz.app import CUT, Box, Color, Holder, Key, Model, Order, Packed, Pair, Rights, Shop, Sorted, Text
+from fuzz.app import CUT, Box, Color, Holder, Key, Model, Order, Packed, Pair, Rights, Shop, Sorted, Text, Unique
 from fuzz.backups import FILE, GROUP, KINDS, sealed
 from fuzz.connections import OPTIONS, SECRETS, SPACE
 from lone_leader import LoneLeader
@@ -33,6 +33,7 @@ from paxos.group.backups.backup_format import BackupHead, GroupHead
 from paxos.group.tasks import messages
 from paxos.kv.command_table import RIGHTS
 from paxos.kv.values import encode_append
+from paxos.machine.context import Context
 from paxos.offline.backups.backup_reader import groups_in_backup
 from paxos.remote.metrics.page import PATHS
 from paxos.remote.rpc.events import Added, Request
@@ -40,9 +41,11 @@ from paxos.remote.rpc.replies import NAME, VERSION
 from paxos.remote.rpc.verbs import VERBS
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables.enum_keys import written_key_type
+from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.row_codec import BareCodec
 from paxos.typed.tables.stored import Stored, held_by
 from paxos.typed.tables.view import Recorded, view_of
+from paxos.typed.tentative import Tentative
 from ports import free_port
 
 DECLARED = [Color.RED, Rights(3), Pair(1), Packed((1,)), Model(inner=1, more=2), Text("a"), Key(), Order(1, Key(2))]
@@ -128,7 +131,7 @@ def _tables(rows: list[Any], hidden: str = "", **defaults: bytes) -> bytes:
         parts["notes"] = msgspec.structs.replace(parts["notes"], allows="list[int | str] | Literal['a', 1]")
     if hidden:
         _hide(hidden, recorded, orders)
-    heads = {name: (written_key_type(each.key_type), 0, []) for name, each in state.tables.items()}
+    heads = {name: (written_key_type(each.key_type), 0) for name, each in state.tables.items()}
     first = map(msgspec.msgpack.encode, (recorded, ({"old": b"\1"}, state.defaults, heads)))
     return CUT.join([*first, *(b"".join(each.rows.pieces()) for each in state.tables.values())])
 
@@ -150,7 +153,9 @@ def changes() -> list[bytes]:
     for numbers in [1], [2, 300, 300], [0, 1]:
         leader.run(*map(Sorted.visit, numbers))
         made.append(leader.changes)
-    return [*made, leader.lead(Shop)]
+    filling = Tentative(leader.root, None, Context(), print)
+    filling.lay_out(extended_layout(leader.applied.pinned(), Unique, "unique"))
+    return [*made, made[2] + filling.take(), leader.lead(Shop)]
 
 
 def tables() -> list[bytes]:

@@ -13,16 +13,19 @@ import msgspec
 import paxos
 from fuzz.app import CUT, Box, Holder, Key, Order, Refusal, Shop, Sorted
 from lone_leader import LoneLeader
+from paxos.machine.context import Context
 from paxos.typed.codec.errors import MissingResource
 from paxos.typed.state import next_piece, write_pieces
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables.applied import AppliedState, read_changes
-from paxos.typed.tables.stored import held_by, read_state, stores_in
+from paxos.typed.tables.stored import NO_STATE, held_by, read_state, stores_in
+from paxos.typed.tentative import Tentative
 
 PUT = Box.put(None).method
 Box().snapshot(_empty := io.BytesIO())
 FORMAT = _empty.getvalue()[:4]
 HOLDER = held_by(Holder()).layout()
+NO_CHORES = 0, ()
 FIRST_COMMIT = LoneLeader(Sorted()).changes
 
 
@@ -66,7 +69,7 @@ def values(data: bytes) -> None:
         PUT.result(data)
     if not _may_multiply(data):
         with suppress(ValueError, MissingResource):
-            Holder().restore(_stream(FORMAT, msgspec.msgpack.encode((HOLDER, {"value": data}, []))))
+            Holder().restore(_stream(FORMAT, msgspec.msgpack.encode((HOLDER, {"value": data}, [NO_CHORES])), b""))
 
 
 def tables(data: bytes) -> None:
@@ -83,8 +86,10 @@ def tables(data: bytes) -> None:
         found_pages = sorted(zip(heads, pages, strict=False))
         pages = [page for _, page in found_pages]
         sums = [(heads[name][1] or Rows([page]).checksum, ()) for name, page in found_pages]
-        layout = recorded, defaults, {name: (each[0], dict(each[2])) for name, each in heads.items()}
-        head = msgspec.msgpack.encode((msgspec.msgpack.encode(layout), assigned, sums))
+        layout = msgspec.msgpack.decode(NO_STATE.layout())
+        layout[:3] = recorded, defaults, {name: (each[0], 0) for name, each in heads.items()}
+        head = msgspec.msgpack.encode((msgspec.msgpack.encode(layout), assigned, [*sums, NO_CHORES]))
+        pages.append(b"")
     try:
         stored = read_state(partial(next_piece, _stream(b"", head, *pages), "Shop"))
     except ValueError:
@@ -131,6 +136,23 @@ def changes(data: bytes) -> None:
     state.snapshot(file := io.BytesIO())()
     restored.restore(io.BytesIO(file.getvalue()))
     assert (restored.checksum(), restored.size()) == (state.checksum(), state.size())
+    if state.has_layout and not (_has_known_cost(data) or _may_multiply(data)):
+        _do_chores(state)
+
+
+def _do_chores(state: AppliedState) -> None:
+    """Forged chores end or raise, and a follower gets the rows of its leader."""
+    leader, forged = Tentative(state, None, Context(), print), (ValueError, TypeError, OverflowError, RecursionError)
+    while leader.has_chores:
+        try:
+            leader.do_chores()
+        except (*forged, MissingResource):
+            return
+        state.apply_changes(leader.take(), max)
+        assert state.checksum() == leader.checksum()
+    for checksum in state.classes:
+        with suppress(*forged):
+            state.index_state(checksum)
 
 
 TARGETS = {"changes": changes, "arguments": arguments, "values": values, "tables": tables}

@@ -10,7 +10,6 @@ from paxos.errors import VersionRefused
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import describe, type_name
 from paxos.typed.codec.stored_names import stored_name
-from paxos.typed.codec.type_texts import ANY
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables._entries import Entries
 from paxos.typed.tables._rows import Rows
@@ -45,7 +44,7 @@ def _definition(owner: type, spec: IndexSpec) -> IndexDefinition:
 
 def _is_loose(field: StoredPart) -> bool:
     """Whether a field may differ from its annotation: by a validator, by its default, or as an optional key of a TypedDict."""
-    return field.allows == ANY or field.allows.endswith(f" | Literal[{field.default}]") or field.default == "absent"
+    return field.allows != field.type or field.default == "absent"
 
 
 def _indexes_in(state: StoredState, owner: type) -> dict[str, bytes]:

@@ -107,8 +107,9 @@ class IndexKeeper:
         row = self._codec.decode_row(data)
         names = self._definition.renamed.get(stands_for(row), self._definition.fields)
         attributes = getattr(row, "__dict__", {})
-        if isinstance(row, dict) and not attributes.keys() & names:  # a TypedDict
-            return [row.get(name) for name in names], False
+        if isinstance(row, dict) and not attributes.keys() & names:
+            # This is a TypedDict, or else an object of a class that is derived from dict and lacks the fields.
+            return [row.get(name) for name in names], bool(stands_for(row))
         return [attributes.get(name) for name in names], any([name not in attributes for name in names])
 
     def _place(self, fields: list[Any], lacks_one: bool) -> tuple[tuple[object, ...], bytes | None]:

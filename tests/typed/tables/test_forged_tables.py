@@ -17,7 +17,7 @@ from drawn_values import restored, snapshot_of, snapshot_with
 from paxos.typed.state import next_piece, write_pieces
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables.row_codec import Form
-from paxos.typed.tables.stored import held_by, read_state
+from paxos.typed.tables.stored import NO_STATE, held_by, read_state
 from paxos.typed.tables.view import Recorded
 
 
@@ -63,6 +63,12 @@ DEFAULTS = {
 
 def schema() -> Recorded:
     return Recorded.decode(held_by(Shop()).recorded)
+
+
+def layout_with(tables: object, classes: object) -> bytes:
+    layout = msgspec.msgpack.decode(NO_STATE.layout())
+    layout[2:4] = tables, classes
+    return msgspec.msgpack.encode(layout)
 
 
 def restore_with(recorded: object) -> Any:
@@ -158,7 +164,22 @@ def test_rows_are_in_order_and_not_empty(second: bytes) -> None:
 )
 def test_a_forged_type_of_keys_is_refused(key_type: Any) -> None:
     """Compiled code uses such a number as an index without a check."""
-    layout = msgspec.msgpack.encode((b"", {}, {"rows": (key_type, {})}))
+    layout = layout_with({"rows": (key_type, 0)}, {})
     write_pieces(file := io.BytesIO(), [msgspec.msgpack.encode((layout, {}, [(0, ())]))])
     with pytest.raises(ValueError, match=r"unknown type of keys|list of the tables.*(recursion|overflow)"):
         read_state(partial(next_piece, io.BytesIO(file.getvalue() + bytes(4)), "Shop"))
+
+
+@pytest.mark.parametrize(
+    ("at", "forged"),
+    [(0, "other"), (1, ["a"]), (2, {"Order": []}), (3, None), (4, []), (4, [2, 8]), (4, [2, 11]), (4, [2, 99])],
+)
+def test_a_forged_index_is_refused(at: int, forged: Any) -> None:
+    def lay_out() -> object:
+        return NO_STATE.laid_out(layout_with({"rows": (2, 0)}, {"": {"by": msgspec.msgpack.encode(definition)}}))
+
+    definition = ["rows", ["a", "b"], {}, False, [2, 2], False, {}]
+    lay_out()
+    definition[at] = forged
+    with pytest.raises(ValueError, match=r"an index needs|not valid|unknown type of keys"):
+        lay_out()

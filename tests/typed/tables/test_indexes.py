@@ -15,11 +15,10 @@ import pytest
 
 import paxos
 from paxos.testing import SimCluster
-from paxos.typed.releases.schema import differences, schema_of
-from paxos.typed.replicated import state_in
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of
 from paxos.typed.tables.stored import held_by, read_state, write_state
 from paxos.typed.tables.view import view_of
+from releases import roll
 from two_releases import FROZEN, MUTABLE, modules, moved, releases
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
@@ -238,15 +237,12 @@ def test_no_key_follows_the_largest_one() -> None:
 
 
 @pytest.mark.parametrize("style", [*MUTABLE, *FROZEN, "class Order(TypedDict):"])
-def test_an_upgrade_builds_an_index_and_a_rollback_drops_it(style: str) -> None:
+def test_a_release_builds_an_index_and_a_rollback_drops_it(style: str) -> None:
     old, new = releases(source(style=style, index=f"«→{UNIQUE}»"))
-    assert differences(*(schema_of(state_in(each())) for each in (old, new))) == [
-        "the index by_name is new in this code (orders by name, unique)"
-    ]
     machine = moved(filled(old, "ba"), new)
     assert ([*machine.by_name], machine.digest()) == (["a", "b"], filled(new, "ba").digest())
     assert moved(machine, old).digest() == filled(old, "ba").digest()
-    with pytest.raises(TypeError, match=r"2 of 3 rows .*M.orders\[0\] and M.orders\[2\]"):
+    with pytest.raises(TypeError, match=r"2 of 3 rows .*orders\[0\] and orders\[2\]"):
         moved(filled(old, "aba"), new)
 
 
@@ -283,16 +279,16 @@ def test_an_index_has_one_name() -> None:
         Shop.by_invoice.__set_name__(Shop, "other")
 
 
-def test_duplicates_refuse_an_upgrade_and_then_their_calls() -> None:
+def test_duplicates_refuse_a_class_and_then_their_calls() -> None:
     async def story() -> None:
         for number in 1, 2:
             await cluster.execute(Plain.place(number, Order("ada", "A")))
-        for id_ in 1, 2, 3:
-            node = await cluster.deploy(id_, Shop)
-        with pytest.raises(paxos.VersionRefused, match="is unique"):
-            await node.admin.upgrade()
-        await cluster.execute(Shop.place(2, Order("ada", "B")))
-        await node.admin.upgrade()
+        node = await cluster.deploy(1, Shop)
+        with pytest.raises(paxos.PaxosError, match="is unique"):
+            await node.wait_ready(timeout=20)
+        await node.execute(Shop.place(2, Order("ada", "B")))
+        await node.wait_ready(timeout=20)
+        await roll(cluster, Shop, nodes=[2, 3])
         for at, caller in enumerate([cluster, node, await cluster.connect()]):
             calls = Shop.place(3, Order("cy", "A", size=(1,))), Shop.place(4 + at, Order("cy", str(at)))
             error, result = await asyncio.gather(*map(caller.execute, calls), return_exceptions=True)

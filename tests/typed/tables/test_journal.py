@@ -12,7 +12,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -20,13 +20,12 @@ import pytest
 
 import paxos
 from lone_leader import LoneLeader
-from marks import proofs
 from paxos.machine.context import CommitContext, Context
 from paxos.typed import tentative
-from paxos.typed.replicated import applied_state, join_node, serve_with, serving
+from paxos.typed.replicated import applied_state, serve_with, serving
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of
-from paxos.typed.tables.applied import AppliedState, read_changes
+from paxos.typed.tables.applied import AppliedState
 from paxos.typed.tentative import Tentative
 
 ACTIONS: list[Callable[[Any], object]] = []
@@ -96,46 +95,6 @@ class Shop(Bare):
     by_time_again = paxos.Index[Row]("rows", "at", "text")
 
 
-class Grown(Shop):
-    more: paxos.Table[int, int]
-    by_text = paxos.Index[Row]("rows", "text")
-
-
-def act(leader: LoneLeader, *actions: Callable[[Any], object]) -> list[object]:
-    """Runs the functions as the commands of one commit. Returns each result or exception."""
-    ACTIONS[:], found = actions, []
-    for outcome in leader.run(*[Shop.act()] * len(actions)):
-        try:
-            found.append(Shop.act().method.result(outcome))
-        except Exception as error:
-            found.append(error)
-    return found
-
-
-def kinds(changes: bytes) -> list[str]:
-    return [each.kind for each in read_changes(changes)]
-
-
-def content(machine: Any) -> object:
-    sections = applied_state(machine).sections.items()
-    return {name: (b"".join(rows.pieces()), rows.zones, rows.size) for name, rows in sections if rows.count}
-
-
-def shown(machine: Any) -> object:
-    return machine.look(), dict(machine.texts), [*machine.by_code.items()], len(machine.by_time_again)
-
-
-def program(rng: random.Random) -> list[tuple[str, int, Row]]:
-    verbs = ["put", "edit", "text", "delete", "note"] * 4 + ["forget", "count", "emit", "raise", "clear"] * 2 + ["fill"]
-    steps = []
-    for verb in rng.choices(verbs, k=rng.randrange(6)):
-        at = rng.choice([None, None, datetime(2030, 1, 1), datetime(2030, 1, 1, tzinfo=UTC)])
-        row = Row(rng.choice("ab") * rng.choice([0, 1, 300, 3000]), rng.choice([None, *range(5)]), at)
-        steps.append((verb, rng.choice([0, 1, 2, 3] * 5 + [12]), row))
-    return steps
-
-
-@pytest.mark.parametrize("seeds", [range(4), *proofs(range(10, 50))], ids=["few", "many"])
 def test_the_applied_state_equals_a_plain_object(seeds: range) -> None:
     """Several commits are on their way, so a change of a shared block would show too early."""
     for seed in seeds:
@@ -301,8 +260,9 @@ def test_a_commit_has_a_limit_in_which_replaced_rows_do_not_count(monkeypatch: p
     leader.run(*[Bare.play([("put", 1, Row(letter * 4000))]) for letter in "abcdefg"])
     leader.run(*[Bare.play([("put", key, Row("a" * 4000))]) for key in (2, 3)])
     assert len(leader.failures) == 2
-    with pytest.raises(TypeError, match="new indexes of Shop are larger than 10,000"):
-        leader.lead(Shop)
+    (large := Bare()).texts[1] = "a" * 10_000
+    with pytest.raises(TypeError, match="first rows of Bare are larger than 10,000"):
+        LoneLeader(large)
 
 
 def test_an_attribute_that_no_node_could_read_fails_its_call() -> None:
@@ -328,17 +288,6 @@ def test_a_node_that_cannot_read_an_attribute_applies_but_does_not_answer() -> N
         leader.root.read(Shop.look())
     act(leader, lambda shop: setattr(shop, "note", 1))
     assert leader.root.read(Shop.look()) == (1, 0)
-
-
-def test_a_view_may_have_more_than_the_leader() -> None:
-    """The leader may run an earlier release of a recipe (rule 84)."""
-    leader, root = LoneLeader(Bare()), Grown()
-    join_node(root)
-    for count in 1, 2:
-        applied_state(root).apply_changes(leader.changes, print)
-        serve_with(root, Grown)
-        assert (len([*root.by_text]), len(root.more), root.digest()) == (count, 0, leader.root.digest())
-        leader.execute(Bare.play([("put", 1, Row())]))
 
 
 def test_a_restore_frees_the_rows_first_and_no_query_sees_that() -> None:
