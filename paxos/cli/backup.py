@@ -20,7 +20,7 @@ from paxos.cli.files import advise_on_zones, exit_on_sigterm, refusing, showing_
 from paxos.cli.inspect_sources import cluster_id_option, running_cluster
 from paxos.cli.params import Commands, json_option, parse_cluster, parsed
 from paxos.cli.target import Target, at_option
-from paxos.errors import group_title, kind_title
+from paxos.errors import group_title
 from paxos.offline import id_of, restore, save_backup
 from paxos.offline.moments import Moment, time_text
 
@@ -178,10 +178,6 @@ def restore_(
         click.echo(f"  node {node} at {cluster[node]}: {path}")
     if made.time:
         click.echo(f"Its last write is from {time_text(made.time)}.")
-    for kind, checksum in made.code.items():
-        click.echo(
-            f"For {kind_title(kind)}, the code in force has the checksum {checksum}. Newer code needs an upgrade."
-        )
     for name, end in made.cut_short.items():
         click.echo(f"LOST: the writes of {group_title(name)} after {time_text(end)}", err=True)
     if copy:

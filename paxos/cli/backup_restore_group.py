@@ -63,7 +63,7 @@ def bring_back(
             group_before(locations, group, before, progress) as source,
             advising_on_code(group),
         ):
-            factory = None if source.is_typed else app or app_of(kind or source.kind)
+            factory = app or app_of(kind or source.kind, required=not source.is_typed)
             made = restore_group(
                 source, factory, new_name, at=at.address, kind=kind, voters=voters,
                 results_revision=revision, **at.keywords(),
@@ -83,4 +83,4 @@ def bring_back(
     click.echo(f"The group {new_name!r} has the state of {group_title(group)} before instance {made.instances}.")
     click.echo(f"Its timers, outbox and queues wait for: paxos admin resume --group {shlex.quote(new_name)}")
     if made.warning:
-        click.echo(made.warning, err=True)
+        click.echo(f"warning: {made.warning}", err=True)

@@ -154,11 +154,15 @@ def _read(
     ):
         if app is None:
             _refuse_files(app := app_of(source.kind))
-        with replayed(source, app, revision, None if before is None else source.end, report) as copy:
-            copy.require_code()
+        factory = source.without_code() if source.is_typed else app
+        with replayed(source, factory, revision, None if before is None else source.end, report) as copy:
+            machines = machines_of(app) if source.is_typed else copy.machines
+            if source.is_typed:
+                source.check_machines(machines)
+                copy.show_in(machines)
             states = {
                 id_: each.contents() if isinstance(each, KvStateMachine) else state_of(each)
-                for id_, each in copy.machines.items()
+                for id_, each in machines.items()
             }
             position = position_text(copy.next, copy.state.agreed.times.wall)
             whole = states if len(states) > 1 else next(iter(states.values()))

@@ -81,13 +81,13 @@ def _classes(app: Any, kinds: set[str]) -> Iterator[tuple[str, Path]]:
 
 
 def _refuse_hidden_code(file: Path) -> None:
-    """Raises UsageError if ``file``, which holds the code in force, shadows a different version in the settings folder."""
+    """Raises UsageError if ``file``, which holds no new code, shadows a different version in the settings folder."""
     if (folder := settings("state_machine").folder) and file.is_relative_to(Path.cwd()):
         other = folder / file.relative_to(Path.cwd())
         with suppress(OSError):
             if other.read_bytes() != file.read_bytes():
                 raise click.UsageError(
-                    f"{file} has the commands that are in force, and {other} differs from it. To rehearse the second file, "
+                    f"{file} has a class that the cluster knows, and {other} differs from it. To rehearse the second file, "
                     f"run this command in {folder}. To rehearse the first one, add --app MODULE:CLASS"
                 )
 
@@ -137,8 +137,12 @@ def _comparisons(reports: list[Rehearsal]) -> Iterator[str]:
 def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
     if of_bytes := [each for each in reports if not each.is_typed]:
         yield from _comparisons(of_bytes)
-    if any(each.lacks_code for each in reports):
-        yield "the code has no frozen copy of the version in force: stop all nodes first, or run `paxos freeze --from`"
+    if fitting := [each for each in reports if each.is_typed and each.problem is None]:
+        what = "is new" if any(each.is_new_class for each in fitting) else "is already recorded"
+        seconds = sum(each.seconds for each in fitting)
+        yield f"the class {what}; groups that it fits: {len(fitting):,}; their rows and indexes took {seconds:.3f} s"
+    if warned := [each for each in reports if each.warning]:
+        yield f"warning for {listed([group_title(each.group) for each in warned])}: {warned[0].warning}"
     if upgrades := [(each.upgrade, each.group) for each in reports if each.upgrade is not None]:
         longest, group = max(upgrades, key=lambda each: each[0].seconds)
         total = f", and {sum(each.seconds for each, _ in upgrades):.3f} s in all {len(upgrades):,} groups"
@@ -146,7 +150,7 @@ def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
             f"the upgrade from version {longest.old} to {longest.new} takes {longest.seconds:.3f} s in "
             f"{group_title(group)}{total if len(upgrades) > 1 else ''}"
         )
-    elif all(each.problem is None for each in reports):
+    elif of_bytes and all(each.problem is None for each in reports):
         yield "no upgrade: this code is in force"
     if others:
         kinds = [f"{count:,} of {kind_title(kind)}" if kind else group_title("") for kind, count in others.items()]
@@ -159,7 +163,7 @@ def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
 Examples:
   paxos inspect rehearse -c node.toml
   paxos inspect rehearse --app shop:Shop --at 10.0.0.1:7201 --kind shop
-  paxos inspect rehearse --app shop:Shop --backup monday.paxos --group berlin --json | jq '.groups[].upgrade.seconds'
+  paxos inspect rehearse --app shop:Shop --backup monday.paxos --group berlin --json | jq '.groups[].problem'
 """,
 )
 @app_option
@@ -174,7 +178,7 @@ def command(
 ) -> None:
     """Try new code on the data of a node or of a backup. The node may run or be stopped. The command changes nothing.
 
-    It checks the code as a starting node does. For a Replicated, it times the switch, which checks the stored data. For a state
+    It checks the code as a starting node does. For a Replicated, it also checks the rows, and fills the indexes. For a state
     machine of bytes, it replays the log, and compares the results. It also tries its checkpoints, in a temporary folder.
     Without --kind and --group, it rehearses the main state machine. At a running node, the user needs the right +backup.
     It looks for the code in the current folder first, and then beside the file of -c.
@@ -201,7 +205,7 @@ def command(
             classes = sorted({*_classes(app, {first.kinds.get(each.group, "") for each in reports})})
     except PaxosError as error:  # a problem with the data or the node; errors in the user's code are in the reports
         raise click.UsageError(str(error)) from error
-    if not app and not any(each.upgrade or each.problem for each in reports):
+    if not app and not any(each.upgrade or each.is_new_class or each.problem for each in reports):
         for _, file in classes:
             _refuse_hidden_code(file)
     code = [f"{name} in {file}" for name, file in classes]

@@ -187,6 +187,5 @@ def advising_on_code(group: str) -> Iterator[None]:
     except (SchemaDiffers, UnknownVersion) as error:
         hint = "" if group else ". If this class belongs to a named group, add --group NAME"
         raise ConfigError(
-            f"{str(error).partition('. ')[0]}. Use the code that was in force: run this command in a checkout of "
-            f"that time, or get its frozen copy back from your version control{hint}"
+            f"{str(error).partition('. ')[0]}. Run this command in a checkout from the time of these data{hint}"
         ) from error

@@ -211,8 +211,7 @@ def _export_replayed(database: str, file: Path, locations: dict[str, Any], befor
         with replayed(
             source, app, revision_of(None), None if before is None else source.end, Rehearsal(database)
         ) as copy:
-            copy.require_code()
-            if not isinstance(machine := copy.serving()[0], Database):
+            if not isinstance(machine := next(iter(copy.machines.values())), Database):
                 raise RequestFailed(f"the group {database!r} is not a database. `paxos inspect state` prints its state")
             _write_pages(machine, file, progress)
             click.echo(f"this is the database {position_text(copy.next, copy.state.agreed.times.wall)}", err=True)

@@ -13,10 +13,10 @@ from typing import Final, NamedTuple
 from paxos.group.system.agreed import wall_of
 from paxos.group.system.answers import Runs
 from paxos.group.system.records import Commit
-from paxos.typed.codec.class_codec import BareResults
-from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.offline.moments import Gap, Moment, between, has_reached
 from paxos.offline.replay import GroupSource, OfflineReplica, replica
+from paxos.typed.codec.class_codec import BareResults
+from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.typed.commits.commit_applier import commits_of
 from paxos.typed.outcomes import for_people
 from paxos.typed.tables._keys import decode_key
@@ -41,7 +41,7 @@ class RowChange(NamedTuple):
 
 @dataclass(slots=True)
 class CommittedCall:
-    """A command or a timer that has run. It may also be the first state or an upgrade, with a name in brackets."""
+    """A command or a timer that has run. It may also be the first state or a change of the schema, with a name in brackets."""
 
     machine: int
     command: str
@@ -55,7 +55,7 @@ def committed_calls(
     source: GroupSource, since: Moment, before: Moment, gap: Gap
 ) -> Iterator[tuple[int, int, float | None, CommittedCall]]:
     """Yields each call of a valid commit, after its instance, its index there, and its time. See :func:`between`."""
-    with replica(source.without_code(), source.row, source.schemas, source.skips) as copy:
+    with replica(source.without_code(), source) as copy:
         reader = _Reader(copy)
         for instance, time, _ in between(reader.replay(source, since, before), since, before, source, gap):
             for index, call in enumerate(reader.calls()):
@@ -115,7 +115,7 @@ class _Reader:
 
     def _note(self, instance: int, commit: Commit, is_valid: bool) -> None:
         for id_, changes in commit.changes.items() if is_valid else ():
-            name = "(upgrade)" if id_ in self._layouts else "(start)"
+            name = "(schema)" if id_ in self._layouts else "(start)"
             first = next(read_changes(changes), None)
             if first is not None and first.kind == "layout":
                 self._layouts[id_] = _Layout(NO_STATE.laid_out(first.value))

@@ -8,7 +8,6 @@ from typing import Final
 
 from paxos.group.system.answers import Runs
 from paxos.group.system.callers import NODES, WINDOW_BATCHES
-from paxos.group.system.deploy.schemas import code_of
 from paxos.group.system.parts import PartTable
 from paxos.group.system.records import (
     BATCHES,
@@ -66,9 +65,8 @@ def history(
     :raises SchemaDiffers: the state machines of ``factory`` are not those of the group.
     """
     machines = {} if factory is None else machines_of(factory)
-    kind, schemas = source.kind, source.schemas
-    if machines and (refusal := schemas.refusal(kind, code_of(machines), used=True)) is not None:
-        raise refusal
+    if machines:
+        source.check_machines(machines)
     values, first = _Values(), max(since if isinstance(since, int) else 0, source.first)
     for instance, time, runs in between(source.instances(first), since, before, source, gap):
         for index, logged, machine, value, notes in values.of(instance, runs):

@@ -36,7 +36,7 @@ _REPEATED_PARTS = 16
 
 
 def state_of(machine: StateMachine) -> object:
-    """Returns the attributes that are the state of a state machine, in the version in force."""
+    """Returns the attributes that are the state of a state machine."""
     return _level(machine)
 
 

@@ -1,6 +1,6 @@
 """Tests new code against the checkpoints and the log of a group, before that code is deployed. Changes no directory.
 
-The log of a typed group has no calls. So its rehearsal applies the commits, and then only tries the switch.
+The log of a typed group has no calls. So its rehearsal applies the commits, and then judges the class as a starting node does.
 
 ``paxos inspect state`` uses the same replay, because other code would show a state that no node has had.
 """
@@ -16,11 +16,12 @@ from paxos.errors import DamagedState, PaxosError, StateMachineFailed, StorageEr
 from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import has_checkpoints
 from paxos.group.system.answers import Runs
-from paxos.group.system.deploy.schemas import code_of
 from paxos.group.system.records import BATCHES, CALLS_ID, COMMITS_ID, SYSTEM_ID, Check, JoinParts, decode
 from paxos.group.system.results import OtherResults
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachineFactory
 from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, replica, scratch_files
+from paxos.typed.releases.fitting import check_fit, skipped_fill
+from paxos.typed.releases.schema import class_of
 
 __all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "rehearse", "replayed"]
 
@@ -41,7 +42,7 @@ class Difference:
 
 @dataclass(frozen=True, slots=True)
 class Upgrade:
-    """The switch from the version in force to the newest one of the code."""
+    """The switch of a state machine of bytes from the version in force to its newest one."""
 
     old: int
     new: int
@@ -65,8 +66,11 @@ class Rehearsal:
     """The other values of results_revision in the log. Their checksums were not compared."""
     difference: Difference | None = None
     upgrade: Upgrade | None = None
-    lacks_code: bool = False
-    """Whether the new code lacks a frozen copy of the version in force. If so, it cannot run alongside the old code."""
+    is_new_class: bool = False
+    """Whether the cluster has not recorded this typed class."""
+    seconds: float = 0.0
+    """The time that it took to check the rows and to fill the indexes of a typed class."""
+    warning: str | None = None
     problem: str | None = None
     """Why a node with this code would stop, or not start."""
 
@@ -151,7 +155,7 @@ def _replay(
     end: int | None,
     report: Rehearsal,
 ) -> Iterator[OfflineReplica]:
-    with replica(factory, source.row, source.schemas, source.skips, revision) as copy:
+    with replica(factory, source, revision) as copy:
         if start is not None:
             copy.restore(source.store, start)
 
@@ -176,7 +180,6 @@ def _replay(
             raise StorageError(
                 f"the node has deleted instance {copy.next} from its log meanwhile. Try again, or read a backup"
             )
-        copy.state.agreed.check_values(())  # a differing schema would otherwise raise its error only at the next value
         yield copy
 
 
@@ -192,21 +195,13 @@ def replayed(
 
 
 def rehearse(source: GroupSource, factory: StateMachineFactory, revision: int = 0) -> Rehearsal:
-    """Replays a group, and switches it to the new code. Raises StorageError if the directory is at fault, and not the code."""
+    """Replays a group, and tries the new code on it. Raises StorageError if the directory is at fault, and not the code."""
     report = Rehearsal(source.name, source.is_typed)
-    starts: list[Manifest | None] = [each for each in source.checkpoints if each.instance >= source.first]
-    if source.first == 0 or not starts:
-        starts.append(None)
     try:
-        _check_as_at_open(source, factory)
-        # Replay from the oldest usable start, which gives the most results to compare. Then use the newest, as a node does.
-        for start in () if source.is_typed else starts[:0:-1]:
-            try:
-                with _replay(source, factory, revision, start, None, report):
-                    break
-            except UnknownVersion:  # the code need not know the versions before the newest checkpoint
-                continue
-        _go_on(source, factory, revision, starts[0], report)
+        if source.is_typed:
+            _rehearse_class(source, factory, revision, report)
+        else:
+            _rehearse_bytes(source, factory, revision, report)
     except OtherResults as error:
         report.problem = f"{error.what} differ from those that the old code has computed"
     except PaxosError as error:
@@ -216,14 +211,32 @@ def rehearse(source: GroupSource, factory: StateMachineFactory, revision: int = 
     return report
 
 
-def _check_as_at_open(source: GroupSource, factory: StateMachineFactory) -> None:
-    """Raises the error with which a node would refuse new code."""
-    code, schemas, kind = code_of(machines := machines_of(factory)), source.schemas, source.kind
-    if (refusal := schemas.refusal(kind, code)) is not None:
-        raise refusal
-    if kind in schemas.bound and schemas.in_force(kind).code != code.name:
-        schemas.check_upgrade(kind, code)
-        code.classes_for(schemas.schema(kind, schemas.newest(kind)), machines)
+def _rehearse_class(source: GroupSource, factory: StateMachineFactory, revision: int, report: Rehearsal) -> None:
+    source.check_machines(machines := machines_of(factory))
+    own, known = class_of(machines), source.classes[source.kind]
+    assert own is not None
+    report.is_new_class = not known.number(own.checksum)
+    if report.is_new_class:
+        own.judge(source.kind, known)
+    with replayed(source, source.without_code(), revision, None, report) as copy:
+        states, begun = copy.stored_states(), time.perf_counter()
+        check_fit(states, own)
+        report.seconds = time.perf_counter() - begun
+        report.warning = skipped_fill(states, own.description)
+
+
+def _rehearse_bytes(source: GroupSource, factory: StateMachineFactory, revision: int, report: Rehearsal) -> None:
+    starts: list[Manifest | None] = [each for each in source.checkpoints if each.instance >= source.first]
+    if source.first == 0 or not starts:
+        starts.append(None)
+    # Replay from the oldest usable start, which gives the most results to compare. Then use the newest, as a node does.
+    for start in starts[:0:-1]:
+        try:
+            with _replay(source, factory, revision, start, None, report):
+                break
+        except UnknownVersion:  # the code need not know the versions before the newest checkpoint
+            continue
+    _go_on(source, factory, revision, starts[0], report)
 
 
 def _go_on(
@@ -235,19 +248,18 @@ def _go_on(
         saved: list[tuple[Manifest, _Digest]] = []  # before the switch, and after it
 
         def save(copy: OfflineReplica) -> None:
-            if copy.next and has_checkpoints(copy.machines) and not source.is_typed:
+            if copy.next and has_checkpoints(copy.machines):
                 saved.append((copy.checkpoint(store), _Digest(copy)))
 
         with _replay(source, factory, revision, start, None, report) as copy:
             save(copy)
-            report.lacks_code = copy.state.agreed.typed.lacking
-            if (agreed := copy.state.agreed).outdated:
+            if (agreed := copy.state.agreed).in_force < agreed.known[1]:
                 old, begun = agreed.in_force, time.perf_counter()
-                new = copy.upgrade()
-                report.upgrade = Upgrade(old, new, time.perf_counter() - begun)
+                copy.upgrade()
+                report.upgrade = Upgrade(old, agreed.in_force, time.perf_counter() - begun)
                 save(copy)
         for manifest, digest in saved:
-            with replica(factory, source.row, source.schemas, source.skips, revision) as again:
+            with replica(factory, source, revision) as again:
                 again.restore(store, manifest, "its own checkpoint")
                 digest.expect_in(
                     again, "a checkpoint of the new code gives back another state. Check how it is restored"

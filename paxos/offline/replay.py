@@ -16,7 +16,6 @@ from paxos.errors import (
     DamagedCheckpoint,
     DamagedLog,
     PaxosError,
-    SchemaDiffers,
     StateMachineFailed,
     StorageError,
     UnknownGroup,
@@ -28,8 +27,8 @@ from paxos.group.checkpoints.chosen import ChosenLog, usable_checkpoints
 from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines, table_in
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.answers import Runs
-from paxos.group.system.deploy.schemas import Schemas, Version
 from paxos.group.system.group_table import GroupRow, GroupTable
+from paxos.group.system.kind_classes import NO_CLASSES, KindClasses, other_machines
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import SKIPS_ID, SYSTEM_ID, Check, Tombstone, decode
 from paxos.group.system.results import Results
@@ -46,7 +45,10 @@ from paxos.native.log._data_dir import DataDir
 from paxos.native.log._python_files import Files
 from paxos.node.backups.excerpt import earliest_state
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
+from paxos.typed.releases.fitting import recorded_with
+from paxos.typed.replicated import applied_state
 from paxos.typed.tables.applied import AppliedState
+from paxos.typed.tables.stored import StoredState
 
 
 @contextmanager
@@ -104,33 +106,24 @@ class OfflineReplica:
             self._commit(instance)
         self.next = instance + 1
 
-    def require_code(self) -> None:
-        """Raises UnknownVersion if the state is only the bytes of a checkpoint, because the code in force is missing."""
-        if (agreed := self.state.agreed).typed.lacking:
-            raise agreed.typed.missing(agreed.in_force, "the state needs")
+    def stored_states(self) -> dict[int, StoredState]:
+        """Returns the states of a typed group by id. It is empty before the group's first commit."""
+        states = {id_: applied_state(each) for id_, each in self.machines.items()}
+        return {id_: each.pinned() for id_, each in states.items() if each.has_layout}
 
-    def serving(self) -> list[StateMachine]:
-        """Returns the objects that hold the state. Under an old version, these are frozen copies."""
-        return [serving(each) for each in self.machines.values()]
+    def show_in(self, machines: Mapping[int, StateMachine]) -> None:
+        """Lets new objects of any class that fits show the states of a typed group. Raises SchemaDiffers."""
+        for id_, state in self.stored_states().items():
+            AppliedState(recorded_with(state, type(machines[id_]), "")).show_in(machines[id_])
 
-    def upgrade(self) -> int:
-        """Tries the newest version of the code, and returns it. The log cannot be applied afterwards. Raises PaxosError."""
-        agreed, typed = self.state.agreed, self.state.agreed.typed
-        if not agreed.is_typed:
-            agreed.raise_version(agreed.known[1])
-            self.apply(self.next, [])
-            return agreed.in_force
-        with self._blaming(f"take over the state of version {agreed.in_force}"):
-            try:
-                typed.try_switch(agreed.code.schema)
-            except TypeError as error:
-                raise SchemaDiffers(f"the code does not fit the stored data: {error}") from None
-        newest = typed.schemas().newest(typed.kind)
-        return newest if typed.bound(newest) == Version(agreed.code.name, agreed.known[1]) else newest + 1
+    def upgrade(self) -> None:
+        """Gives state machines of bytes their newest version. The log cannot be applied afterwards. Raises PaxosError."""
+        self.state.agreed.raise_version(self.state.agreed.known[1])
+        self.apply(self.next, [])
 
-    def move(self, position: Position, start: int) -> None:
+    def move(self, version: int, start: int) -> None:
         """Makes this the state of a new group before its instance ``start``; see ``Agreed.move``. Raises PaxosError."""
-        self.state.agreed.move(position)
+        self.state.agreed.move(version)
         self.apply(start - 1, [])
         self.state.system.leave_log(start - 1)
 
@@ -158,28 +151,19 @@ class OfflineReplica:
 
 
 @contextmanager
-def replica(
-    factory: StateMachineFactory,
-    row: GroupRow | None,
-    schemas: Schemas,
-    skips: SkipList | None = None,
-    revision: int | None = None,
-) -> Iterator[OfflineReplica]:
-    """Yields new state machines for the group in ``row``, or for the first group. A state on disk gets a temporary folder.
+def replica(factory: StateMachineFactory, source: GroupSource, revision: int | None = None) -> Iterator[OfflineReplica]:
+    """Yields new state machines for the group of ``source``. A state on disk gets a temporary folder.
 
     With ``revision``, ``apply`` compares the results with the checksums in the log, and raises OtherResults.
 
     :raises ConfigError: the factory is not valid, or its state machines store their state in a location of their own.
-    :raises SchemaDiffers: the state machines do not fit ``schemas``.
+    :raises SchemaDiffers: the state machines are not those of the group.
     """
-    machines = machines_of(factory)
+    machines, row = machines_of(factory), source.row
+    if not all(isinstance(each, AppliedState) for each in machines.values()):
+        source.check_machines(machines)
     table, epoch = (GroupTable(), 0) if row is None else (None, row.first_epoch)
-    state = Machines(machines, {}, skips or SkipList(), Results(machines, revision), table, epoch)
-    # The first group has its schemas in its own state, and checks them there.
-    has_code = not all(isinstance(each, AppliedState) for each in machines.values())
-    if has_code and row is not None and (refusal := schemas.refusal(row.kind, state.agreed.code, used=True)):
-        raise refusal
-    state.agreed.typed.follow(FIRST if row is None else row.kind, lambda: schemas)
+    state = Machines(machines, {}, source.skips, Results(machines, revision), table, epoch)
     with tempfile.TemporaryDirectory(prefix="paxos-replay-") as work, ExitStack() as opened:
         for id_, machine in machines.items():
             if has_marks(machine):
@@ -212,7 +196,7 @@ def _refuse_own_storage(kind: object) -> None:
 
 
 def cluster_state(store: CheckpointStore, manifest: Manifest | None) -> SystemMachine:
-    """Returns the system state in a checkpoint of the first group. It has the table of groups, and the schemas."""
+    """Returns the system state in a checkpoint of the first group. It has the table of groups, and the classes."""
     system = SystemMachine({0: NoMachine()}, {}, GroupTable() if manifest is None else table_in(store, manifest))
     if manifest is not None:
         with store.open_stream(manifest, SYSTEM_ID) as stream:
@@ -247,8 +231,8 @@ class GroupSource(ABC):
     """Empty for the first group."""
     row: GroupRow | None = None
     """None for the first group."""
-    schemas: Schemas
-    """The schemas of all kinds."""
+    classes: Mapping[str, KindClasses]
+    """By kind. An archive knows only the ids of their state machines."""
     store: CheckpointStore
     skips: SkipList
     checkpoints: list[Manifest]
@@ -273,11 +257,17 @@ class GroupSource(ABC):
     @property
     def is_typed(self) -> bool:
         """Whether the log has commits."""
-        return self.kind in self.schemas.bound
+        return self.kind in self.classes
 
     def without_code(self) -> StateMachineFactory:
         """Returns state machines that can apply the commits of a typed group."""
-        return dict.fromkeys(self.schemas.schema(self.kind, self.schemas.newest(self.kind)), AppliedState)
+        return dict.fromkeys(self.classes[self.kind].machines, AppliedState)
+
+    def check_machines(self, machines: Mapping[int, StateMachine]) -> None:
+        """Raises SchemaDiffers if other state machines are typed than in this group."""
+        typed = [id_ for id_, each in machines.items() if each.commands_of is not None]
+        if refusal := other_machines(self.kind, self.classes.get(self.kind, NO_CLASSES), typed, used=True):
+            raise refusal
 
     def checkpoint_at(self, instance: int) -> Manifest | None:
         """Returns the checkpoint in ``store`` with the state before this instance, if there is one."""
@@ -325,7 +315,7 @@ class StoredGroup(GroupSource):
         self.node, self.name, self.progress = node, name, progress
         if name:
             first = first or StoredGroup(node, FIRST, progress)
-            self.row, self.schemas = first._rows[known_name(first.kinds, name)], first.schemas
+            self.row, self.classes = first._rows[known_name(first.kinds, name)], first.classes
             if name not in first.held:
                 nodes = list(self.row.voters if self.row.everywhere else self.row.hosts)
                 raise UnknownGroup(f"{node.path} does not hold {group_title(name)}. Use one of the nodes {nodes}")
@@ -350,10 +340,7 @@ class StoredGroup(GroupSource):
             for instance, runs in self.instances(0 if newest is None else newest.instance):
                 cluster.apply_cluster_records(instance, runs)
             self._rows: dict[str, GroupRow] = rows_by_name(cluster)
-            self.schemas, ids = (
-                cluster.agreed.versions.schemas,
-                set(node.groups()),
-            )
+            self.classes, ids = cluster.agreed.versions.classes, set(node.groups())
             self.kinds = {name: row.kind for name, row in self._rows.items()}
             kept = {id_ for id_ in ids if not node.has_freed(id_)}
             self.held = {name for name, row in self._rows.items() if row.id in kept and row.is_on(system.node)}

@@ -14,9 +14,9 @@ from paxos.group.checkpoints.checkpoint import SUSPECT, CheckpointStore
 from paxos.group.checkpoints.files import DATA, MANIFEST, PieceFile, file_name, found, parse_name
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.unapplied import FILE, reach, unapplied_in
-from paxos.group.system.deploy.schemas import FILE as SCHEMAS
 from paxos.group.system.folders import SET_ASIDE
 from paxos.group.system.group_table import group_of_file
+from paxos.group.system.kind_classes import FILE as CLASSES
 from paxos.native.engine.known_members import COPY, Others, others_of
 from paxos.native.log._data_dir import DataDir, segment_number
 from paxos.native.log._python_files import Files
@@ -432,8 +432,8 @@ def _check_other_files(node: StoppedNode, report: Report) -> None:
             report.check(f"log/{name}", size, "good", "a spare segment: not part of the log")
         elif name == COPY:
             report.check(f"log/{name}", size, "good", "a copy of the members: needed if the log is lost")
-        elif name == SCHEMAS:
-            report.check(f"log/{name}", size, "good", "a copy of the schemas: the node writes it again if it is lost")
+        elif name == CLASSES:
+            report.check(f"log/{name}", size, "good", "a copy of the classes: the node writes it again if it is lost")
         elif name.endswith(".tmp"):
             what = f"{size} bytes that are not used"
             report.find(f"log/{name}", None, "left over", what, "Removed at the next start.")

@@ -23,13 +23,14 @@ import zstandard
 from paxos.config import ArchiveUrl
 from paxos.errors import ConfigError, DamagedBackup, StorageError
 from paxos.group.backups.backup_format import FRAME, VERSION, BackupReader, Framer
-from paxos.group.system.deploy.schemas import Schemas
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.skip_list import ValueId
 from paxos.native.log.disk_formats import unknown_version
 from paxos.node.archive.stores import ObjectStore, in_parallel, open_store
 
 T = TypeVar("T")
+#: The ids of the state machines of each typed kind. They never change, and a replay needs nothing else.
+TypedKinds = dict[str, tuple[int, ...]]
 
 MAGIC: Final = b"PXARCHIV"
 #: The number of packs in a full volume. Every ``PACKS_PER_INDEX``-th pack contains the index of the volume so far.
@@ -41,7 +42,7 @@ USUAL_HEAD_BYTES: Final = 1 << 16
 #: The floor (see ``Notice.floors``) of a group that was dropped before the retention window began.
 GONE: Final = 1 << 62
 _NONCE_BYTES: Final = 12
-# The name of an identity or schemas object starts with this many digits that identify the content. The upload time follows.
+# The name of an identity or kinds object starts with this many digits that identify the content. The upload time follows.
 _CONTENT_DIGITS: Final = 24
 _HEAD_OFFSET: Final = len(MAGIC) + 2
 
@@ -320,7 +321,7 @@ class ClusterArchive:
         """Returns whether any object is left. A listed name in ``values`` or ``parts`` is a prefix, which may be empty."""
         names = partial(self.names, pattern="[0-9a-f-]{4,}")
         prefixes = (f"{folder}/{name}" for folder in ("values", "parts") for name in names(folder))
-        return any(map(names, ("identities", "schemas", "expired", "checkpoints"))) or any(
+        return any(map(names, ("identities", "kinds", "expired", "checkpoints"))) or any(
             in_parallel(self.store, names, prefixes)
         )
 
@@ -370,14 +371,13 @@ class ClusterArchive:
             raise self.damaged("identities", "it does not name this cluster. Give this cluster a new location")
         return sorted(found)
 
-    def put_schemas(self, schemas: Schemas, now: Date) -> None:
-        order = sum(map(schemas.newest, schemas.bound))
-        content = f"{order:08x}{hashlib.sha256(msgspec.msgpack.encode(schemas)).hexdigest()}"[:_CONTENT_DIGITS]
-        self.put(f"schemas/{content}{now.wall:012x}", schemas)
+    def put_typed_kinds(self, kinds: TypedKinds, now: Date) -> None:
+        content = hashlib.sha256(msgspec.msgpack.encode(kinds, order="sorted")).hexdigest()[:_CONTENT_DIGITS]
+        self.put(f"kinds/{content}{now.wall:012x}", kinds)
 
     def renew_descriptions(self, now: Date) -> None:
-        """Re-uploads identities and schemas older than the window. Uses the wall clock, as a bucket's lifecycle rules do."""
-        for folder in "identities", "schemas":
+        """Re-uploads identities and kinds older than the window. Uses the wall clock, as a bucket's lifecycle rules do."""
+        for folder in "identities", "kinds":
             heads, time_at = self._heads(folder, object, []), len(f"{folder}/") + _CONTENT_DIGITS
             for content, copies in groupby(heads, itemgetter(slice(time_at))):
                 ages = {name: (now.wall - int(name[time_at:] or "0", 16)) / 1000 for name in copies}
@@ -386,13 +386,9 @@ class ClusterArchive:
                 # Keep one old copy, because a restore may have listed the folder before the new copy was written.
                 self.delete([name for name, age in ages.items() if age > self.window][:-1])
 
-    def schemas(self, damage: list[str]) -> Schemas:
-        """Returns all versions that the cluster has had. The cluster itself forgets old ones."""
-        all_ = Schemas()
-        for each in self._heads("schemas", Schemas, damage).values():
-            bound = {kind: dict(sorted((all_.bound.get(kind, {}) | new).items())) for kind, new in each.bound.items()}
-            all_ = Schemas(bound, all_.texts | each.texts)
-        return all_
+    def typed_kinds(self, damage: list[str]) -> TypedKinds:
+        """Returns the kinds whose logs have commits."""
+        return {kind: ids for each in self._heads("kinds", TypedKinds, damage).values() for kind, ids in each.items()}
 
     def notices(self, damage: list[str]) -> dict[str, Notice]:
         """Returns the notices by name, the oldest first."""

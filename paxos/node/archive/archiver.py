@@ -141,9 +141,9 @@ class Archiver:
     async def _upload(self) -> None:
         if not self._claim_at or (self._tasks.now() >= self._claim_at and self._own()):
             await self._claim()
-        if self._uploaders.uploads(0):  # a node may upload the record of a schema before it has applied it
+        if self._uploaders.uploads(0):  # a node may upload the first class of a kind before it has applied it
             with suppress(OSError):  # the upload of the next pack reports the error
-                await self._requests.put_schemas()
+                await self._requests.put_typed_kinds()
             self._note_moves()
         at_end = False
         while not at_end and (own := self._own()) and not self._groups.starting:
@@ -199,7 +199,7 @@ class Archiver:
             await self._find_gaps(self._note_all((await self._requests.make(read_coverage))[0]))
         for id_ in self._gaps(runs):  # this node may have caught up from a checkpoint, while a peer has the values
             self._uploaders.decline(id_)
-        await self._requests.put_schemas()
+        await self._requests.put_typed_kinds()
         # A volume expires as a whole, and a group without snapshots needs all its values for ever.
         groups = self.backlog.groups
         lasting = {run.group for run in runs if run.group in groups and not groups[run.group].group.checkpoints.able}
@@ -278,7 +278,7 @@ class Archiver:
             self._checkpoints.cancel()
             self.backlog.reset()
             self._tail, self._volumes = None, {}
-            self._requests.forget_schemas()
+            self._requests.forget_typed_kinds()
             self._report_gap(self.backlog.groups, "its location was emptied, or is another volume now")
         suspects = self._note_all(coverage)
         self._uploaders.enter(numbers[0], steady)
@@ -328,9 +328,9 @@ class Archiver:
                 found = (await self._requests.once(read_coverage))[0]
                 lost = [id_ for id_, end in believed.items() if found.get(id_, Coverage()).restorable < end]
                 self._report_gap(lost, "objects are missing")
-                if not await self._requests.once(lambda archive: archive.schemas([]).bound):
-                    self._requests.forget_schemas()
-                    await self._requests.put_schemas()
+                if not await self._requests.once(lambda archive: archive.typed_kinds([])):
+                    self._requests.forget_typed_kinds()
+                    await self._requests.put_typed_kinds()
                 self._claim_at = 0  # claim again: otherwise an idle cluster would not notice an emptied location
             if undeleted := self._requests.undeleted:
                 raise StorageError(f"{undeleted[0]}. If the bucket locks its objects, set ?days= to at least that time")

@@ -127,8 +127,8 @@ class CheckpointUploads:
             return max(has.end, has.checkpoint + 1)
         if has.end == has.checkpoint or not group.checkpoints.able:
             return 0
-        # The newest state should need only the newest code. A replay of commits needs no code at all.
-        if group.agreed.in_force > max(has.version, 1) and not group.applier.machines.is_typed:
+        # The newest state should need only the newest code.
+        if group.agreed.in_force > max(has.version, 1):
             return group.applied + 1
         age = (self._uploaders.date().steady - has.since) / 1000 / self._requests.window
         costly = has.cost >= max(has.size, LEAST_COST_BYTES)
@@ -221,7 +221,7 @@ class CheckpointUploads:
         except DamagedCheckpoint as error:
             group.checkpoints.on_damage(manifest.instance, str(error))
             raise
-        await self._requests.put_schemas()
+        await self._requests.put_typed_kinds()
         head = index_of([tracked], date.steady, self._uploaders.windows)
 
         def publish(archive: ClusterArchive) -> bool:

@@ -10,10 +10,9 @@ from typing import Any, Final, TypeVar
 
 from paxos.errors import StorageError
 from paxos.group.group import GroupRuntime
-from paxos.group.system.deploy.schemas import Schemas
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.native.protocol.signatures import id_of
-from paxos.node.archive.archive_format import Archive, ClusterArchive
+from paxos.node.archive.archive_format import Archive, ClusterArchive, TypedKinds
 from paxos.node.archive.stores import FolderStore
 from paxos.node.archive.uploaders import Uploaders
 
@@ -39,7 +38,7 @@ class Requests:
         self._engine, self._alarms = first.engine.node, first.alarms
         self._process = f"{self._engine.incarnation} {self._engine.restart_count} {salt.hex()}"
         self._first = first
-        self._schemas: Schemas | None = None  # the schemas that this process uploaded last
+        self._kinds: TypedKinds = {}  # the typed kinds that this process uploaded last
         self._numbers = itertools.count()
         self.window, self.is_folder = archive.window, isinstance(archive.store, FolderStore)
         #: The error of each request that has raised the alarm, and is still being retried.
@@ -90,17 +89,17 @@ class Requests:
             if self.failing.pop(request, None) and not self.failing:
                 self._alarms.end("archive-failed")
 
-    async def put_schemas(self) -> None:
-        """Uploads the schemas if they have changed. No restore can use values or a checkpoint without them."""
-        schemas = self._first.agreed.versions.schemas
-        if schemas.bound and (self._schemas is None or self._schemas.bound != schemas.bound):
+    async def put_typed_kinds(self) -> None:
+        """Uploads the typed kinds if they have changed. No restore can use values or a checkpoint without them."""
+        kinds = {kind: each.machines for kind, each in self._first.agreed.versions.classes.items()}
+        if kinds.keys() - self._kinds.keys():
             date = self._uploaders.date()
-            await self.make(lambda archive: archive.put_schemas(schemas, date), 0)
-            self._schemas = schemas
+            await self.make(lambda archive: archive.put_typed_kinds(kinds, date), 0)
+            self._kinds = kinds
 
-    def forget_schemas(self) -> None:
-        """Call this if the archive was replaced, or has lost the schemas."""
-        self._schemas = None
+    def forget_typed_kinds(self) -> None:
+        """Call this if the archive was replaced, or has lost the typed kinds."""
+        self._kinds = {}
 
     def _note_failure(self, request: object, error: str) -> None:
         self._uploaders.step_back()

@@ -127,7 +127,6 @@ class _Taking:
         if not self._partial:
             self._catch_up(first)
             self._check_all_here()
-        schemas = first.agreed.versions.schemas  # the checkpoint has at least these schemas
         manifest = self._checkpoint(first)
         # Use the table in the checkpoint, as a restore will. The table of the node may be newer by now.
         table = self._read(first, manifest.instance, partial(table_in, first.checkpoints.store, manifest))
@@ -145,8 +144,6 @@ class _Taking:
             except PaxosError as error:
                 yield msgspec.json.encode(self._left_out(row, error))
             else:
-                if 0 < schemas.newest(row.kind) < group.agreed.goal:  # the restored group would take no calls
-                    raise PaxosError(f"the kind {row.kind!r} was upgraded during the backup. Make the backup again")
                 yield from self._saved(row.id, group, manifest)
 
     def _check_all_here(self) -> None:

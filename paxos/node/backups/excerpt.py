@@ -26,8 +26,8 @@ from paxos.group.checkpoints.snapshot import position_of
 from paxos.group.group import GroupRuntime
 from paxos.group.system.agreed import wall_of
 from paxos.group.system.answers import Runs
-from paxos.group.system.deploy.schemas import Schemas
 from paxos.group.system.group_table import GroupRow
+from paxos.group.system.kind_classes import KindClasses
 from paxos.group.system.skip_list import SkipList, ValueId
 from paxos.node.cluster.groups import Groups
 
@@ -39,7 +39,7 @@ class Head(msgspec.Struct, frozen=True):
     """The first record. For the fields, see :class:`paxos.offline.replay.GroupSource`."""
 
     row: GroupRow | None
-    schemas: Schemas
+    classes: dict[str, KindClasses]
     skips: list[tuple[ValueId, int]]
     manifests: list[bytes]
     first: int
@@ -123,12 +123,13 @@ def _records(
             starts = list(islice((each for each in fit if wall is None or position_of(store, each)[1] < wall), 1))
         for start in starts:
             pins.enter_context(group.checkpoints.store.pinned(range(start.instance, start.instance + 1)))
-    schemas = groups.first.agreed.versions.schemas
+    members = groups.first.members.present().ids
+    classes = {kind: each.of_members(members) for kind, each in groups.first.agreed.versions.classes.items()}
     rows = [] if name else [each for each in list(groups.table.rows.values()) if not each.restoring]
     kinds = {each.name: each.kind for each in rows}
     held = {each.name for each in rows if each.id in groups.running and each.is_on(node.node_id)}
     manifests = [each.encode() for each in starts]
-    yield _encode(Head(row, schemas, skips.entries(), manifests, oldest, status.chosen, kinds, held, earliest))
+    yield _encode(Head(row, classes, skips.entries(), manifests, oldest, status.chosen, kinds, held, earliest))
     for start in starts:
         for index, piece in start.pieces():
             pace()

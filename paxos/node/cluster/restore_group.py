@@ -21,10 +21,10 @@ import msgspec
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknown, StorageError
 from paxos.group.checkpoints.checkpoint import CheckpointReceiver, Manifest
 from paxos.group.group import GroupRuntime
-from paxos.group.system.deploy.schemas import Schemas
 from paxos.group.system.deploy.version_table import VersionTable
 from paxos.group.system.group_names import checked_name
 from paxos.group.system.group_table import GroupRow
+from paxos.group.system.kind_classes import NO_CLASSES, KindClasses
 from paxos.group.system.records import EMPTY, EndRestore
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.machine.statemachine import unwrapped
@@ -39,7 +39,7 @@ FIRST_CHAIN_CHECKSUM: Final = 0x5EED5EED
 class SeedPlan(msgspec.Struct, frozen=True):
     """The facts that the tool needs for an initial checkpoint. A new group of the kind would get ``version``."""
 
-    schemas: Schemas
+    classes: KindClasses
     version: int
     stride: int
 
@@ -117,16 +117,17 @@ class GroupRestorer:
                 f"the voters {list(members.voters)}. Use one of these nodes, or name others with --voters or voters="
             )
         now, then = first.agreed.versions, VersionTable(lambda: first.agreed.versions.version_of(kind))
-        then.restore(now.entries, now.kinds, now.schemas)
-        if not self._table.has_groups(kind):  # its first group may bring new code into force
+        then.restore(now.entries, now.kinds, now.classes)
+        if not self._table.has_groups(kind):  # its first group may raise the version
             founders = [(each.node_id, each.incarnation) for each in members.members if each.node_id in wanted]
-            then.begin_kind(kind, founders, self._table.nodes_with(kind), first.node_id)
-        return SeedPlan(then.schemas, then.version_of(kind), self._stride)
+            then.begin_kind(kind, founders, self._table.nodes_with(kind))
+        classes = now.classes.get(kind, NO_CLASSES).of_members(members.ids)
+        return SeedPlan(classes, then.version_of(kind), self._stride)
 
     async def begin(
         self, ticket: str, name: str, kind: str, voters: list[int] | None, start: int, epoch: int, deadline: int
-    ) -> tuple[int, int, int, str]:
-        """Makes the group. Returns its id and epoch, and the version and the code that are in force for its kind."""
+    ) -> tuple[int, int, int]:
+        """Makes the group. Returns its id and epoch, and the version that is in force for its kind."""
         if ticket in self._restores or start < self._stride or kind not in self._kinds:
             raise ConfigError("this restore does not follow the plan of the node")
         restore = self._restores[ticket] = _Restore()
@@ -139,7 +140,7 @@ class GroupRestorer:
 
         self._tasks.start(create(), restore.made)  # the task outlives its caller, so that `cancel` finds the group
         row, versions = await restore.made, self._first.agreed.versions
-        return row.id, row.epoch, versions.version_of(kind), versions.rules_of(kind).code
+        return row.id, row.epoch, versions.version_of(kind)
 
     def _find(self, ticket: str) -> tuple[_Restore, GroupRuntime, int]:
         restore = self._restores.get(ticket)

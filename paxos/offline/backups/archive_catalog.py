@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, UnknownGroup, group_title, listed
 from paxos.group.system.group_table import GroupRow
+from paxos.group.system.kind_classes import KindClasses
 from paxos.group.system.skip_list import SkipList
 from paxos.machine.context import epoch_at
 from paxos.native.log._log_tail import values_of_run
@@ -172,7 +173,8 @@ class Catalog:
         self.lacks_heads = len(self.damage) > known
         if not self.signature and self.damage:  # probably the key is wrong
             raise DamagedBackup(self.damage[0])
-        self.schemas = archive.schemas(self.damage)  # read last, because a node uploads schemas before their values
+        typed = archive.typed_kinds(self.damage)  # read last, because a node uploads a kind before its values
+        self.classes = {kind: KindClasses(revision=1, machines=ids) for kind, ids in typed.items()}
         progress("reading the index of the archive", 1, 1)
 
     def _read_heads(self) -> None:

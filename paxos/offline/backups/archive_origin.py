@@ -7,7 +7,6 @@ import math
 from typing import IO
 
 from paxos.errors import RecoveryRefused, UnknownVersion, listed
-from paxos.group.system.deploy.schemas import Schemas
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.group.system.records import RARE, SKIPS_ID, Skip
 from paxos.group.system.skip_list import UNDECIDED
@@ -20,7 +19,6 @@ from paxos.offline.recovery.new_cluster import Origin, SalvagedGroup
 from paxos.offline.recovery.recoverable_values import beyond_lost_nodes
 from paxos.offline.recovery.survivors import Checkpoint
 from paxos.offline.replay import cluster_state
-from paxos.typed.releases.schema import CODE
 
 
 class ArchivedCluster:
@@ -36,13 +34,9 @@ class ArchivedCluster:
             is_newest = named.end == catalog.end_of(named.id)
             limit = HistoryLimit(time=math.inf if is_newest else named.next_time or named.time + 1)
         first = self._sources.get(0) or self._fetch_needed(0, limit)
-        self._table, self._schemas, self._table_in_log = _cluster_after(first)
+        self._table, self._table_in_log = _cluster_after(first)
         rows = [row for row in self._table.rows.values() if row.id not in self._table.dropping and not row.restoring]
-        # Limit the version: a group that is ahead of the first group's upgrades would take no calls.
-        self._fetch({
-            row.id: limit._replace(version=(self._schemas.newest(row.kind) or math.inf) + 1)
-            for row in rows if row.id in catalog.rows and row.id not in self._sources
-        })  # fmt: skip
+        self._fetch({row.id: limit for row in rows if row.id in catalog.rows and row.id not in self._sources})
         #: The groups that the new cluster lacks. The creation of the newest ones may not have reached the archive.
         self.lost: list[GroupRow] = [row for row in rows if row.id not in self._sources]
         self.lost += [
@@ -71,12 +65,6 @@ class ArchivedCluster:
         wrote = any(0 < each.span.earliest < limit.time for each in self._catalog.spans[id_])
         return id_ in self._sources or (wrote and not self._sources[0].complete)
 
-    def _code_in_force(self) -> dict[str, str]:
-        """Returns the checksums of the code for the first new calls, by kind. The replay needs no code."""
-        kinds = {each.kind for each in self._sources.values()}
-        schemas = {kind: self._schemas.schema(kind, self._schemas.newest(kind)) for kind in sorted(kinds)}
-        return {kind: ", ".join(each[CODE] for each in schema.values()) for kind, schema in schemas.items() if schema}
-
     def _refuse_loss(self) -> None:
         """Raises RecoveryRefused if the new cluster would lack something that the old one had at the restore point."""
         advice = ". Choose another moment, or accept the loss (--accept-loss)"
@@ -89,7 +77,7 @@ class ArchivedCluster:
             )
 
     def origin(self, accept_loss: bool) -> Origin:
-        code, sources = self._code_in_force(), self._sources.values()
+        sources = self._sources.values()
         if not accept_loss:
             self._refuse_loss()
         groups = {id_: _recovered(each) for id_, each in self._sources.items()}
@@ -97,12 +85,12 @@ class ArchivedCluster:
         return Origin(
             self._catalog.signature, groups.pop(0), groups, self._table, members, self._table_in_log,
             lost_groups=tuple(row.name for row in self.lost), time=max(each.time for each in sources),
-            cut_short={each.name: each.time for each in sources if each.has_gap}, code=code,
+            cut_short={each.name: each.time for each in sources if each.has_gap},
         )  # fmt: skip
 
 
-def _cluster_after(first: ArchiveSource) -> tuple[GroupTable, Schemas, bool]:
-    """Returns the table of groups and the schemas at the end of the first group, and whether its values change the table."""
+def _cluster_after(first: ArchiveSource) -> tuple[GroupTable, bool]:
+    """Returns the table of groups at the end of the first group, and whether its values change the table."""
     cluster = cluster_state(first.store, next(iter(first.checkpoints), None))
     assert cluster.table is not None
     revision = cluster.table.revision
@@ -111,7 +99,7 @@ def _cluster_after(first: ArchiveSource) -> tuple[GroupTable, Schemas, bool]:
             cluster.apply_cluster_records(instance, runs_of(value))
             if cluster.torn:
                 raise UnknownVersion(f"instance {instance} has a record of a newer release of paxos. Use that release")
-    return cluster.table, cluster.agreed.versions.schemas, cluster.table.revision != revision
+    return cluster.table, cluster.table.revision != revision
 
 
 def _numbers(source: ArchiveSource) -> dict[str, int]:

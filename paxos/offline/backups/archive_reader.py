@@ -16,8 +16,7 @@ from paxos.errors import DamagedBackup
 from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.system.answers import Runs
 from paxos.group.system.group_table import GroupRow
-from paxos.group.system.parts import PartTable
-from paxos.group.system.records import COMMITS_ID, SKIPS_ID, Commit, JoinParts, Tombstone, ValuePart, decode
+from paxos.group.system.records import SKIPS_ID, Tombstone, decode
 from paxos.group.system.skip_list import record_in
 from paxos.native.log._log_tail import values_of_run
 from paxos.native.log._python_files import Files
@@ -32,11 +31,10 @@ _SKIPS: Final = SKIPS_ID.to_bytes(4, "little")
 
 
 class HistoryLimit(NamedTuple):
-    """A history ends before the first instance that reaches this number, this time in ns, or this version; see ``Moment``."""
+    """A history ends before the first instance that reaches this number, or this time in ns; see ``Moment``."""
 
     instance: float = math.inf
     time: float = math.inf
-    version: float = math.inf
 
     @classmethod
     def of(cls, before: Moment | None) -> HistoryLimit:
@@ -45,9 +43,7 @@ class HistoryLimit(NamedTuple):
         return cls(time=wall_at(before)) if isinstance(before, datetime) else cls(instance=before)
 
     def allows(self, start: Saved | None) -> bool:
-        return not start or (
-            start.instance <= self.instance and start.time < self.time and start.version < self.version
-        )
+        return not start or (start.instance <= self.instance and start.time < self.time)
 
 
 def runs_of(value: Value) -> Runs:
@@ -56,25 +52,13 @@ def runs_of(value: Value) -> Runs:
     return [(machine, [data for _, _, data in run]) for machine, run in by_machine]
 
 
-def _switch_in(instance: int, value: Value, parts: PartTable) -> int:
-    """Returns the highest version that the commits of an instance name, or 0. Keeps the ``parts`` of large commits."""
-    version = 0
-    for record in [decode(data) for _, machine, data in value.values() if machine == COMMITS_ID]:
-        if isinstance(record, ValuePart):
-            parts.add(instance, record)
-        whole = decode(parts.join(record) or b"") if isinstance(record, JoinParts) else record
-        if isinstance(whole, Commit) and whole.switch is not None:
-            version = max(version, whole.switch.version)
-    return version
-
-
 class ArchiveSource(GroupSource):
     """One group of an archive, up to ``limit``. Call one of the ``begin`` methods, and then :func:`fetch_values`."""
 
     def __init__(self, catalog: Catalog, id_: int, limit: HistoryLimit, files: Files, spool: IO[bytes]) -> None:
         self._catalog, self.id, self._limit, self._spool = catalog, id_, limit, spool
         self.name, self.row, self.progress = catalog.name_of(id_), catalog.rows.get(id_), catalog.progress
-        self.schemas, self.skips = catalog.schemas, catalog.skips[id_]
+        self.classes, self.skips = catalog.classes, catalog.skips[id_]
         # Even the first group gets a prefix, so no node can find a checkpoint here.
         self.store, self.checkpoints = CheckpointStore(files.part(f"u{id_}-")), []
         self.first = self.end = 0
@@ -165,11 +149,9 @@ class ArchiveSource(GroupSource):
 
     def find_end(self) -> None:
         limit, self.end, early = self._limit, self.first, self._last_early()
-        parts, has_later_version = PartTable(), limit.version <= self.schemas.newest(self.kind)
         for instance, (kind, count, data, chain, time, _) in self._linked():
-            version = _switch_in(instance, Value(kind, count, data), parts) if has_later_version else 0
             is_late = time >= limit.time and (instance >= early or time < limit.time + PRECISION_NS)
-            if instance >= limit.instance or is_late or limit.version <= version:
+            if instance >= limit.instance or is_late:
                 self.complete, self.next_time = True, time
                 return
             if instance + 1 in self._chains and self._chains[instance + 1] != {chain}:

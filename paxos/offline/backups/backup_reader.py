@@ -49,7 +49,7 @@ class _Copy(GroupSource):
     def read_excerpt(self, stream: IO[bytes], stack: ExitStack, again: bool) -> None:
         self._log, records = stream, _records(stream)
         head = self._head = msgspec.msgpack.decode(next(records), type=Head)
-        self.row, self.schemas, self.first, self.end = head.row, head.schemas, head.first, head.end
+        self.row, self.classes, self.first, self.end = head.row, head.classes, head.first, head.end
         self.kinds, self.held = head.kinds, head.held
         for value, decided in head.skips:
             self.skips.add(value, decided)
@@ -97,7 +97,7 @@ def groups_in_backup(backup: Backup, names: Collection[str], progress: Progress 
                     copy.held = copy.kinds = {name: row.kind for name, row in rows.items()}
                     for name in filter(None, names):
                         known_name(rows, name)
-                copy.row, copy.schemas = rows.get(head.name), cluster.agreed.versions.schemas
+                copy.row, copy.classes = rows.get(head.name), cluster.agreed.versions.classes
                 copy.first = copy.end = manifest.instance
                 if head.name in names:
                     yield copy

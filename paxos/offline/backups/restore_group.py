@@ -10,15 +10,23 @@ from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from contextlib import closing
 from dataclasses import dataclass
-from itertools import pairwise
 from typing import Any, Final
 
 import msgspec
 
-from paxos.errors import ChangeRefused, ConfigError, NotAvailable, PaxosError, Refused, group_title, listed
+from paxos.errors import (
+    ChangeRefused,
+    ConfigError,
+    NotAvailable,
+    PaxosError,
+    Refused,
+    SchemaDiffers,
+    group_title,
+)
 from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import Cut, Writing, has_checkpoints
-from paxos.group.system.records import SYSTEM_ID, GroupSchema, NewEpoch
+from paxos.group.system.kind_classes import KindClasses
+from paxos.group.system.records import SYSTEM_ID, NewEpoch
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.node.cluster.restore_group import SeedPlan
 from paxos.offline.rehearsal import Rehearsal, replayed
@@ -29,10 +37,12 @@ from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
 from paxos.remote.rpc.login import Login
 from paxos.remote.rpc.verbs import VERBS
-from paxos.typed.releases.schema import stored_names
+from paxos.typed.releases.fitting import check_fit, is_unrelated, skipped_fill
+from paxos.typed.releases.schema import class_of
 
 #: The timeout of one call, in seconds.
 CALL_SECONDS: Final = 10.0
+_OTHER_KIND: Final = "Add a kind with the code of that time to kinds= on all nodes, and name it with --kind or kind=. Or restore a new cluster"
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +57,7 @@ class RestoredGroup:
     unconfirmed: int
     """The number of replayed instances whose results no checksum confirms."""
     warning: str | None
-    """Says why the group stays with an earlier version, if it does."""
+    """Names the data that the class of the nodes does not show, if it may expect them under another name."""
 
 
 def restore_group(
@@ -64,9 +74,9 @@ def restore_group(
 ) -> RestoredGroup:
     """Makes the group ``name`` in a running cluster, with the last state of ``source``. The group is paused.
 
-    ``factory`` is the code of a state machine of bytes; a typed group needs none. ``at`` is the address of one node, and
-    ``login`` has the keywords of :func:`paxos.connect`. After an error or an interrupt, the unfinished group is dropped.
-    If that fails, the error has a note.
+    ``factory`` is the code of the nodes. A typed group needs it only if its class has changed since. ``at`` is the address of one
+    node, and ``login`` has the keywords of :func:`paxos.connect`. After an error or an interrupt, the unfinished group is
+    dropped. If that fails, the error has a note.
 
     :param kind: the kind of the new group. Default: the kind of the old group. The first group has the empty kind.
     :param voters: the nodes of the new group. Default: those of the old one if it was pinned, or else as for a new group.
@@ -94,15 +104,6 @@ async def _linked(address: str, login: Login) -> ClientLink:
     return await ClientLink(address, ClusterIdentity(), login, CALL_SECONDS).reached(CALL_SECONDS)
 
 
-def _skipped_fill(stored: GroupSchema, now: GroupSchema, goal: GroupSchema) -> str | None:
-    """Says why a state must not go on to ``goal``: that retires a name, while names that came after ``stored`` are empty."""
-    for id_ in stored:
-        before, present, after = (stored_names(each[id_]) for each in (stored, now, goal))
-        if (added := (present & after) - before) and (gone := (present & before) - after):
-            return f"the code in force lacks {listed(sorted(gone))}, and no command has filled {listed(sorted(added))} here"
-    return None
-
-
 class GroupRestore:
     """One restore. ``call(verb, seconds, **arguments)`` makes a call of ``VERBS``, always at the same real or simulated node."""
 
@@ -125,20 +126,20 @@ class GroupRestore:
     ) -> RestoredGroup:
         """See :func:`restore_group`."""
         source, report = self._source, Rehearsal(self._source.name)
-        if source.is_typed:
-            factory = source.without_code()
-        elif factory is None:
+        replaying = source.without_code() if source.is_typed else factory
+        if replaying is None:
             raise ConfigError(f"{group_title(source.name)} takes bytes, so give its class as the factory")
         plan = msgspec.json.decode(await self._call("PLANRESTORE", CALL_SECONDS, **self._target), type=SeedPlan)
-        if not has_checkpoints(machines_of(factory)):  # after the plan, because the node may forbid a second object
+        if not has_checkpoints(machines_of(replaying)):  # after the plan, because the node may forbid a second object
             raise ConfigError(f"{group_title(source.name)} cannot be brought back: give it snapshot() and restore()")
-        with scratch_files() as files, replayed(source, factory, revision, None, report) as copy:
+        with scratch_files() as files, replayed(source, replaying, revision, None, report) as copy:
             store, end = CheckpointStore(files), copy.next
             if source.row is not None and end < source.row.start:
                 raise ConfigError(f"{group_title(source.name)} had no state yet. Use a later moment, or another node")
             start = ((end + 1) // plan.stride + 1) * plan.stride
-            position, warning = self._position_in(plan, copy)
-            copy.move(position, start)
+            self._check_kind(plan, copy)
+            warning = self._check_class(plan.classes, copy, factory) if source.is_typed else None
+            copy.move(plan.version, start)
             with Writing(store, Cut(start, 0, bytes(16), b"")) as writing:
                 source.progress("writing the checkpoint", 0, 1)
                 copy.write(writing)
@@ -157,55 +158,39 @@ class GroupRestore:
         unconfirmed = report.replayed - report.compared
         return RestoredGroup(self._name, self._kind, epoch, end, unconfirmed, warning)
 
-    def _position_in(self, plan: SeedPlan, copy: OfflineReplica) -> tuple[Position, str | None]:
-        """Returns the versions that the new group begins with, and a warning if these do not reach the one in force.
+    def _check_kind(self, plan: SeedPlan, copy: OfflineReplica) -> None:
+        """Raises ConfigError if the new group's kind has other state machines, or an earlier version."""
+        title, version = group_title(self._source.name), copy.state.agreed.in_force
+        typed = {*copy.machines} if self._source.is_typed else set()
+        if typed != {*plan.classes.machines} or (typed and is_unrelated(copy.stored_states(), plan.classes.union)):
+            raise ConfigError(f"the kind {self._kind!r} has other state machines than {title}. {_OTHER_KIND}")
+        if version > plan.version:
+            raise ConfigError(
+                f"the state has version {version} of {title}, but the kind {self._kind!r} has only {plan.version}. {_OTHER_KIND}"
+            )
 
-        The leader takes the state through each release whose code it has. So new fields get the same first defaults as in the
-        live groups.
-        """
-        agreed = copy.state.agreed
-        if not agreed.is_typed:
-            if (refusal := plan.schemas.refusal(self._kind, agreed.code, used=True)) is not None:
-                raise refusal
-            self._version_in(plan, copy)
-            return Position(plan.version), None
-        if plan.schemas.schema(self._kind, plan.version).keys() != copy.machines.keys():
-            raise ConfigError(f"the kind {self._kind!r} has other state machines than {group_title(self._source.name)}")
-        if not agreed.typed.begun:
-            return Position(), None
-        first, bound = self._version_in(plan, copy), plan.schemas.bound[self._kind]
-        versions = [each for each in bound if each >= first]
-        route: list[int] = []
-        for now, goal in pairwise(versions):
-            if why := _skipped_fill(*[plan.schemas.schema(self._kind, each) for each in (first, now, goal)]):
-                return Position(first, bound[first].number, plan.version, tuple(route)), (
-                    f"the group runs the earlier version {now}, so its nodes need that frozen copy. Fill its data, and run "
-                    f"`paxos admin upgrade`: {why}"
-                )
-            route.append(goal)
-        return Position(first, bound[first].number, 0, tuple(route)), None
-
-    def _version_in(self, plan: SeedPlan, copy: OfflineReplica) -> int:
-        """Returns the state's version as the new group's kind numbers it. Each cluster and each kind has its own numbering."""
-        agreed, bound = copy.state.agreed, plan.schemas.bound.get(self._kind, {})
-        own = agreed.typed.bound(agreed.in_force)
-        # A new cluster begins with the newest rules of the recipes, which go on from each earlier state.
-        if same := [at for at, each in bound.items() if own and each.code == own.code and each.number >= own.number]:
-            return same[-1]  # the state must not pass through a release that was rolled back
-        if not agreed.is_typed and agreed.in_force <= plan.version:
-            return agreed.in_force
-        raise ConfigError(
-            f"the state has version {agreed.in_force} of {group_title(self._source.name)}, but no version of the kind "
-            f"{self._kind!r} in this cluster has that code. Add a kind with that code to kinds= on all nodes, and name it with "
-            "--kind or kind=. Or restore a new cluster"
-        )
+    def _check_class(self, known: KindClasses, copy: OfflineReplica, factory: StateMachineFactory | None) -> str | None:
+        """Raises ConfigError if no member's class is known to fit the state. Returns a warning, or None."""
+        states, running = copy.stored_states(), {*known.members.values()}
+        own = None if factory is None else class_of(machines_of(factory))
+        if own is not None and own.checksum in running:
+            try:
+                check_fit(states, own)
+            except SchemaDiffers as error:
+                raise ConfigError(f"{error}. Nothing was changed. {_OTHER_KIND}") from error
+        elif any(running.isdisjoint(state.classes) for state in states.values()):
+            raise ConfigError(
+                f"the nodes run another class than {group_title(self._source.name)} had, so its data need a check. Give the "
+                "class that the nodes run, with --app or as the factory. Nothing was changed"
+            )
+        usual = known.usual()
+        return None if usual is None else skipped_fill(states, usual.description)
 
     async def _begin(self, plan: SeedPlan, start: int, epoch: int) -> int:
-        self._group, epoch, version, code = await self._call(
+        self._group, epoch, version = await self._call(
             "BEGINRESTORE", CALL_SECONDS, ticket=self._ticket, **self._target, start=start, epoch=epoch
         )
-        planned = plan.schemas.in_force(self._kind).code if self._kind in plan.schemas.bound else ""
-        if (version, code) != (plan.version, planned):  # after a later upgrade, the group switches like any other
+        if version != plan.version:  # after a later upgrade, the group switches like any other
             raise ChangeRefused(f"the kind {self._kind!r} has got other code meanwhile. Repeat the restore")
         return int(epoch)
 

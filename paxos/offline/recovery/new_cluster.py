@@ -103,8 +103,6 @@ class NewCluster:
     """The groups that end at a gap or a move, each with the time of its last write or backup in ns since 1970."""
     time: int = 0
     """From an archive: the time of the last write, in ns since 1970."""
-    code: dict[str, str] = field(default_factory=dict)
-    """From an archive: the checksums of the code in force, by typed kind."""
     placed: int = 0
     """The number of groups that are on only some nodes. Their nodes were chosen without the new settings ``zone``."""
 
@@ -160,7 +158,6 @@ class Origin:
     lost_groups: tuple[str, ...] = ()
     cut_short: dict[str, int] = field(default_factory=dict)
     time: int = 0
-    code: dict[str, str] = field(default_factory=dict)
 
 
 def check_target(recovery: Recovery, to: str | os.PathLike[str], nodes: Sequence[int]) -> Path:
@@ -466,7 +463,7 @@ class ClusterMaker:
         first, origin = self.written[0], self.origin
         return NewCluster(
             self.signature.hex(), {node: str(target / str(node)) for node in self.nodes}, first.end, first.chain,
-            origin.lost_groups, origin.cut_short, origin.time, origin.code,
+            origin.lost_groups, origin.cut_short, origin.time,
             placed=sum(len(row.hosts) < len(self.nodes) for row, _ in groups),
         )  # fmt: skip
 

@@ -160,7 +160,7 @@ VERBS: Final[dict[str, Verb]] = {
     "TRYROLLBACK": Verb("try_rollback", b"PAXOS.UPGRADE", _NODE, VerbEffect.NONE, {}, list[str], math.inf),
     "PLANRESTORE": _restore_step("plan", msgspec.Raw, name=str, kind=str, voters=_VOTERS),
     "BEGINRESTORE": _restore_step(
-        "begin", tuple[int, int, int, str], ticket=str, name=str, kind=str, voters=_VOTERS, start=int, epoch=int
+        "begin", tuple[int, int, int], ticket=str, name=str, kind=str, voters=_VOTERS, start=int, epoch=int
     ),
     "SEEDMANIFEST": _restore_step("offer", None, math.inf, ticket=str, data=bytes),
     "SEEDPIECE": _restore_step("put", None, math.inf, ticket=str, entry=int, piece=int, data=bytes),
