@@ -73,7 +73,7 @@ def judge_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: boo
             raise Violation(f"a commit of instance {instance} gives {checksums}, but the nodes had {old}")
 
     # With a revision, the replay also compares the checksums of results and states that the nodes have put into the log.
-    with replica(code, source.row, source.schemas, source.skips, revision=0) as copy:
+    with replica(code, source, revision=0) as copy:
         histories = {id_: cluster.histories.get((source.id, id_), []) for id_ in copy.machines}
         for manifest in source.checkpoints:
             copy.restore(source.store, manifest)
@@ -91,7 +91,7 @@ def judge_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: boo
             return hits
         if copy.next != source.end:
             raise Violation(f"the values end before instance {copy.next}, and not {source.end}")
-        for machine, history in zip(copy.serving(), histories.values(), strict=True):
+        for machine, history in zip(copy.machines.values(), histories.values(), strict=True):
             if 0 < source.end <= length_of(cluster, source.id) and not _has_state(machine, history, source.end):
                 raise Violation(f"{type(machine).__name__} has a wrong state before instance {source.end}")
     hits["restores"] += 1

@@ -48,7 +48,7 @@ def load(backup: bytes) -> None:
     names = verify_backup(io.BytesIO(backup)).instances
     with closing(groups_in_backup(io.BytesIO(backup), names)) as groups:
         for group in groups:
-            with replica(KINDS.get(group.kind, Box), group.row, group.schemas) as copy:
+            with replica(KINDS.get(group.kind, Box), group) as copy:
                 copy.restore(group.store, group.checkpoints[0])
 
 

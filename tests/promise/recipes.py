@@ -1,6 +1,6 @@
-"""The interface of the recipes of a release, and their answers to many calls (rule 84).
+"""The interface of the recipes of a release, and their answers to many calls.
 
-``record.py`` stores this for each release. A later build must give the same answers under the versions of that release.
+``record.py`` stores this for each release. A later build must give the same answers.
 """
 
 from __future__ import annotations
@@ -21,12 +21,13 @@ import paxos
 from paxos.recipes import Counter, Dict, Lock, Outbox, Queue
 from paxos.recipes.base import Recipe
 from paxos.typed.declarations import rules_of
-from paxos.typed.releases.schema import identity, schema_of
+from paxos.typed.releases.schema import Schema, declarations_of
+from paxos.typed.tables.stored import held_by
 from paxos.typed.replicated import state_in
 
 
 class Effects(Outbox[str | bytes | int]):
-    """A user's class. Change nothing here, because each release has recorded its checksum."""
+    """A user's class. Change nothing here, because each release has recorded its calls."""
 
     @paxos.command
     def order(self, item: Any, delay: float) -> None:
@@ -66,25 +67,23 @@ def _constants(kind: type) -> set[str]:
     return {repr(value) for value in values if isinstance(value, int | float | str | bytes)}
 
 
-def interface(kind: Any, version: int) -> dict[str, Any]:
+def interface(kind: Any) -> dict[str, Any]:
     """Returns what another release and a user's subclass depend on, apart from the answers."""
-    schema = schema_of(state_in(kind()))
-    later = {f"command {name}" for name, each in rules_of(kind).commands.methods.items() if each.since > version}
     names = {name for each in own_classes(kind) for name in (*vars(each), *inspect.get_annotations(each))}
     return {
-        "checksums": [*identity(schema)],
-        "schema": {key: text for key, text in schema.items() if key.partition("/")[0] not in later},
+        "description": Schema({0: kind}).description,
+        "state": sorted(rules_of(kind).hints),
+        "schema": declarations_of(kind),
         "constants": sorted(_constants(kind)),
         "names": sorted(name for name in names if not name.startswith(("_paxos_", "__"))),
     }
 
 
 class Player:
-    """Runs steps on a recipe without a node."""
+    """Runs steps on a recipe without a node. Only the attributes and tables in ``state`` count, because a release may add some."""
 
-    def __init__(self, kind: Any, version: int) -> None:
-        self.machine = kind()
-        self.machine.paxos.version = version
+    def __init__(self, kind: Any, state: list[str]) -> None:
+        self.machine, self._state = kind(), state
         self._rules = rules_of(kind)
 
     def play(self, step: Step) -> int:
@@ -106,7 +105,9 @@ class Player:
             outcome = self._rules.results.decode_result(outcome, 2)[0][0][1].encode()
         elif outcome.startswith(b"\xc1r"):
             outcome = b"refused"
-        seen = repr((outcome, events, machine.digest(), machine.wake_at()))
+        tables = held_by(machine).tables
+        state = [tables[name].rows.checksum if name in tables else getattr(machine, name, None) for name in self._state]
+        seen = repr((outcome, events, state, machine.wake_at()))
         context.emitted.clear()
         return zlib.crc32(seen.encode())
 
@@ -140,11 +141,11 @@ def _arguments(draw: random.Random, machine: Any, spread: int) -> dict[str, Call
     return {
         "name": one_of(*"aab" * 20, *_TEXTS), "amount": one_of(1, -1, 0, 7, _LARGEST, -_LARGEST, 1 << 255, 1 << 256),
         "key": key, "after": one_of(None, "k1"), "prefix": one_of("", "k1"), "value": value, "expected": value, "item": value,
-        "newest": lambda: draw.choice([None, machine._newest - 1]), "ttl": one_of(None, None, 0.25, 2.0, 900.0),
-        "claim": lambda: b"%d" % draw.randrange(spread * 2), "lease": one_of(0.5, 4.0, 32.0), "token": near("_token"),
+        "newest": lambda: draw.choice([None, machine._paxos_newest - 1]), "ttl": one_of(None, None, 0.25, 2.0, 900.0),
+        "claim": lambda: b"%d" % draw.randrange(spread * 2), "lease": one_of(0.5, 4.0, 32.0), "token": near("_paxos_token"),
         "wait": one_of(False, True, True), "number": one_of(0, 1, 2), "for_good": one_of(*[False] * 9, True),
         "ticket": ticket, "visibility": one_of(0.25, 8.0), "attempts": one_of(None, 1, 1, 2), "unsure": flag, "spare": flag,
-        "delay": one_of(0, 0, 0, 0.25, 4.0), "error": one_of("", "failed"), "job": near("_newest_job"),
+        "delay": one_of(0, 0, 0, 0.25, 4.0), "error": one_of("", "failed"), "job": near("_paxos_newest_job"),
         "limit": one_of(1, 1000), "items": flag,
     }  # fmt: skip
 
@@ -175,9 +176,9 @@ def _scenes(kind: Any) -> Iterator[tuple[float, Any]]:
         yield from [(0, kind.put("idle", 1)), *[(1 / 4, "wake")] * 5, *[(1 / 128, "wake")] * 3]  # no worker answers
 
 
-def drawn(kind: Any, version: int) -> Iterator[tuple[Step, int]]:
+def drawn(kind: Any) -> Iterator[tuple[Step, int]]:
     """Yields steps with their checksums. Each phase prefers a few methods, so that queues and wait lists grow and shrink."""
-    draw, player, rules = random.Random(version), Player(kind, version), rules_of(kind)
+    draw, player, rules = random.Random(1), Player(kind, interface(kind)["state"]), rules_of(kind)
     methods = [each for each in (rules.commands.methods | rules.queries.methods).values() if each.name != "_carry"]
     steady, epoch, paused = 0.0, 0, False
 
@@ -202,19 +203,17 @@ def drawn(kind: Any, version: int) -> Iterator[tuple[Step, int]]:
 
 
 class Recording(NamedTuple):
-    """One recipe under one version."""
+    """One recipe of one release."""
 
     name: str
-    version: int
     interface: dict[str, Any]
     steps: list[tuple[Step, int]]
 
 
 def save(folder: Path) -> None:
     recordings = [
-        Recording(name, version, interface(kind, version), [*drawn(kind, version)])
+        Recording(name, interface(kind), [*drawn(kind)])
         for name, kind in RECIPES.items()
-        for version in kind._paxos_versions
     ]
     (folder / "recipes.xz").write_bytes(lzma.compress(msgspec.msgpack.encode(recordings)))
 

@@ -1,4 +1,4 @@
-"""Records a directory, a backup, an archive, frozen copies and the recipes of this release, in a new folder beside this file.
+"""Records a directory, a backup, an archive and the recipes of this release, in a new folder beside this file.
 
 Run it once for each release: ``PYTHONPATH=tests:tests/support .venv/bin/python -m promise.record``.
 """
@@ -33,8 +33,7 @@ def record(folder: Path) -> None:
     folder.mkdir()  # the files of a release are never made again
     with TemporaryDirectory() as scratch:
         directory, archive, code = (Path(scratch, name) for name in ("1", "archive", "code"))
-        shops.freeze(code, shops.FIRST)
-        with shops.loaded(code) as shop:
+        with shops.loaded(code, shops.FIRST) as shop:
             with running(directory, 1, {1: f"127.0.0.1:{free_port()}"}, shop, archive) as (node, serve):
                 noted = fill(node, serve, shop)
                 wait_until(lambda: node.status().archive_lag == 0, "the archive has all writes")
@@ -43,8 +42,6 @@ def record(folder: Path) -> None:
             # Only now, because a backup makes checkpoints, and a start from them would not read the values in the log.
             with running(directory, 1, {1: f"127.0.0.1:{free_port()}"}, shop) as (node, _):
                 node.admin.backup(folder / "backup.paxos")
-        shops.freeze(code, shops.SECOND)
-        pack(code, folder / "code.tar.xz")
     recipes.save(folder)
     noted |= {"versions": spoken()}
     (folder / "noted.json").write_text(json.dumps(noted, indent=2) + "\n")

@@ -1,7 +1,6 @@
-"""The part of the promised service that has tables, indexes and an outbox. Its code is on disk, because it has frozen copies.
+"""The part of the promised service that has tables, indexes and an outbox.
 
-The data of a release were written by ``FIRST``. The folder of that release has the next code, with the frozen copy of ``FIRST``
-that this release made. So a later release must run that copy, and then give its tables to the next code.
+The data of a release were written by ``FIRST``. A later release must serve them with that class, and with the next one.
 """
 
 from __future__ import annotations
@@ -62,23 +61,21 @@ class Shop(Outbox[Mail]):
     def buyer(self, invoice: str) -> str:
         return self.by_invoice[invoice].customer
 """
-#: The next code renames a field, adds another one, and shows the prices in cents.
+#: The next code renames a field, and adds a field and an index.
 SECOND = (
     FIRST.replace("@dataclass\nclass Order", '@paxos.stored_as(euros="price")\n@dataclass\nclass Order')
     .replace("    price: int\n", "    euros: int\n    cents: int = 0\n")
-    .replace("order.price", "100 * order.euros + order.cents")
+    .replace("order.price", "order.euros + order.cents")
+    .replace("    last: ", '    by_euros = paxos.Index[Order]("orders", "euros")\n    last: ')
 )
 
 
-def freeze(folder: Path, text: str) -> None:
-    Project(folder).write({"promised_shop.py": text})
-    subprocess.run([sys.executable, "-B", "-m", "paxos", "freeze", "promised_shop:Shop"], cwd=folder, check=True)
 
 
 @contextmanager
-def loaded(folder: Path) -> Iterator[Any]:
-    """Yields the class whose code is in the folder."""
-    with project_in(folder, {"promised_shop.py": (folder / "promised_shop.py").read_text()}) as project:
+def loaded(folder: Path, text: str) -> Iterator[Any]:
+    """Yields the class in a text."""
+    with project_in(folder, {"promised_shop.py": text}) as project:
         yield project.load("promised_shop:Shop")
 
 
@@ -89,18 +86,17 @@ def fill(group: paxos.SyncGroup, shop: Any, number: int) -> None:
 
 
 def check(node: paxos.SyncNode, shop: Any, rounds: tuple[int, ...]) -> None:
-    """Reads all back, upgrades, and delivers the outbox. Closes the node."""
+    """Reads all back, writes more, and delivers the outbox. Closes the node."""
     group, mails = node.group("shop"), []
-    for factor in 1, 100:  # first the frozen copy serves, and then the new code
-        assert group.read(shop.prices("Ada"), timeout=DEADLINE) == [factor * 10 * number for number in rounds]
+    for _ in range(2):
+        assert group.read(shop.prices("Ada"), timeout=DEADLINE) == [10 * number for number in rounds]
         assert {group.read(shop.buyer(f"A-{number}")) for number in rounds} == {"Zoë"}
         with pytest.raises(paxos.DuplicateKey):
             group.execute(shop.place("Ada", "A-1", 0))
         mails.append(shop.outbox(group).counts().ready)
         group.execute(shop.place("Grace", None, 1))
-        node.admin.upgrade(kind="shop", timeout=DEADLINE)
     assert mails == [2 * len(rounds), 2 * len(rounds) + 1]
-    assert group.read(shop.prices("Grace")) == [100, 100]
+    assert group.read(shop.prices("Grace")) == [1, 1]
     sent: queue.Queue[Effect[Any]] = queue.Queue()
     with ThreadPoolExecutor() as threads, node:  # the delivery ends with the node
         threads.submit(run_outbox, node, shop, sent.put)

@@ -1,4 +1,4 @@
-"""Real processes of this release and of the next one share a cluster (rule 84)."""
+"""Real processes of this release and of the next one share a cluster."""
 
 from __future__ import annotations
 
@@ -26,8 +26,7 @@ from process_cluster import DEADLINE, wait_until
 from sources import TOP
 
 NODES = 1, 2, 3
-LARGEST = (1 << 63) - 1
-#: A user's class. Its own ``reset`` must not collide with that of the next release, and it has no frozen copy.
+#: A user's class. Its own ``reset`` must not collide with that of the next release.
 APP = """
 import paxos
 from paxos.recipes import Counter
@@ -96,14 +95,18 @@ def groups(client: paxos.SyncClient) -> list[Any]:
     return [client, client.group("visits")]
 
 
+def reset(counter: Any, key: str) -> int | None:
+    with contextlib.suppress(paxos.VersionRefused, paxos.OutcomeUnknown):
+        return int(counter.reset(key=key))
+    return None
+
+
 class Load:
-    """A caller of this release. It adds 1 again and again, and tries the changed command, whose outcome shows the version."""
+    """A caller of this release. It adds 1 again and again."""
 
     def __init__(self, group: paxos.SyncGroup, stop: threading.Event) -> None:
         self._group, self._stop = group, stop
         self.acknowledged = 0
-        #: Whether each addition beyond the limit was accepted, as only the next version does.
-        self.accepted: list[bool] = []
 
     def _add(self, name: str, amount: int, key: str) -> int:
         while True:
@@ -115,10 +118,6 @@ class Load:
         for number in itertools.takewhile(lambda _: not self._stop.is_set(), itertools.count(1)):
             assert self._add("load", 1, f"load {number}") == number
             self.acknowledged = number
-            try:
-                self.accepted.append(self._add("full", LARGEST + 1, f"full {number}") == LARGEST)
-            except OverflowError:
-                self.accepted.append(False)
 
 
 @pytest.mark.proof
@@ -138,14 +137,20 @@ def test_the_next_release_rolls_in_and_out_under_load(nodes: Nodes, tmp_path: Pa
                     each.add(Counter.on(group, name, timeout=DEADLINE).total())
         return found
 
-    def refusal(group: paxos.SyncGroup, key: str | None) -> tuple[int, str] | None:
-        """Returns the leader that has refused the new command, and the words. None: the leader has changed meanwhile."""
-        leader = group.leader(timeout=DEADLINE)
-        with pytest.raises(paxos.VersionRefused, match=r"needs version|no command") as refused:
-            new_counter.on(group, "kept", timeout=DEADLINE).reset(key=key)
-        if leader is None or leader != group.leader(timeout=DEADLINE):
-            return None
-        return leader.node_id, str(refused.value)
+    resets = 0
+
+    def try_the_new_command(client: paxos.SyncClient) -> None:
+        """It works while any node has the new release. A refusal changes nothing, and leaves the key unused."""
+        nonlocal resets
+        counters = [new_counter.on(group, "kept", timeout=DEADLINE) for group in groups(client)]
+        for counter in counters:
+            if newer in nodes.releases.values():
+                assert wait_until(partial(reset, counter, f"reset {resets}"), "the new release leads") == 5
+                counter.add(5)
+            else:
+                with pytest.raises(paxos.VersionRefused, match="no command"):
+                    counter.reset(key=f"reset {resets}")
+        resets += newer in nodes.releases.values()
 
     with paxos.connect_sync(nodes.addresses) as caller, ThreadPoolExecutor() as threads:
         loads = [Load(group, stop) for group in groups(caller)]
@@ -160,34 +165,19 @@ def test_the_next_release_rolls_in_and_out_under_load(nodes: Nodes, tmp_path: Pa
             for release, node in itertools.product([newer, TOP, newer], NODES):
                 nodes.install(node, release)
                 with nodes.client(node) as client:
-                    for group, key in itertools.product(groups(client), [None, "reset"]):
-                        leader, words = wait_until(partial(refusal, group, key), "a leader stays for one call")
-                        # A node that lacks the command refuses it at once. For a key, the leader sends only a code, and no words.
-                        author = leader if release is newer and key is None else node
-                        assert ("needs version" if nodes.releases[author] is newer else "no command") in words
+                    try_the_new_command(client)
                 assert totals("kept") == [{5}, {5}]
                 let_calls_pass()
-            assert not any(each for load in loads for each in load.accepted)
-            caller.admin.upgrade(timeout=DEADLINE)
-            let_calls_pass()
         finally:
             stop.set()
-        for load, future, group in zip(loads, running, groups(caller), strict=True):
+        for future in running:
             future.result()
-            assert load.accepted[-1]
-            assert load.accepted == sorted(load.accepted)
-            assert new_counter.on(group, "kept", timeout=DEADLINE).reset(key="reset") == 5
-    assert totals("kept") == [{0}, {0}]
     assert totals("load") == [{load.acknowledged} for load in loads]
     for process in nodes.processes.values():
         process.terminate()
     assert [process.wait(DEADLINE) for process in nodes.processes.values()] == [0, 0, 0]
     assert all(verify(nodes.folder / str(node)).good for node in NODES)
-
-
-@pytest.mark.proof
-def test_the_next_release_accepts_the_frozen_copy_of_unchanged_code(tmp_path: Path) -> None:
-    (tmp_path / "app.py").write_text(APP)
-    for release, more in (TOP, []), (next_release.build(tmp_path / "next"), ["--check"]):
-        words = [sys.executable, "-m", "paxos", "freeze", "app:Visits", *more]
-        subprocess.run(words, cwd=tmp_path, env={**os.environ, "PYTHONPATH": str(release)}, check=True)
+    for more in [], ["--group", "visits"]:  # the new table has outlasted the old release
+        words = [sys.executable, "-m", "paxos", "inspect", "state", "_paxos_resets", "kept", "-c", "node.toml", "--path", "1"]
+        shown = subprocess.check_output(words + more, cwd=nodes.folder, env={**os.environ, "PYTHONPATH": str(newer)})
+        assert int(shown) == resets

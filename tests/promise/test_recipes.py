@@ -1,6 +1,6 @@
-"""Under the versions of a release, the recipes do what that release did (rule 84).
+"""The recipes fit those of each release, and answer its calls alike.
 
-If a test here fails, your change would lose writes in a rolling upgrade. CONTRIBUTING.md shows how to add a version.
+If a test here fails, nodes of two releases could not serve one group. CONTRIBUTING.md shows how to change a recipe.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from typing import Any
 
 import pytest
 
+from paxos.group.system.kind_classes import KindClasses, RecordedClass
+from paxos.typed.releases.schema import Schema
 import paxos.recipes
 from next_release import NEXT, RESET, next_counter
 from paxos.recipes import Job
@@ -31,26 +33,28 @@ OUT_OF_REACH = "return math.inf"
 def differences(name: str, kind: Any) -> Iterator[str]:
     """Yields how a class differs from the recordings of a recipe."""
     for release, recorded in [(at.name, each) for at in RELEASES for each in load(at) if each.name == name]:
-        then, now = recorded.interface, interface(kind, recorded.version)
-        if recorded.version not in kind._paxos_versions:
-            yield f"version {recorded.version} is gone, but the logs of {release} need it"
-        if now["checksums"] != then["checksums"]:
-            yield f"the checksums of the code differ from those of {release}, so its nodes would be refused"
-        for key in sorted({key for key, _ in now["schema"].items() ^ then["schema"].items()}):
-            yield f"`{key}` differs from {release}. Add a new command, with a new version"
+        then, now = recorded.interface, interface(kind)
+        known = KindClasses(1, (0,), {release: RecordedClass(1, then["description"])}, union=then["description"])
+        try:
+            Schema({0: kind}).judge("", known)
+        except paxos.SchemaDiffers as error:
+            yield str(error)
+        for key, _ in sorted(then["schema"].items() - now["schema"].items()):
+            if not key.endswith("order of the fields"):
+                yield f"`{key}` differs from {release}. Keep it, and add another name"
         for new in sorted({*now["names"]} - {*then["names"]}):
             yield f"a user's subclass may have the name {new}. Begin it with _paxos_"
         for value in sorted({*then["constants"]} - {*now["constants"]}):
-            yield f"the constant {value} of {release} is gone. Keep it for version {recorded.version}"
-        player = Player(kind, recorded.version)
+            yield f"the constant {value} of {release} is gone"
+        player = Player(kind, then["state"])
         for at, (step, checksum) in enumerate(recorded.steps):
             if player.play(step) != checksum:
-                yield f"under version {recorded.version}, step {at} ({step.name}) has another effect than in {release}"
+                yield f"step {at} ({step.name}) has another effect than in {release}"
                 break
 
 
 def reached_lines() -> set[tuple[str, int]]:
-    """Returns the lines that the recordings reach, or drawn calls under a version that no release has."""
+    """Returns the lines that the calls of the next recording reach."""
     seen: set[tuple[str, int]] = set()
     folder = str(Path(paxos.recipes.__file__).parent)
 
@@ -59,16 +63,11 @@ def reached_lines() -> set[tuple[str, int]]:
             seen.add((frame.f_code.co_filename, frame.f_lineno))
             return note
 
-    recordings, before = [each for release in RELEASES for each in load(release)], sys.gettrace()
+    before = sys.gettrace()
     sys.settrace(note)
     try:
-        for recorded in recordings:
-            player = Player(RECIPES[recorded.name], recorded.version)
-            for step, _ in recorded.steps:
-                player.play(step)
-        for name, kind in RECIPES.items():
-            for version in {*kind._paxos_versions} - {each.version for each in recordings if each.name == name}:
-                list(drawn(kind, version))
+        for kind in RECIPES.values():
+            list(drawn(kind))
     finally:
         sys.settrace(before)
     return seen
@@ -96,7 +95,7 @@ def test_a_recipe_answers_the_calls_of_each_release_alike(name: str) -> None:
 
 @pytest.mark.proof
 def test_the_calls_reach_each_statement() -> None:
-    """Otherwise a new branch could escape. Put it behind a new version, and let promise/recipes.py draw calls that reach it."""
+    """Otherwise a new branch could escape. Let promise/recipes.py draw calls that reach it."""
     seen = reached_lines()
     missed = {
         f"{function.__qualname__}: {text}"
@@ -115,20 +114,22 @@ def test_an_effect_keeps_its_id() -> None:
 
 def test_the_changes_of_the_guide_pass() -> None:
     assert [*differences("counter", next_counter())] == []
+    assert [*differences("counter", next_counter(("amount: int) -> int", "amount: int, times: int = 1) -> int")))] == []
 
 
 @pytest.mark.parametrize(
     ("right", "wrong", "complaint"),
     [
-        (f"self.paxos.version >= {NEXT}", "True", "step 3 (add) has another effect"),
-        (f"@since({NEXT})", "@since(1)", f"`command {RESET}` differs"),
-        (RESET, "reset", "may have the name reset"),
-        ("amount: int) -> int", "amount: int, times: int = 1) -> int", "`command add/parameter times` differs"),
-        ("    _totals: ", "    _paxos_more: Table[str, int]\n    _totals: ", "`attribute _paxos_more` differs"),
+        ("if abs(total) > _LARGEST_COUNT", "if False", "step 3 (add) has another effect"),
+        ("_paxos_reset(", "reset(", "may have the name reset"),
+        ("amount: int) -> int", "amount: int, times: int) -> int", "step 0 (add) has another effect"),
+        ("amount: int) -> int", "amount: float) -> int", "`command add/parameter amount` differs"),
+        ("    _totals: ", "    _paxos_more: int\n    _totals: ", "Give it a constant default"),
+        ("_totals", "_paxos_totals", "lacks the stored name _totals"),
         ("(1 << 63) - 1", "(1 << 63) - 2", "the constant 9223372036854775807"),
         ("total = self._totals.get(name,", "total = self._totals.get(name := name.strip(),", "has another effect"),
         ("del self._totals[name]", "pass", "step 1 (add) has another effect"),
     ],
 )
-def test_a_change_without_a_version_is_noticed(right: str, wrong: str, complaint: str) -> None:
+def test_a_change_that_breaks_a_release_is_noticed(right: str, wrong: str, complaint: str) -> None:
     assert complaint in "\n".join(differences("counter", next_counter((right, wrong))))

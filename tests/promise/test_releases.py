@@ -1,4 +1,4 @@
-"""This build opens the directories, backups, archives and frozen copies of each release. ``record.py`` has made them.
+"""This build opens the directories, backups and archives of each release. ``record.py`` has made them.
 
 If a test here fails, your change would lock users out of their data. Keep the code that reads the old format.
 """
@@ -50,9 +50,8 @@ def directory(release: Path, tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def shop(release: Path, tmp_path: Path) -> Iterator[Any]:
-    unpack(release / "code.tar.xz", tmp_path)
-    with shops.loaded(tmp_path / "code") as kind:
+def shop(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
+    with shops.loaded(tmp_path / "code", getattr(shops, getattr(request, "param", "SECOND"))) as kind:
         yield kind
 
 
@@ -75,7 +74,7 @@ def test_the_directory_is_verified(directory: Path) -> None:
     assert report.all_checkpoints == len(GROUPS) + 1
 
 
-@pytest.mark.parametrize("store", ["kept", "deleted"])
+@pytest.mark.parametrize(("store", "shop"), [("kept", "FIRST"), ("deleted", "SECOND")], indirect=["shop"])
 def test_a_node_opens_the_directory(directory: Path, shop: Any, noted: dict[str, Any], store: str) -> None:
     """Without its store, the database comes from its checkpoint and the log."""
     if store == "deleted":

@@ -42,7 +42,10 @@ from paxos.typed.releases.schema import class_of
 
 #: The timeout of one call, in seconds.
 CALL_SECONDS: Final = 10.0
-_OTHER_KIND: Final = "Add a kind with the code of that time to kinds= on all nodes, and name it with --kind or kind=. Or restore a new cluster"
+_OTHER_KIND: Final = (
+    "Add a kind with the code of that time to kinds= on all nodes, and name it with --kind or kind=. "
+    "Or restore a new cluster"
+)
 
 
 @dataclass(frozen=True, slots=True)
