@@ -23,7 +23,6 @@ from paxos.recipes.base import Recipe
 from paxos.typed.declarations import rules_of
 from paxos.typed.releases.schema import Schema, declarations_of
 from paxos.typed.tables.stored import held_by
-from paxos.typed.replicated import state_in
 
 
 class Effects(Outbox[str | bytes | int]):
@@ -211,10 +210,7 @@ class Recording(NamedTuple):
 
 
 def save(folder: Path) -> None:
-    recordings = [
-        Recording(name, interface(kind), [*drawn(kind)])
-        for name, kind in RECIPES.items()
-    ]
+    recordings = [Recording(name, interface(kind), [*drawn(kind)]) for name, kind in RECIPES.items()]
     (folder / "recipes.xz").write_bytes(lzma.compress(msgspec.msgpack.encode(recordings)))
 
 

@@ -6,8 +6,6 @@ The data of a release were written by ``FIRST``. A later release must serve them
 from __future__ import annotations
 
 import queue
-import subprocess
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -18,7 +16,7 @@ import pytest
 
 import paxos
 from paxos.recipes import Effect, run_outbox
-from projects import Project, project_in
+from projects import project_in
 
 DEADLINE = 30.0
 FIRST = """
@@ -68,8 +66,6 @@ SECOND = (
     .replace("order.price", "order.euros + order.cents")
     .replace("    last: ", '    by_euros = paxos.Index[Order]("orders", "euros")\n    last: ')
 )
-
-
 
 
 @contextmanager

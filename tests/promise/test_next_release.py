@@ -178,6 +178,18 @@ def test_the_next_release_rolls_in_and_out_under_load(nodes: Nodes, tmp_path: Pa
     assert [process.wait(DEADLINE) for process in nodes.processes.values()] == [0, 0, 0]
     assert all(verify(nodes.folder / str(node)).good for node in NODES)
     for more in [], ["--group", "visits"]:  # the new table has outlasted the old release
-        words = [sys.executable, "-m", "paxos", "inspect", "state", "_paxos_resets", "kept", "-c", "node.toml", "--path", "1"]
+        words = [
+            sys.executable,
+            "-m",
+            "paxos",
+            "inspect",
+            "state",
+            "_paxos_resets",
+            "kept",
+            "-c",
+            "node.toml",
+            "--path",
+            "1",
+        ]
         shown = subprocess.check_output(words + more, cwd=nodes.folder, env={**os.environ, "PYTHONPATH": str(newer)})
         assert int(shown) == resets

@@ -16,13 +16,13 @@ from typing import Any
 
 import pytest
 
-from paxos.group.system.kind_classes import KindClasses, RecordedClass
-from paxos.typed.releases.schema import Schema
 import paxos.recipes
-from next_release import NEXT, RESET, next_counter
+from next_release import next_counter
+from paxos.group.system.kind_classes import KindClasses, RecordedClass
 from paxos.recipes import Job
 from paxos.recipes.base import Recipe
 from paxos.recipes.outbox import effect_id
+from paxos.typed.releases.schema import Schema
 from promise.recipes import RECIPES, Player, drawn, interface, load, methods_of, own_classes
 
 RELEASES = sorted(Path(__file__).parent.glob("[0-9]*"))

@@ -11,7 +11,6 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from paxos import Replicated
 from sources import TOP
 
 #: The blocks of the page: a test, and four changes of the recipe.
