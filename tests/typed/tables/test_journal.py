@@ -12,7 +12,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -20,12 +20,13 @@ import pytest
 
 import paxos
 from lone_leader import LoneLeader
+from marks import proofs
 from paxos.machine.context import CommitContext, Context
 from paxos.typed import tentative
 from paxos.typed.replicated import applied_state, serve_with, serving
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of
-from paxos.typed.tables.applied import AppliedState
+from paxos.typed.tables.applied import AppliedState, read_changes
 from paxos.typed.tentative import Tentative
 
 ACTIONS: list[Callable[[Any], object]] = []
@@ -95,6 +96,46 @@ class Shop(Bare):
     by_time_again = paxos.Index[Row]("rows", "at", "text")
 
 
+class Grown(Shop):
+    more: paxos.Table[int, int]
+    by_text = paxos.Index[Row]("rows", "text")
+
+
+def act(leader: LoneLeader, *actions: Callable[[Any], object]) -> list[object]:
+    """Runs the functions as the commands of one commit. Returns each result or exception."""
+    ACTIONS[:], found = actions, []
+    for outcome in leader.run(*[Shop.act()] * len(actions)):
+        try:
+            found.append(Shop.act().method.result(outcome))
+        except Exception as error:
+            found.append(error)
+    return found
+
+
+def kinds(changes: bytes) -> list[str]:
+    return [each.kind for each in read_changes(changes)]
+
+
+def content(machine: Any) -> object:
+    sections = applied_state(machine).sections.items()
+    return {name: (b"".join(rows.pieces()), rows.zones, rows.size) for name, rows in sections if rows.count}
+
+
+def shown(machine: Any) -> object:
+    return machine.look(), dict(machine.texts), [*machine.by_code.items()], len(machine.by_time_again)
+
+
+def program(rng: random.Random) -> list[tuple[str, int, Row]]:
+    verbs = ["put", "edit", "text", "delete", "note"] * 4 + ["forget", "count", "emit", "raise", "clear"] * 2 + ["fill"]
+    steps = []
+    for verb in rng.choices(verbs, k=rng.randrange(6)):
+        at = rng.choice([None, None, datetime(2030, 1, 1), datetime(2030, 1, 1, tzinfo=UTC)])
+        row = Row(rng.choice("ab") * rng.choice([0, 1, 300, 3000]), rng.choice([None, *range(5)]), at)
+        steps.append((verb, rng.choice([0, 1, 2, 3] * 5 + [12]), row))
+    return steps
+
+
+@pytest.mark.parametrize("seeds", [range(4), *proofs(range(10, 50))], ids=["few", "many"])
 def test_the_applied_state_equals_a_plain_object(seeds: range) -> None:
     """Several commits are on their way, so a change of a shared block would show too early."""
     for seed in seeds:
