@@ -196,15 +196,15 @@ HELP: Final[dict[str, Help]] = {
         "If the code does not return, restart the node, twice if needed; see docs/how-to/repair.md",
     ),
     "upgrade-overdue": Help(
-        "The old code is still in force: stored data do not fit the new code, or this node has had new code for an hour",
-        "Finish the deployment, or go back to the old code; see docs/how-to/change-your-code.md",
+        "This node has known newer rules for an hour, but they are not in force",
+        "Finish the deployment, or go back to the old code; see docs/how-to/bytes.md",
     ),
     "values-differ": Help(
         "A message shows that another node has different values",
         "Wait until the wrong node raises the alarm `diverged`",
     ),
     "wrong-code": Help(
-        "The node lacks the code that is in force. It applies no values of this kind, but still votes",
+        "The code of this node does not fit the cluster. The node runs no calls of this kind, but still votes",
         "Start the node with the right code; see docs/how-to/change-your-code.md",
     ),
 }

@@ -242,8 +242,8 @@ class UnknownVersion(ConfigError):
 
 
 class SchemaDiffers(UnknownVersion):
-    """A class differs from the code in force, and cannot replace that code, so the node applies nothing. The message names the
-    differences and the remedy."""
+    """A class does not fit the earlier classes of the cluster, or the stored data. The message names the differences and the
+    remedy."""
 
 
 class Diverged(PaxosError):

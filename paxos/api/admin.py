@@ -366,37 +366,17 @@ class Admin(_Admin):
         """Puts in force, in all groups, the newest version that all members know. Returns the version of the first group.
 
         Call it at any node, after all nodes have the new code. It also upgrades the cluster's format, if this release of the
-        library has a newer one. Only :meth:`rollback` returns to the old code. You may repeat the call.
-
-        The trial of the new code on the stored rows may take longer than ``timeout``. A retry of this call reuses that trial.
+        library has a newer one. There is no way back. You may repeat the call. Typed classes need no upgrade.
 
         :param kind: raise only the version of this kind, which all groups of the kind share. ``""``: only that of the first
             group. The call then returns the version of this kind. ``status().kind_versions`` has the versions of all kinds.
         :raises ConfigError: the kind is not known.
         :raises VersionRefused: some members do not know the newest version or format. The message names them. Versions that
-            all members know were put in force nevertheless. Or the data of a group do not fit the new code.
-            That group keeps its code until you correct the data, and repeat the call.
+            all members know were put in force nevertheless.
         :raises OutcomeUnknown, NotAvailable: the call timed out, or this node has stopped.
         """
         version: int = await self._ask(self._node.verbs.upgrade, timeout, kind=kind)
         return version
-
-    async def rollback(self, *, timeout: float = 60.0) -> dict[str, int]:
-        """Reverts to the typed code from before the last upgrade, using its frozen copies. Acknowledged writes are kept.
-
-        Fields, tables and attributes that the previous code lacks stay stored, and return with the next upgrade.
-
-        Call it while the nodes have the newer build. It returns when each member has stored the rollback. Then start
-        the previous build, node by node. A repeated call only finishes this rollback, and does not go back further.
-        To restore a backup or a point in time from between the upgrade and the rollback, you need the newer build.
-
-        :returns: the new, higher version of each kind that was rolled back. ``""`` is the kind of ``state_machine``.
-        :raises VersionRefused: nothing was changed. For example, a row does not fit the previous code. If that row was
-            written during the call, the message instead names the groups that still run the newer code.
-        :raises OutcomeUnknown, NotAvailable: the call timed out. The message names the members that it has waited for.
-        """
-        versions: dict[str, int] = await self._ask(self._node.verbs.rollback, timeout)
-        return versions
 
     async def backup(
         self, to: str | os.PathLike[str] | BinaryIO, *, partial: bool = False, timeout: float = 30.0
@@ -454,7 +434,6 @@ class SyncAdmin(_Admin):
     rebalance = blocking(Admin.rebalance)
     transfer_all = blocking(Admin.transfer_all)
     upgrade = blocking(Admin.upgrade)
-    rollback = blocking(Admin.rollback)
     backup = blocking(Admin.backup)
     open_backup = unchanged(Admin.open_backup)
 

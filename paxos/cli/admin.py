@@ -186,8 +186,8 @@ Examples:
 def upgrade(group: str | None, at: Target) -> None:
     """Put new rules and formats in force. All nodes must have the new code.
 
-    All groups of a kind share one version of the rules, and the whole cluster has one format. Only `paxos admin rollback` leads
-    back to the old code. If some members still have it, the command names them. See docs/how-to/change-your-code.md.
+    All groups of a kind share one version of the rules, and the whole cluster has one format. There is no way back. If some
+    members still have the old code, the command names them. Typed classes need no upgrade. See docs/how-to/bytes.md.
     """
     at.run(lambda client: _upgrade(client, group), late=". You may repeat the command")
 
@@ -201,8 +201,6 @@ async def _upgrade(client: Operator, group: str | None) -> None:
     before = await client.status()
     old, counts = _versions(before), Counter(kinds.values())
     try:
-        for line in await client.ask("TRYUPGRADE", TIMEOUT_SECONDS, kind=only):
-            click.echo(line)
         await client.admin.upgrade(kind=only, timeout=TIMEOUT_SECONDS)
     except VersionRefused as error:
         new = _versions(await client.status())
@@ -230,36 +228,6 @@ def _versions(status: NodeStatus) -> dict[str, int]:
 
 def _change(before: int, now: int) -> str:
     return ", as before" if before == now else f" (before: {before})"
-
-
-@command.command(
-    "rollback",
-    epilog="""\b
-Examples:
-  paxos admin rollback -c node.toml
-  paxos admin rollback --at unix:/run/app/paxos.sock
-""",
-)
-@at_option
-def rollback(at: Target) -> None:
-    """Put the code from before the last upgrade in force again.
-
-    Run it while the nodes still have the newer build. They switch to its frozen copy at once, and acknowledged writes stay.
-    When the command has succeeded, start the previous build, node by node. You may repeat the command: it never
-    takes a second release back. See docs/how-to/change-your-code.md.
-    """
-
-    async def run(client: Operator) -> dict[str, int]:
-        for line in await client.ask("TRYROLLBACK", TIMEOUT_SECONDS):
-            click.echo(line)
-        return await client.admin.rollback(timeout=TIMEOUT_SECONDS)
-
-    versions = at.run(run)
-    for kind, version in sorted(versions.items()):
-        click.echo(f"{kind_title(kind)}: the previous code is in force, as version {version}")
-    click.echo("All members have new checkpoints. Now start the previous build, node by node")
-    click.echo("Keep the present release of paxos in that build: no rollback takes the library back")
-    click.echo("Keep the newer build: backups and moments from between the upgrade and this rollback need it")
 
 
 @command.command(

@@ -53,13 +53,13 @@ from paxos.node.checks.shutdown_checksums import ShutdownChecksums
 from paxos.node.closing import Closing
 from paxos.node.cluster.balancing import Balancer
 from paxos.node.cluster.cluster import ClusterRuntime
-from paxos.node.cluster.deploy.versions import Versions
 from paxos.node.cluster.dropped_files import DroppedFiles
 from paxos.node.cluster.groups import Groups, TableChanges
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.cluster.leader_scores import Scores
 from paxos.node.cluster.learners import Learners
 from paxos.node.cluster.moved_groups import MovedGroups
+from paxos.node.cluster.versions import Versions
 from paxos.node.hangs import Hangs
 from paxos.node.platform import Platform
 from paxos.node.runtime import NodeRuntime

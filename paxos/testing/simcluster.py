@@ -679,12 +679,13 @@ class SimCluster:
                 self._started(replica)
             else:
                 await asyncio.sleep(0.05)
-        started, deployment = self._nodes[node], replica.runtime.cluster.deployment
-        while deployment.opening:
-            await asyncio.sleep(0.01)
-        if deployment.refusal is not None:
+        started, cluster = self._nodes[node], replica.runtime.cluster
+        try:
+            while cluster.is_opening() and self._nodes.get(node) is started:
+                await asyncio.sleep(0.01)
+        except PaxosError:
             await started.close()
-            raise deployment.refusal
+            raise
         return started
 
     async def deploy(

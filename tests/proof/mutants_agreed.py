@@ -133,7 +133,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "raised-for-one-member",
         "38: the version rises as soon as one member knows it",
-        "group/system/deploy/version_table.py:possible",
+        "group/system/version_table.py:possible",
         "min((",
         "max((",
         hunt="test node/cluster/deploy/test_versions.py::test_a_rolling_change_of_numbered_rules_keeps_all_nodes_equal",
@@ -141,7 +141,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "raised-without-all-rows",
         "38: the version rises although a member has not reported it",
-        "group/system/deploy/version_table.py:spans",
+        "group/system/version_table.py:spans",
         "found[node] = UNVERSIONED",
         "continue",
         hunt="test node/cluster/deploy/test_versions.py::test_a_member_without_a_row_knows_only_version_1",
@@ -157,7 +157,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "old-code-gets-a-vote",
         "38: a new member gets its vote although it cannot apply values",
-        "node/cluster/deploy/versions.py:admit_learner",
+        "node/cluster/versions.py:admit_learner",
         "promote_only(admitted)",
         "promote_only(0)",
         hunt="test node/cluster/deploy/test_versions.py::test_a_new_member_with_old_code_gets_no_vote",
@@ -165,7 +165,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "format-raised-unasked",
         "38: the format rises although a member runs an older release",
-        "node/cluster/deploy/versions.py:_raise_format",
+        "node/cluster/versions.py:_raise_format",
         "await self._ask_for_format(newest, deadline)",
         "pass",
         hunt="test node/cluster/deploy/test_versions.py::test_the_format_rises_only_when_all_members_know_it",
@@ -229,7 +229,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "raised-with-two-schemas",
         "38: the version rises although the schemas of the members differ",
-        "group/system/deploy/version_table.py:possible",
+        "group/system/version_table.py:possible",
         "codes.pop() if now.code and len(codes) == 1 and self._same_machines(now.code, *codes)",
         "max(codes) if now.code and codes and now.code not in codes",
         hunt="test node/cluster/deploy/test_schemas.py::test_a_version_comes_into_force_only_with_one_schema",
@@ -245,7 +245,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "other-schema-gets-a-vote",
         "38: a learner gets its vote although its schema differs",
-        "node/cluster/deploy/versions.py:admit_learner",
+        "node/cluster/versions.py:admit_learner",
         "agreed.versions.fits(learner, self.in_use(agreed.versions.schemas.bound))",
         "True",
         hunt="test node/cluster/deploy/test_schemas.py::test_a_learner_with_another_schema_gets_no_vote",

@@ -37,7 +37,7 @@ DEPLOYMENTS = (
     Mutant(
         "rollback-undone-by-itself",
         "38: auto_upgrade brings withdrawn code back",
-        "group/system/deploy/version_table.py:possible",
+        "group/system/version_table.py:possible",
         "code == self.schemas.withdrawn.get(kind)",
         "False",
         hunt=_TEST + "a_rollback_names_absent_nodes_and_nothing_repeats_or_undoes_it",
@@ -53,7 +53,7 @@ DEPLOYMENTS = (
     Mutant(
         "awaited-kind-not-withdrawn",
         "38: auto_upgrade finishes a release that was rolled back",
-        "group/system/deploy/version_table.py:roll_back",
+        "group/system/version_table.py:roll_back",
         " | old.awaited()",
         "",
         hunt=_REFUSED + "a_rollback_also_withdraws_the_kinds_that_await_their_upgrade",

@@ -523,7 +523,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "upgrade-trusts-old-answers",
         "38: an upgrade returns the old version, because the answers to an earlier call count",
-        "node/cluster/deploy/versions.py:_raise_versions",
+        "node/cluster/versions.py:_raise_versions",
         "lambda report: report.asked >= begun",
         "lambda report: True",
         hunt="test node/cluster/deploy/test_upgrade_results.py::"
@@ -630,7 +630,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dead-learner-keeps-its-turn",
         "liveness: a dead learner keeps another one from its vote",
-        "node/cluster/deploy/versions.py:admit_learner",
+        "node/cluster/versions.py:admit_learner",
         " if node > self._admitted",
         "",
         hunt="test node/cluster/test_group_voters.py::test_a_dead_learner_does_not_keep_another_from_its_vote",

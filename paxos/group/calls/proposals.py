@@ -6,10 +6,8 @@ import contextlib
 import itertools
 import sys
 import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
-from functools import partial
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
 
 from paxos.config import Options
 from paxos.errors import (
@@ -66,26 +64,6 @@ _CLOSING: Final = "this node is closing"
 FREE_THREADED: Final = "t" in sys.abiflags
 
 
-class _Proposal(NamedTuple):
-    """The arguments of ``hand_over``, and the time of the call."""
-
-    entry: Completion | ChunkCompletion
-    values: list[bytes]
-    deadline: int
-    into: int
-    begun: int
-
-
-@dataclass(slots=True)
-class _Held:
-    """The proposals that were not handed to the engine yet, by unique name, and the total size of their values."""
-
-    proposals: dict[str, _Proposal] = field(default_factory=dict)
-    size: int = 0
-    #: Whether records about the cluster are held back, too.
-    records: bool = True
-
-
 class Proposals(Callers):
     """The proposals that were made at this node for one group. The ``submit`` methods may be called on any thread.
 
@@ -97,7 +75,6 @@ class Proposals(Callers):
     __slots__ = (
         "_agreed",
         "_engine",
-        "_held",
         "_late_at",
         "_names",
         "_no_room",
@@ -134,7 +111,6 @@ class Proposals(Callers):
         self.background = background
         self.machines, self.choice = machines, Choice(machines)
         self._options = options
-        self._held: _Held | None = None
         self._late_at = 0  # the time of the next scan for overdue proposals
         self._no_room: str | None = None  # why this node refuses values for the user's state machines
         self._rider: tuple[Completion, bytes] | None = None  # a record to piggyback on the next proposal
@@ -161,11 +137,11 @@ class Proposals(Callers):
 
     def under_way(self) -> bool:
         """Returns whether a proposal waits for its outcome. May be called on any thread."""
-        return bool(self.waiting or ((held := self._held) is not None and held.proposals))
+        return bool(self.waiting)
 
     def follow_state(self) -> None:
         """Enables or disables the fast path to match the group's state, which the fast path does not check itself."""
-        fast = self._state.serves and self._no_room is None and self._held is None and self._rider is None
+        fast = self._state.serves and self._no_room is None and self._rider is None
         limit = min(self.max_value, self.large.above) if fast else -1
         self.batch_limit, self.fast_limit = limit, -1 if FREE_THREADED or self.machine in self._validating else limit
 
@@ -280,9 +256,6 @@ class Proposals(Callers):
                 raise self.counted(refusal)
             begun = self.meter.call_begins(self._engine.now())
             try:
-                if self._held is not None:
-                    self._add_held(self._held, _Proposal(entry, list(map(bytes, values)), deadline, into, begun))
-                    return
                 if self._rider is None:
                     seq = self._submit(into, values, deadline)
                 else:
@@ -325,65 +298,6 @@ class Proposals(Callers):
             rider, self._rider = self._rider, None
         self.follow_state()
         return None if rider is None else rider[1]
-
-    # -- a group that waits for its code to come into force (rule 38)
-
-    def hold(self, *, records: bool) -> None:
-        """Holds proposals back until :meth:`release`. With ``records``, also holds back records about the cluster."""
-        self._held = self._held or _Held()
-        self._held.records = records
-        self.follow_state()
-
-    def _add_held(self, held: _Held, proposal: _Proposal) -> None:
-        size = sum(map(len, proposal.values))
-        if (
-            len(held.proposals) >= self._options.tuning.max_pending
-            or held.size + size > self._options.tuning.max_pending_bytes
-        ):
-            raise Overloaded("too many calls wait for the start of the cluster; the value was not executed")
-        name = self.unique()
-        held.proposals[name] = proposal
-        held.size += size
-        left = max(proposal.deadline - self._engine.now(), 0) / 1e9
-        self.background.soon(partial(self.background.later, left, partial(self._end_held, [name], self._too_late)))
-
-    def _too_late(self) -> PaxosError:
-        kind, text = SETTLED[1]
-        if (held := self._held) is not None and not held.records:
-            text = "the new code of this node comes into force only when all members run it; the call was not executed"
-        return self._state.explain(kind(text))
-
-    def _end_held(self, names: Iterable[str] | None, make: Callable[[], PaxosError]) -> None:
-        """Fails the held proposals in ``names``, or all of them if ``names`` is None."""
-        with self.lock:
-            if (held := self._held) is None:
-                return
-            ended = [held.proposals.pop(each) for each in names or list(held.proposals) if each in held.proposals]
-            held.size -= sum(len(value) for each in ended for value in each.values)
-        for proposal in ended:
-            fail(proposal.entry, self.counted(make()))
-
-    def release(self) -> None:
-        """Hands the held proposals to the engine, in their order."""
-        if self._held is None:
-            return
-        refused = []
-        with self.lock:
-            held, self._held = self._held, None
-            for entry, values, deadline, into, begun in held.proposals.values():
-                try:
-                    self.waiting[self._submit(into, values, deadline)] = entry, deadline, begun
-                except PaxosError as error:
-                    refused.append((entry, error))
-        self.follow_state()
-        for entry, refusal in refused:
-            fail(entry, self.counted(refusal))
-
-    async def commit_unheld(self, record: bytes, deadline: int) -> None:
-        """Proposes a record, bypassing :meth:`hold`, and waits for its answer."""
-        answer: Future[Any] = Future()
-        self.submit_unchecked(answer, record, deadline, SYSTEM_ID)
-        await answer
 
     def validate(self, values: Sequence[bytes], machine: int, head: int = 0) -> Sequence[bytes]:
         """Returns the values to propose: the state machine may replace them. Raises InvalidValue if it refuses one.
@@ -431,7 +345,7 @@ class Proposals(Callers):
 
     def submit_cluster_record(self, completion: Completion, record: bytes, timeout: float) -> None:
         """Like ``submit_record``, for a record about the cluster. The first group applies these even after it has failed."""
-        if self._state.follows_cluster or (self._state.serves and self._held is not None and not self._held.records):
+        if self._state.follows_cluster:
             self.submit_unchecked(completion, record, self._engine.now() + nanoseconds(timeout), SYSTEM_ID)
         else:
             self.submit_record(completion, record, timeout)
@@ -502,7 +416,6 @@ class Proposals(Callers):
             waiting, self.waiting = self.waiting, {}
         for entry, *_ in waiting.values():
             fail(entry, self.counted(make()))
-        self._end_held(None, lambda: self._state.refusal() or make())
 
     def close(self) -> None:
         """Ends all waiting proposals, because the group was closed."""

@@ -1,7 +1,7 @@
 """The agreed state of a group: the times, the version of the rules, and keys (rules 37 to 39).
 
 The agreed state is a part of the system state machine. In the first group it also has the format of the cluster, and the
-versions of all kinds: see :mod:`paxos.group.system.deploy.version_table`.
+versions of all kinds: see :mod:`paxos.group.system.version_table`.
 """
 
 from __future__ import annotations
@@ -13,15 +13,12 @@ import msgspec
 
 from paxos.errors import SchemaDiffers, UnknownVersion
 from paxos.group.system.answers import Answer, GivenMany, Runs, Step
-from paxos.group.system.deploy.schemas import FIRST, NO_SCHEMAS, Schemas, Version, code_of
-from paxos.group.system.deploy.version_table import VersionTable
 from paxos.group.system.extension import class_of, extension_of
 from paxos.group.system.keys import KeyTable
-from paxos.group.system.kind_classes import KindClasses
+from paxos.group.system.kind_classes import NO_CLASSES, KindClasses, other_machines
 from paxos.group.system.records import (
     SYSTEM_ID,
     AddClass,
-    Bind,
     ClassesSeen,
     Commit,
     DropNames,
@@ -35,15 +32,15 @@ from paxos.group.system.records import (
     Raise,
     ResetTime,
     Resume,
-    Rollback,
     Stamp,
     TimerPauses,
     sized,
     take_sized,
 )
 from paxos.group.system.timers import NEVER_SECONDS, checked_wake_at, due_ns, has_timers, upkeep_bases
+from paxos.group.system.version_table import FIRST, VersionTable
 from paxos.machine.context import Context, GroupContext
-from paxos.machine.inspection import NEWEST_VERSION, known_versions, of_library, span_text
+from paxos.machine.inspection import known_versions, of_library, span_text
 from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
 from paxos.native.engine import formats
 from paxos.native.engine._running import NEXT_WAKE, TIMER, RunningCall
@@ -63,7 +60,7 @@ class _Saved(msgspec.Struct, omit_defaults=True):
     kinds: dict[str, int]
     epoch: int
     instance: int
-    schemas: Schemas = NO_SCHEMAS
+    classes: dict[str, KindClasses] = {}
     unbound: bool = False
     ancestors: tuple[str, ...] = ()
     classes_seen: ClassesSeen = ClassesSeen()
@@ -72,7 +69,6 @@ class _Saved(msgspec.Struct, omit_defaults=True):
     quota: int = 0
     paused: bool = False
     cluster: str = ""
-    classes: dict[str, KindClasses] = {}
 
 
 def _read_saved(take: Callable[[int], bytes]) -> _Saved:
@@ -111,8 +107,6 @@ class Agreed:
         self.classes: dict[int, type] = {id_: type(machine) for id_, machine in bare.items()}
         #: The versions that the code of this process knows.
         self.known = known_versions(self.classes)
-        #: The live code of this process.
-        self.code = code_of(bare)
         #: None: the state machines take bytes, or a tool applies commits without them.
         self.own_class = class_of(bare)
         self._context = GroupContext()
@@ -148,14 +142,8 @@ class Agreed:
         self.is_typed = extension_of(bare) is not None
         self.times = Timeline(self._context, self.is_typed)
         self._context.share(bare, self.times.last_stamp)
-        if self._without_code:
-            self.known = 1, NEWEST_VERSION
-        #: Whether this is a first group with typed state machines but no schema yet. No values may be proposed to it meanwhile.
+        #: Whether this is a first group with typed state machines, but without a recorded class.
         self.unbound = first and self.is_typed
-
-    @property
-    def _without_code(self) -> bool:
-        return self.is_typed and not self.code.name
 
     @property
     def fast_path(self) -> bool:
@@ -207,7 +195,7 @@ class Agreed:
         self.news = False
 
     def _unknown(self, what: str) -> UnknownVersion:
-        if self.code.name or all(map(of_library, self.classes.values())):
+        if all(map(of_library, self.classes.values())):
             return UnknownVersion(
                 f"{what} version {self._context.version} of the library's rules, but this release of paxos knows "
                 f"{span_text(self.known)}. Install the release of paxos that the cluster had at its last upgrade"
@@ -271,7 +259,7 @@ class Agreed:
     @property
     def outdated(self) -> bool:
         """Whether an upgrade would replace the rules in force with those of this process."""
-        return self._context.version < self.known[1] and not self.is_typed
+        return self._context.version < self.known[1]
 
     @property
     def too_old(self) -> bool:
@@ -286,8 +274,7 @@ class Agreed:
     def move(self, version: int) -> None:
         """Makes this the state of a restored group. ``version`` is that of its new kind."""
         self.unbound = False
-        self.versions.restore({}, {}, NO_SCHEMAS)
-        self.versions.classes = {}
+        self.versions.restore({}, {}, {})
         if not self.is_typed:
             self.goal = version
             self._put_in_force()
@@ -303,16 +290,14 @@ class Agreed:
         """Gives the values of a batch to their state machine, except for those whose keys have an outcome already."""
         return self.keys.take(record, self.times.steady, step, self.applies, values)
 
-    def change(self, change: Knows | Raise | Rollback | Lifetime | KeyLimit | Quota | ResetTime | Resume) -> None:
+    def change(self, change: Knows | Raise | Lifetime | KeyLimit | Quota | ResetTime | Resume) -> None:
         """Applies a record. Raises UnknownVersion if the record names a format that this build does not know."""
         self.news = True
         if isinstance(change, Knows):
             self.versions.add_entry(change)
         elif isinstance(change, Raise):
             self._raise_format(change.format)
-            self.raise_version(self.versions.upgrade(change).get(FIRST, 0))
-        elif isinstance(change, Rollback):
-            self.versions.roll_back(change)
+            self.raise_version(self.versions.upgrade(change.members, change.kind).get(FIRST, 0))
         elif isinstance(change, ResetTime):
             self._resets_time = True  # deferred to `end`, so that all values of an instance see the same time
         elif isinstance(change, Resume):
@@ -337,7 +322,7 @@ class Agreed:
     def check_values(self, machines: Iterable[int]) -> None:
         """Raises UnknownVersion if one of these state machines would get values under rules that this node lacks.
 
-        Raises SchemaDiffers if the state machines of the first group do not fit its schemas.
+        Raises SchemaDiffers if the state machines of the first group are not those of the cluster.
         """
         if self.unbound and any(id_ in self.classes for id_ in machines):
             self.note_use()
@@ -370,11 +355,11 @@ class Agreed:
         if (due := due_ns(first)) != self.due:
             self.due, self.news = due, True
 
-    # -- the schemas in the first group
+    # -- the kinds in the first group
 
-    def begin_kind(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int], creator: int = 0) -> None:
+    def begin_kind(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int]) -> None:
         """See :meth:`VersionTable.begin_kind`."""
-        self.versions.begin_kind(kind, voters, others, creator)
+        self.versions.begin_kind(kind, voters, others)
         self.news = True
 
     def change_classes(self, instance: int, record: AddClass | DropNames, *, has_groups: bool) -> None:
@@ -385,24 +370,18 @@ class Agreed:
         if is_unused or record.kind in self.versions.classes:
             self.versions.change_classes(record)
             self.news = True
-
-    def bind(self, instance: int, record: Bind) -> None:
-        """Binds the first schema. The proposer has checked that no earlier instance has a value."""
-        if instance == record.instance and FIRST not in self.versions.schemas.bound:
-            self.versions.raise_to(FIRST, Version(record.code, record.number), record.schema)
-            self.news = True
-            self._check_schemas()
+            self._check_machines()
 
     def note_use(self) -> None:
-        """Call this for each value or record that a node with typed state machines proposes only after binding the schema."""
+        """Call this for each value or record that a typed node would propose only after the first group has a class."""
         if self.unbound:
-            self._check_schemas(used=True)
+            self._check_machines(used=True)
 
-    def _check_schemas(self, *, used: bool = False) -> None:
+    def _check_machines(self, *, used: bool = False) -> None:
         if self._is_first:
-            if not self._without_code:
-                self._refusal = self.versions.schemas.refusal(FIRST, self.code, used=used)
-            self.unbound &= FIRST not in self.versions.schemas.bound
+            ids = self.machines.keys() if self.is_typed else ()
+            self._refusal = other_machines(FIRST, self.versions.classes.get(FIRST, NO_CLASSES), ids, used=used)
+            self.unbound &= FIRST not in self.versions.classes
 
     # -- checkpoints
 
@@ -423,7 +402,7 @@ class Agreed:
             self.versions.kinds,
             self.epoch,
             self._context.instance,
-            self.versions.schemas,
+            self.versions.classes,
             self.unbound,
             self._descent[1],
             self.classes_seen,
@@ -432,7 +411,6 @@ class Agreed:
             self._context.quota,
             self._context.paused,
             self._descent[0],
-            self.versions.classes,
         )
         text = msgspec.json.encode(saved)
         write(sized(text) + self.times.save())
@@ -442,14 +420,13 @@ class Agreed:
         """Reads the state. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
         saved = _read_saved(take)
         self._raise_format(saved.format)
-        self.versions.restore(saved.rows, saved.kinds, saved.schemas)
-        self.versions.classes = saved.classes
+        self.versions.restore(saved.rows, saved.kinds, saved.classes)
         self.in_force = self.goal = self._context.version = saved.in_force
         self.classes_seen = saved.classes_seen
         self.due = saved.due
-        # The repair of a stored state may rewind to a point before the schema was bound.
+        # The repair of a stored state may rewind to a point before the first class.
         self.unbound |= saved.unbound and self.is_typed
-        self._check_schemas(used=not saved.unbound)
+        self._check_machines(used=not saved.unbound)
         self.times.restore(take(SAVED_BYTES))
         self._context.epoch = saved.epoch
         self._context.quota = saved.quota

@@ -137,8 +137,8 @@ class _Saved(msgspec.Struct):
     sites: dict[int, Site]
 
 
-#: Called before a kind gets its first group, with the kind, the group's voters, all nodes that know the kind, and the creator.
-BeginKind = Callable[[str, Sequence[r.Incarnation], Sequence[int], int], None]
+#: Called before a kind gets its first group, with the kind, the group's voters, and all nodes that know the kind.
+BeginKind = Callable[[str, Sequence[r.Incarnation], Sequence[int]], None]
 
 
 class TableListener(Protocol):
@@ -325,7 +325,7 @@ class GroupTable:
         if row.restoring:
             self.restoring[row.id] = row.start
         if begin_kind is not None and not self.has_groups(kind):
-            begin_kind(kind, voters, self.nodes_with(kind), record.creator)
+            begin_kind(kind, voters, self.nodes_with(kind))
         self.rows[row.id] = row
         self.names[name] = row.id
         self._owned[row.owner] += 1

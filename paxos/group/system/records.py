@@ -41,8 +41,6 @@ EVENT_LOG_BYTES: Final = 1 << 20, 256 << 20
 
 #: The id of a member, and its incarnation as 32 hexadecimal digits.
 Incarnation = tuple[int, str]
-#: The schemas of the typed state machines of a group for one version, by their ids; see :mod:`paxos.typed.releases.schema`.
-GroupSchema = dict[int, dict[str, str]]
 
 _Unsigned32 = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 _Epoch = Annotated[int, msgspec.Meta(ge=0, lt=1 << 41)]
@@ -326,13 +324,6 @@ class Knows(_Tagged, frozen=True):
     node: int
     incarnation: str
     spans: dict[str, Span]
-    codes: dict[str, str] = {}
-    """The name of the live code, by kind. A kind whose values are raw bytes has no entry. The name is empty if the kind's factory
-    raised an exception."""
-    copies: list[str] = []
-    """The checksums of the frozen copies."""
-    texts: dict[str, GroupSchema] = {}
-    """The schemas of the live code, by its name."""
     classes: dict[str, str] = {}
     """The checksum of its class, by typed kind. The checksum is empty if the kind's factory has raised an exception."""
 
@@ -375,34 +366,13 @@ class DropNames(_Tagged, frozen=True):
     union: str
 
 
-class Bind(_Tagged, frozen=True):
-    """Sets the initial code of the first group (rule 38)."""
-
-    instance: int
-    """The record has an effect only in this instance. The proposer has seen that no earlier instance has a value."""
-    code: str
-    number: int
-    schema: GroupSchema
-
-
 class Raise(_Tagged, frozen=True):
-    """Puts in force the newest code that all ``members`` have. Raises the format of the cluster to ``format``."""
+    """Puts in force the newest versions that all ``members`` know. Raises the format of the cluster to ``format``."""
 
     members: list[Incarnation]
     format: int = 0
     kind: str | None = None
     """The only kind of groups whose version rises. None: all kinds."""
-    overrules: dict[str, int] = {}
-    """By kind: the version of a rollback that this record may undo."""
-    only_code: bool = False
-    """Whether the version of the recipes stays. Only an upgrade raises it (rule 84)."""
-
-
-class Rollback(_Tagged, frozen=True):
-    """Puts the code from before the last release in force, as a new version of each kind that the release has changed."""
-
-    versions: dict[str, int]
-    """The present versions of all typed kinds. If the actual versions differ, the record has no effect."""
 
 
 class Lifetime(_Tagged, frozen=True):
@@ -503,7 +473,7 @@ class CreateGroup(TableRecord, frozen=True):
     first_epoch: _Epoch | None = None
     """The epoch at instance 0 of a group that keeps its old log. None: the log is new."""
     creator: int = 0
-    """The node that supplies the schema if the kind has none yet. 0: a tool re-creates the group, and binds no schema."""
+    """The node that has proposed the record. 0: a tool re-creates the group, and ignores the owner's quota."""
     owner: str = ""
     pinned: bool = False
 
@@ -610,7 +580,7 @@ class ReportVoters(TableRecord, frozen=True):
 _Rare = (
     Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch | RestoreGroup | EndRestore
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
-    | Bind | KeyLimit | EventLimit | Quota | NodeRemoved | Resume | CheckAgain | Rollback
+    | KeyLimit | EventLimit | Quota | NodeRemoved | Resume | CheckAgain
     | SetReplicas | AddClass | DropNames
 )  # fmt: skip
 Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | Commit | Chore | GiveBack | _Rare

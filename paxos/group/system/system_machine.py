@@ -158,7 +158,7 @@ class SystemMachine(StateMachine):
         return results
 
     def _cluster_answer(self, instance: int, record: r.Record | None) -> object:
-        if isinstance(record, r.TableRecord | r.Knows | r.Raise | r.Rollback | r.Bind | r.AddClass | r.DropNames):
+        if isinstance(record, r.TableRecord | r.Knows | r.Raise | r.AddClass | r.DropNames):
             self.is_ahead = True
             return self._dispatch(instance, record, Step())
         return DONE
@@ -180,16 +180,7 @@ class SystemMachine(StateMachine):
                 return TAKEN if self.parts.add(instance, record) else LOST
             case r.JoinParts():
                 return self._join(instance, record, step)
-            case (
-                r.Knows()
-                | r.Raise()
-                | r.Rollback()
-                | r.Lifetime()
-                | r.KeyLimit()
-                | r.Quota()
-                | r.ResetTime()
-                | r.Resume()
-            ):
+            case r.Knows() | r.Raise() | r.Lifetime() | r.KeyLimit() | r.Quota() | r.ResetTime() | r.Resume():
                 self.agreed.change(record)
                 return DONE
             case r.EventLimit():
@@ -203,14 +194,11 @@ class SystemMachine(StateMachine):
             case r.AddClass() | r.DropNames() if self.table is not None:
                 self.agreed.change_classes(instance, record, has_groups=self.table.has_groups(record.kind))
                 return DONE
-            case r.Bind() if self.table is not None:
-                self.agreed.bind(instance, record)
-                return DONE
             case r.NewEpoch():
                 self.agreed.begin_again(record)
                 return DONE
             case r.TableRecord() if self.table is not None:
-                if not isinstance(record, r.NodeRemoved):  # a removal does not wait for the schemas
+                if isinstance(record, r.KnownKinds):
                     self.agreed.note_use()
                 return self.table.change(instance, record, self.agreed.begin_kind)
         return MALFORMED

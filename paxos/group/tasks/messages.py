@@ -239,41 +239,10 @@ class Report(Message, frozen=True):
     applied: Annotated[int, Meta(ge=-1)]  # the last applied instance of the first group
     #: By kind: the lowest and the highest known version.
     spans: Annotated[dict[Text, tuple[U64, U64]], Meta(max_length=1 << 16)]
-    #: By typed kind: the name of the live code, as in the version entry of the sender.
-    codes: Annotated[dict[Text, Text], Meta(max_length=1 << 16)]
-    #: By typed kind with groups: the version whose code the sender runs.
-    serves: Annotated[dict[Text, U32], Meta(max_length=1 << 16)]
-    #: By typed kind: the newest version in the sender's file of schemas.
-    stored: Annotated[dict[Text, U32], Meta(max_length=1 << 16)]
 
 
 class AskReport(Report, frozen=True):
     """Requests the receiver's report, and carries the sender's own."""
-
-
-_GroupIds = Annotated[tuple[U32, ...], Meta(max_length=1 << 17)]
-
-
-class AskTrial(Message, frozen=True):
-    """Asks whether the data of some groups fit the named code; see node/cluster/deploy/trials.py."""
-
-    kind: Text
-    version: U32  # the newest version of the kind
-    code: Text
-    groups: _GroupIds = ()
-    asked: Time = 0  # by the clock of the sender
-
-
-class TrialReply(AnswerMessage, frozen=True):
-    """The lists leave out the groups that the sender does not hold, or in which it is behind."""
-
-    question: AskTrial
-    done: bool  # False: the sender is at work
-    passed: _GroupIds = ()
-    failed: _GroupIds = ()
-    stopped: _GroupIds = ()  # these apply no values at the sender
-    error: Data = b""  # of the first failed group. UTF-8; show it only through ``text_of_peer``
-    seconds: Seconds = 0  # of all trials
 
 
 class SpareMe(Message, frozen=True):
@@ -365,8 +334,6 @@ class Facts(Message, frozen=True):
     troubled: U32  # the number of groups with a problem, including those that do not fit into `troubles`
     #: The sender's slowest commands and latest slow calls. Each entry has the longest phase ("" if unknown) and a description.
     slow: Annotated[list[tuple[Text, Text]], Meta(max_length=MOST_FACTS)]
-    #: The checksums of the user code that the sender may need at its next start. None: unknown.
-    code: Annotated[list[Text], Meta(max_length=MOST_FACTS)] | None
     links: Annotated[list[LinkFact], Meta(max_length=1 << 8)]  # to the connected members
     obstacles: Annotated[dict[U32, U32], Meta(max_length=1 << 8)]  # by node; see paxos.native.network.obstacles
     paused: Annotated[list[U64], Meta(max_length=MOST_FACTS)] = []  # the ids of paused groups, truncated to MOST_FACTS
@@ -410,7 +377,7 @@ ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, Appointed, AskDelays, Delays,
-    RoomLeft, ArchiveNews, LatestChecksums, AskTrial, TrialReply,
+    RoomLeft, ArchiveNews, LatestChecksums,
     AskHosting, Hosting, LeadsElsewhere, AskPromotion,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them even while a method of its state machines hangs.

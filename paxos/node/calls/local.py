@@ -503,9 +503,6 @@ class LocalNode(LocalGroup):
     def upgrade(self, done: Completion, timeout: float, *, kind: str | None) -> None:
         self._runtime.cluster.versions.upgrade(done, timeout, kind)
 
-    def rollback(self, done: Completion, timeout: float) -> None:
-        self._runtime.cluster.rollbacks.start(done, timeout)
-
     def transfer_all(self, done: Completion, timeout: float, *, node_id: int) -> None:
         self._runtime.balancer.transfer_all(done, node_id, timeout)
 

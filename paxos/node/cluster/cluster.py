@@ -33,9 +33,6 @@ from paxos.group.tasks.callbacks import Subscriptions
 from paxos.group.tasks.completion import Completion, nanoseconds
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.machine.context import epoch_at
-from paxos.node.cluster.deploy.deployment import Deployment
-from paxos.node.cluster.deploy.rollback import Rollbacks
-from paxos.node.cluster.deploy.versions import Versions
 from paxos.node.cluster.drops import Drops
 from paxos.node.cluster.group_member_steps import MemberSteps
 from paxos.node.cluster.groups import Groups
@@ -46,6 +43,7 @@ from paxos.node.cluster.missing_voters import MissingVoters
 from paxos.node.cluster.placing import ASK_AGAIN_NS, Placer, check_survivors
 from paxos.node.cluster.readiness import Readiness
 from paxos.node.cluster.restore_group import STRIDE_INSTANCES, GroupRestorer
+from paxos.node.cluster.versions import Versions
 from paxos.status import GroupInfo
 
 #: Seconds between two attempts to report the kinds of this node.
@@ -104,8 +102,6 @@ class ClusterRuntime:
         self.readiness = Readiness(groups, versions, tasks)
         self._drops = Drops(groups, tasks)
         self.restorer = GroupRestorer(groups, tasks, self._reported, self._create, stride)
-        self.deployment = Deployment(groups, versions, tasks)
-        self.rollbacks = Rollbacks(first, versions, tasks)
         self._reporting: Task | None = None
         # The table may list dropped groups until this node has applied all instances below this one.
         self._old_below = 0
@@ -113,21 +109,16 @@ class ClusterRuntime:
     def start(self) -> None:
         """Starts the first group, and with it the engine."""
         first = self._first
-        self.versions.check_code()
+        self.versions.classes.check_open()
         dropped, chosen = first.engine.node.dropped_up_to(), first.engine.recovered().chosen
         first.tasks.start(keep_copy(first.engine, first.members, first.tasks))
         first.start(self.versions.begin)
-        self.deployment.begin()
         if self._table.outdated(dropped):
             self._old_below = chosen
 
     def is_opening(self) -> bool:
         """Whether ``open`` must still wait. Raises the error for which it must fail. May be called on any thread."""
-        if self.versions.classes.is_opening() or self.deployment.opening:
-            return True
-        if self.deployment.refusal is not None:
-            raise self.deployment.refusal
-        return self._has_old_groups() or self.readiness.is_opening()
+        return self.versions.classes.is_opening() or self._has_old_groups() or self.readiness.is_opening()
 
     def _has_old_groups(self) -> bool:
         """Whether the table may still name groups from before ``paxos recover``.
@@ -149,8 +140,6 @@ class ClusterRuntime:
         self._drops.follow_table()
         if self.versions.starting:
             self.versions.continue_start()
-            if not self.versions.starting:
-                self.deployment.tell_of_copies()
         if (self._reporting is None or self._reporting.done()) and self._must_report_kinds():
             self._reporting = first.tasks.start(self._report_kinds())
 
@@ -170,7 +159,6 @@ class ClusterRuntime:
         self._groups.free_moved()
         self._drops.follow_table()  # a group may have started since the last events of the first group
         self.versions.tend()
-        self.deployment.tend()
         self.restorer.tend()
         # The table is out of date while the node starts, and after it has left the cluster.
         if not self.versions.starting and self._first.state.outside is None:
@@ -303,7 +291,7 @@ class ClusterRuntime:
                     obstacle = NotAvailable("no leader has answered in time")
                 elif replicas and table.find(name) is None and (silent := self.placer.unreported()):
                     obstacle = NotAvailable(f"the nodes {silent} have not reported their zones in time")
-                elif (hindrance := self._check_first_of_kind(name, kind, members)) is not None:
+                elif (hindrance := self._check_first_of_kind(name, kind)) is not None:
                     obstacle = hindrance
                 else:
                     epoch = epoch_at(await self._confirmed_wall(deadline))
@@ -327,9 +315,8 @@ class ClusterRuntime:
                         break
             raise obstacle
 
-    def _check_first_of_kind(self, name: str, kind: str, voters: list[tuple[int, str]]) -> PaxosError | None:
-        """Returns why a kind cannot get its first group yet, or None. Creating that group binds the kind to the schema in the
-        version entries (rule 38)."""
+    def _check_first_of_kind(self, name: str, kind: str) -> PaxosError | None:
+        """Returns why a kind cannot get its first group yet, or None. A kind with groups but no class takes bytes (rule 84)."""
         if self._table.has_groups(kind) or self._table.find(name) is not None:
             return None
         self.versions.learn(kind, name)
@@ -337,8 +324,7 @@ class ClusterRuntime:
             raise ChangeRefused(f"group {name!r}: {refusal}")
         if not self.versions.reported or self.versions.classes.is_new(kind):
             return NotAvailable("this node has not reported its code in time")
-        conflict = self._first.agreed.versions.first_conflict(kind, voters, self._table.nodes_with(kind))
-        return None if conflict is None else ChangeRefused(f"group {name!r}: {conflict}. Give all nodes the same code")
+        return None
 
     async def _confirmed_wall(self, deadline: int) -> int:
         """Returns the present time in ns, as the wall clocks of a majority confirm it.

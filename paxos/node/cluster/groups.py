@@ -20,10 +20,10 @@ from paxos.group.members.group_members import staying_voters, wanted_everywhere
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.logger import logger
 from paxos.native.engine._node_engine import NodeEngine
-from paxos.node.cluster.deploy.versions import Versions
 from paxos.node.cluster.dropped_files import DroppedFiles
 from paxos.node.cluster.learners import Learners
 from paxos.node.cluster.moved_groups import MovedGroups
+from paxos.node.cluster.versions import Versions
 from paxos.status import GroupInfo
 
 #: The largest number of groups that begin to leave a node, or are freed, in one second.

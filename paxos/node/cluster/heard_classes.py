@@ -7,11 +7,12 @@ class, with the revision that it has judged. A node with a refused class runs no
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from paxos.errors import ConfigError, PaxosError, SchemaDiffers, kind_title
 from paxos.group.group import GroupRuntime
+from paxos.group.members.member_table import node_names
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.extension import OwnClass
 from paxos.group.system.kind_classes import NO_CLASSES, KindClasses, other_machines, read_classes, write_classes
@@ -29,7 +30,7 @@ CATCH_UP_NS: Final = 5 * 10**9
 
 
 class HeardClasses:
-    """Use it on the applying thread. Any thread may read the attributes, and call :meth:`of` and :meth:`is_opening`."""
+    """Use it on the applying thread. Any thread may read the attributes, and call the methods that change nothing."""
 
     def __init__(
         self, first: GroupRuntime, running: Mapping[int, GroupRuntime], tasks: Tasks, kinds: Kinds, *, on_loopback: bool
@@ -65,6 +66,20 @@ class HeardClasses:
         """Whether this node has a class for the kind that is not recorded."""
         own = self.own.get(kind)
         return own is not None and not self.of(kind).number(own.checksum)
+
+    def numbers_of(self, node: int) -> dict[str, int]:
+        """Returns the number of a member's class, by kind."""
+        return {kind: known.number(known.members[node]) for kind, known in self.heard.items() if node in known.members}
+
+    def mixed(self) -> Iterator[str]:
+        """Yields a sentence for each kind whose members run different classes."""
+        for kind, known in sorted(self.heard.items()):
+            nodes: dict[int, list[int]] = {}
+            for node, checksum in sorted(known.members.items()):
+                nodes.setdefault(known.number(checksum), []).append(node)
+            if len(nodes) > 1:
+                parts = [f"class {number} on {node_names(nodes[number])}" for number in sorted(nodes)]
+                yield f"a deployment of {kind_title(kind)} is under way: {'; '.join(parts)}"
 
     # -- the verdict
 
@@ -204,14 +219,27 @@ class HeardClasses:
             return []
         return [kind for kind in self.own if self.is_new(kind) and kind not in self.refusals]
 
+    def _warn_of_missing_names(self, kind: str) -> None:
+        own = self.own[kind]
+        assert own is not None
+        try:
+            own.judge(kind, self.of(kind))
+        except SchemaDiffers as error:
+            logger.warning(
+                "this lone node starts, and keeps all data. A cluster with the previous class would refuse it: %s",
+                error,
+            )
+
     async def _record(self) -> None:
         first = self._first
+        for kind in self._unrecorded():
+            self._warn_of_missing_names(kind)
         if not (self.heard or first.leads()):  # all nodes of a new cluster begin at once, and one record suffices
             await self._tasks.sleep(first.peers.stretch(ATTEMPT_SECONDS))
         while kinds := self._unrecorded():
             with contextlib.suppress(PaxosError):  # the next round tries again
                 record = self._record_for(kinds[0]).encode()
-                await first.proposals.commit_unheld(record, first.peers.deadline(ATTEMPT_SECONDS, 2))
+                await first.proposals.commit(record, first.peers.deadline(ATTEMPT_SECONDS, 2))
             self.follow(formed=True, has_caught_up=True)
             if self.is_new(kinds[0]):
                 await self._tasks.sleep(PAUSE_SECONDS)

@@ -7,7 +7,6 @@ from collections.abc import Mapping
 
 from paxos.errors import ConfigError
 from paxos.group.system.agreed import FIRST
-from paxos.group.system.deploy.schemas import BYTES, LiveCode, code_of
 from paxos.group.system.extension import OwnClass, class_of
 from paxos.group.system.group_names import checked_name
 from paxos.logger import logger
@@ -51,8 +50,6 @@ class Kinds:
         self._factories = {FIRST: NoMachine if state_machine is None else state_machine, **named}
         #: The versions of the rules that this node knows, for each kind of named groups.
         self.versions = {kind: known_versions(make) for kind, make in named.items()}
-        #: The schemas of each kind; see :meth:`learn`. None: the factory has raised an exception.
-        self.codes: dict[str, LiveCode | None] = dict.fromkeys(named)
         #: The class of each kind, or None for bytes. A kind is missing if its factory has raised an exception.
         self.classes: dict[str, OwnClass | None] = {}
         self._spare: dict[str, dict[int, StateMachine]] = {}
@@ -61,7 +58,7 @@ class Kinds:
 
     def learn_all(self) -> None:
         """Finds out the schemas of all kinds. Raises ConfigError if a class has a mistake."""
-        for kind in self.codes:
+        for kind in self.versions:
             try:
                 self.learn(kind)
             except Exception as error:
@@ -74,13 +71,12 @@ class Kinds:
 
         The schema can be read only from an object. If a function has made it, the first group of the kind reuses it.
         """
-        if self.codes[kind] is not None:
+        if kind in self.classes:
             return
         source = self._source(kind)
         if all([each is not None and each.commands_of is None for each in _classes(source)]):
             for each in filter(None, _classes(source)):
                 check_storage(each)
-            self.codes[kind] = BYTES
             self.classes = self.classes | {kind: None}
             return
         machines = make_machines(source)
@@ -88,7 +84,7 @@ class Kinds:
         if any(each.commands_of for each in classes):  # a user's function cannot name the versions of the recipes
             self.versions[kind] = known_versions(dict(enumerate(classes)))
         self.check_versions(kind, self._factories[kind], machines)
-        self.codes[kind], self._spare[kind] = code_of(machines), machines
+        self._spare[kind] = machines
         self.classes = self.classes | {kind: class_of(machines)}
 
     def needs_all_nodes(self, kind: str) -> bool:
@@ -96,12 +92,6 @@ class Kinds:
         self.factory(kind)
         classes = [*_classes(self._source(kind)), *self._made_classes.get(kind, ())]
         return any(each is not None and belongs_on_all_nodes(each) for each in classes)
-
-    def objects(self, kind: str) -> Mapping[int, StateMachine]:
-        """Returns state machines of a kind that belong to no group. Propagates any exception from the user's factory."""
-        if kind not in self._spare:
-            self._spare[kind] = make_machines(self._source(kind))
-        return self._spare[kind]
 
     def _source(self, kind: str) -> StateMachineFactory:
         """Returns the factory from which :meth:`learn` gets an object. The simulator replaces this method."""

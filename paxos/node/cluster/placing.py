@@ -22,9 +22,9 @@ from paxos.group.system.records import EMPTY, SetReplicas, SetVoters
 from paxos.group.tasks.messages import Hosting
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Tasks
-from paxos.node.cluster.deploy.versions import Versions
 from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.locator import FAILED, Locator
+from paxos.node.cluster.versions import Versions
 
 #: A rebalancing waits this long for a connection to a node that has just been added.
 CONNECTING_NS: Final = 15 * 10**9

@@ -13,8 +13,8 @@ from paxos.group.group import GroupRuntime
 from paxos.group.members.known_leader import no_leader
 from paxos.group.tasks.completion import FOREVER_NS, Completion
 from paxos.group.tasks.runner import Tasks
-from paxos.node.cluster.deploy.versions import Versions
 from paxos.node.cluster.groups import Groups
+from paxos.node.cluster.versions import Versions
 
 #: A node waits this many ns for a group without a leader. The group may have lost its majority.
 ELECTION_NS: Final = 3 * 10**9

@@ -21,11 +21,11 @@ import msgspec
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknown, StorageError
 from paxos.group.checkpoints.checkpoint import CheckpointReceiver, Manifest
 from paxos.group.group import GroupRuntime
-from paxos.group.system.deploy.version_table import VersionTable
 from paxos.group.system.group_names import checked_name
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.kind_classes import NO_CLASSES, KindClasses
 from paxos.group.system.records import EMPTY, EndRestore
+from paxos.group.system.version_table import VersionTable
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.machine.statemachine import unwrapped
 from paxos.node.cluster.groups import Groups

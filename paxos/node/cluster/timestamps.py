@@ -48,7 +48,7 @@ class _Seen(NamedTuple):
 
 
 class RuleVersions(Protocol):
-    """The versions of the rules; see :class:`paxos.node.cluster.deploy.versions.Versions`."""
+    """The versions of the rules; see :class:`paxos.node.cluster.versions.Versions`."""
 
     formed: bool
 

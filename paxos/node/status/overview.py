@@ -54,13 +54,13 @@ class MemberView(Struct, frozen=True):
     replaces: int | None
     connected: bool
     answers: bool
+    classes: dict[str, int]  #: by typed kind: the number of its last recorded class
     release: str | None = None
     lag: int | None = None  #: the largest number of chosen but unapplied instances in any of its groups
     leads: int | None = None  #: the number of named groups that it leads
     disk_free: int | None = None  #: bytes
     log_write: float | None = None  #: mean seconds of its last log writes; also None after a minute without writes
     certificate_expires: int | None = None  #: seconds since the epoch; also None without a certificate
-    code: list[str] | None = None  #: checksums of the code that its next start may need; also None if it cannot tell
     links: list[LinkFact] | None = None  #: to the members that it reaches
     archive_lag: float | None = None  #: seconds; also None without an archive
     archive_id: int | None = None  #: equal for members that share an archive; also None until the member reaches it
@@ -150,9 +150,15 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
     facts = {node: told for node, told in facts.items() if runtime.survey.delay_ns[node] < FRESH_NS}
     facts = dict(sorted({**facts, own: mine}.items()))
     leader = status.leader_id if status.established and status.leader_id in reached else None
-    configured = runtime.cluster.addresses
+    configured, classes = runtime.cluster.addresses, runtime.cluster.versions.classes
     views = [
-        _member(member, configured.get(member.node_id, ""), member.node_id in reached, facts.get(member.node_id))
+        _member(
+            member,
+            configured.get(member.node_id, ""),
+            member.node_id in reached,
+            facts.get(member.node_id),
+            classes.numbers_of(member.node_id),
+        )
         for member in members.members
     ]
     infos = runtime.groups.infos() if every_group else _notable(runtime.groups, facts, reached)
@@ -172,6 +178,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
     kinds = {row.kind for row in runtime.groups.table.rows.copy().values()}  # a kind without groups needs no upgrade
     waiting = list(waits_for(members, infos, reached)) if members.members else []
     waiting += runtime.cluster.versions.waits_for({"", *kinds})
+    waiting += classes.mixed()
     waiting += _paused(runtime.groups.table.rows.copy(), facts)
     return Overview(
         "down" if outages else "degraded" if degraded else "healthy", own, leader, members.version, members.pending,
@@ -212,14 +219,16 @@ def _slow(facts: dict[int, Facts]) -> list[Problem]:
     ]
 
 
-def _member(member: Member, configured: str, connected: bool, facts: Facts | None) -> MemberView:
+def _member(
+    member: Member, configured: str, connected: bool, facts: Facts | None, classes: dict[str, int]
+) -> MemberView:
     address = printable(member.address or configured)
     known = member.node_id, member.role, address, member.incarnation, member.replaces, connected
     if facts is None:
-        return MemberView(*known, False)
+        return MemberView(*known, False, classes)
     return MemberView(
-        *known, True, printable(facts.release), facts.lag, facts.leads, facts.disk_free, facts.log_write,
-        facts.certificate_expires or None, facts.code and [*map(printable, facts.code)], facts.links, facts.archive_lag,
+        *known, True, classes, printable(facts.release), facts.lag, facts.leads, facts.disk_free, facts.log_write,
+        facts.certificate_expires or None, facts.links, facts.archive_lag,
         facts.archive_id, facts.comparison_lag,
         [replace(limit, name=printable(limit.name), group=printable(limit.group)) for limit in facts.limits],
         printable(facts.zone),

@@ -26,7 +26,6 @@ from paxos.node.cluster.timestamps import FAR_AHEAD_SECONDS
 from paxos.node.release import __version__
 from paxos.node.status.limits import fullest
 from paxos.node.status.room_to_grow import Room
-from paxos.typed.releases.schema import CODE
 
 #: A group counts as caught up while at most this number of chosen instances is not applied.
 MAX_LAG_INSTANCES: Final = 1000
@@ -183,30 +182,11 @@ class Survey:
             asked, self._wall(), __version__, most_lag, leads, self.disk_free(), self._first.engine.status().disk_full,
             self._log_write(), self.certificates.expires,
             sorted(node for node, up in engine.peers().items() if not up), self._alarms(troubles),
-            {id_: troubles[id_] for id_ in worst}, len(troubles), self._slow(), self._code(),
+            {id_: troubles[id_] for id_ in worst}, len(troubles), self._slow(),
             [LinkFact(to, link.round_trip / 1e9 or None, link.queued) for to, link in links if link.connected],
             self._obstacles(), sorted(paused)[:MOST_FACTS], self.archive_lag(), self._archive_id(), self._comparison_lag(),
             limits=fullest(self._groups.snapshot().values()), zone=self._zone,
         )  # fmt: skip
-
-    def _code(self) -> list[str] | None:
-        """Returns the checksums of the code in force. Includes older code until each group of its kind has switched."""
-        schemas = self._first.agreed.versions.schemas
-        newest = schemas.versions()
-        behind = {
-            group.kind
-            for group in self._groups.snapshot().values()
-            if group.needs_code_before(newest.get(group.kind, 0))
-            if group.state.outside is None and not group.state.tombstoned
-        }
-        found = {
-            schema[CODE]
-            for kind, versions in schemas.bound.items()
-            for version in (versions if kind in behind else [newest[kind]])
-            for schema in schemas.schema(kind, version).values()
-        }
-        is_unknown = self._groups.starting or self._groups.failed or self._first.error is not None
-        return None if is_unknown or len(found) > MOST_FACTS else sorted(found)
 
     def _slow(self) -> list[tuple[str, str]]:
         slow = self._first.proposals.slow.recent()

@@ -134,7 +134,6 @@ VERBS: Final[dict[str, Verb]] = {
     "PLANMOVES": Verb("plan_moves", b"PAXOS.MEMBER", _NODE, VerbEffect.NONE, _PLAN, RebalancePlan, math.inf),
     "MOVEGROUPS": Verb("move_groups", b"PAXOS.MEMBER", _NODE, VerbEffect.CLUSTER, _MOVES, list[int]),
     "UPGRADE": Verb("upgrade", b"PAXOS.UPGRADE", _NODE, VerbEffect.CLUSTER, {"kind": str | None}, int, math.inf),
-    "ROLLBACK": Verb("rollback", b"PAXOS.UPGRADE", _NODE, VerbEffect.CLUSTER, {}, dict[str, int], math.inf),
     "SETEVENTLIMIT": Verb("set_event_limit", b"PAXOS.EVENTLIMIT", _GROUP, VerbEffect.CLUSTER, {"size": int}),
     "SETQUOTA": Verb("set_quota", b"PAXOS.QUOTA", _GROUP, VerbEffect.CLUSTER, {"size": int}),
     "SETKEYLIMIT": Verb("set_key_limit", b"PAXOS.KEYS", _GROUP, VerbEffect.CLUSTER, {"keys": int}),
@@ -154,10 +153,6 @@ VERBS: Final[dict[str, Verb]] = {
     "ARCHIVED": Verb("archived", STATUS, _NODE, result=list[tuple[int, int]]),
     "WAITING": Verb("waiting", ANY_USER, _NODE, result=list[str]),
     "CATCHUP": Verb("catch_up", ANY_USER, _NODE),
-    "TRYUPGRADE": Verb(
-        "try_upgrade", b"PAXOS.UPGRADE", _NODE, VerbEffect.NONE, {"kind": str | None}, list[str], math.inf
-    ),
-    "TRYROLLBACK": Verb("try_rollback", b"PAXOS.UPGRADE", _NODE, VerbEffect.NONE, {}, list[str], math.inf),
     "PLANRESTORE": _restore_step("plan", msgspec.Raw, name=str, kind=str, voters=_VOTERS),
     "BEGINRESTORE": _restore_step(
         "begin", tuple[int, int, int], ticket=str, name=str, kind=str, voters=_VOTERS, start=int, epoch=int

@@ -80,16 +80,6 @@ def _catch_up(calls: LocalNode, done: Completion, timeout: float) -> None:
     calls.group.reads.submit(done, (), False, calls.group.proposals.machine, "linearizable", None, timeout)
 
 
-def _try_upgrade(calls: LocalNode, done: Completion, kind: str | None, timeout: float) -> None:
-    tasks = calls.runtime.tasks
-    tasks.start(calls.runtime.cluster.versions.try_upgrade(tasks.now() + nanoseconds(timeout), kind), done)
-
-
-def _try_rollback(calls: LocalNode, done: Completion, timeout: float) -> None:
-    tasks = calls.runtime.tasks
-    tasks.start(calls.runtime.cluster.rollbacks.try_rollback(tasks.now() + nanoseconds(timeout)), done)
-
-
 def _next_failure(calls: LocalNode, done: Completion, name: str, before: int, timeout: float) -> None:
     found = calls.runtime.groups.get(name) if name else calls.group
     found.tasks.start(found.skip_vote.next_failure(before, found.tasks.now() + nanoseconds(timeout)), done)
@@ -141,8 +131,6 @@ _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "create_group": _create_group,
     "locate": _locate,
     "catch_up": _catch_up,
-    "try_upgrade": _try_upgrade,
-    "try_rollback": _try_rollback,
     "next_failure": _next_failure,
     "archived": _archived,
     "waiting": _waiting,

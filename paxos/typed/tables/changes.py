@@ -35,13 +35,20 @@ class Changes:
     def _pairs(self) -> list[tuple[str, StoredClass, StoredClass]]:
         return [(self._titles[name], old, self._new[name]) for name, old in self._old.items() if name in self._new]
 
+    def _with_fields(self) -> list[tuple[str, StoredClass, StoredClass]]:
+        pairs = [(title, old, new) for title, old, new in self._pairs() if old.in_state and old.sort == new.sort]
+        return [(title, old, new) for title, old, new in pairs if old.sort not in (ENUM, FLAGS)]
+
     def check_release(self) -> None:
-        """Raises TypeError if the class may not follow the old one. A rollback needs only :meth:`check_types`."""
-        found = [*self._other_types()]
-        for title, old, new in self._pairs():
-            if old.in_state and old.sort == new.sort and old.sort not in (ENUM, FLAGS):
-                found += [*_missing(title, old, new)] or _without_default(title, old, new)
+        """Raises TypeError if the class lacks an old name, or the default for a new one."""
+        found = []
+        for title, old, new in self._with_fields():
+            found += [*_missing(title, old, new)] or _without_default(title, old, new)
         self._refuse(found)
+
+    def check_defaults(self) -> None:
+        """Raises TypeError if the class lacks the default for a new name."""
+        self._refuse([reason for pair in self._with_fields() for reason in _without_default(*pair)])
 
     def check_types(self) -> None:
         """Raises TypeError if an old name has an incompatible type."""

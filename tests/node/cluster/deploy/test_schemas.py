@@ -373,7 +373,7 @@ def test_an_upgrade_does_not_bind_the_schema_of_replaced_code(monkeypatch: pytes
         for node in (1, 2, 3):
             await world.deploy(node, OtherSecond)
         await world.sleep(2)
-        monkeypatch.setattr("paxos.node.cluster.deploy.versions.Versions._must_report", lambda self: False)
+        monkeypatch.setattr("paxos.node.cluster.versions.Versions._must_report", lambda self: False)
         await world.deploy(3, Second)
         with pytest.raises(paxos.VersionRefused, match=r"nodes \[3\] have not reported"):
             await world.node(1).admin.upgrade(timeout=30)

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 import paxos
-from paxos.node.cluster.deploy.versions import Versions
+from paxos.node.cluster.versions import Versions
 from support.failing import Failing, Sum, knowing
 
 

@@ -1,0 +1,107 @@
+"""The table of versions, which the first group keeps. It has the version of each kind of bytes (rule 38), the classes of each
+typed kind (rule 84), and a *version entry* for each member, which describes the member's code."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+from paxos.group.system.kind_classes import NO_CLASSES, KindClasses
+from paxos.group.system.records import AddClass, DropNames, Incarnation, Knows
+from paxos.machine.inspection import UNVERSIONED, Span
+
+#: The kind of the first group.
+FIRST: Final = ""
+
+
+class VersionTable:
+    """``of_first()`` returns the version that is in force in the first group. Other threads may read the attributes."""
+
+    __slots__ = ("_of_first", "classes", "entries", "kinds")
+
+    def __init__(self, of_first: Callable[[], int]) -> None:
+        self._of_first = of_first
+        self.restore({}, {}, {})
+
+    def restore(self, entries: dict[int, Knows], kinds: dict[str, int], classes: dict[str, KindClasses]) -> None:
+        """Sets the entries by node, the versions of the named kinds, and the classes of the typed kinds."""
+        self.entries, self.kinds, self.classes = entries, kinds, classes
+
+    def add_entry(self, entry: Knows) -> None:
+        """Replaces the entry of a member."""
+        self.entries = {**self.entries, entry.node: entry}
+        self.classes = self._classes_with(entry)
+
+    def has_entry(self, entry: Knows) -> bool:
+        """Whether an entry would change nothing. The proposer of a class may have left out a member that was new."""
+        return self.entries.get(entry.node) == entry and self._classes_with(entry) == self.classes
+
+    # -- classes
+
+    def _classes_with(self, entry: Knows) -> dict[str, KindClasses]:
+        return {kind: known.with_member(entry.node, entry.classes.get(kind)) for kind, known in self.classes.items()}
+
+    def change_classes(self, record: AddClass | DropNames) -> None:
+        """Applies a record, unless the classes have changed since its proposer has judged it."""
+        known = self.classes.get(record.kind, NO_CLASSES)
+        if record.revision != known.revision:
+            return
+        if isinstance(record, DropNames):
+            known = known.with_drops(record)
+        else:
+            known = known.with_class(record)
+            for node, entry in self.entries.items():
+                if entry.classes.get(record.kind) == record.checksum:
+                    known = known.with_member(node, record.checksum)
+        self.classes = self.classes | {record.kind: known}
+
+    def has_classes(self, member: Incarnation, kinds: Sequence[str]) -> bool:
+        """Whether a member has reported a recorded class for each of these typed kinds that it can run."""
+        entry = self.entries.get(member[0])
+        if entry is None or entry.incarnation != member[1]:
+            return not self.classes
+        runs = [kind for kind in kinds if kind in entry.spans and entry.classes.get(kind) != ""]
+        return all(entry.classes.get(kind) in self.classes[kind].classes for kind in runs)
+
+    # -- versions
+
+    def version_of(self, kind: str) -> int:
+        """Returns the version that all groups of a kind must upgrade to."""
+        return self._of_first() if kind == FIRST else self.kinds.get(kind, 1)
+
+    def spans(self, kind: str, members: Iterable[Incarnation]) -> dict[int, Span]:
+        """Returns the versions of a kind that each member knows. Leaves out members that do not have this kind."""
+        found = {}
+        for node, incarnation in members:
+            entry = self.entries.get(node)
+            if entry is None or entry.incarnation != incarnation:
+                found[node] = UNVERSIONED
+            elif kind in entry.spans:
+                found[node] = entry.spans[kind]
+        return found
+
+    def possible(self, members: Sequence[Incarnation], only: str | None = None) -> dict[str, int]:
+        """Returns the kinds whose version can rise, with the highest version that all these members know.
+
+        With ``only``, considers only this kind.
+        """
+        found = {}
+        for kind in sorted({kind for entry in self.entries.values() for kind in entry.spans if only in (None, kind)}):
+            version = min((high for _, high in self.spans(kind, members).values()), default=1)
+            if version > self.version_of(kind):
+                found[kind] = version
+        return found
+
+    def upgrade(self, members: Sequence[Incarnation], only: str | None) -> dict[str, int]:
+        """Raises the versions that are :meth:`possible`, and returns them. The caller raises that of the first group."""
+        raised = self.possible(members, only)
+        self.kinds = self.kinds | {kind: version for kind, version in raised.items() if kind != FIRST}
+        return raised
+
+    def begin_kind(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int]) -> None:
+        """Call this before a group is created for a kind that has no groups. ``others`` are all nodes that know the kind.
+
+        The kind has no old state, so it begins with the newest version that its nodes know.
+        """
+        members = {node: self.entries[node].incarnation if node in self.entries else "" for node in others}
+        self.upgrade(list((members | dict(voters)).items()), kind)

@@ -1,1 +1,0 @@
-"""Upgrades and rollbacks at a running node. Begin with ``versions``."""
