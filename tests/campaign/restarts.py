@@ -8,21 +8,28 @@ from __future__ import annotations
 import asyncio
 import io
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
 from functools import partial
 from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
 
 from campaign import brought_back
 from campaign.ledgers import KIND, THREAD_KIND, AnyLedger, Release, expect
 from campaign.table_ledgers import ADDED_NAMES, RETIRED_NAMES, AnyTableLedger
-from paxos.errors import NotAvailable
+from paxos.errors import NotAvailable, SchemaDiffers
 from paxos.typed.releases.schema import class_of
 from paxos.typed.replicated import applied_state
 
 if TYPE_CHECKING:
     from campaign.service import Service, ServiceCluster
 
-__all__ = ["Restarts", "copy_as"]
+__all__ = ["Restarts", "copy_as", "small_pages"]
+
+
+def small_pages(seed: int) -> AbstractContextManager[object]:
+    """Lets an index or a drop take many commits, so that faults and restarts meet them."""
+    return patch("paxos.typed.tables.chores.PAGE_ROWS", random.Random(f"pages {seed}").choice([1, 3, 20]))
 
 
 def copy_as(kind: Any, machine: Any) -> Any:
@@ -74,7 +81,10 @@ class Restarts:
         """Checks that the voters of a group are ready, and that each release finds what it has written."""
         sim = self._sim
         for node in self._service.hosts(group):
-            await sim.ledger(sim.node(node), group).wait_ready(timeout=1)
+            try:
+                await sim.ledger(sim.node(node), group).wait_ready(timeout=1)
+            except SchemaDiffers as error:  # it may not have noticed the correction of the rows yet
+                raise NotAvailable(str(error)) from error
         if not sim.tables:
             return
         await sim.ledger(sim.node(node), group).execute(AnyTableLedger.spoil(0))
@@ -188,9 +198,14 @@ class Restarts:
         names, self._readers, self.last = ADDED_NAMES, {1, 2, 4}, 4
         if self._dice.random() < 0.5:
             names, self._readers = ADDED_NAMES + RETIRED_NAMES, {2, 4}
-        for kind in "", KIND, THREAD_KIND:
-            await self._repeat(f"the drop of {names}", partial(self._drop, kind, names))
+        titles = {prefix + name for prefix in ("", f"{KIND}:", f"{THREAD_KIND}:") for name in names}
+        await self._repeat(f"the drop of {names}", partial(self._drop, titles, set()))
         self._hits["drops of data"] += 1
 
-    async def _drop(self, kind: str, names: Sequence[str]) -> None:
-        raise NotImplementedError
+    async def _drop(self, titles: set[str], asked: set[str]) -> None:
+        admin = self._sim.node(self._shuffled()[0]).admin
+        due = [each for each in await admin.unused_data(timeout=2) if each.name in titles]
+        asked.update(each.name for each in due)
+        await admin.drop_data(due, timeout=self._dice.choice([0.02, 2]))
+        if asked != titles:
+            raise NotAvailable(f"a member still has {titles - asked}")

@@ -12,8 +12,9 @@ from typing import Any, cast
 from msgspec import ValidationError, msgpack
 
 from campaign.disk_ledgers import DiskLedger
-from campaign.ledgers import AnyLedger, Entry, Stumble
+from campaign.ledgers import AnyLedger, Entry, Ledger, Stumble
 from campaign.poisoned_values import POISON, Poisoned
+from campaign.restarts import copy_as
 from campaign.sql_writers import SimDatabase
 from campaign.workload import Registers
 from paxos.errors import PaxosError, StateMachineFailed
@@ -23,6 +24,7 @@ from paxos.machine.statemachine import StateMachine
 from paxos.offline.backups.archive_reader import ArchiveSource
 from paxos.offline.replay import replica
 from paxos.testing.cluster import Cluster, Violation
+from paxos.typed.replicated import applied_state
 
 __all__ = ["RestoredRegisters", "entries_in", "judge_state", "length_of"]
 
@@ -107,6 +109,8 @@ def _has_state(machine: StateMachine, history: History, end: int) -> bool:
         for instance, (values, _) in enumerate(history[:end]):
             model.apply_batch(instance, values)
         return (machine.instance, machine.state) == (model.instance, model.state)
+    if isinstance(machine, AnyLedger):  # the simplest class fits the state of each release
+        machine = copy_as(Ledger, machine) if applied_state(machine).has_layout else Ledger()
     if isinstance(machine, AnyLedger | DiskLedger):
         entries, on_disk = set(machine.entries()), isinstance(machine, DiskLedger)
         made = [(at, each) for at, (_, results) in enumerate(history) for each in entries_in(results, on_disk=on_disk)]

@@ -45,6 +45,7 @@ from campaign.long_logs import TRIMMED_WITHIN_SECONDS, logs_over_budget
 from campaign.many_groups import KIND, ManyGroups, groups_of, least_window
 from campaign.member_changes import Moves, Operator
 from campaign.poisoned_values import poisoning_commits
+from campaign.restarts import small_pages
 from campaign.restored_states import RestoredRegisters
 from campaign.restores import restore_archive, run_with_restore
 from campaign.service import Service, ServiceCluster
@@ -448,7 +449,7 @@ def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
                 moves.begin(plan.seconds)
             await service.run()
 
-        with _recorded(outcome, sim.cluster, sim.faults, inspect), straining_hosts(sim.cluster):
+        with _recorded(outcome, sim.cluster, sim.faults, inspect), straining_hosts(sim.cluster), small_pages(seed):
             run_with_restore(sim, service, live())
             if archives is not None:
                 archives.judge(sim.replaying_code(), lambda seconds: sim.run(asyncio.sleep(seconds)))

@@ -169,9 +169,9 @@ def test_the_calls_of_threads_share_a_request(keys: bool, tmp_path: Path, sent: 
 @KEYS
 def test_a_bad_command_fails_alone(keys: bool, tmp_path: Path) -> None:
     async def body(client: Any, node: Any) -> None:
-        values = [Till.add(1), broken(Till.add(1)), Till.add(-1), b"no command", Till.add(4).data[:-1], Till.add(2)]
+        values = [Till.add(1), broken(Till.add(1)), Till.add(-1), b"no command", b"add(amount", Till.add(2)]
         bad = paxos.InvalidValue
-        assert await outcomes(begun(client, values, keys)) == [1, bad, ValueError, bad, bad, 3]
+        assert await outcomes(begun(client, values, keys)) == [1, paxos.VersionRefused, ValueError, bad, bad, 3]
 
     with_node(tmp_path, Till, body)
 
@@ -477,7 +477,7 @@ def test_typed_reads_share_a_request_and_fail_alone(
             ("linearizable", 1),
             ("stale", 2),
         ]
-        for bad, error in ((broken(Till.share(1)), paxos.InvalidValue), (Till.filler(20_000), ValueTooLarge)):
+        for bad, error in ((broken(Till.share(1)), paxos.VersionRefused), (Till.filler(20_000), ValueTooLarge)):
             assert await outcomes(map(client.read, (Till.share(1), bad, Till.share(2)))) == [12, error, 6]
         sent.clear()
         assert await outcomes(map(client.read, [Till.filler(3000)] * 2)) == [bytes(3000)] * 2
