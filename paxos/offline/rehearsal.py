@@ -220,7 +220,7 @@ def _rehearse_class(source: GroupSource, factory: StateMachineFactory, revision:
         own.judge(source.kind, known)
     with replayed(source, source.without_code(), revision, None, report) as copy:
         states, begun = copy.stored_states(), time.perf_counter()
-        check_fit(states, own)
+        check_fit(states, own, has_led=known.has_led(own.checksum, copy.state.agreed.classes_seen))
         report.seconds = time.perf_counter() - begun
         report.warning = skipped_fill(states, own.description)
 

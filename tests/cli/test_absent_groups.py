@@ -84,7 +84,7 @@ NAMING_STOPPED = [
 ]
 #: These commands take no group. Those that change all groups have their own tests with groups on some of the nodes.
 OTHERS = [
-    "bench", "certs", "demo", "doctor", "freeze", "init", "run", "sim", "admin rollback",
+    "bench", "certs", "demo", "doctor", "init", "run", "sim",
     "member add", "member move", "member promote", "member remove", "member replace",
 ]  # fmt: skip
 

@@ -231,29 +231,23 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
 
 
 @pytest.mark.proof
-def test_commands_and_states_of_an_older_version(tmp_path: Path, tool: Tool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commands_and_states_of_an_older_class(tmp_path: Path, tool: Tool) -> None:
     addresses, shop = book(1), [*app("Shop"), "--path", tmp_path / "1"]
 
     async def story() -> None:
         async with cluster(tmp_path, 1, machine=OldShop, addresses=addresses) as nodes:
             await nodes[1].execute(OldShop.add("a", 4))
-        before = {"stock": {"a": 4}, "items": []}
+        before = {"stock": {"a": 4}, "items": [], "total": 0}
         assert await tool.state(*shop) == before
         closed_at = int(tool.err.split()[-1])
         async with cluster(tmp_path, 1, machine=Shop, addresses=addresses) as nodes:
-            await nodes[1].admin.upgrade(timeout=DEADLINE)
             await nodes[1].execute(Shop.deliver(1))
         assert await tool.state(*shop) == before | {"total": 1}
-        calls = [("(start)", {}), ("add", {"a": 4}), ("(upgrade)", {}), ("deliver", {"total": 1})]
-        assert await tool.rows(*shop) == calls
+        calls = [("(start)", {}), ("add", {"a": 4}), ("deliver", {"total": 1})]
+        assert ("(schema)", {}) in (rows := await tool.rows(*shop))
+        assert [each for each in rows if each[0] != "(schema)"] == calls
         assert await tool.state(*shop, "--before", closed_at + 1) == before
-        assert "the state needs the code of version 1" in await tool(
-            "state", *shop, "--before", closed_at + 1, status=1
-        )
-        assert await tool.state(*shop) == before | {"total": 1}
-        new = (await tool.history(*shop))[-1]
-        assert await tool.state(*shop, "--before", new["instance"]) == before | {"total": 0}
-        assert "version 2" in await tool("state", *app("OldShop"), *shop[2:], status=1)
+        assert await tool.state(*app("OldShop"), *shop[2:]) == {"stock": {"a": 4}, "items": []}
 
     asyncio.run(story())
 

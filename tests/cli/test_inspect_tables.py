@@ -112,7 +112,7 @@ def test_the_tools_see_the_rows(tmp_path: Path, capsys: pytest.CaptureFixture[st
         return run("inspect", what, "--app", f"{__name__}:{code.__name__}", *in_group, *words, status=status)
 
     def look(*place: object) -> None:
-        for code in Shop, Indexed:  # the second one has the state in its frozen copy
+        for code in Shop, Indexed:
             state = json.loads(inspect("state", code, *place, "--rows", 1))
             assert state == {"deliveries": 2, "products": {"hat": {"stock": 2}, "<further rows>": "<1 item>"}}
         assert inspect("state", Shop, *place, "products", "tea", "stock") == "1\n"
@@ -134,5 +134,5 @@ def test_the_tools_see_the_rows(tmp_path: Path, capsys: pytest.CaptureFixture[st
     look("--backup", backup)
     run("backup", "restore", backup, "--copy", "--cluster", f"1={at}", "--to", tmp_path / "new")
     look("--path", tmp_path / "new" / "1")
-    assert " to 2 takes " in inspect("rehearse", Indexed, "--path", data)
+    assert "the class is new" in inspect("rehearse", Indexed, "--path", data)
     run("inspect", "verify", "--trial", data)

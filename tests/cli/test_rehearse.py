@@ -10,6 +10,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -25,21 +26,27 @@ from paxos.cli import main
 from paxos.node.checks import shutdown_checksums
 
 Rehearse = Callable[..., dict[str, Any]]
-HOME = os.environ.get("HOME")
 
 
 def fault() -> str | None:
-    """Stands for an installed library: no checksum of the code shows what it returns."""
+    """Stands for an installed library."""
     return os.environ.get("FAULT")
 
 
+@dataclass
+class Entry:
+    teller: str
+
+
 class OldBank(paxos.Replicated):
+    entries: paxos.Table[int, Entry]
     total: int = 0
     notes: paxos.Table[str, int | None]
 
     @paxos.command
     def deposit(self, amount: int) -> int:
         self.total += amount
+        self.entries.update({amount: Entry("ann"), -amount: Entry("ann")})
         self.notes["too \x1b rich"] = None
         return amount
 
@@ -75,10 +82,20 @@ class FailsOnRealState(Bank):
     notes: paxos.Table[str, int]
 
 
-class ReadsASetting(OldBank):
+class HasDuplicates(Bank):
+    by_teller = paxos.Index[Entry]("entries", "teller", unique=True)
+
+
+class HasAnotherType(OldBank):
+    total: str = ""
+
+
+class Wider(Bank):
+    notes: paxos.Table[str, int | str | None]
+
     @paxos.command
-    def home(self) -> str | None:
-        return HOME
+    def note(self) -> None:
+        self.notes["new"] = "a text"
 
 
 class DropsTheTotal(paxos.Replicated):
@@ -207,9 +224,7 @@ def test_a_state_on_disk_gets_a_temporary_folder_and_nothing_changes(
     assert not list(tmp_path.iterdir())
 
 
-def test_a_typed_class_tries_its_switch_on_a_running_node_a_backup_and_a_directory(
-    rehearse: Rehearse, tmp_path: Path
-) -> None:
+def test_a_typed_class_gets_the_verdict_of_a_node_at_each_location(rehearse: Rehearse, tmp_path: Path) -> None:
     def opened(code: Any) -> paxos.SyncNode:
         kinds = {"bank": code}
         return paxos.SyncNode.open(
@@ -219,6 +234,16 @@ def test_a_typed_class_tries_its_switch_on_a_running_node_a_backup_and_a_directo
     def found(status: int, app: str, place: list[str], field: str) -> list[Any]:
         return [rehearse(status, app, *more, place=place)["groups"][0][field] for more in ([], ["--kind", "bank"])]
 
+    def judge(place: list[str]) -> None:
+        assert found(0, "OldBank", place, "is_new_class") == [False, False]
+        assert found(0, "Bank", place, "is_new_class") == [True, True]
+        for app, words in misfits.items():
+            assert all(words in each for each in found(1, app, place, "problem"))
+
+    misfits = {
+        "DropsTheTotal": "lacks the stored names", "HasAnotherType": "cannot become `str`",
+        "FailsOnRealState": "would not fit", "HasDuplicates": "by_teller cannot be built",
+    }  # fmt: skip
     nodes, at = book(1), ["--at", f"unix:{tmp_path}/socket"]
     backup, path = ["--backup", str(tmp_path / "backup")], ["--path", str(tmp_path / "1")]
     with opened(OldBank) as node:
@@ -228,20 +253,23 @@ def test_a_typed_class_tries_its_switch_on_a_running_node_a_backup_and_a_directo
                 node.admin.backup(backup[1])
             for group in groups:
                 group.execute(OldBank.deposit(amount))
-        assert found(0, "Bank", at, "lacks_code") == [False, False]
-        assert found(0, "Bank pruned", at, "lacks_code") == [True, True]
-    for app in "Bank", "Bank pruned":
-        assert [each["new"] for each in found(0, app, backup, "upgrade")] == [2, 2]
-    assert all("cannot follow version 1" in each for each in found(1, "DropsTheTotal", path, "problem"))
-    assert all("HOME" in each for each in found(1, "ReadsASetting", path, "problem"))
+        judge(at)
+    judge(backup)
+    judge(path)
     assert "too \\x1b rich" in printed(1, "inspect", "rehearse", *path, "--app", f"{__name__}:FailsOnRealState")
-    assert all("rich" in each for each in found(1, "FailsOnRealState", backup, "problem"))
-    with opened(Bank) as node:
-        node.admin.upgrade(timeout=DEADLINE)
+    with opened(Wider) as node:
         for group in node, node.group("a"):
-            group.execute(Bank.deposit(3), timeout=DEADLINE)
-    assert found(0, "Bank pruned", path, "upgrade") == [None, None]
-    assert all("cannot follow version 2" in each for each in found(1, "OldBank", path, "problem"))
+            group.execute(Wider.note(), timeout=DEADLINE)
+    assert found(0, "OldBank", path, "problem") == [None, None]  # a rollback is never refused
+    assert all("a text" in each for each in found(1, "Bank", path, "problem"))
+    with opened(OldBank) as node:
+        node.wait_ready(DEADLINE)
+    for app in "HasAnotherType", "FailsOnRealState", "HasDuplicates":
+        (problem, _), words = found(1, app, path, "problem"), misfits[app]
+        with pytest.raises(paxos.SchemaDiffers, match=words), opened(globals()[app]) as node:
+            node.wait_ready(DEADLINE)
+        assert words in problem
+        assert words in found(1, app, path, "problem")[0]  # although the class may be recorded now
 
 
 def test_a_rehearsal_that_compares_nothing_does_not_pass(rehearse: Rehearse) -> None:

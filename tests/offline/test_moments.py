@@ -21,7 +21,7 @@ def at(ms: int) -> datetime:
 
 def source(gone: int = -1) -> Mock:
     log = [[(0, [b"v"]), (SYSTEM_ID, [Stamp(0, ms and moments.wall_at(at(ms))).encode()])] for ms in TIMES]
-    made = Mock(first=0, end=8, checkpoints=[], schemas=Mock(schema=lambda *_: {}))
+    made = Mock(first=0, end=8, checkpoints=[])
     made.skips.is_left_out = made.skips.decided = lambda id_: id_ if id_.instance == 2 else None
     made.instances = lambda first: [each for each in enumerate(log) if first <= each[0] != gone]
     return made

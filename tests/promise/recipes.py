@@ -79,7 +79,7 @@ def interface(kind: Any) -> dict[str, Any]:
 
 
 class Player:
-    """Runs steps on a recipe without a node. Only the attributes and tables in ``state`` count, because a release may add some."""
+    """Runs steps on a recipe without a node. Only the names in ``state`` count, because a release may add some."""
 
     def __init__(self, kind: Any, state: list[str]) -> None:
         self.machine, self._state = kind(), state

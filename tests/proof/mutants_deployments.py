@@ -83,14 +83,6 @@ DEPLOYMENTS = (
         hunt=_SERVES,
     ),
     Mutant(
-        "restore-skips-a-fill",
-        "38: a restored group passes the release whose commands fill its new table",
-        "offline/backups/restore_group.py:_position_in",
-        "plan.version, tuple(route)",
-        "0, tuple(route)",
-        hunt="test typed/releases/test_guide.py::test_a_restored_group_stays_with_the_release_that_fills_its_new_table",
-    ),
-    Mutant(
         "url-loses-its-class",
         "38: a URL has another class after a restart",
         "typed/codec/leaves.py:_url",

@@ -1,4 +1,4 @@
-"""Recipes as bases of a class, and in its state. Each keeps working, also in an upgrade, or the class is refused."""
+"""Recipes as bases of a class, and in its state. Each keeps working, also in a deployment, or the class is refused."""
 
 from __future__ import annotations
 
@@ -187,7 +187,6 @@ async def test_a_release_adds_a_recipe_and_a_field_of_the_items(world: SimCluste
         await world.deploy(node, Shop)
     sending = asyncio.create_task(run_outbox(client, Shop, send))
     await world.sleep(5)
-    await world.node(1).admin.upgrade()
     await client.execute(Shop.send_all())
     assert await sent.get() == "tea"
     assert await Shop.on(client).items() == [("tea", Sale(50, "none"))]

@@ -274,18 +274,17 @@ def test_the_effects_follow_a_model(steps: list[tuple[str, int]]) -> None:
 
 
 @simulate(SeatsV1, **QUIET | {"tuning": paxos.Tuning(checkpoint_instances=5)})
-async def test_effects_outlive_an_upgrade(world: SimCluster) -> None:
+async def test_effects_outlive_a_deployment(world: SimCluster) -> None:
     client = await world.connect()
     await client.execute(SeatsV1.book("fails"))
     for node in 1, 2, 3:
         await world.deploy(node, Seats)
     async with serving(client, kinds=Seats) as receiver:
         await world.sleep(5)
-        await world.node(1).admin.upgrade()
         before = len(receiver.got)
         await client.execute(Seats.book("ada"))
         await world.sleep(20)
-    assert receiver.got[0].item == Mail("fails")
+    assert receiver.got[0].item == Mail("fails", "en")
     ids = {repr(effect.item): effect.id for effect in receiver.got[before:]}
     assert before
     assert ids.keys() == {repr(each) for each in (Mail("fails", "en"), Mail("ada", "de"))}

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from paxos.errors import SchemaDiffers, kind_title, listed
-from paxos.group.system.records import AddClass, Drop, DropNames
+from paxos.group.system.records import AddClass, ClassesSeen, Drop, DropNames
 from paxos.logger import logger
 from paxos.native.log import quarantine_mark
 from paxos.native.log._python_files import Files
@@ -56,6 +56,10 @@ class KindClasses(msgspec.Struct, frozen=True, omit_defaults=True):
         """Returns the number of a class, or 0 if it is not recorded."""
         found = self.classes.get(checksum)
         return 0 if found is None else found.number
+
+    def has_led(self, checksum: str, seen: ClassesSeen) -> bool:
+        """Whether a class or a newer one has led the group that has ``seen`` this."""
+        return 0 < self.number(checksum) <= self.number(seen.newest_leader)
 
     def usual(self) -> RecordedClass | None:
         """Returns the class that most members run, and the older one in a tie. Without members, it returns the newest class."""

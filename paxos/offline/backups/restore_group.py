@@ -174,14 +174,19 @@ class GroupRestore:
 
     def _check_class(self, known: KindClasses, copy: OfflineReplica, factory: StateMachineFactory | None) -> str | None:
         """Raises ConfigError if no member's class is known to fit the state. Returns a warning, or None."""
-        states, running = copy.stored_states(), {*known.members.values()}
+        states, seen, running = copy.stored_states(), copy.state.agreed.classes_seen, {*known.members.values()}
+
+        def has_served(checksum: str) -> bool:
+            is_recorded = all(state.index_state(checksum).is_complete for state in states.values())
+            return is_recorded and known.has_led(checksum, seen)
+
         own = None if factory is None else class_of(machines_of(factory))
         if own is not None and own.checksum in running:
             try:
-                check_fit(states, own)
+                check_fit(states, own, has_led=known.has_led(own.checksum, seen))
             except SchemaDiffers as error:
                 raise ConfigError(f"{error}. Nothing was changed. {_OTHER_KIND}") from error
-        elif any(running.isdisjoint(state.classes) for state in states.values()):
+        elif states and not any(map(has_served, running)):
             raise ConfigError(
                 f"the nodes run another class than {group_title(self._source.name)} had, so its data need a check. Give the "
                 "class that the nodes run, with --app or as the factory. Nothing was changed"

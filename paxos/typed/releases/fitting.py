@@ -28,7 +28,7 @@ def recorded_with(state: StoredState, owner: type, checksum: str) -> StoredState
     return state if layout is None else state.laid_out(layout)
 
 
-def check_fit(states: Mapping[int, StoredState], own: Schema, *, has_led: bool = False) -> None:
+def check_fit(states: Mapping[int, StoredState], own: Schema, *, has_led: bool) -> None:
     """Raises SchemaDiffers if a group with these states would refuse a class.
 
     ``has_led``: this class or a later one has led the group, so its nodes would not check the rows.

@@ -105,7 +105,7 @@ class Standing:
 
     def _has_led(self) -> bool:
         """Whether this class or a newer one has led the group. Its rows then need no check, so a rollback always works."""
-        return 0 < self._number() <= self._classes.number(self._group.agreed.classes_seen.newest_leader)
+        return not self._kind_refusal and self._classes.has_led(self._view.checksum, self._group.agreed.classes_seen)
 
     def _is_able(self) -> bool:
         if not self._number():

@@ -15,7 +15,7 @@ from paxos.testing.simarchive import SimStore
 OLD, NEW = "0" * 16, "1" * 16
 VOLUME, CHECKPOINT = f"{1:012x}-{2:016x}", "0-1-2-3-4-5-6-7-8"
 OBJECTS = [
-    *(f"{folder}/{7:028x}" for folder in ("identities", "schemas", "expired")),
+    *(f"{folder}/{7:028x}" for folder in ("identities", "kinds", "expired")),
     f"checkpoints/{CHECKPOINT}",
     f"parts/{CHECKPOINT}/0000",
     f"values/{VOLUME}/0000",

@@ -139,18 +139,17 @@ class Titled(Notes):
 
 
 @scene(nodes=1)
-async def test_a_group_does_not_pass_an_upgrade_that_the_first_group_lacks(sim: Archiving, tmp_path: Path) -> None:
-    """It would take no calls. Wrong clocks can give the switch an earlier time than the upgrade."""
+async def test_a_group_may_have_a_class_that_the_first_group_lacks(sim: Archiving, tmp_path: Path) -> None:
+    """Wrong clocks can cut the first group at an earlier point than another group."""
     await sim.node(1).create_group("acme", kind="notes")
     await sim.add(1, group="acme")
-    await sim.deploy(1, Titled, kinds={"notes": Titled})
     before = await sim.add(0) + 1
-    await sim.node(1).admin.upgrade()
+    await sim.deploy(1, Titled, kinds={"notes": Titled})
     await sim.add(2, group="acme")
     await sim.caught_up()
     fetch = ArchivedCluster._fetch_needed
     with patch.object(ArchivedCluster, "_fetch_needed", lambda self, id_, _: fetch(self, id_, HistoryLimit(before))):
-        assert states(restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True)) == {"": [0], "acme": [1]}
+        assert states(restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True)) == {"": [0], "acme": [1, 2]}
 
 
 @scene(factory=Picky)

@@ -14,7 +14,6 @@ from archives import Archiving, Notes, notes_in, scene
 from campaign.brought_back import call
 from failing import Sum
 from paxos.errors import StorageError
-from paxos.group.system.deploy.schemas import Schemas
 from paxos.node.archive import checkpoint_uploads
 from paxos.node.archive.archive_format import ClusterArchive, Date, Saved
 from paxos.offline import restore
@@ -190,12 +189,12 @@ def test_an_archive_that_is_ahead_of_its_cluster_raises_the_alarm() -> None:
 
 
 @scene(nodes=1, window=280)
-async def test_lost_schemas_are_replaced(sim: Archiving) -> None:
+async def test_lost_kinds_are_replaced(sim: Archiving) -> None:
     await sim.add(1, pause=3)
-    (name,) = sim.names("schemas")
+    (name,) = sim.names("kinds")
     del sim.objects[name]
     await sim.sleep(15)
-    assert sim.names("schemas")
+    assert sim.names("kinds")
 
 
 @scene()
@@ -221,30 +220,31 @@ async def test_a_conflict_of_identities_raises_an_alarm_and_no_restore_guesses(s
 
 @pytest.mark.parametrize("rule", [False, True])
 @scene(nodes=1, window=14)
-async def test_an_idle_cluster_renews_its_identity_and_all_schemas(sim: Archiving, rule: bool) -> None:
+async def test_an_idle_cluster_renews_its_identity_and_all_kinds(sim: Archiving, rule: bool) -> None:
     await sim.add(1, pause=2)
     archive, born = objects_of(sim), {}
-    archive.put_schemas(Schemas(texts={"forgotten by the cluster": {}}), Date(wall=1 << 47))  # by a wrong clock
-    before = archive.identities(), archive.schemas([])
+    archive.put_typed_kinds({"other": (0,)}, Date(wall=1 << 47))  # by a wrong clock
+    before = archive.identities(), archive.typed_kinds([])
     for second in range(70):
-        for name in sim.names("identities") + sim.names("schemas"):
+        for name in sim.names("identities") + sim.names("kinds"):
             if rule and second - born.setdefault(name, second) > 20:
                 del sim.objects[name]
-        assert (archive.identities(), archive.schemas([])) == before
+        assert (archive.identities(), archive.typed_kinds([])) == before
         await sim.sleep(1)
     assert rule or len(sim.names("identities")) == 2
     assert sim.causes() <= {"archive-unrenewed"}  # the checks of a checkpoint take much of so short a window
 
 
 @scene(nodes=1)
-async def test_a_process_renews_old_schemas_before_its_first_audit(sim: Archiving) -> None:
+async def test_a_process_renews_old_kinds_before_its_first_audit(sim: Archiving) -> None:
     await sim.add(1, pause=2)
     await sim.crash(1)
-    objects_of(sim).put_schemas(Schemas(texts={"old": {}}), Date())
+    objects_of(sim).put_typed_kinds({"old": (0,)}, Date())
     await sim.start(1)
     await sim.caught_up()
-    del sim.objects[sim.names("schemas")[0]]
-    assert "old" in objects_of(sim).schemas([]).texts
+    (old,) = [name for name in sim.names("kinds") if name.endswith("0" * 12)]
+    del sim.objects[old]
+    assert "old" in objects_of(sim).typed_kinds([])
 
 
 @scene(nodes=1, window=9)

@@ -123,9 +123,7 @@ def test_keys_time_and_versions_are_restored(tmp_path: Path) -> None:
             assert agreed(group)[1] == lifetime
             assert (group.execute(b"2", key="k"), group.execute(b"1", key="j")) == (two, one)
             assert group.read(None) == [b"0", b"1", b"2"]
-        assert [node.group(kind).execute(Bank.deposit(10)) for kind in ("old", "new")] == [20, 18]
-        node.admin.upgrade()
-        assert node.group("old").execute(Bank.deposit(10)) == 29
+        assert [node.group(kind).execute(Bank.deposit(10)) for kind in ("old", "new")] == [19, 18]
 
 
 def test_a_checkpoint_that_began_before_a_write_is_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

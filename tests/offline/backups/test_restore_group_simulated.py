@@ -5,15 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, suppress
-from typing import Any
+from typing import Any, Literal
 
 import pytest
 
 import paxos
 from banks import Bank, FeeBank
 from campaign.brought_back import call, newest_checkpoint
+from failing import knowing
 from marks import proofs
-from paxos.errors import ChangeRefused, NotAvailable, PaxosError
+from paxos.errors import ChangeRefused, ConfigError, NotAvailable, PaxosError
 from paxos.group.applying.fetcher import Fetcher
 from paxos.group.life_cycle.state import GroupState
 from paxos.native.engine.engine_events import LeaderChanged
@@ -273,35 +274,109 @@ def test_an_interrupt_drops_the_group(world: World, step: str) -> None:
     world.run(main())
 
 
-@pytest.mark.parametrize("when", ["before", *proofs("BEGINRESTORE", "SEEDPIECE", "ENDRESTORE")])
-def test_the_state_gets_the_code_in_force(world: World, when: str) -> None:
+async def roll_in(world: World, code: Any) -> None:
+    for node in (1, 2, 3):
+        await (await world.deploy(node, kinds={"bank": code, "interest": Interest})).wait_ready(30)
+
+
+def test_an_old_state_gets_the_class_of_the_nodes(world: World) -> None:
     async def main() -> None:
         source = await world.source()
-        for node in (1, 2, 3):
-            await world.deploy(node, kinds={"bank": FeeBank, "interest": Interest})
-        upgrade = world.node(2).admin.upgrade
-        if when == "before":
-            await upgrade()
-            await world.node(1).drop_group("old")
-        if when == "BEGINRESTORE":
-            with pytest.raises(ChangeRefused, match="other code meanwhile"):
-                await world.restore(source, FeeBank, BEGINRESTORE=upgrade)
-        await world.restore(source, None, None, **{when: upgrade})  # the tool needs no code
+        await world.restore(source, None)  # the tool needs no code for an unchanged class
+        for name in "new", "old":
+            await world.node(1).drop_group(name)
+        await roll_in(world, FeeBank)
+        for code in None, Bank:
+            with pytest.raises(ConfigError, match="Give the class that the nodes run"):
+                await world.restore(source, code)
+        assert (await world.restore(source, FeeBank)).warning is None
         assert await world.node(3).group("new").execute(Bank.deposit(3)) == 9
 
     world.run(main())
 
 
-@pytest.mark.parametrize("upgrade_first", [False, *proofs(True)])
-def test_a_copy_of_the_first_group_follows_its_code(world: World, upgrade_first: bool) -> None:
+@pytest.mark.parametrize("when", ["BEGINRESTORE", *proofs("SEEDPIECE", "ENDRESTORE")])
+def test_a_class_may_appear_during_the_restore(world: World, when: str) -> None:
+    async def main() -> None:
+        kinds = {"bank": FeeBank, "interest": Interest}
+        await world.restore(await world.source(), None, None, **{when: lambda: world.deploy(3, kinds=kinds)})
+        await world.sleep(10)
+        assert await world.node(2).group("new").execute(Bank.deposit(3)) == 9
+
+    world.run(main())
+
+
+class Narrow(Bank):
+    total: Literal[0, 107]
+
+
+class Notes(paxos.Replicated):
+    notes: int = 0
+
+    @paxos.command
+    def note(self) -> None: ...
+
+
+@paxos.retired("total")
+class Moved(Notes): ...
+
+
+def test_a_misfit_is_said_before_anything_changes(world: World) -> None:
+    async def main() -> None:
+        source = await world.source()
+        await roll_in(world, Narrow)
+        with pytest.raises(ConfigError, match=r"Narrow\.total is the int 7.*Add a kind"):
+            await world.restore(source, Narrow)
+        for node in (1, 2, 3):
+            await world.deploy(node, kinds={"bank": Narrow, "then": Bank, "notes": Notes, "bytes": knowing(1)})
+        for kind in "notes", "bytes":
+            with pytest.raises(ConfigError, match="has other state machines"):
+                await world.restore(source, Notes, kind)
+        assert "BEGINRESTORE" not in world.arguments
+        await world.restore(source, None, "then")
+        assert await world.balances() == {7}
+
+    world.run(main())
+
+
+def test_retired_data_do_not_look_empty_without_a_warning(world: World) -> None:
+    async def main() -> None:
+        source = await world.source()
+        await roll_in(world, Moved)
+        assert "does not show total, and no command has filled notes" in (await world.restore(source, Moved)).warning
+
+    world.run(main())
+
+
+def test_a_state_of_bytes_gets_the_version_in_force(world: World) -> None:
+    async def main() -> None:
+        await roll_in_bytes(knowing(1))
+        old = await world.node(1).create_group("old", kind="sum")
+        await old.execute(b"7")
+        await old.admin.checkpoint()
+        source = world.sources.enter_context(newest_checkpoint(world, 1, "old"))
+        await roll_in_bytes(code := knowing(1, 2))
+        with pytest.raises(ChangeRefused, match="other code meanwhile"):
+            await world.restore(source, code, BEGINRESTORE=world.node(2).admin.upgrade)
+        await world.restore(source, code)
+        assert (await world.node(1).group("new").status()).version == 2
+
+    async def roll_in_bytes(code: Any) -> None:
+        for node in (1, 2, 3):
+            await world.deploy(node, kinds={"sum": code})
+
+    world.run(main())
+
+
+@pytest.mark.parametrize("deploy_first", [False, *proofs(True)])
+def test_a_copy_of_the_first_group_follows_its_code(world: World, deploy_first: bool) -> None:
     async def main() -> None:
         source = await world.source("")
-        if not upgrade_first:
+        if not deploy_first:
             await world.restore(source)
         for node in (1, 2, 3):
-            await world.deploy(node, FeeBank)
-        await world.node(2).admin.upgrade()
-        if upgrade_first:
+            await (await world.deploy(node, FeeBank)).wait_ready(30)
+        if deploy_first:
             await world.restore(source, FeeBank)
         assert await world.node(3).group("new").execute(Bank.deposit(3)) == 9
         await world.crash(3)
