@@ -31,7 +31,15 @@ CODEC = ("native/protocol/_codec", "native/protocol/_membership")
 CORE = ("native/protocol/*", "_core")
 VALUES = tuple(f"typed/codec/{each}" for each in ("_values", "_leaves", "class_codec", "leaves", "containers"))
 ROWS = ("typed/tables/_rows", "typed/tables/_keys", "typed/tables/stored", "typed/tables/row_codec")
-SCHEMA = ("typed/tables/view", "typed/tables/changes", "typed/tables/loading", "typed/codec/type_texts")
+SCHEMA = (
+    "typed/tables/view",
+    "typed/tables/changes",
+    "typed/tables/loading",
+    "typed/tables/row_check",
+    "typed/tables/state_check",
+    "typed/tables/attributes",
+    "typed/codec/type_texts",
+)
 CALLS = ("typed/_calls", "typed/codec/call_codec", "typed/codec/_shapes", "typed/codec/_checksum")
 SYSTEM = ("group/system/_callers", "group/system/_keystore")
 PORT = ("remote/server/_resp_parser", "remote/server/port")

@@ -211,14 +211,6 @@ AGREED: Final[tuple[Mutant, ...]] = (
         hunt="test node/cluster/deploy/test_schemas.py::test_code_for_bytes_applies_no_value_of_a_typed_cluster",
     ),
     Mutant(
-        "old-caller-erases-field",
-        "38: a caller leaves out a new field of a class that it can send back",
-        "typed/declarations.py:__init__",
-        "known.classes.keys() - self.sendable",
-        "known.classes",
-        hunt="test typed/releases/test_old_callers.py::test_no_field_is_lost_in_a_class_that_a_caller_can_send_back",
-    ),
-    Mutant(
         "other-schema-restored",
         "38: the first group restores a checkpoint whose schema its code does not fit",
         "group/system/agreed.py:check_restored",

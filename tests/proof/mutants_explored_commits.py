@@ -253,7 +253,7 @@ EXPLORED_COMMITS: Final = (
         "typed/tentative.py:__init__",
         ".pinned()",
         "._present()",
-        more=(("typed/tables/loading.py:load", "state.copy().tables", "dict(state.tables)"),),
+        more=(("typed/tables/loading.py:load", "state.copy()", "state"),),
     ),
     _explored(
         "broken-branch-kept",

@@ -6,6 +6,8 @@ from proof.mutant import Mutant
 
 _CHANGES = "test typed/releases/test_schema_changes.py::test_"
 _HIDDEN = "test typed/releases/test_hidden_values.py::test_"
+_OLDER = "test typed/releases/test_older_classes.py::test_"
+_READERS = _OLDER + "a_value_that_a_class_cannot_hold_refuses_only_its_readers"
 
 SCHEMA = (
     Mutant(
@@ -19,8 +21,8 @@ SCHEMA = (
     Mutant(
         "new-default-changes-attribute",
         "85: an attribute that no command has assigned follows its default",
-        "typed/tables/loading.py:_load_attributes",
-        " or codec.encode_row(getattr(owner, name)) != data",
+        "typed/tables/attributes.py:load",
+        " and own_defaults.get(stored) == first",
         "",
         hunt=_CHANGES + "a_new_default_affects_only_new_objects",
     ),
@@ -34,17 +36,17 @@ SCHEMA = (
     ),
     Mutant(
         "hidden-name-gets-another-type",
-        "85: only the names of the class in force keep their types",
-        "typed/tables/view.py:__init__",
-        "Changes(old.all_names(), owner)",
-        "Changes(old.names, owner)",
+        "85: only the names of the last class keep their types",
+        "typed/tables/names.py:union_of",
+        "old | new | both",
+        "old | new",
         hunt=_CHANGES + "a_name_keeps_its_type_while_it_is_hidden",
     ),
     Mutant(
         "narrower-rows-not-checked",
         "85: a narrower field is accepted without a look at the rows",
-        "typed/tables/changes.py:_is_narrowed",
-        "not self._types.widens(was.allows, now.allows)",
+        "typed/tables/row_check.py:_is_narrowed",
+        "not self._types.widens(union.parts[name].allows, part.allows)",
         "False",
         hunt=_CHANGES + "a_wider_type_is_free_and_a_narrower_one_needs_fitting_rows",
     ),
@@ -67,17 +69,17 @@ SCHEMA = (
     Mutant(
         "hidden-values-show-the-releases",
         "85: the hidden values of a row depend on when a node has released it",
-        "typed/tables/_transaction.pyx:with_hidden",
-        "self.before if store.original is None else store.original.get(self.key)",
+        "typed/tables/_transaction.pyx:first",
+        "self.before if self.store.original is None else self.store.original.get(self.key)",
         "self.before",
         hunt=_HIDDEN + "a_row_keeps_its_hidden_values",
     ),
     Mutant(
         "checkpoint-lacks-hidden-tables",
-        "85: a checkpoint has only the tables of the class in force",
-        "typed/tables/stored.py:held_by",
-        "tables | hidden.tables",
-        "tables",
+        "85: a layout has only the tables of the last class",
+        "typed/tables/class_indexes.py:with_class",
+        "dict(state.tables)",
+        "{name: each for name, each in state.tables.items() if name in _key_types(owner)}",
         hunt=_HIDDEN + "tables_and_attributes_stay_without_their_classes",
     ),
     Mutant(
@@ -119,5 +121,69 @@ SCHEMA = (
         "for index in layout.positions",
         "for index in sorted(layout.positions)",
         hunt=_CHANGES + "the_style_and_the_order_of_a_class_are_free",
+    ),
+    Mutant(
+        "older-class-misreads",
+        "85: a class gets a row that it cannot hold",
+        "typed/tables/view.py:__init__",
+        "self.checks = Narrowing(self.names, owner, self.codec).checks()",
+        "pass",
+        hunt=_READERS,
+    ),
+    Mutant(
+        "misfit-below-any",
+        "85: the shape alone judges a row with Any in it",
+        "typed/tables/row_check.py:checks",
+        "self._sees_all(part.allows)",
+        "True",
+        hunt=_READERS,
+    ),
+    Mutant(
+        "unreadable-attribute-has-default",
+        "85: the default in the class passes for an attribute that it cannot hold",
+        "typed/tables/attributes.py:_withhold",
+        "_watch_reads(self._owner)",
+        "pass",
+        hunt=_READERS,
+    ),
+    Mutant(
+        "caught-refusal-commits",
+        "85: a command goes on without a row that it could not read",
+        "typed/tables/_transaction.pyx:commit",
+        "self.misread is not None",
+        "False",
+        hunt=_READERS,
+    ),
+    Mutant(
+        "assignment-erases-unknown-class",
+        "85: an assignment replaces an object whose fields it cannot keep",
+        "typed/tables/row_check.py:__init__",
+        "= narrowing.marks_of_unknown",
+        "= ()",
+        hunt=_OLDER + "an_assignment_erases_no_field_that_it_cannot_keep",
+    ),
+    Mutant(
+        "unrecorded-class-writes",
+        "85: a class writes rows whose forms the layout lacks",
+        "typed/tables/loading.py:load",
+        "view.recorded != state.recorded",
+        "False",
+        hunt=_OLDER + "a_class_writes_nothing_before_the_layout_has_it",
+    ),
+    Mutant(
+        "check-misses-later-rows",
+        "85: the check of a class ignores the rows that are written meanwhile",
+        "typed/tables/state_check.py:check_rows",
+        "applied.checksum() == checksum",
+        "True",
+        hunt=_OLDER + "the_check_has_pages_and_sees_what_is_written_meanwhile",
+    ),
+    Mutant(
+        "old-caller-erases-field",
+        "85: a caller sends an object back, and resets a field that it lacks",
+        "typed/tables/lacked_fields.py:refuse_reset",
+        "if reset:",
+        "if False:",
+        hunt=_OLDER + "an_old_caller_resets_no_field",
     ),
 )

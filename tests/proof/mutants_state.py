@@ -58,8 +58,8 @@ STATE: Final = (
     Mutant(
         "restore-keeps-attributes",
         "46: a restore keeps an attribute that the checkpoint does not have",
-        "typed/tables/loading.py:_load_attributes",
-        "own.pop(name, None)",
+        "typed/tables/attributes.py:_set",
+        "self._own.pop(name, None)",
         "pass",
         hunt=_WORKS,
     ),

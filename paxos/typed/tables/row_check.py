@@ -132,7 +132,7 @@ class Narrowing:
         names = [*unusual_names(text)]
         for name in names:  # the list grows
             own = self._own.get(name)
-            if own is None or own.is_open or name in abstract or (name in forms and forms[name].base):
+            if own is None or name in abstract or (name in forms and forms[name].base):
                 return False
             found = [subclass for subclass, each in self._own.items() if name in each.traits]
             if own.sort not in (ENUM, FLAGS):

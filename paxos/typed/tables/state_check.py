@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from typing import Final
 
 from paxos.typed.codec.errors import Malformed, MissingResource
@@ -16,6 +16,7 @@ from paxos.typed.tables.binding import row_shapes
 from paxos.typed.tables.changes import Changes
 from paxos.typed.tables.declared import key_hint, key_type
 from paxos.typed.tables.enum_keys import KeyEnum, keeps_keys, with_enums
+from paxos.typed.tables.row_check import RowCheck
 from paxos.typed.tables.stored import NO_STATE, Stored, StoredState
 from paxos.typed.tables.view import view_of
 
@@ -61,7 +62,7 @@ class StateCheck:
     def _table(self, name: str, table: Stored, checked: Rows) -> Iterator[None]:
         check, own_keys = self._view.checks.get(name), key_type(key_hint(rules_of(self._owner).hints[name]))
         lacks_members = not keeps_keys(table.key_type, own_keys)
-        if check is None and not lacks_members:
+        if not lacks_members and (check is None or not (yield from _has_marks(check, table.rows))):
             return
         count, example, size = 0, "", 0
         for key, data in table.rows.changes_since(checked):
@@ -87,6 +88,15 @@ class StateCheck:
         advice = Changes(self._view.names, self._owner).renames()
         way_out = "Correct or delete the data with a command first, or let the class allow them"
         return TypeError(". ".join([why, *advice, way_out]))
+
+
+def _has_marks(check: RowCheck, rows: Rows) -> Generator[None, None, bool]:
+    """Whether any row may need the check. A search of whole blocks is much faster than a loop over their rows."""
+    for blocks in rows.shares():
+        if check.may_misfit(b"".join(blocks)):
+            return True
+        yield
+    return False
 
 
 def _is_key(keys: object, data: bytes) -> bool:

@@ -16,11 +16,16 @@ from hypothesis import strategies as st
 
 import paxos
 from drawn_values import module_of, rounds
+from lone_leader import record_class
 from paxos.machine.context import Context
 from paxos.testing import SimCluster
-from paxos.typed.releases.schema import check_release, differences, schema_of
-from paxos.typed.replicated import applied_state, join_node, serve_with, serving, state_in
+from paxos.typed.releases.schema import Schema
+from paxos.typed.replicated import applied_state, join_node
+from paxos.typed.tables.changes import Changes
+from paxos.typed.tables.names import names_of
+from paxos.typed.tables.state_check import check_rows
 from paxos.typed.tentative import Tentative
+from tests.support.releases import roll
 
 #: The values of each plain type. The first two may be defaults.
 VALUES: dict[str, list[object]] = {
@@ -164,7 +169,7 @@ class Code:
 
     def __post_init__(self) -> None:
         self.shop = self.module.Shop
-        self.schema = schema_of(state_in(self.shop()))
+        self.checksum = Schema({0: self.shop}).checksum
 
     def values(self, entries: dict[str, Entry], dice: Random) -> dict[str, Any]:
         """Draws values for some parameters or fields. Some of those with a default are left out."""
@@ -205,7 +210,8 @@ def by_the_rules(old: Plan, new: Plan) -> Code:
 
 def refusal(old: Code, new: Code) -> str:
     try:
-        check_release(old.schema, state_in(new.shop()))
+        Changes(names_of(old.shop), new.shop).check_types()
+        Changes(names_of(old.shop), new.shop).check_release()
     except TypeError as error:
         return str(error)
     return ""
@@ -232,59 +238,80 @@ def without(names: Collection[str], value: Any) -> Any:
 
 
 class Nodes:
-    """Three state machines that lead in turn, without a cluster."""
+    """Three state machines that lead in turn, each with its own class, without a cluster."""
 
     def __init__(self, code: Code, dice: Random) -> None:
-        self.dice, self.in_force, self.frozen = dice, code.plan, code.shop
-        self.machines, self.kinds = [code.shop() for _ in range(3)], [code.shop] * 3
+        self.dice, self.codes = dice, [code] * 3
+        self.machines = [code.shop() for _ in range(3)]
         self.log: list[bytes] = []
         self.outcomes: list[bytes] = []
         self.snapshots: list[tuple[int, bytes]] = []
         for machine in self.machines:
             join_node(machine)
-        self.commit()
+        self.commit(0)
 
-    def commit(self, *calls: bytes) -> None:
-        index = self.dice.randrange(3)
-        tentative = Tentative(self.machines[index], self.kinds[index], Context(), pytest.fail)
+    def commit(self, leader: int, *calls: bytes) -> None:
+        tentative = Tentative(self.machines[leader], self.codes[leader].shop, Context(), pytest.fail)
         self.outcomes += tentative.run(calls)
-        self.log.append(tentative.take())
-        for machine, kind in zip(self.machines, self.kinds, strict=True):
-            applied_state(machine).apply_changes(self.log[-1], print)
-            serve_with(machine, kind)
-        self.machines[index].snapshot(stream := io.BytesIO())()
+        self.apply(tentative.take())
+        self.machines[leader].snapshot(stream := io.BytesIO())()
         self.snapshots.append((len(self.log), stream.getvalue()))
 
-    def restart(self, index: int, code: Code, *, frozen: bool = True) -> None:
-        """The node starts from any checkpoint of any node, and applies the rest of the log."""
+    def apply(self, changes: bytes) -> None:
+        self.log.append(changes)
+        for machine in self.machines:
+            applied_state(machine).apply_changes(changes, print)
+            if not applied_state(machine).is_shown:
+                applied_state(machine).show_in(machine)
+
+    def restart(self, index: int, code: Code) -> None:
+        """The node starts from any checkpoint of any node, applies the rest of the log, and records its class."""
         start, snapshot = self.dice.choice(self.snapshots)
         join_node(machine := code.shop())
-        self.machines[index], self.kinds[index] = machine, self.frozen if frozen else code.shop
         machine.restore(io.BytesIO(snapshot))
         for changes in self.log[start:]:
             applied_state(machine).apply_changes(changes, print)
-        serve_with(machine, self.kinds[index])
-
-    def upgrade(self, code: Code) -> None:
-        self.in_force, self.frozen, self.kinds = code.plan, code.shop, [code.shop] * 3
-        self.commit()
+        self.apply(record_class(machine, code.shop))
+        self.machines[index], self.codes[index] = machine, code
+        applied_state(machine).show_in(machine)
 
     def work(self, *callers: Code) -> None:
         for code in callers * 3:
             call, entries, given = code.call(self.dice)
-            before = plain(serving(self.machines[0]))
-            self.commit(call.data)
-            state, *others = (plain(serving(machine)) for machine in self.machines)
-            assert others == [state, state]
-            assert len({serving(machine).digest() for machine in self.machines}) == 1
+            index = self.dice.randrange(3)
+            leader, own = self.machines[index], self.codes[index]
+            before = leader.digest()
+            self.commit(index, call.data)
+            assert_equal(self.machines, *callers)
             if self.outcomes[-1].startswith(b"\xc1r"):
-                assert code.plan is not self.in_force
-                assert state == before
+                assert code is not own
+                assert leader.digest() == before
             else:
-                retired = self.in_force.retired.get("fields", ())
-                assert_arrived(without(retired, plain(given)), state["log"][-1], entries, code.plan)
-                if code.plan is self.in_force:
-                    assert plain(call.method.result(self.outcomes[-1])) == state["orders"][-1]
+                retired, last = own.plan.retired.get("fields", ()), len(leader.log) - 1
+                assert_arrived(without(retired, plain(given)), plain(leader.log[last]), entries, code.plan)
+                if code is own:
+                    assert plain(call.method.result(self.outcomes[-1])) == plain(leader.orders[last])
+
+
+def assert_equal(machines: list[Any], old: Code, new: Code) -> None:
+    """All nodes have the same bytes. Each shows the same values under the common names, unless its check refuses them."""
+    assert len({machine.digest() for machine in machines}) == 1
+    others, states = {*old.plan.fields, *old.plan.attributes} ^ {*new.plan.fields, *new.plan.attributes}, []
+    for machine in machines:
+        if misfit(machine, type(machine)):
+            with pytest.raises(paxos.VersionRefused):
+                plain(machine)
+        else:
+            states.append(without(others, plain(machine)))
+    assert all(each == states[0] for each in states)
+
+
+def misfit(machine: Any, kind: type) -> str:
+    try:
+        list(check_rows(applied_state(machine), kind))
+    except TypeError as error:
+        return str(error)
+    return ""
 
 
 def for_each_change(examples: int, test: Any) -> None:
@@ -303,51 +330,20 @@ def for_each_change(examples: int, test: Any) -> None:
 
 @pytest.mark.proof
 @rounds(30, 300)
-def test_under_one_version_a_change_is_refused_or_harmless(examples: int) -> None:
+def test_nodes_of_two_releases_stay_equal(examples: int) -> None:
     def test(old_plan: Plan, new_plan: Plan, name: str, dice: Random) -> None:
         old, new = one_version(old_plan), one_version(new_plan)
-        stored, own = (code.schema for code in (old, new))
-        if found := differences(stored, own):
-            assert name in " ".join(found)
-            assert name in " ".join(differences(own, stored))
-            return
-        assert plain(old.shop()) == plain(new.shop())
-        nodes = Nodes(old, dice)
-        for index, code in ((0, new), (1, new), (0, old)):
-            nodes.work(old, new)
-            nodes.restart(index, code, frozen=False)
-        nodes.work(old, new)
-        assert all(outcome[:1] != b"\xc1" for outcome in nodes.outcomes), "a call was refused"
-
-    for_each_change(examples, test)
-
-
-@pytest.mark.proof
-@rounds(30, 150)
-def test_with_a_new_version_all_nodes_stay_equal(examples: int) -> None:
-    def test(old_plan: Plan, new_plan: Plan, name: str, dice: Random) -> None:
-        old, new = one_version(old_plan), one_version(new_plan)
-        if why := refusal(old, new):
+        (nodes := Nodes(old, dice)).work(old, old)
+        if why := refusal(old, new) or misfit(nodes.machines[0], new.shop):
             assert name in why
             new = by_the_rules(old_plan, new_plan)
-        nodes = Nodes(old, dice)
-        for index, code in ((0, new), (0, old), (1, new), (2, new), (0, new)):
-            nodes.work(old, new)
+        for index, code in ((0, new), (0, old), (1, new), (2, new), (0, new), (1, old)):
             nodes.restart(index, code)
-        before = plain(serving(nodes.machines[0]))
-        try:
-            Tentative(nodes.machines[0], new.shop, Context(), print)
-        except TypeError as error:  # some stored values do not fit
-            if name not in str(error):
-                raise
-            new = by_the_rules(old_plan, new_plan)
-        nodes.upgrade(new)
-        others = {*old.plan.fields, *old.plan.attributes} ^ {*new.plan.fields, *new.plan.attributes}
-        assert without(others, plain(serving(nodes.machines[0]))) == without(others, before)
-        for index in range(2):
+            assert_equal(nodes.machines, old, new)
             nodes.work(old, new)
-            nodes.restart(index, new)
-        nodes.work(new)
+        if old.checksum == new.checksum:
+            assert plain(old.shop()) == plain(new.shop())
+            assert all(outcome[:1] != b"\xc1" for outcome in nodes.outcomes), "a call was refused"
 
     for_each_change(examples, test)
 
@@ -369,8 +365,7 @@ def test_in_a_simulated_cluster(examples: int) -> None:
                     if code is surely or not isinstance(error.__cause__, paxos.VersionRefused):
                         raise
             await world.settle()
-            state, *others = (plain(serving(world.machine(node))) for node in (1, 2, 3))
-            assert others == [state, state]
+            assert_equal([world.machine(node) for node in (1, 2, 3)], old, new)
             await world.node(dice.randint(1, 3)).admin.checkpoint()
 
         async def story() -> None:
@@ -378,17 +373,11 @@ def test_in_a_simulated_cluster(examples: int) -> None:
             if refusal(old, careless):
                 with pytest.raises(paxos.SchemaDiffers, match=name):
                     await world.deploy(1, careless.shop)
-            else:
-                await world.deploy(1, careless.shop)
-                await work(old, careless, surely=old)
-            for node in (1, 2, 3):
-                await world.deploy(node, new.shop)
-                await work(old, new, surely=old)
-            # These modules have no files, so only their declarations make a new version. A new order of attributes does not.
-            assert await world.node(1).admin.upgrade() == 1 + bool(differences(old.schema, new.schema))
-            await work(old, new, surely=new)
-            await world.deploy(dice.randint(1, 3))
-            await work(old, new, surely=new)
+            for node in (1, 2, 3, dice.randint(1, 3)):
+                await roll(world, new.shop, nodes=[node])
+                await work(old, new, surely=new)
+            await roll(world, old.shop)
+            await work(old, new, surely=old)
 
         with SimCluster(old.shop, seed=dice.randrange(1000)) as world:
             world.cluster.may_raise += (paxos.SchemaDiffers,)

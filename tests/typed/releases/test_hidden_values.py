@@ -7,8 +7,11 @@ from typing import Any
 
 import pytest
 
+import paxos
 from lone_leader import LoneLeader
+from paxos.typed.replicated import applied_state
 from paxos.typed.tables._transaction import TRANSACTIONS
+from paxos.typed.tables.state_check import check_rows
 from tests.support.two_releases import FROZEN, MUTABLE, machine_text, moved, releases, run, upgraded
 
 CLASSES = """
@@ -64,7 +67,9 @@ def test_a_row_keeps_its_hidden_values(
 ) -> None:
     body = "t: paxos.Table[int, Order]\n    @paxos.query\n    def look(self) -> int: return self.t[0].total"
     if loses and not retired:
-        with pytest.raises(TypeError, match=r'M\.t\[0\] would lose a value of Line\.note.*retired\("note"\)'):
+        with pytest.raises(
+            paxos.VersionRefused, match=r'M\.t\[0\] would lose a value of Line\.note.*retired\("note"\)'
+        ):
             there_and_back(CLASSES.format(retired=retired), body, FIRST, code, room=room)
         return
     machine = there_and_back(CLASSES.format(retired=retired), body, FIRST, code, room=room)
@@ -146,7 +151,9 @@ def test_a_rollback_needs_a_default_for_the_rows_without_the_field(style: str) -
     (root := first()).run("self.t[0] = Order(a=1, b=2)")
     (root := upgraded(root, third)).run("self.t[1] = Order(a=3)")
     with pytest.raises(TypeError, match=r"1 of 2 rows .*M\.t\[1\].*b is missing"):
-        moved(root, first)
+        upgraded(root, first)
+    with pytest.raises(paxos.VersionRefused, match=r"M\.t\[1\].*b is missing"):
+        moved(root, first).t[1]
     for kind in second, releases(machine_text(f"{style}\n    a: int; b: int = 19", body))[0]:
         root = moved(root, kind)
         assert [each.b for each in root.t.values()] == [2, 9]
@@ -198,7 +205,9 @@ def test_an_object_that_its_reader_completes_is_not_changed(code: str) -> None:
 def test_a_rollback_needs_a_value_for_each_attribute() -> None:
     old, new = releases(machine_text("", "«a: int\n    def __init__(self): self.a = 1→»"))
     with pytest.raises(TypeError, match=r"no value for M\.a"):
-        moved(new(), old)
+        list(check_rows(applied_state(new()), old))
+    with pytest.raises(paxos.VersionRefused, match=r"no value for M\.a"):
+        moved(new(), old).run("self.a")
 
 
 def test_keys_keep_their_hidden_values() -> None:

@@ -1,4 +1,4 @@
-"""A caller with old code ignores a new field, unless its own command could erase that field."""
+"""A caller with old code ignores a new field (rule 85). test_older_classes.py shows that it cannot erase the field."""
 
 from __future__ import annotations
 
@@ -137,14 +137,17 @@ def test_a_renamed_field_does_not_become_its_default(style: str) -> None:
         {"base": "recipes.Queue[Order]"},
     ],
 )
-def test_no_field_is_lost_in_a_class_that_a_caller_can_send_back(parts: dict[str, str]) -> None:
+def test_an_old_caller_also_reads_a_class_that_it_can_send_back(parts: dict[str, str]) -> None:
     old, new = releases(**parts)
-    with pytest.raises(paxos.Applied, match="net"):
-        answer(new, old.Shop.place())
-    with pytest.raises(paxos.VersionRefused, match="net"):
-        answer(new, old.Shop.find())
-    with pytest.raises(paxos.VersionRefused, match="net"):
-        event(new, old)
+    assert answer(new, old.Shop.place()) == old.Sheet([old.ORDER] * 2)
+    assert answer(new, old.Shop.find()) == event(new, old) == old.ORDER
+
+
+@pytest.mark.parametrize("style", STYLES[:-1])
+def test_a_class_of_rows_may_gain_one_field_and_lose_another(style: str) -> None:
+    body = "orders: paxos.Table[int, Order]"
+    old = code(style=style, body=body, field="note: str = ''")
+    assert answer(releases(style=style, body=body)[1], old.Shop.find()) == old.ORDER
 
 
 def test_a_typed_dict_keeps_a_new_key() -> None:

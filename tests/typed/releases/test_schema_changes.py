@@ -193,7 +193,7 @@ def test_a_unique_index_counts_its_duplicates() -> None:
     machine, new = pair(
         "@dataclass\nclass A: x: str | None", body, "self.t.update(enumerate(map(A, [*'abbccc', None, None])))"
     )
-    with pytest.raises(TypeError, match=r"5 of 8 rows of M\.t have a duplicate\. .*M\.t\[1\] and M\.t\[2\]"):
+    with pytest.raises(TypeError, match=r"5 of 8 rows of t .*t\[1\] and t\[2\]"):
         upgraded(machine, new)
 
 

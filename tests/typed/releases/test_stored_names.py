@@ -63,7 +63,7 @@ def test_a_rename_reads_no_row_and_changes_no_checksum(style: str) -> None:
 
 
 @pytest.mark.parametrize(("old", "new"), [*((each, each) for each in [*MUTABLE, FROZEN[-1]]), *pairwise(MUTABLE)])
-def test_both_callers_work_before_and_after_the_upgrade(old: str, new: str) -> None:
+def test_both_callers_work_with_both_releases(old: str, new: str) -> None:
     callers, count = renamed(old, new), 1
 
     async def call_all() -> None:
@@ -87,7 +87,7 @@ def test_both_callers_work_before_and_after_the_upgrade(old: str, new: str) -> N
         await call_all()
         await (await cluster.deploy(1, callers[1]["M"])).wait_ready(timeout=30)
         await call_all()
-        await cluster.node(1).admin.upgrade(timeout=30)
+        await (await cluster.deploy(1, callers[0]["M"])).wait_ready(timeout=30)
         await call_all()
 
     with SimCluster(callers[0]["M"], nodes=1) as cluster:

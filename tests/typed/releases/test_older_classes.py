@@ -1,0 +1,255 @@
+"""Two classes hold one state at the same time. Neither they nor their callers misread or erase a value (rule 85)."""
+
+from __future__ import annotations
+
+import itertools
+from typing import Any
+
+import pytest
+
+import paxos
+from lone_leader import record_class
+from paxos.machine.context import Context
+from paxos.testing import SimCluster
+from paxos.typed.replicated import applied_state, join_node
+from paxos.typed.tables._transaction import TRANSACTIONS
+from paxos.typed.tables.loading import extended_layout
+from paxos.typed.tables.state_check import check_rows
+from paxos.typed.tentative import Tentative
+from tests.support.releases import roll
+from tests.support.two_releases import FROZEN, MUTABLE, modules
+
+OLD, NEW = 0, 1
+SOURCE = """
+class C(enum.Enum): X = 1«→; Y = 2»
+{classes}
+class M(paxos.Replicated):
+    {body}
+    @paxos.command(raises=KeyError)
+    def do(self, code: str, given: Any = None, member: C | None = None) -> None:
+        exec(code, globals() | locals())
+    @paxos.query
+    def ask(self, code: str) -> str:
+        return repr(eval(code, globals() | locals()))
+def swallow(read):
+    try: read()
+    except Exception: pass
+"""
+
+
+class Both:
+    """A node of each release, without a cluster. The one that gets a command leads."""
+
+    def __init__(self, classes: str, body: str, room: int = 1 << 20) -> None:
+        self.code, self.room = modules(SOURCE.format(classes=classes, body=body)), room
+        self.kinds = [each["M"] for each in self.code]
+        self.roots = [kind() for kind in self.kinds]
+        for root in self.roots:
+            join_node(root)
+        self.applied = applied_state(self.roots[NEW])
+        self.commit(self.lead(OLD))
+        for root in self.roots:
+            record_class(root, self.kinds[NEW])
+            applied_state(root).show_in(root)
+
+    def lead(self, side: int) -> Tentative:
+        leader = Tentative(self.roots[side], self.kinds[side], Context(), pytest.fail, checksum="first")
+        TRANSACTIONS[id(leader.machine)].least_room = self.room
+        return leader
+
+    def commit(self, leader: Tentative) -> None:
+        changes = leader.take()
+        for root in self.roots:
+            applied_state(root).apply_changes(changes, print)
+        assert self.applied.checksum() == leader.checksum()
+
+    def call(self, code: str, given: str = "None", caller: int = OLD) -> Any:
+        return self.kinds[caller].do(code, eval(given, self.code[caller]))
+
+    def do(self, side: int, *arguments: Any) -> None:
+        leader, call = self.lead(side), self.call(*arguments)
+        assert leader.take() == b"", "a new leader changes nothing"
+        (outcome,) = leader.run([call.data])
+        self.commit(leader)
+        call.method.result(outcome)
+
+    def refuses(self, why: str, side: int, *arguments: Any) -> None:
+        before = self.applied.checksum()
+        with pytest.raises(paxos.VersionRefused, match=why):
+            self.do(side, *arguments)
+        assert self.applied.checksum() == before
+
+    def ask(self, side: int, code: str) -> str:
+        query = self.kinds[side].ask(code)
+        return str(query.method.result(self.roots[side].read(query.data)))
+
+
+VALUE = "@dataclass(frozen=True)\nclass "
+
+
+@pytest.mark.parametrize("place", ["self.t[0]", "self.anything[0]", "self.a"])
+@pytest.mark.parametrize(
+    ("classes", "hint", "common", "newer", "why"),
+    [
+        ("", "C", "C.X", "C.Y", "needs C.Y"),
+        ("", "tuple[C, ...]", "(C.X,)", "(C.X, C.Y)", "needs C.Y"),
+        ("class F(enum.Flag): X = 1«→; Y = 2»", "F", "F.X", "F.X | F.Y", "needs F.3"),
+        ("class F(enum.IntEnum): X = 1«→; Y = 2»", "int | F", "1", "F.Y", "needs F.Y"),
+        (f"{VALUE}A: x: int«→ | None»", "A", "A(1)", "A(None)", "x is None"),
+        (f"{VALUE}A: x: Any", "A", "A(1)", "A(C.Y)", "needs C.Y"),
+        (f"{VALUE}A: ...\n{VALUE}B(A): x: Any", "A", "A()", "B(C.Y)", "needs C.Y"),
+        (f"{VALUE}A: «x: int→...»", "A", "None", "A()", "x is missing"),
+        ("class A(NamedTuple): n: int«; x: int→»", "A", "None", "A(1)", "x is missing"),
+        (f"{VALUE}A: ...\n«→{VALUE}B(A): ...»", "A", "A()", "B()", "needs B"),
+        ("«→class S(str): __slots__ = ()»", "str«→ | S»", "'a'", "S('a')", "needs S"),
+    ],
+)
+def test_a_value_that_a_class_cannot_hold_refuses_only_its_readers(
+    place: str, classes: str, hint: str, common: str, newer: str, why: str
+) -> None:
+    both = Both(
+        classes, f"t: paxos.Table[int, {hint} | None]; anything: paxos.Table[int, Any]; a: {hint} | None = None"
+    )
+    both.do(NEW, f"{place} = {newer}")
+    both.do(OLD, f"self.t[1] = {common}")
+    assert both.ask(OLD, f"self.t[1] == {common}") == both.ask(NEW, f"{place} == {newer}") == "True"
+    for read in place, f"swallow(lambda: {place})", f"swallow(lambda: {place}) or self.t[99]":
+        both.refuses(why, OLD, f"self.t[2] = None; {read}")
+        with pytest.raises(paxos.VersionRefused, match=why):
+            both.ask(OLD, read)
+    both.do(OLD, f"{place} = None; {place}")
+    assert both.ask(OLD, place) == "None"
+
+
+def test_a_refusal_ends_a_timer_and_spares_the_next_call() -> None:
+    (both := Both("", "t: paxos.Table[int, C]")).do(NEW, "self.t[0] = C.Y")
+    leader = both.lead(OLD)
+
+    def timer() -> None:
+        both.code[OLD]["swallow"](lambda: leader.machine.t[0])
+
+    with pytest.raises(paxos.VersionRefused):
+        leader.wake("wake", timer)
+    with pytest.raises(paxos.VersionRefused):
+        leader.ask(timer)
+    call = both.call("self.t[0] = C.X")
+    assert call.method.result(*leader.run([call.data])) is None
+
+
+def test_a_key_with_an_unknown_member_refuses_only_its_readers() -> None:
+    both = Both(f"{VALUE}A: c: C", "t: paxos.Table[C, A]; by_c = paxos.Index('t', 'c')")
+    both.do(NEW, "self.t[C.X] = self.t[C.Y] = A(C.X)")
+    for read in "self.t", "self.t.items()", "self.by_c":
+        both.refuses("no member 'Y'", OLD, f"list({read})")
+    assert both.ask(OLD, "len(list(self.t.values())), C.X in self.t") == "(2, True)"
+    with pytest.raises(TypeError, match=r"M\.t\['C\.Y'\] has a key"):
+        list(check_rows(both.applied, both.kinds[OLD]))
+
+
+@pytest.mark.parametrize(
+    ("classes", "newer", "own"),
+    [
+        ("@dataclass\nclass A: ...\n«→@dataclass\nclass B(A): x: int»", "B(1)", "A()"),
+        ("class A(TypedDict): x: int«→; y: NotRequired[int]»", "A(x=1, y=2)", "A(x=2)"),
+        ("@dataclass\nclass A: c: C; more: A | None«→; y: int = 0»", "A(C.Y, A(C.X, None, 1))", "A(C.X, None)"),
+    ],
+)
+def test_an_assignment_erases_no_field_that_it_cannot_keep(classes: str, newer: str, own: str) -> None:
+    (both := Both(classes, "t: paxos.Table[int, A]")).do(NEW, f"self.t[0] = {newer}")
+    both.refuses(r"M\.t\[0\].* the release that wrote", OLD, f"self.t[0] = {own}")
+    both.do(OLD, f"del self.t[0]; self.t[0] = {own}")
+
+
+@pytest.mark.parametrize("place", ["self.t[0]", "self.a"])
+def test_an_assignment_repairs_a_value_and_keeps_its_other_fields(place: str) -> None:
+    body = "t: paxos.Table[int, A]; by_c = paxos.Index('t', 'c'); a: A | None = None; n: int = 0"
+    (both := Both(f"{VALUE}A: c: C«→; y: int = 0»", body)).do(NEW, f"{place} = A(C.Y, 5)")
+    leader = both.lead(OLD)
+    leader.run([both.call("self.n = 1").data, both.call(f"{place} = A(C.X)").data])
+    both.commit(leader)
+    assert both.ask(NEW, f"{place} == A(C.X, 5), len(self.by_c) == len(self.t)") == "(True, True)"
+
+
+def test_the_newer_class_does_not_misread_either() -> None:
+    both = Both("", "t: paxos.Table[int, int« | None→»]")
+    both.do(OLD, "self.t[0] = None")
+    both.refuses("is None, but must be int", NEW, "self.t[0]")
+
+
+def test_both_classes_see_the_same_attributes() -> None:
+    both = Both("", "fee: int = «1→2»«→; tax: int = 7»")
+    for side, code, fee in (NEW, "assert self.fee == 1", "1"), (NEW, "del self.fee", "2"), (OLD, "del self.fee", "1"):
+        both.do(side, code)
+        assert both.ask(OLD, "self.fee") == both.ask(NEW, "self.fee") == fee
+    assert both.ask(NEW, "self.tax") == "7"
+    for kind, checksum in zip(both.kinds, ("first", ""), strict=True):
+        assert extended_layout(both.applied.pinned(), kind, checksum) is None
+
+
+def test_a_class_writes_nothing_before_the_layout_has_it() -> None:
+    both, other = Both("", "a: int = 0"), Both("", "b: int = 0")
+    with pytest.raises(TypeError, match="has not recorded"):
+        Tentative(both.roots[OLD], other.kinds[OLD], Context(), print)
+
+
+def test_the_check_has_pages_and_sees_what_is_written_meanwhile() -> None:
+    both = Both("", "t: paxos.Table[int, int« | None→»]")
+    both.do(OLD, "self.t.update(dict.fromkeys(range(3000), 1))")
+    assert len([*check_rows(both.applied, both.kinds[OLD])]) <= 1
+    pages = check_rows(both.applied, both.kinds[NEW])
+    assert len([*itertools.islice(pages, 3)]) == 3
+    both.do(OLD, "self.t[0] = None; del self.t[1]")
+    with pytest.raises(TypeError, match=r"1 of 2,999 rows .*M\.t\[0\] is None"):
+        list(pages)
+
+
+# -- old callers
+
+ORDER = "{}\n    total: int«→; net: int = 0»"
+
+
+@pytest.mark.parametrize("room", [-1, 1 << 20], ids=["released", "held"])
+@pytest.mark.parametrize("style", MUTABLE)
+def test_an_old_caller_resets_no_field(style: str, room: int) -> None:
+    both, given = Both(ORDER.format(style), "t: paxos.Table[int, Order]", room), "Order(total=2)"
+    both.do(NEW, "self.t[0] = Order(total=1, net=4); self.t[1] = Order(total=1)")
+    for before in "pass", "del self.t[0]", "self.t.clear()":
+        code = f"{before}; self.t[0] = copy.copy(given); self.t.get(1)"
+        both.refuses(r"M\.t\[0\] would lose a value of Order\.net", NEW, code, given)
+    for code in "self.t[1] = given", "self.t[2] = given", "given.net = 5; self.t[0] = given":
+        both.do(NEW, code, given)
+    both.do(OLD, "self.t[0] = given", given)
+    assert both.ask(NEW, "self.t[0].net") == "5"
+    leader = both.lead(NEW)  # a new caller may reset it, also right after an old one
+    leader.run([both.call("", given).data, both.call("self.t[0] = given", given, NEW).data])
+    both.commit(leader)
+    assert both.ask(NEW, "self.t[0].net") == "0"
+
+
+@pytest.mark.parametrize("place", ["self.t[0]", "self.a"])
+def test_an_old_caller_may_add_and_remove_objects(place: str) -> None:
+    both = Both(ORDER.format(FROZEN[0]), "t: paxos.Table[int, tuple[Order, ...]]; a: tuple[Order, ...] = ()")
+    both.do(NEW, f"{place} = Order(1), Order(2, 4)")
+    both.refuses("Order.net", NEW, f"{place} = (given,)", "Order(2)")
+    both.do(NEW, f"{place} = given, *{place}", "Order(3)")
+    both.do(NEW, f"{place} = {place}[:2]", "Order(2)")
+
+
+def test_an_old_client_of_a_dict_reads_a_newer_value_and_does_not_erase_it() -> None:
+    old, new = modules(ORDER.format(MUTABLE[0]) + "\nclass M(Dict[Order]): ...")
+
+    async def story() -> None:
+        client = await cluster.connect()
+        await client.execute(old["M"].set("a", old["Order"](1)))
+        await roll(cluster, new["M"], nodes=[1, 2])
+        await cluster.node(1).execute(new["M"].set("a", new["Order"](1, 4)))
+        for caller in client, cluster.node(3):
+            order = await caller.read(old["M"].get("a"))
+            assert order == old["Order"](1)
+            with pytest.raises(paxos.VersionRefused, match=r"Order\.net"):
+                await caller.execute(old["M"].set("a", order))
+        assert (await cluster.node(1).read(new["M"].get("a"))).net == 4
+        await client.close()
+
+    with SimCluster(old["M"], seed=1) as cluster:
+        cluster.run(story())
