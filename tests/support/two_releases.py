@@ -10,7 +10,7 @@ import types
 from typing import Any
 
 from lone_leader import LoneLeader
-from paxos.typed.replicated import _empty_object, applied_state, join_node
+from paxos.typed.replicated import applied_state, join_node
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.applied import AppliedState
 from paxos.typed.tables.changes import Changes
@@ -77,7 +77,7 @@ def releases(text: str) -> list[Any]:
 
 def moved(machine: Any, kind: Any) -> Any:
     """Returns a new object of ``kind`` with the state of ``machine``. The state passes a node that lacks its code."""
-    root, new = _empty_object(kind), _empty_object(kind)
+    root, new = kind.__new__(kind), kind.__new__(kind)
     machine.snapshot(before := io.BytesIO())
     join_node(root)
     root.restore(io.BytesIO(before.getvalue()))
