@@ -46,7 +46,7 @@ def newest_checkpoint(sim: SimCluster, node: int, name: str) -> Iterator[GroupSo
     with ExitStack() as stack:
         source = _Copy(name, silent, stack)
         source.take(manifest, [(*place, group.checkpoints.store.piece(manifest, *place)) for place in places])
-        source.row, source.schemas = groups.table.find(name), groups.first.agreed.versions.schemas
+        source.row, source.classes = groups.table.find(name), groups.first.agreed.versions.classes
         source.first = source.end = manifest.instance
         yield source
 

@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 import paxos
-from banks import Bank, FeeBank
 from commands import shows
+from failing import Sum
 from marks import nightly
 from nodes import DEADLINE, Cluster, book, story, until
 from paxos.cli import main
@@ -295,17 +295,27 @@ async def test_a_repeated_skip_for_the_first_group_leaves_other_groups_alone(sit
         assert "shop" not in site.skipped()
 
 
+class FeeSum(Sum):
+    """In version 2, each value but 0 costs 1."""
+
+    versions = (1, 2)
+
+    def apply(self, instance: int, value: bytes) -> int:
+        self.total -= self.paxos.version == 2 and value != b"0"
+        return super().apply(instance, value)
+
+
 @story
 async def test_upgrade_raises_one_kind_or_all_kinds(site: Site) -> None:
     kinds = {"a": "bank", "b": "bank", "c": "shop"}
-    async with site.running(machine=Bank, bank=Bank, shop=Bank, idle=Bank):
+    async with site.running(machine=Sum, bank=Sum, shop=Sum, idle=Sum):
         for name, kind in kinds.items():
             await site.group(name, kind)
-    async with site.running(machine=FeeBank, bank=FeeBank, shop=FeeBank, idle=Bank) as node:
+    async with site.running(machine=FeeSum, bank=FeeSum, shop=FeeSum, idle=Sum) as node:
 
         async def fees() -> list[int]:
             groups = [node, *map(node.group, kinds)]
-            return [10 + await one.execute(Bank.deposit(0)) - await one.execute(Bank.deposit(10)) for one in groups]
+            return [10 + await one.execute(b"0") - await one.execute(b"10") for one in groups]
 
         same, follow = "\nthe cluster: format ~, as before", "\nAll groups of a kind follow its version, ..."
         said = await site.paxos("admin", "upgrade", "--group", "a")
@@ -325,12 +335,12 @@ async def test_upgrade_raises_one_kind_or_all_kinds(site: Site) -> None:
 @pytest.mark.proof
 @story
 async def test_upgrade_says_what_it_has_raised_while_a_node_holds_another_kind_back(site: Site) -> None:
-    async with site.running(2, bank=Bank, shop=Bank) as node:
+    async with site.running(2, bank=Sum, shop=Sum) as node:
         await node.create_group("far", kind="bank", voters=[2], timeout=DEADLINE)
         await site.group("near", "shop")
-    async with site.running(2, bank=FeeBank, shop=FeeBank) as node:
+    async with site.running(2, bank=FeeSum, shop=FeeSum) as node:
         await site.cluster.stop(2)
-        await site.cluster.start(2, kinds={"bank": FeeBank, "shop": Bank})
+        await site.cluster.start(2, kinds={"bank": FeeSum, "shop": Sum})
         await site.cluster.nodes[2].create_group("last", kind="shop", timeout=DEADLINE)  # node 2 has reported its code
         said = await site.paxos("admin", "upgrade", status=1)
         assert "the nodes [2] hold the newest version back for kind 'shop'" in said
