@@ -273,7 +273,7 @@ class Options:
     priority: int = _number(1, Bounds(0, 1000))
     """Nodes with a higher priority are preferred as the leader. If a node with a higher priority stays caught up for
     some time, the leader hands over to it. This time is four times ``election_timeout`` at first, and longer after
-    repeated hand-overs. 0: this node votes, but never becomes the leader."""
+    repeated hand-overs. 0: this node votes, but never becomes the leader. A newer typed class counts before the priority."""
     zone: str | None = None
     """The name that this node shares with the nodes that may fail together with it, such as a rack or a data centre. The cluster
     puts the voters of a group into different zones. Default: the host of its address in ``cluster``. See docs/how-to/grow.md."""

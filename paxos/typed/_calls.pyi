@@ -105,7 +105,7 @@ class Answerer:
         refused: Callable[[Any, Malformed], Exception],
         transaction: TableTransaction,
     ) -> None: ...
-    def answer(self, root: object, machine: object, queries: Iterable[object]) -> list[object]:
+    def answer(self, machine: object, queries: Iterable[object]) -> list[object]:
         """Returns a copy of the result for each Query, and the encoded outcome for each query in bytes.
 
         ``root`` is the state machine that the node created, and ``machine`` is the object of the code in force.

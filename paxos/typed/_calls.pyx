@@ -334,18 +334,18 @@ cdef class Answerer:
         self.transaction = transaction
         self.calls, self.results, self.encode, self.check, self.refused = calls, results, results.encode_result, check, refused
 
-    def answer(self, root, machine, queries):
+    def answer(self, machine, queries):
         cdef list answers = []
         for query in queries:
             if isinstance(query, bytes):        # from another process
-                answers.append(self.run(root, machine, query, None))
+                answers.append(self.run(machine, query, None))
                 continue
-            if type(query) is not Query or (<Query>query).method.owner is not type(root):
-                self.check(root, query)
-            answers.append(self.run(root, machine, (<Query?>query).data, (<Query>query).method))
+            if type(query) is not Query or (<Query>query).method.owner is not type(machine):
+                self.check(machine, query)
+            answers.append(self.run(machine, (<Query?>query).data, (<Query>query).method))
         return answers
 
-    cdef run(self, root, machine, bytes call, method):
+    cdef run(self, machine, bytes call, method):
         """Returns the result for a local caller, which passes `method`. For a remote caller, returns the encoded outcome."""
         cdef CallPlan plan
         cdef list values
@@ -353,7 +353,7 @@ cdef class Answerer:
             plan = self.calls.plan_for(call)
             values = self.calls.arguments(plan, call, method is None)       # the encoder has checked a local query
         except Malformed as error:
-            raise self.refused(root, error) from None
+            raise self.refused(machine, error) from None
         cdef object number = <size_t><void *>machine        # same as id(machine)
         self.transaction.begin_query(machine)
         answering[number] = plan.method

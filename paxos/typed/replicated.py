@@ -175,7 +175,7 @@ class Replicated(StateMachine):
         applied = running.applied
         if applied is not None and not applied.is_shown and applied.has_layout:
             return applied.read_batch(queries)
-        return running.answerer.answer(self, self, queries)
+        return running.answerer.answer(self, queries)
 
     def snapshot(self, writer: SnapshotWriter) -> Callable[[], object] | None:
         running = _running_of(self)

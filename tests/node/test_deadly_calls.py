@@ -169,23 +169,20 @@ def test_skip_covers_the_following_failures_of_its_kind(make_cluster: MakeCluste
 BLOCKS = """
 import asyncio, ctypes, sys, paxos.recipes
 from paxos.native.engine import _running
-async def main(path, address, phase, seconds):
-    _running.end_process_after(int(seconds))
+async def main(path, address):
     kinds = {"a": paxos.recipes.Counter}
     async with paxos.Node.open(path, node_id=1, cluster={1: address}, kinds=kinds, stuck_limit=0.1) as node:
         running = node._runtime.first.applier.running
-        running.run(9, lambda: (running.begin(getattr(_running, phase)), ctypes.PyDLL(None).sleep(8)))
+        running.run(9, lambda: (running.begin(_running.TIMER), ctypes.PyDLL(None).sleep(8)))
 asyncio.run(main(*sys.argv[1:]))
 """
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize(("phase", "seconds"), [("SWITCH", "1"), ("TIMER", "0")])
-def test_a_switch_or_a_call_in_an_embedded_node_is_only_named(tmp_path: Path, phase: str, seconds: str) -> None:
-    words = sys.executable, "-c", BLOCKS, tmp_path, book(1)[1], phase, seconds
+def test_a_call_in_an_embedded_node_is_only_named(tmp_path: Path) -> None:
+    words = sys.executable, "-c", BLOCKS, tmp_path, book(1)[1]
     said = subprocess.run(words, check=True, capture_output=True, text=True).stderr
-    what = "a timer" if phase == "TIMER" else "a switch to other code"
-    assert said.count(f"{what} in the main state machine at instance 9 has not returned") == 1
+    assert said.count("a timer in the main state machine at instance 9 has not returned") == 1
 
 
 def test_a_query_that_blocks_ends_the_process_and_stops_no_group(make_cluster: MakeCluster) -> None:

@@ -94,7 +94,8 @@ class Truth:
         require(len(commit.requests) == len(calls), "a commit lacks the receipts of its requests")
         self.paxos.steady, self.time = commit.steady / 1e9, commit.time
         kinds = [change.kind for change in read_changes(commit.changes.get(0, b""))]
-        self._take_timer(kinds.count("timer"))
+        if commit.seen is None or "timer" in kinds or "call" in kinds:  # a leader that is not able does only chores
+            self._take_timer(kinds.count("timer"))
         for call, request, answer in zip(calls, commit.requests, answers, strict=True):
             if ran := [each for each in request.outcomes if isinstance(each, bytes)]:
                 self._take_run(call, ran, commit.steady)

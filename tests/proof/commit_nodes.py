@@ -13,7 +13,9 @@ from typing import Any
 
 import paxos
 from paxos.group.calls.large_values import LargeValueBudget
+from paxos.group.system.extension import class_of
 from paxos.group.system.group_table import GroupTable
+from paxos.group.system.kind_classes import KindClasses, RecordedClass
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import Commit, ValuePart
 from paxos.group.system.skip_list import SkipList
@@ -97,6 +99,26 @@ class Desk(paxos.Replicated):
         return shown(self, [*self.by_time.values()])
 
 
+class SortedDesk(Desk):
+    """A release with another index, through which it reads."""
+
+    by_time_and_text = paxos.Index[Row]("rows", "at", "text")
+    drawers: paxos.Table[int, int]
+
+    @paxos.query
+    def show(self) -> str:
+        return shown(self, [*self.by_time_and_text.values()])
+
+
+class WideDesk(Desk):
+    shelves: paxos.Table[int, int]
+
+
+RELEASES = {"first": Desk, "sorted": SortedDesk, "wide": WideDesk}
+CHECKSUMS = {name: class_of({0: kind()}).checksum for name, kind in RELEASES.items()}
+_CLASSES = KindClasses(classes={each: RecordedClass(number, "") for number, each in enumerate(CHECKSUMS.values(), 1)})
+
+
 def shown(state: Any, by_time: list[Row]) -> str:
     rows = sorted((key, int(row.text), len(row.text)) for key, row in state.rows.items())
     return f"{state.money} {state.last} {state.lease_end} {state.is_jammed} {rows} {[row.at.second for row in by_time]}"
@@ -116,7 +138,7 @@ def saved(machines: Machines) -> bytes:
 def restore(machines: Machines, checkpoint: bytes) -> None:
     machines.system.restore(file := io.BytesIO(checkpoint))
     machines.machines[0].restore(file)
-    machines.agreed.end()
+    machines.system.commits.show()
 
 
 @dataclass(slots=True, eq=False)
@@ -134,11 +156,11 @@ class Node:
 
     applying = suspended = False
     meter = SimpleNamespace(call_begins=int)
-    state = SimpleNamespace(stopped=False, closed=False, needs_checkpoint=False)
+    state = SimpleNamespace(stopped=False, closed=False, needs_checkpoint=False, watch=bool)
 
-    def __init__(self, id_: int, clock: Callable[[], int], proposed: list[Proposal]) -> None:
+    def __init__(self, id_: int, clock: Callable[[], int], proposed: list[Proposal], release: str = "first") -> None:
         self.id, self._clock, self._proposed, self._born = id_, clock, proposed, clock()
-        self.machines = machines_of(Desk())
+        self.release, self.machines = release, machines_of(RELEASES[release]())
         self.applied, self.restores = -1, 0
         #: The round of its ballot while the engine leads, or 0.
         self.round = 0
@@ -152,7 +174,16 @@ class Node:
         self._seqs, self._refused = count(), []
         self.large = SimpleNamespace(budget=LargeValueBudget(0, (), (PART_BYTES, PART_BYTES // 2)))
         self.background, self.lacks_memory = self, False
-        self.committer = Committer(self, self, CommitSender(self, self, id_), self, self, self.unique().encode())
+        # A closed group starts no task. So the story, and not the node, asks for chores.
+        group = SimpleNamespace(
+            engine=self, applier=self, tasks=self, alarms=self, agreed=self.machines.agreed, state=self.state,
+            leadership=self.state, closed=True, id=0,
+        )  # fmt: skip
+        self.committer = Committer(group, CommitSender(self, self, id_), self.unique().encode())
+        self.committer.standing._rows_fit = True  # no release allows less
+        self.committer._has_run_calls = True  # the judge expects each pause of a timer to last
+        self.committer.hear(_CLASSES, None)
+        self.committer.standing.update()
 
     def hear(self) -> None:
         """Gives the events of the engine to Python."""
@@ -196,7 +227,7 @@ class Node:
     def poke(self, *_: object) -> None:
         """The schedule decides when a node runs."""
 
-    set_working = give_requests_to = note_run = poke
+    set_working = give_requests_to = note_run = transfer = poke
 
     # -- the other parts
 

@@ -1,4 +1,4 @@
-"""Explores the commits of a typed group (rules 64 and 86 to 88). ``commit_nodes`` has the nodes, and ``commit_judge`` the checks.
+"""Explores the commits of a typed group (rules 64 and 86 to 89). ``commit_nodes`` has the nodes, and ``commit_judge`` the checks.
 
 Both nodes may lead at once. The log is worse than a real one: it takes proposals in any order, twice, or never. A *story* is a
 list of steps, and each step names a method ``do_...`` of ``World``. A step that finds nothing to do has no effect. ``Stories``
@@ -23,10 +23,23 @@ from paxos.group.tasks.completion import complete
 from paxos.native.engine.engine_events import GivenRequest, RequestEnd
 from paxos.testing import Violation
 from paxos.typed import tentative
+from paxos.typed.tables import chores
 from paxos.typed.tables.applied import AppliedState
+from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.stored import stores_in
 from proof.commit_judge import Call, Truth, is_refusal
-from proof.commit_nodes import PART_BYTES, SECOND, Desk, Node, Proposal, machines_of, restore, saved
+from proof.commit_nodes import (
+    CHECKSUMS,
+    PART_BYTES,
+    RELEASES,
+    SECOND,
+    Desk,
+    Node,
+    Proposal,
+    machines_of,
+    restore,
+    saved,
+)
 from proof.explore_groups import Result, Schedule
 from proof.explore_votes import alternatives, require
 
@@ -59,6 +72,7 @@ class World:
         self.calls: list[Call] = []
         self.requests: list[bytes] = []  # the receipts of the attempts in the network
         self.attempts: dict[bytes, Call] = {}  # by receipt
+        self.chores: dict[Call, bytes] = {}
         self.settled: set[bytes] = set()
         self.proposed: list[Proposal] = []
         self.log: list[Instance] = []
@@ -68,8 +82,7 @@ class World:
         self.nodes = {name: Node(int(name), lambda: self.now, self.proposed) for name in "12"}
         self.commits: list[tuple[r.Commit, bool]] = []
         self.begin_tool()
-        agreed = self.nodes["1"].machines.agreed
-        self.choose([Proposal(r.Bind(0, agreed.code.name, agreed.known[1], agreed.code.schema).encode(), [])])
+        self.choose([Proposal(r.AddClass("", 0, 0, 1, [], (0,), CHECKSUMS["first"], "", "").encode(), [])])
         self.do("apply 1, apply 2, elect 1")
 
     def begin_tool(self) -> None:
@@ -92,6 +105,8 @@ class World:
         runs.append((r.SYSTEM_ID, [r.Stamp(0, self.now, 1, self.now, len(self.log), 0).encode()]))
         truth, keys = self.log[-1].truth.copy() if self.log else Truth(), self.tool.agreed.keys
         keys_before, known = len(keys), len(self.commits)
+        state = self.tool.system.commits.states[0]
+        tables = {*state.present().tables}
         try:
             results = self.tool.apply(len(self.log), runs)
         except ValueError as error:
@@ -107,6 +122,7 @@ class World:
                     truth.take_commit(commit, calls, answers, self.now, self.calls)
                     continue
             require(all(map(has_no_outcome, answers)), "a caller gets an outcome without a valid commit")
+        require(tables <= state.present().tables.keys(), "a layout has lost a table")
         require(len(keys) <= max(keys.limit, keys_before), "the group has too many keys")
         clients = [name for name, *_ in self.tool.system.callers.decided() if name != CALLERS["n"]]
         require(len(clients) <= MOST_CALLERS, "the group has too many callers")
@@ -115,7 +131,7 @@ class World:
     def look_at(self, node: Node) -> None:
         """A node must show the state after its last instance, whatever it has run as a leader."""
         machines = node.machines
-        if machines.agreed.typed.begun:
+        if not machines.system.commits.waits:
             truth = self.log[node.applied].truth
             require(machines.machines[0].read(Desk.show()) == truth.show(), "a read differs from the log")
             require(machines.system.events.end == len(truth.draws), "the events differ from the log")
@@ -203,6 +219,24 @@ class World:
         for call in self.calls:
             call.is_open = False
 
+    # -- chores. They are computed from what node 1 has applied, and that node keeps the first release
+
+    def chore(self, layout: bytes | None) -> None:
+        machines = self.nodes["1"].machines
+        seen = machines.agreed.classes_seen
+        chore = r.Chore() if layout is None else r.Chore(machines.system.commits.view.basis(seen), {0: layout}, seen)
+        self.do_ask()
+        self.chores[self.calls[-1]] = chore.encode()
+
+    def do_enter(self, release: str) -> None:
+        """Asks to record a class. If it is there, asks for a page of its index."""
+        if (state := self.nodes["1"].machines.system.commits.states[0]).has_layout:
+            self.chore(extended_layout(state.present(), RELEASES[release], CHECKSUMS[release]))
+
+    def do_forget(self) -> None:
+        if (state := self.nodes["1"].machines.system.commits.states[0]).has_layout:
+            self.chore(state.present().with_classes([CHECKSUMS["first"]]).layout())
+
     # -- steps of the engines and the log
 
     def do_wait(self, seconds: str) -> None:
@@ -230,7 +264,7 @@ class World:
         call = self.attempts[receipt := self.requests.pop(int(index) % len(self.requests))]
         values = [Desk.call(verb).data for verb in call.verbs]
         if call.head is None:
-            into, values = (0, values) if values else (r.SYSTEM_ID, [r.ASK_TIME])
+            into, values = (0, values) if values else (r.SYSTEM_ID, [self.chores.get(call, r.ASK_TIME)])
         elif len(values) == 1:
             into, values = r.SYSTEM_ID, [replace(call.head, count=0).encode() + values[0]]
         else:
@@ -296,9 +330,9 @@ class World:
                 node.fail(proposal.seq, paxos.OutcomeUnknown("a checkpoint covers the record"))
             self.look_at(node)
 
-    def do_restart(self, name: str) -> None:
+    def do_restart(self, name: str, release: str = "") -> None:
         self.nodes[name].round = 0
-        self.nodes[name] = Node(int(name), lambda: self.now, self.proposed)
+        self.nodes[name] = Node(int(name), lambda: self.now, self.proposed, release or self.nodes[name].release)
         self.do(f"fetch {name}, elect {name}")
 
     def do_restore(self, lost: str) -> None:
@@ -344,11 +378,16 @@ class World:
             self.do("batch")
         raise Violation("the leader proposes without end")
 
+    def do_fill(self) -> None:
+        self.do("enter sorted, flow, " * 6)
+
     def do_calm(self) -> None:
         """The faults end. Node 1 keeps its ballot if it can, so that a new one does not hide a leader that is stuck."""
         if not self.nodes["1"].round or self.nodes["1"] in self.deposed:
             self.do("elect 1")
         self.do("depose 2, hear 2, flow")
+        if self.nodes["1"].machines.system.commits.view.extended:  # another release has made the first state
+            self.do("enter first, flow, " * 6)
 
     def do_load(self, verb: str, record: str) -> None:
         """While commits are always on their way, a record overtakes them. A later call must run at its first attempt."""
@@ -371,6 +410,7 @@ def has_no_outcome(answer: object) -> bool:
 
 
 @patch.multiple(callers, MOST_CALLERS=MOST_CALLERS, MOST_BATCHES=2 * MOST_CALLERS)
+@patch.object(chores, "PAGE_ROWS", 2)
 @patch.object(tentative, "MOST_CALL_BYTES", 2 * PART_BYTES)
 def log_of(story: str) -> list[Instance]:
     """Plays a story with small limits. Raises Violation."""
@@ -447,6 +487,7 @@ class Walks:
 FAULTS = variants(
     "lose", "double", "choose -1", "quit", "retry", "wait 40", "damage|stumble 1", "elect|restart 1", "save, restart|fetch 1",
     "restore 1", "record pause|short-keys|one-key, choose -1", "elect 2, apply 2, retry, lead|commit 2", "abandon k, lead 1",
+    "enter sorted, lead 1",
 )
 VERBS = "add|pay|gamble|clear|lock|jam"
 #: The steps of a walk, with their weights.
@@ -458,6 +499,7 @@ TROUBLE = {
     "elect 1": 1, "depose 1, run 1?, hear 1?, elect 1": 0.5, "choose 1|-1": 1, "batch": 2, "double": 1, "lose": 0.5,
     "save?, fetch 1|2": 1, "restart 1|2": 0.3, "restore 0|1|3": 0.2, "damage 1|2": 0.3, f"record {'|'.join(RECORDS)}": 2,
     "record short-keys|long-keys|resume": 1, "quit": 2, "stumble 1": 0.5,
+    "enter sorted|sorted|wide, lead 1|1|2?": 5, "forget, lead 1?": 0.5, "restart 2 first|sorted|wide": 0.5,
 }
 SHORT = (
     "execute a add, lead 1, choose, apply 1, run 1",  # the first state
@@ -488,6 +530,10 @@ STORIES = (
     "begin, elect 2, propose lock, commit 2, wait 9.995, ask, commit 2",
     "begin, wait 5, propose lock, commit 1, save, apply|fetch 2, elect 2, wait 6, ask, commit 2",
     "begin, propose lock+jam, commit 1, record pause?, wait 11, begin, elect 1, propose jam, commit 1, wait 2",
+    # layouts
+    "begin, enter sorted, enter wide, lead 1, lead 1",
+    "begin, propose add+add+add, enter sorted, lead 1, lead 1, restart 2 sorted, fill, propose add, commit 2, forget",
+    "begin, propose lock, flow, restart 2 sorted, apply 2, ask, lead 2, enter sorted, commit 2, propose add",
 )
 SMALL = (
     Stories("commits", "two leaders, late attempts, keys, leases and timers", (*STORIES, "load add|large quota|other"), 0),

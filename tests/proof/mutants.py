@@ -37,6 +37,7 @@ from proof.mutants_schema import SCHEMA
 from proof.mutants_seeds import SEEDS
 from proof.mutants_segments import SEGMENTS
 from proof.mutants_skips import SKIPS
+from proof.mutants_standing import STANDING
 from proof.mutants_state import STATE
 from proof.mutants_tables import TABLES
 from proof.mutants_tls import TLS
@@ -729,6 +730,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *DEPLOYMENTS,
     *TABLES,
     *EXPLORED_COMMITS,
+    *STANDING,
     *SCHEMA,
     *DICT,
     *QUEUE,

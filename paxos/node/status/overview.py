@@ -28,7 +28,7 @@ from paxos.native.network.obstacles import explain
 from paxos.native.protocol.signatures import age_of, id_of
 from paxos.node.cluster.groups import Groups
 from paxos.node.runtime import NodeRuntime
-from paxos.node.status.survey import DEADLY_TIMER, FAILED, HANGS, MAX_LAG_INSTANCES, NO_VOTE, printable
+from paxos.node.status.survey import DEADLY_TIMER, FAILED, HANGS, MAX_LAG_INSTANCES, NO_VOTE, NOT_READY, printable
 from paxos.status import GroupInfo
 
 #: Seconds to wait for the members that have a connection.
@@ -364,6 +364,8 @@ def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk:
         )
     if (trouble := facts.troubles.get(0)) in (FAILED, HANGS):
         yield Problem(f"the main state machine {trouble} on node {node}", "Follow the alarm of this node")
+    elif trouble is not None and trouble.startswith(NOT_READY):
+        yield Problem(f"the main state machine {printable(trouble)} on node {node}", "Wait, or follow its alarm")
     elif facts.lag > MAX_LAG_INSTANCES and not {FAILED, HANGS}.intersection(facts.troubles.values()):
         yield Problem(
             f"node {node} is {facts.lag} instances behind", "Wait. If the lag grows, check its processor and its disk"

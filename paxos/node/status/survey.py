@@ -38,6 +38,7 @@ MINUTE_NS: Final = 60 * 10**9
 EVENT_LASTS_NS, ALARM_SHOWN_NS = 10 * MINUTE_NS, 60 * MINUTE_NS
 
 FAILED, HANGS, NO_VOTE = "has failed", "hangs", "has no leader and no vote"
+NOT_READY: Final = "is not ready"
 DEADLY_TIMER: Final = "has paused a deadly timer"
 #: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
 _UNTIL_ENDED: Final = {
@@ -174,6 +175,8 @@ class Survey:
                 troubles[id_] = "has no leader" if id_ or group.engine.status().votes else NO_VOTE
             elif lag > MAX_LAG_INSTANCES or state.needs_checkpoint:
                 troubles[id_] = "is catching up"
+            elif state.waits_for is not None and group.committer is not None and group.agreed.has_begun:
+                troubles[id_] = f"{NOT_READY} ({group.committer.unready})"
             elif group.agreed.pauses and awaits_resume(group.agreed.pauses):
                 troubles[id_] = DEADLY_TIMER
         worst = sorted(troubles, key=lambda id_: (troubles[id_] not in (FAILED, HANGS), id_))[:MOST_FACTS]

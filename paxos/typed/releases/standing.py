@@ -21,8 +21,8 @@ from paxos.status import Leader
 from paxos.typed.commits.commit_applier import commits_of
 from paxos.typed.tables.state_check import check_rows
 
-#: The seconds until the next look at a group that catches up, or whose request has failed.
-RETRY_SECONDS: Final = 0.05
+#: The seconds until the next look at a group that catches up, or whose request has failed. They double, up to the longest.
+RETRY_SECONDS, LONGEST_RETRY_SECONDS = 0.01, 0.5
 #: The time limit of one request, in seconds.
 REQUEST_SECONDS: Final = 2.0
 #: A node looks this often whether commands have corrected the rows that refuse its class.
@@ -40,8 +40,8 @@ class Standing:
 
     __slots__ = (
         "_able_at", "_applier", "_caught_up_at", "_check_at", "_checked", "_classes", "_commits", "_group", "_has_news",
-        "_kind_refusal", "_look_at", "_misfit", "_planned_by", "_rank", "_rows_fit", "_task", "_view", "may_run", "refusal",
-        "unready",
+        "_kind_refusal", "_look_at", "_misfit", "_pause", "_planned_by", "_rank", "_rows_fit", "_task", "_view", "may_run",
+        "refusal", "unready",
     )  # fmt: skip
 
     def __init__(self, group: GroupRuntime) -> None:
@@ -62,7 +62,7 @@ class Standing:
         self._rows_fit, self._misfit = False, ""
         self._checked: list[int] = []  # the checksums of the rows that have failed the check
         self._check_at = self._able_at = 0
-        self._rank = 1
+        self._rank, self._pause = 1, RETRY_SECONDS
         self._planned_by: Leader | None = None  # the last leadership of this node that has asked its timers
         group.leadership.watch(self.review)
         group.state.watch(self.review)
@@ -126,12 +126,16 @@ class Standing:
             if group.state.needs_checkpoint:
                 return  # the end of that state is news
             if self._applier.suspended:
-                self._look_again(RETRY_SECONDS)
+                self._retry()
                 return
             self._decide()
             if self._has_caught_up():
                 self._tell_others()
                 await self._step()
+
+    def _retry(self) -> None:
+        self._look_again(self._pause)
+        self._pause = min(2 * self._pause, LONGEST_RETRY_SECONDS)
 
     def _look_again(self, seconds: float) -> None:
         at = self._group.engine.now() + int(seconds * 1e9)
@@ -153,7 +157,7 @@ class Standing:
         chosen = max(engine.chosen(), engine.backlog()[0])
         self._caught_up_at = chosen if self._caught_up_at is None else min(self._caught_up_at, chosen)
         if self._applier.applied + 1 < self._caught_up_at:
-            self._look_again(RETRY_SECONDS)
+            self._retry()
             return False
         return True
 
@@ -206,9 +210,9 @@ class Standing:
             self._group.proposals.request_commit(answered, self._group.peers.stretch(REQUEST_SECONDS, 2), record)
             await answered
         except PaxosError:
-            self._look_again(RETRY_SECONDS)
+            self._retry()
             return False
-        self._has_news = True
+        self._has_news, self._pause = True, RETRY_SECONDS
         return True
 
     def _must_check_rows(self) -> bool:

@@ -211,7 +211,7 @@ def test_without_an_able_node_calls_fail_with_the_reason_and_the_previous_releas
         await sim.spoil(group)
         for node in 1, 2, 3:
             await sim.install(node, Narrow)
-        with pytest.raises((paxos.NotAvailable, paxos.OutcomeUnknown), match="notes.*previous release"):
+        with pytest.raises((paxos.NotAvailable, paxos.OutcomeUnknown), match=r"notes.*previous release"):
             await sim.put(group)
         await sim.roll(Old, 2)
         assert await sim.put(group) == "Old"
@@ -247,15 +247,16 @@ def test_a_node_shows_the_index_that_it_waits_for_and_the_next_leader_fills_it()
     async def story(sim: Shops) -> None:
         with mock.patch.object(Tentative, "do_chores", side_effect=MemoryError):
             node = await sim.install(3, Unique)
-            with pytest.raises(paxos.NotAvailable, match="not ready within 3 s.*by_name"):
+            with pytest.raises(paxos.NotAvailable, match=r"not ready within 3 s.*by_name"):
                 await node.wait_ready(3)
             assert "by_name" in health_of(node).reason
+            assert "by_name" in node._runtime.survey.own_facts(0).troubles[0]
             assert await sim.put("") == "Old"
             await sim.crash(1)
         await node.wait_ready(30)
         assert await node.read(Old.count()) == 2
 
-    Shops().play(story)
+    Shops(on_alarm=bool).play(story)
 
 
 def test_a_sleeping_group_learns_that_a_long_check_has_passed() -> None:
@@ -338,7 +339,7 @@ def test_a_corrected_timer_runs_without_a_call(first: type) -> None:
         await sim.sleep(1)
         assert [await sim.at(1, name).read(Old.count()) for name in GROUPS] == [0, 0]
 
-    Shops(first, nodes=1).play(story)
+    Shops(first, nodes=1, on_alarm=bool).play(story)
 
 
 @pytest.mark.parametrize(("code", "group"), [(Unique, ""), (Narrow, "near")])
