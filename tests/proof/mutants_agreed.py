@@ -149,7 +149,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unknown-version-applied",
         "38: old code applies values under rules that it does not know",
-        "group/system/agreed.py:_check_rules",
+        "group/system/agreed.py:_put_in_force",
         "self._context.version > self.known[1]",
         "False",
         hunt="test node/cluster/deploy/test_versions.py::test_code_that_does_not_know_the_version_applies_nothing",

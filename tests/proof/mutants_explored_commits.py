@@ -101,8 +101,8 @@ EXPLORED_COMMITS: Final = (
         "receipts-after-their-commit",
         "87: the engine may refuse a request whose commit it has proposed",
         "typed/commits/sender.py:send",
-        "self._engine.submit_commit(commit, receipts, _NO_DEADLINE_NS)",
-        "self._engine.submit_commit(commit, [], _NO_DEADLINE_NS)",
+        "self._engine.submit_commit(commit, receipts, COMMIT_DEADLINE_NS)",
+        "self._engine.submit_commit(commit, [], COMMIT_DEADLINE_NS)",
     ),
     # -- callers and keys
     _explored(
@@ -201,7 +201,7 @@ EXPLORED_COMMITS: Final = (
         "leader-makes-up-for-lost-time",
         "88: a new leader counts the time before it has applied its base",
         "typed/commits/committer.py:_note_applied",
-        "self._since, self._restores = self._engine.now(), self._applier.restores",
+        "self._since = self._engine.now()",
         "pass",
     ),
     _explored(

@@ -85,7 +85,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "marks-lack-the-results",
         "57: a restart loses the results of keys",
         "group/system/agreed.py:applies",
-        " or has_marks(self._machines[machine])",
+        " or has_marks(self.machines[machine])",
         "",
         hunt="test group/system/test_marks.py::test_the_checksums_of_results_survive_a_restart",
     ),

@@ -175,9 +175,9 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "trouble-overrides-priority-0",
         "liveness: a node with priority 0 may lead as soon as its checkpoints fail",
-        "native/engine/_orders.pyx:_for_group",
-        "min(h.options.priority, 1) if o.node",
-        "1 if o.node",
+        "native/engine/_orders.pyx:ranked",
+        "priority == 0",
+        "priority == 0 and rank != 0",
         hunt="test native/protocol/test_leadership_on_nodes.py::test_a_node_of_priority_0_never_leads",
     ),
     Mutant(

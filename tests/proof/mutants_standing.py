@@ -53,9 +53,9 @@ STANDING: Final = (
     Mutant(
         "rows-refuse-a-rollback",
         "89: the rows of a newer class keep the older one from leading",
-        f"{_STANDING}:_has_led",
-        "self._number() <= ",
-        "self._number() == ",
+        "group/system/kind_classes.py:has_led",
+        " <= ",
+        " == ",
         hunt=f"{_TEST}a_rollback_is_not_refused_by_the_rows_of_the_newer_class",
     ),
     Mutant(
