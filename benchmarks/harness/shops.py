@@ -65,6 +65,10 @@ class Shop(paxos.Replicated):
     def longest(self) -> dict[str, float]:
         return _longest
 
+    @paxos.query
+    def classes(self) -> int:
+        return len(applied_state(self).classes)
+
 
 async def add(node: paxos.Node, first: int, rows: int) -> None:
     await node.execute(Shop.add(first, rows), timeout=300)
@@ -183,10 +187,9 @@ def begin_writes(node: paxos.Node, rows: int) -> None:
 
 
 async def end_writes(node: paxos.Node, classes: int) -> list[float]:
-    """Returns the seconds of each write, once the group has so many classes, and no chores."""
-    state = applied_state(node.state_machine)
+    """Returns the seconds of each write, once the group has so many classes."""
     async with asyncio.timeout(300):
-        while len(state.classes) != classes or state.has_chores:
+        while await node.read(Shop.classes()) != classes:
             await asyncio.sleep(0.05)
     await asyncio.sleep(0.2)  # the other nodes apply the last commit, too
     await _writers.pop()

@@ -19,7 +19,7 @@ from paxos.group.system.kind_classes import KindClasses, other_machines
 from paxos.machine.statemachine import StateMachine
 from paxos.typed.codec.annotations import Annotations
 from paxos.typed.codec.caching import cached
-from paxos.typed.codec.classes import describe, is_foreign, type_name
+from paxos.typed.codec.classes import describe, is_foreign, tuple_fields, type_name
 from paxos.typed.codec.texts import exact
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables.changes import Changes
@@ -117,6 +117,8 @@ def _class_entries(key: str, kind: type, annotations: Annotations) -> Iterator[t
         )
         derived = "".join(f", derived from {name}" for name in bases if name != type_name(kind))
         yield key, "a TypedDict" if description is None else description.style + derived
+        if items := tuple_fields(kind):
+            yield f"{key}/order", ", ".join(items)  # an index may sort by such tuples
         for name, shape in annotations.fields[kind].items():
             yield f"{key}/field {name}", shape.text + ("" if description is None else _default(kind, name))
 

@@ -16,6 +16,7 @@ import paxos
 from marks import proofs
 from paxos.machine.context import Context
 from paxos.typed import tentative
+from paxos.typed.releases.schema import Schema
 from paxos.typed.replicated import applied_state, join_node
 from paxos.typed.tables import chores
 from paxos.typed.tables._transaction import TRANSACTIONS
@@ -326,6 +327,13 @@ def test_a_value_sorts_as_the_class_of_the_index_reads_it(classes: str, hint: st
     assert [*group.view(new).by_a] == [(key, 1), (key, 2)]
     group.lead(new)
     group.do("del rows[1], rows[2]; assert not self.by_a")
+
+
+def test_a_class_with_other_entries_has_another_checksum() -> None:
+    """Otherwise two nodes would replace each other's index for ever."""
+    pair = "class X(NamedTuple): «p: int; q: int→q: int; p: int»"
+    old, new = releases(source("a: tuple[int, int]; x: X", BY_A, pair))
+    assert Schema({0: old}).checksum != Schema({0: new}).checksum
 
 
 def test_an_index_stays_through_changes_that_keep_its_entries() -> None:

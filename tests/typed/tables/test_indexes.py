@@ -15,6 +15,7 @@ import pytest
 
 import paxos
 from paxos.testing import SimCluster
+from paxos.typed.releases.standing import RECHECK_SECONDS
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of
 from paxos.typed.tables.stored import held_by, read_state, write_state
 from paxos.typed.tables.view import view_of
@@ -284,9 +285,10 @@ def test_duplicates_refuse_a_class_and_then_their_calls() -> None:
         for number in 1, 2:
             await cluster.execute(Plain.place(number, Order("ada", "A")))
         node = await cluster.deploy(1, Shop)
-        with pytest.raises(paxos.PaxosError, match="is unique"):
+        with pytest.raises(paxos.SchemaDiffers, match="is unique"):
             await node.wait_ready(timeout=20)
         await node.execute(Shop.place(2, Order("ada", "B")))
+        await asyncio.sleep(2 * RECHECK_SECONDS)
         await node.wait_ready(timeout=20)
         await roll(cluster, Shop, nodes=[2, 3])
         for at, caller in enumerate([cluster, node, await cluster.connect()]):
@@ -294,7 +296,7 @@ def test_duplicates_refuse_a_class_and_then_their_calls() -> None:
             error, result = await asyncio.gather(*map(caller.execute, calls), return_exceptions=True)
             assert (type(error), error.index, error.key, result) == (paxos.DuplicateKey, "by_invoice", "A", None)
         assert [*await node.read(Shop.items())] == ["0", "1", "2", "A", "B"]
-        assert not (await node.status()).alarms
+        assert (await node.status()).alarms == {"wrong-code": 1}
 
     with SimCluster(Plain) as cluster:
         cluster.run(story())
