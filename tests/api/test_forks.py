@@ -35,7 +35,7 @@ def calls(node):
         "replace": lambda: admin.replace(1, 2, "127.0.0.1:1"), "memberships": admin.memberships,
         "on_members_change": lambda: admin.on_members_change(print), "checkpoint": admin.checkpoint,
         "group_changes": admin.group_changes,
-        "skip": lambda: admin.skip(0, 0, "00000000"), "upgrade": admin.upgrade, "rollback": admin.rollback,
+        "skip": lambda: admin.skip(0, 0, "00000000"), "upgrade": admin.upgrade,
         "reset_time": admin.reset_time,
         "resume": admin.resume,
         "set_key_limit": lambda: admin.set_key_limit(5), "set_key_lifetime": lambda: admin.set_key_lifetime(5),

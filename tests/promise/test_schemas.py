@@ -1,4 +1,4 @@
-"""A directory has the schema of its classes as text. A release that words a schema differently would refuse unchanged code.
+"""A directory has the schema of its classes as text. A release that words a schema differently would take known classes for new ones.
 
 So change neither these classes nor ``schema.json``. They have the forms that ``service.py`` lacks.
 """
@@ -21,8 +21,7 @@ import pydantic
 from typing_extensions import TypeAliasType
 
 import paxos
-from paxos.typed.releases.schema import schema_of
-from paxos.typed.replicated import state_in
+from paxos.typed.releases.schema import Schema, declarations_of
 
 T = TypeVar("T", int, str)
 Id = NewType("Id", UUID)
@@ -83,5 +82,10 @@ class Shop(paxos.Replicated):
         return {}
 
 
+def texts() -> dict[str, str]:
+    schema = Schema({0: Shop})
+    return declarations_of(Shop) | {"description": schema.description, "checksum": schema.checksum}
+
+
 def test_the_texts_of_a_schema_stay() -> None:
-    assert schema_of(state_in(Shop())) == json.loads(Path(__file__).with_name("schema.json").read_text())
+    assert texts() == json.loads(Path(__file__).with_name("schema.json").read_text())

@@ -128,7 +128,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:snapshot",
         "self.versions.kinds",
         "{}",
-        hunt="test node/cluster/deploy/test_deployments.py::test_a_checkpoint_has_the_versions_of_the_kinds",
+        hunt="test typed/releases/test_deployments.py::test_a_checkpoint_has_the_versions_of_the_kinds",
     ),
     Mutant(
         "raised-for-one-member",
@@ -136,7 +136,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/version_table.py:possible",
         "min((",
         "max((",
-        hunt="test node/cluster/deploy/test_versions.py::test_a_rolling_change_of_numbered_rules_keeps_all_nodes_equal",
+        hunt="test node/cluster/test_versions.py::test_a_rolling_change_of_numbered_rules_keeps_all_nodes_equal",
     ),
     Mutant(
         "raised-without-all-rows",
@@ -144,7 +144,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/version_table.py:spans",
         "found[node] = UNVERSIONED",
         "continue",
-        hunt="test node/cluster/deploy/test_versions.py::test_a_member_without_a_row_knows_only_version_1",
+        hunt="test node/cluster/test_versions.py::test_a_member_without_a_row_knows_only_version_1",
     ),
     Mutant(
         "unknown-version-applied",
@@ -152,7 +152,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:_put_in_force",
         "self._context.version > self.known[1]",
         "False",
-        hunt="test node/cluster/deploy/test_versions.py::test_code_that_does_not_know_the_version_applies_nothing",
+        hunt="test node/cluster/test_versions.py::test_code_that_does_not_know_the_version_applies_nothing",
     ),
     Mutant(
         "old-code-gets-a-vote",
@@ -160,7 +160,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/cluster/versions.py:admit_learner",
         "promote_only(admitted)",
         "promote_only(0)",
-        hunt="test node/cluster/deploy/test_versions.py::test_a_new_member_with_old_code_gets_no_vote",
+        hunt="test node/cluster/test_versions.py::test_a_new_member_with_old_code_gets_no_vote",
     ),
     Mutant(
         "format-raised-unasked",
@@ -168,7 +168,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/cluster/versions.py:_raise_format",
         "await self._ask_for_format(newest, deadline)",
         "pass",
-        hunt="test node/cluster/deploy/test_versions.py::test_the_format_rises_only_when_all_members_know_it",
+        hunt="test node/cluster/test_versions.py::test_the_format_rises_only_when_all_members_know_it",
     ),
     Mutant(
         "mirror-runs-other-code",
@@ -184,7 +184,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/cluster/deploy/schema_guard.py:follow",
         "self.write()",
         "pass",
-        hunt="test node/cluster/deploy/test_schemas.py::test_the_schema_survives_a_loss_of_power_after_the_first_write",
+        hunt="test node/cluster/test_heard_classes.py::test_the_schema_survives_a_loss_of_power_after_the_first_write",
     ),
     Mutant(
         "value-before-its-schema",
@@ -192,7 +192,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/cluster/deploy/schema_guard.py:__init__",
         "first.proposals.hold(records=True)",
         "pass",
-        hunt="test node/cluster/deploy/test_schemas.py::test_a_new_cluster_with_two_schemas_applies_the_values_of_one",
+        hunt="test node/cluster/test_heard_classes.py::test_a_new_cluster_with_two_schemas_applies_the_values_of_one",
     ),
     Mutant(
         "schema-bound-after-values",
@@ -200,7 +200,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:bind",
         "instance == record.instance",
         "True",
-        hunt="test node/cluster/deploy/test_schemas.py::test_a_record_binds_only_right_after_what_its_proposer_has_seen",
+        hunt="test node/cluster/test_heard_classes.py::test_a_record_binds_only_right_after_what_its_proposer_has_seen",
     ),
     Mutant(
         "other-schema-applied",
@@ -208,7 +208,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:check_values",
         "raise self._refusal",
         "pass",
-        hunt="test node/cluster/deploy/test_schemas.py::test_code_for_bytes_applies_no_value_of_a_typed_cluster",
+        hunt="test node/cluster/test_heard_classes.py::test_code_for_bytes_applies_no_value_of_a_typed_cluster",
     ),
     Mutant(
         "other-schema-restored",
@@ -216,7 +216,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/agreed.py:check_restored",
         "raise self._refusal",
         "pass",
-        hunt="test node/cluster/deploy/test_schemas.py::test_the_state_machines_of_a_group_stay_the_same",
+        hunt="test node/cluster/test_heard_classes.py::test_the_state_machines_of_a_group_stay_the_same",
     ),
     Mutant(
         "raised-with-two-schemas",
@@ -224,7 +224,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/version_table.py:possible",
         "codes.pop() if now.code and len(codes) == 1 and self._same_machines(now.code, *codes)",
         "max(codes) if now.code and codes and now.code not in codes",
-        hunt="test node/cluster/deploy/test_schemas.py::test_a_version_comes_into_force_only_with_one_schema",
+        hunt="test node/cluster/test_heard_classes.py::test_a_version_comes_into_force_only_with_one_schema",
     ),
     Mutant(
         "group-runs-ahead-of-its-schema",
@@ -232,7 +232,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/system/deploy/code_in_force.py:show",
         "{} if plan is None",
         "self._live if plan is None",
-        hunt="test node/cluster/deploy/test_schemas.py::test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema",
+        hunt="test node/cluster/test_heard_classes.py::test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema",
     ),
     Mutant(
         "other-schema-gets-a-vote",
@@ -240,7 +240,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/cluster/versions.py:admit_learner",
         "agreed.versions.fits(learner, self.in_use(agreed.versions.schemas.bound))",
         "True",
-        hunt="test node/cluster/deploy/test_schemas.py::test_a_learner_with_another_schema_gets_no_vote",
+        hunt="test node/cluster/test_heard_classes.py::test_a_learner_with_another_schema_gets_no_vote",
     ),
     Mutant(
         "refused-command-uses-its-key",
@@ -248,7 +248,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "typed/commits/admission.py:keyed",
         "record.version not in (0, agreed.in_force)",
         "False",
-        hunt="test node/cluster/deploy/test_schemas.py::test_calls_during_an_upgrade_are_applied_once_or_leave_their_keys_unused",
+        hunt="test node/cluster/test_heard_classes.py::test_calls_during_an_upgrade_are_applied_once_or_leave_their_keys_unused",
     ),
     Mutant(
         "key-applied-again",

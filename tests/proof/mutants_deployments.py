@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from proof.mutant import Mutant
 
-_TEST = "test node/cluster/deploy/test_deployments.py::test_"
+_TEST = "test typed/releases/test_deployments.py::test_"
 _REFUSED = "test node/cluster/deploy/test_refused_switches.py::test_"
 _SERVES = _REFUSED + "the_group_serves_with_its_old_code_until_the_operator_repeats"
 _RECIPES = "test recipes/test_recipe_versions.py::test_"

@@ -526,7 +526,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "node/cluster/versions.py:_raise_versions",
         "lambda report: report.asked >= begun",
         "lambda report: True",
-        hunt="test node/cluster/deploy/test_upgrade_results.py::"
+        hunt="test node/cluster/test_upgrade_results.py::"
         "test_a_node_with_old_code_refuses_an_upgrade_before_the_new_rows_are_chosen",
     ),
     Mutant(

@@ -10,10 +10,9 @@ from urllib.parse import urldefrag, urlparse, urlsplit
 
 import pytest
 
-from paxos.typed.codec._objects import attributes
 from paxos.recipes.leader import _check_job
-from paxos.typed.releases.schema import Schema, _entries
-from paxos.typed.replicated import state_in
+from paxos.typed.codec._objects import attributes
+from paxos.typed.releases.schema import declarations_of
 
 Load = Callable[[str], Any]
 FUTURE = "from __future__ import annotations\n"
@@ -45,10 +44,10 @@ def load(monkeypatch: pytest.MonkeyPatch) -> Load:
     return load
 
 
-def schema(module: Any) -> Schema:
+def schema(module: Any) -> dict[str, str]:
     machine = module.Shop()
     machine._paxos_check()
-    return dict(_entries(state_in(machine)))
+    return declarations_of(module.Shop)
 
 
 @pytest.mark.parametrize(
@@ -216,7 +215,7 @@ def test_a_tuple_with_a_star_has_any_length(load: Load) -> None:
 def test_a_default_of_a_pydantic_dataclass_is_its_value(load: Load) -> None:
     """The result of ``Field()`` must not get into a schema, or into an object that lacks a new field."""
 
-    def with_fields(fields: str) -> Schema:
+    def with_fields(fields: str) -> dict[str, str]:
         return schema(load(f"import pydantic\n@pydantic.dataclasses.dataclass\nclass Item: {fields}{SHOP}"))
 
     marked = "a: int = F(gt=0); b: int = F(3, gt=0); c: list = F(default_factory=list)".replace("F", "pydantic.Field")

@@ -30,8 +30,7 @@ from emitting import (
 from nodes import DEADLINE, book, until
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.testing import SimCluster
-from paxos.typed.releases.schema import differences, schema_of
-from paxos.typed.replicated import state_in
+from paxos.typed.releases.schema import Schema
 from releases import named
 
 
@@ -258,8 +257,7 @@ def test_the_events_belong_to_the_schema(emits: object) -> None:
     changed = type(
         "OldRoll", (paxos.Replicated,), {"emits": emits, "add": paxos.command(vars(OldRoll)["add"].function)}
     )
-    found = differences(*(schema_of(state_in(kind())) for kind in (OldRoll, changed)))
-    assert any(each.startswith(("the event", "the field Named.")) for each in found)
+    assert Schema({0: OldRoll}).checksum != Schema({0: changed}).checksum
 
 
 # -- real disks

@@ -32,13 +32,12 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
         "01120000", "01000000", "02000000", "03000000", "0500000000000000", "0600000000000000", "07000000", "76")),
     (r.ValuePart(1, 2, 3, b"v"), fixed("01050000", "01000000", "0200000000000000", "03000000", "76")),
     (r.JoinParts(1, 2, 3, 4, b"v"), fixed("01060000", "01000000", "0200000000000000", "03000000", "04000000", "76")),
-    (r.Knows(1, "ab", {"": (1, 2)}, {"": "c"}, ["d"], {"c": {0: {"p": "t"}}}), tagged(
-        '{"type":"Knows","node":1,"incarnation":"ab","spans":{"":[1,2]},"codes":{"":"c"},"copies":["d"],'
-        '"texts":{"c":{"0":{"p":"t"}}}}')),
-    (r.Bind(3, "c", 1, {0: {"p": "t"}}), tagged(
-        '{"type":"Bind","instance":3,"code":"c","number":1,"schema":{"0":{"p":"t"}}}')),
-    (r.Raise([(1, "ab")], 3), tagged('{"type":"Raise","members":[[1,"ab"]],"format":3,"kind":null,"overrules":{},'
-                                     '"only_code":false}')),
+    (r.Knows(1, "ab", {"": (1, 2)}, {"": "c"}), tagged(
+        '{"type":"Knows","node":1,"incarnation":"ab","spans":{"":[1,2]},"classes":{"":"c"}}')),
+    (r.AddClass("k", 4, 3, 1, [2], (0,), "c", "d", "u"), tagged(
+        '{"type":"AddClass","kind":"k","revision":4,"instance":3,"node":1,"members":[2],"machines":[0],"checksum":"c",'
+        '"description":"d","union":"u"}')),
+    (r.Raise([(1, "ab")], 3), tagged('{"type":"Raise","members":[[1,"ab"]],"format":3,"kind":null}')),
     (r.Lifetime(5), tagged('{"type":"Lifetime","ns":5}')),
     (r.Skip(1, 2, "0000abcd"), tagged('{"type":"Skip","instance":1,"index":2,"checksum":"0000abcd"}')),
     (r.CreateGroup("a", "k", [(1, "ab")], True, 4), tagged(
@@ -60,7 +59,6 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.SetHosts(1, [2]), tagged('{"type":"SetHosts","group":1,"hosts":[2],"placement":0}')),
     (r.SetVoters(1, None), tagged('{"type":"SetVoters","group":1,"voters":null,"wanted":0,"placement":null}')),
     (r.NewEpoch(7, "", True, "cd"), tagged('{"type":"NewEpoch","least":7,"paused":true,"cluster":"cd"}')),
-    (r.Rollback({"": 2}), tagged('{"type":"Rollback","versions":{"":2}}')),
     (r.Chore(b"b", {3: b"l"}, r.ClassesSeen("c", 4, 5)), fixed("011c0000", "93c40162", "8103c4016c", "93a1630405")),
     (r.CheckAgain(), tagged('{"type":"CheckAgain"}')),
     (r.Resume(), tagged('{"type":"Resume"}')),

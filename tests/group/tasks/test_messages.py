@@ -36,7 +36,7 @@ QUESTION = AskPiece(7, 1, 2)
 EXAMPLES = (
     Piece(QUESTION, b"data"),
     ResultChecksums(1, [(0, 1, 2, 3, None), (1, 4, 5, None, 6)]),
-    Report(-1, 2, -1, {"": (1, 2)}, {"": "abc"}, {"": 1}, {"shop": 2}),
+    Report(-1, 2, -1, {"": (1, 2)}),
     RequestChange(1 << 63, 5, 1, True, 4, 0, "host:1"),
 )
 
@@ -78,7 +78,7 @@ def test_further_fields_of_a_later_release_are_ignored() -> None:
         b"\x94\xa8AskChain\x01\x02" + b"\x91" * 1_000_000,
         encode(ResultChecksums(0, []))[:-1] + b"\xdd\x10\0\0\0",
         encode(ResultChecksums(0, [(0, 0, 0, 0, 0)] * 3)),
-        encode(Report(0, 0, 0, {}, {}, {}, {}))[:-1] + b"\xdf\x10\0\0\0",
+        encode(Report(0, 0, 0, {}))[:-1] + b"\xdf\x10\0\0\0",
         encode(Piece(QUESTION, b""))[:-2] + b"\xc6\x10\0\0\0",
         encode(RequestChange(1, 1, 1, True, 1, 1, "x"))[:-1] + b"\xff",
     ],

@@ -104,7 +104,7 @@ def test_each_call_and_command_needs_its_right() -> None:
         b"BACKUP CHANGEMEMBERS CHECKPOINT DROPGROUP RESETTIME SETEVENTLIMIT SETKEYLIFETIME SETKEYLIMIT SETLEASE SETQUOTA "
         b"ARCHIVED PLANRESTORE BEGINRESTORE SEEDMANIFEST SEEDPIECE ENDRESTORE CANCELRESTORE "
         b"SETREPLICAS PLANMOVES MOVEGROUPS "
-        b"NEXTFAILURE RESUME ROLLBACK SETVOTERS SKIP TRANSFER TRANSFERALL TRYROLLBACK TRYUPGRADE UPGRADE OVERVIEW".split()
+        b"NEXTFAILURE RESUME SETVOTERS SKIP TRANSFER TRANSFERALL UPGRADE OVERVIEW".split()
     )
     calls = set(server._CALLS) - {b"PING", b"AUTH"}
     writes = calls - harmless - admin - {b"READ", b"EVENTS"}
@@ -268,7 +268,6 @@ def test_operators_log_in_and_leave_a_line(caplog: pytest.LogCaptureFixture, mon
     lines = [line.partition("the user ")[2].split() for line in caplog.messages if " asks for " in line]
     assert [" ".join([words[0], *words[5:]]) for words in lines] == [
         "operator 'BACKUP 30.0 BEGIN'",
-        """operator 'TRYUPGRADE {"kind":null}'""",
         """operator 'UPGRADE {"kind":null}'""",
         "admin 'RESETTIME {}'",
         "admin 'BACKUP 30.0 BEGIN'",

@@ -11,14 +11,14 @@ import pydantic
 import pytest
 
 import paxos
+from paxos.testing import SimCluster
 from paxos.typed.codec.class_codec import ClassCodec
 from paxos.typed.codec.errors import Malformed, MissingResource
-from paxos.testing import SimCluster
 
 PROGRAM = """
 import dataclasses, io, typing, paxos, pydantic
 from pydantic import %s as Site, PostgresDsn
-from paxos.typed.releases.schema import schema_of
+from paxos.typed.releases.schema import Schema
 from paxos.typed.replicated import state_in
 
 HOME = pydantic.TypeAdapter(Site).validate_python("https://a.b")
@@ -49,7 +49,7 @@ hooks.add(hook, hook.site)
 hooks.snapshot(stream)
 copy.restore(io.BytesIO(stream.getvalue()))
 assert (copy.last, [*copy.rows.values()]) == (hook.site, [hook, Plain(hook.site), hook.site])
-print(pydantic.VERSION, *sorted(schema_of(state_in(hooks)).items()), sep="\\n")
+print(pydantic.VERSION, Schema({0: type(hooks)}).checksum, sep="\\n")
 print(copy.rows[0].model_dump_json(), hooks.digest(), stream.getvalue(), sep="\\n")
 print(state_in(hooks).rules.results.encode_result([hook, hook.site]))
 """

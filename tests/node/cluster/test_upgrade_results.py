@@ -17,7 +17,7 @@ def test_an_upgrade_raises_what_has_become_possible_meanwhile(monkeypatch: pytes
 
     async def slowly(self: Versions, deadline: int) -> None:
         waits.append(deadline)
-        await self.poll(lambda: not self.held_back([""]), deadline)
+        await self._poll(lambda: not self.held_back([""]), deadline)
 
     async def story() -> None:
         await sim.make("g")

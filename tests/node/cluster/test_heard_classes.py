@@ -1,4 +1,4 @@
-"""The schema belongs to the version: code that differs from it runs no call, and answers no read (rule 38)."""
+"""The first group records the classes of each kind, and a class that does not fit them runs no call (rule 84)."""
 
 from __future__ import annotations
 
@@ -8,25 +8,26 @@ import shutil
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
+import msgspec
 import pytest
 
 import paxos
-from banks import Bank, FeeBank
 from marks import proofs
 from nodes import DEADLINE, Cluster, book, run, until
-from paxos.group.checkpoints.manifest import Manifest
-from paxos.group.group import GroupRuntime
 from paxos.group.system import records as r
 from paxos.group.system.agreed import Agreed
-from paxos.group.system.deploy import schemas
 from paxos.group.system.group_table import GroupTable
+from paxos.group.system.kind_classes import FILE, KEPT_CLASSES, KindClasses, read_classes
 from paxos.group.system.machines import Machines
 from paxos.group.system.skip_list import SkipList
-from paxos.node.backups import backup_stream
+from paxos.node.cluster.heard_classes import HeardClasses
+from paxos.node.status.overview import take_overview
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.testing import SimCluster, simulate
-from paxos.typed.releases.schema import CODE
+from paxos.typed.releases.schema import Schema
+from releases import roll
 from support.alarm_causes import causes
 from support.failing import Failing
 
@@ -50,14 +51,10 @@ class Shop(paxos.Replicated):
         return self.total
 
 
-class Careless(Shop):
-    """Has a new attribute, but no frozen copy."""
+class Unfit(paxos.Replicated):
+    """Gives the total another type."""
 
-    note: str = ""
-
-
-class Lossy(paxos.Replicated):
-    """Has no place for the total."""
+    total: str = ""
 
     @paxos.command
     def add(self, amount: int) -> int:
@@ -72,8 +69,12 @@ class OtherSecond(Shop):
     remark: str = ""
 
 
+class Counted(Shop):
+    comment: int = 0
+
+
 class Renamed(paxos.Replicated):
-    """In version 2, ``add`` is called ``put``."""
+    """Here, ``add`` is called ``put``."""
 
     total: int = 0
 
@@ -121,6 +122,28 @@ async def assert_stopped(world: SimCluster, node: int, words: str, group: str = 
         await handle().read(Shop.get())
 
 
+async def assert_refused(world: SimCluster, node: int, words: str, group: str = "") -> None:
+    await world.sleep(5)
+    assert causes(world.node(node)) == {"schema-differs": 1}
+    with pytest.raises(paxos.SchemaDiffers, match=words):
+        await world.node(node).wait_ready()
+    handle = world.node(node).group(group) if group else world.node(node)
+    assert (await handle.status()).leader_id != node
+    with pytest.raises(paxos.NotAvailable, match=words):
+        await handle.read(Shop.get(), timeout=1)
+
+
+def numbers(world: SimCluster, kind: str = "") -> list[int]:
+    """Returns the class of each member, as `paxos status` has it."""
+    overview = take_overview(world.node(1)._runtime, 0)
+    assert overview is not None
+    return [member.classes.get(kind, 0) for member in overview.members]
+
+
+def first_class(instance: int, kind: str = "") -> r.AddClass:
+    return r.AddClass(kind, 0, instance, 1, [], (0,), "checksum", "description", "union")
+
+
 # -- at open
 
 
@@ -136,9 +159,9 @@ def test_other_code_is_refused_at_open_and_the_old_code_opens_again(tmp_path: Pa
         if where == "checkpoint":
             node.admin.checkpoint()
     if where == "checkpoint":
-        (tmp_path / "checkpoints" / "schemas").write_bytes(b"damaged" * 10)
-    with pytest.raises(paxos.SchemaDiffers, match=r"(?s)Lossy cannot follow version 1.*total.*retired"):
-        opened(tmp_path, **code(Lossy))
+        (tmp_path / "checkpoints" / FILE).write_bytes(b"damaged" * 10)
+    with pytest.raises(paxos.SchemaDiffers, match=r"(?s)Unfit does not fit.*total"):
+        opened(tmp_path, **code(Unfit))
     with opened(tmp_path, **code(Shop)) as node:
         assert (node.group("a") if kind else node).execute(Shop.add(1), timeout=DEADLINE) == 2
         assert node.status().alarms == {}
@@ -149,8 +172,8 @@ def test_the_schema_survives_a_loss_of_power_after_the_first_write(seed: int) ->
     async def story(world: SimCluster) -> None:
         await world.node(1).propose(Shop.add(1))
         await world.crash(1, power=True)
-        with pytest.raises(paxos.SchemaDiffers, match=r"(?s)Lossy cannot follow.*total"):
-            await world.deploy(1, Lossy)
+        with pytest.raises(paxos.SchemaDiffers, match=r"(?s)Unfit does not fit.*total"):
+            await world.deploy(1, Unfit)
         assert await (await world.deploy(1, Shop)).execute(Shop.add(1)) == 2
 
     play(story, nodes=1, seed=seed)
@@ -185,22 +208,21 @@ def test_a_restored_or_recovered_cluster_keeps_its_schemas(tmp_path: Path, how: 
     else:
         with Recovery([tmp_path / "old"], copies=True) as recovery:
             make_cluster(recovery, tmp_path / "new", [1])
-    for machine, kind in ((Lossy, Shop), (Shop, Lossy)):
-        with pytest.raises(paxos.SchemaDiffers, match=r"(?s)Lossy cannot follow.*total"):
+    for machine, kind in ((Unfit, Shop), (Shop, Unfit)):
+        with pytest.raises(paxos.SchemaDiffers, match=r"(?s)Unfit does not fit.*total"):
             opened(tmp_path / "new" / "1", machine, kinds={"shop": kind})
     with opened(tmp_path / "new" / "1", kinds={"shop": Shop}) as node:
         assert node.group("a").execute(Shop.add(1), timeout=DEADLINE) == 2
 
 
 @pytest.mark.parametrize("where", ["log", "checkpoint"])
-def test_a_group_goes_on_if_an_upgrade_that_a_recovery_has_lost_is_repeated(
+def test_a_group_goes_on_if_a_recovery_has_lost_its_class(
     tmp_path: Path, where: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with opened(tmp_path / "after", kinds={"shop": Shop}) as node:
         node.create_group("a", kind="shop", timeout=DEADLINE).execute(Shop.add(1), timeout=DEADLINE)
     shutil.copytree(tmp_path / "after", tmp_path / "before")
     with opened(tmp_path / "after", kinds={"shop": Second}) as node:
-        node.admin.upgrade(timeout=DEADLINE)
         node.group("a").execute(Shop.add(1), timeout=DEADLINE)
         if where == "checkpoint":
             node.group("a").admin.checkpoint()
@@ -208,66 +230,59 @@ def test_a_group_goes_on_if_an_upgrade_that_a_recovery_has_lost_is_repeated(
         monkeypatch.setattr(before, "groups", after.groups)
         make_cluster(before, tmp_path / "new", [1])
     with opened(tmp_path / "new" / "1", kinds={"shop": Second}) as node:
-        node.read(Shop.get(), timeout=DEADLINE)
-        with pytest.raises(paxos.NotAvailable, match=r"schema of version 2.*call admin.upgrade\(\) again"):
-            node.group("a").read(Shop.get(), timeout=0.3)
-        node.admin.upgrade(timeout=DEADLINE)
         assert node.group("a").execute(Shop.add(1), timeout=DEADLINE) == 3
 
 
-def test_a_backup_fails_if_its_groups_are_ahead_of_its_schemas(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with opened(tmp_path / "node", kinds={"shop": Shop}) as node:
-        node.create_group("a", kind="shop", timeout=DEADLINE)
-    checkpoint = backup_stream._Taking._checkpoint
-
-    def upgrade_first(self: backup_stream._Taking, group: GroupRuntime) -> Manifest:
-        if group.id:
-            node.admin.upgrade(timeout=DEADLINE)
-            node.group("a").execute(Shop.add(1), timeout=DEADLINE)
-        return checkpoint(self, group)
-
-    monkeypatch.setattr(backup_stream._Taking, "_checkpoint", upgrade_first)
-    with opened(tmp_path / "node", kinds={"shop": Second}) as node:
-        with pytest.raises(paxos.PaxosError, match="upgraded during the backup"):
-            node.admin.backup(tmp_path / "backup")
-        node.admin.backup(tmp_path / "backup")
-
-
 def test_the_copy_of_another_cluster_counts_for_nothing(tmp_path: Path) -> None:
-    for name, machine in (("one", Shop), ("two", Lossy)):
+    for name, machine in (("one", Shop), ("two", Unfit)):
         with opened(tmp_path / name, machine) as node:
             node.execute(machine.add(1), timeout=DEADLINE)
-    shutil.copy(tmp_path / "one/checkpoints/schemas", tmp_path / "two/checkpoints")
-    opened(tmp_path / "two", Lossy).close()
+    shutil.copy(tmp_path / "one/checkpoints/classes", tmp_path / "two/checkpoints")
+    opened(tmp_path / "two", Unfit).close()
 
 
 def test_a_schema_that_fits_into_no_value_is_refused_at_open(tmp_path: Path) -> None:
-    with pytest.raises(paxos.ConfigError, match="Raise the option max_value"):
+    with pytest.raises(paxos.SchemaDiffers, match="Raise the option max_value"):
         opened(tmp_path, max_value=100)
 
 
 # -- a new cluster
 
 
-@pytest.mark.parametrize("seed", range(4))
-@pytest.mark.parametrize("other", [Careless, Raw])
-def test_a_new_cluster_with_two_schemas_applies_the_values_of_one(
-    other: Any, seed: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def found(story: Any, classes: list[Any], seed: int) -> None:
+    made = iter(classes)
+    with (
+        mock.patch.object(SimCluster, "check"),  # it would call the function, too
+        mock.patch.object(SimCluster, "_formed", lambda self: asyncio.sleep(0)),
+    ):
+        play(story, lambda: next(made)(), seed=seed)
+
+
+@pytest.mark.parametrize("seed", [*range(4), *proofs(*range(4, 20))])
+@pytest.mark.parametrize("other", [Unfit, Raw])
+def test_a_new_cluster_with_two_schemas_applies_the_values_of_one(other: Any, seed: int) -> None:
     async def story(world: SimCluster) -> None:
         calls = [node.propose(Shop.add(1).data) for node in world.nodes]
         done = [not isinstance(each, Exception) for each in await asyncio.gather(*calls, return_exceptions=True)]
         await world.sleep(3)
         stopped = [bool(STOPS & {*causes(node)}) for node in world.nodes]
         assert stopped in ([False, False, True], [True, True, False])
-        assert done == [not each for each in stopped]
-        for node in (1, 2, 3) if other is Careless else ():
-            assert getattr(world.machine(node), "total", 0) == (0 if stopped[node - 1] else sum(done))
+        assert done == [other is Unfit or not each for each in stopped], "a typed node passes its calls on"
+        for node in (1, 2):
+            assert world.machine(node).total == (0 if stopped[0] else sum(done))
 
-    made = iter([Shop, Shop, other])
-    monkeypatch.setattr(SimCluster, "check", lambda *arguments, **options: None)  # it would call the function, too
-    monkeypatch.setattr(SimCluster, "_formed", lambda self: asyncio.sleep(0))
-    play(story, lambda: next(made)(), seed=seed)
+    found(story, [Shop, Shop, other], seed)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_founders_with_three_classes_that_fit_get_three_numbers(seed: int) -> None:
+    async def story(world: SimCluster) -> None:
+        assert sorted(await asyncio.gather(*[node.execute(Shop.add(1)) for node in world.nodes])) == [1, 2, 3]
+        await asyncio.gather(*[node.wait_ready() for node in world.nodes])
+        assert [await node.read(Shop.get()) for node in world.nodes] == [3, 3, 3]
+        assert sorted(numbers(world)) == [1, 2, 3]
+
+    found(story, [type("Shop", (Shop,), {"emits": each}) for each in (int, str, bytes)], seed)
 
 
 def test_a_value_that_waits_for_the_schema_ends_in_time_and_is_not_executed(tmp_path: Path) -> None:
@@ -279,10 +294,10 @@ def test_a_value_that_waits_for_the_schema_ends_in_time_and_is_not_executed(tmp_
 
 def test_a_record_binds_only_right_after_what_its_proposer_has_seen() -> None:
     """Otherwise a typed node could bind a schema after values in bytes, and no code would fit the log."""
-    machines, code = Machines({0: Raw()}, {}, SkipList(), table=GroupTable()), schemas.code_of({0: Shop()})
+    machines = Machines({0: Raw()}, {}, SkipList(), table=GroupTable())
     machines.apply(0, [(0, [b"value"])])
-    machines.apply(1, [(r.SYSTEM_ID, [r.Bind(0, code.name, 1, code.schema).encode()])])
-    assert not machines.agreed.versions.schemas.bound
+    machines.apply(1, [(r.SYSTEM_ID, [first_class(0).encode()])])
+    assert not machines.agreed.versions.classes
 
 
 def test_typed_code_stops_at_a_value_without_a_schema() -> None:
@@ -296,9 +311,9 @@ def test_typed_code_stops_at_a_value_without_a_schema() -> None:
 
 
 def test_code_for_bytes_applies_no_value_of_a_typed_cluster() -> None:
-    machines, code = Machines({0: Raw()}, {}, SkipList(), table=GroupTable()), schemas.code_of({0: Shop()})
+    machines = Machines({0: Raw()}, {}, SkipList(), table=GroupTable())
     with pytest.raises(paxos.SchemaDiffers, match="typed commands in the cluster"):
-        machines.apply(0, [(r.SYSTEM_ID, [r.Bind(0, code.name, 1, code.schema).encode()]), (0, [b"value"])])
+        machines.apply(0, [(r.SYSTEM_ID, [first_class(0).encode()]), (0, [b"value"])])
 
 
 def test_a_node_cannot_give_a_first_group_to_a_cluster_that_has_only_kinds() -> None:
@@ -321,8 +336,8 @@ def test_state_machines_for_bytes_pay_nothing() -> None:
     async def story(world: SimCluster) -> None:
         await (await world.node(1).create_group("a", kind="raw")).execute(b"value")
         first = world.node(1)._runtime.first
-        assert (first.agreed.versions.entries, first.agreed.versions.schemas) == ({}, schemas.NO_SCHEMAS)
-        assert schemas.FILE not in first.engine.files().names()
+        assert (first.agreed.versions.entries, first.agreed.versions.classes) == ({}, {})
+        assert FILE not in first.engine.files().names()
 
     play(story, Raw, kinds={"raw": make})
 
@@ -338,66 +353,123 @@ def test_the_function_of_a_kind_is_called_once_for_each_group(tmp_path: Path) ->
         for name in "ab":
             node.create_group(name, kind="shop", timeout=DEADLINE).execute(Shop.add(1), timeout=DEADLINE)
         assert [shop.total for shop in made] == [1, 1]
-        assert node.group("a")._calls.group.agreed.code is node.group("b")._calls.group.agreed.code
-        assert node.group("a")._calls.group.agreed.versions.schemas is schemas.NO_SCHEMAS
+        assert node.group("a")._calls.group.agreed.own_class is node.group("b")._calls.group.agreed.own_class
+        assert node.group("a")._calls.group.agreed.versions.classes == {}
 
 
-# -- upgrades
+# -- the first appearance
 
 
-@pytest.mark.parametrize("kind", ["", "shop"])
-def test_a_version_comes_into_force_only_with_one_schema(kind: str) -> None:
-    async def deploy(world: SimCluster, node: int, code: type[Shop]) -> None:
-        await (world.deploy(node, kinds={kind: code}) if kind else world.deploy(node, code))
-        await world.sleep(2)
-
+@pytest.mark.parametrize("kind", ["", *proofs("shop")])
+def test_a_new_class_needs_the_names_of_the_class_that_most_members_run(kind: str) -> None:
     async def story(world: SimCluster) -> None:
+        async def deploy(code: type[Shop], *nodes: int) -> None:
+            await (roll(world, kinds={kind: code}, nodes=nodes) if kind else roll(world, code, nodes=nodes))
+            await world.sleep(1)
+
         await world.node(1).create_group("a", kind="shop")
-        for node, code in ((1, OtherSecond), (2, Second), (3, OtherSecond)):
-            await deploy(world, node, code)
-        with pytest.raises(paxos.VersionRefused, match=r"new code of.*nodes \[1, 3\]. On node 2: .*comment"):
-            await world.node(2).admin.upgrade()
-        await deploy(world, 3, Second)  # the schema can still be corrected
-        await deploy(world, 1, Shop)
-        await deploy(world, 1, Second)
-        assert await world.node(1).admin.upgrade(kind=kind) == 2
-        await world.sleep(1)
-        with pytest.raises(paxos.SchemaDiffers, match=r"OtherSecond cannot follow version 2.*comment"):
-            await deploy(world, 1, OtherSecond)
+        await deploy(Second, 2, 3)
+        with pytest.raises(paxos.SchemaDiffers, match=r"OtherSecond does not fit.*lacks the stored name comment"):
+            await deploy(OtherSecond, 3)
+        assert numbers(world, kind) == [1, 2, 2]
+        overview = take_overview(world.node(1)._runtime, 0)
+        assert overview is not None
+        assert overview.waiting[-1].endswith("is under way: class 1 on node 1; class 2 on nodes 2, 3")
+        await deploy(Shop, 3)  # a known class always starts
+        await deploy(OtherSecond, 2)  # a corrected build replaces the canary
+        assert numbers(world, kind) == [1, 3, 1]
+        with pytest.raises(paxos.SchemaDiffers, match="comment is stored as `str`"):
+            await deploy(Counted, 2)
 
-    play(story, kinds={"shop": Shop}, auto_upgrade=True)
+    play(story, kinds={"shop": Shop})
 
 
-def test_an_upgrade_does_not_bind_the_schema_of_replaced_code(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_that_has_missed_a_rollback_opens_with_the_next_release() -> None:
     async def story(world: SimCluster) -> None:
-        for node in (1, 2, 3):
-            await world.deploy(node, OtherSecond)
-        await world.sleep(2)
-        monkeypatch.setattr("paxos.node.cluster.versions.Versions._must_report", lambda self: False)
-        await world.deploy(3, Second)
-        with pytest.raises(paxos.VersionRefused, match=r"nodes \[3\] have not reported"):
-            await world.node(1).admin.upgrade(timeout=30)
+        await roll(world, Second)
+        await world.sleep(1)
+        await world.crash(3)
+        await roll(world, Shop)
+        world.partition([1, 2], [3])
+        with pytest.raises(paxos.SchemaDiffers, match="comment"):
+            await world.deploy(3, OtherSecond)
+        world.heal()
+        await roll(world, OtherSecond, nodes=[3])
+        assert causes(world.node(3)) == {}
 
     play(story)
 
 
-@pytest.mark.parametrize("fetches", [False, True])
-def test_a_node_that_has_missed_the_upgrade_stops_when_it_hears_of_the_schema(fetches: bool) -> None:
+def test_of_two_classes_that_were_judged_at_once_only_one_is_recorded() -> None:
+    agreed, known = Agreed({}, {}, first=True), first_class(0, "k")
+    agreed.change_classes(0, known, has_groups=False)
+    for checksum in "ab":
+        agreed.change_classes(1, msgspec.structs.replace(known, revision=1, checksum=checksum), has_groups=False)
+    assert list(agreed.versions.classes["k"].classes) == ["checksum", "a"]
+
+
+def test_a_kind_whose_groups_take_bytes_gets_no_class() -> None:
+    agreed = Agreed({}, {}, first=True)
+    agreed.change_classes(0, first_class(0, "k"), has_groups=True)
+    assert not agreed.versions.classes
+
+
+def test_members_that_have_left_or_lack_the_kind_have_no_class() -> None:
     async def story(world: SimCluster) -> None:
-        for node in (1, 2, 3):
-            await world.deploy(node, Second)
+        classes = world.node(1)._runtime.cluster.versions.classes
         await world.sleep(2)
+        assert classes.of("shop").members.keys() == {1, 2, 3}
+        await world.deploy(2, kinds={"raw": Raw})
+        await world.node(1).admin.remove(3, timeout=30)
+        await world.sleep(2)
+        assert (classes.of("").members.keys(), classes.of("shop").members.keys()) == ({1, 2}, {1})
+
+    play(story, kinds={"shop": Shop})
+
+
+def test_the_file_is_written_again_after_an_error() -> None:
+    async def story(world: SimCluster) -> None:
+        with mock.patch("paxos.node.cluster.heard_classes.write_classes", side_effect=OSError("no space")):
+            await roll(world, Second)
+        await world.sleep(2)
+        engine = world.node(1)._runtime.first.engine
+        assert read_classes(engine.files(), engine.node.signature())[""].last_number == 2
+
+    play(story, nodes=1)
+
+
+def test_a_signature_makes_a_new_class_and_a_body_does_not() -> None:
+    class Body(Shop):
+        @paxos.query
+        def get(self) -> int:
+            return -1
+
+    class Parameter(Shop):
+        @paxos.query
+        def get(self, scale: int = 1) -> int:
+            return self.total * scale
+
+    checksums = [Schema({0: each}).checksum for each in (Body, Shop, Parameter, Renamed, Second, Counted)]
+    assert checksums[0] == checksums[1]
+    assert len({*checksums}) == 5
+
+
+@pytest.mark.parametrize("fetches", [False, True])
+def test_a_node_that_has_missed_a_class_is_refused_when_it_hears_of_it(fetches: bool) -> None:
+    async def story(world: SimCluster) -> None:
         await world.crash(3)
-        assert await world.node(1).admin.upgrade(timeout=30) == 2
+        await roll(world, Second)
         total = await world.node(1).execute(Shop.add(1))
         while fetches and not all(node.status().result().first_instance for node in world.nodes):
             total = (await world.node(1).propose_many([Shop.add(1)] * 500))[-1]
         await world.deploy(3, OtherSecond)
-        await assert_stopped(world, 3, "remark")
-        if not fetches:
-            await world.crash(2)
-            assert await world.node(1).execute(Shop.add(0), timeout=30) == 1, "node 3 still votes"
-        assert await (await world.deploy(3, Second)).read(Shop.get(), timeout=30) == total
+        await assert_refused(world, 3, "comment")
+        await world.crash(2)
+        assert await world.node(1).execute(Shop.add(0), timeout=30) == total, "node 3 still votes"
+        await roll(world, Shop, nodes=[2])  # now most members lack the name
+        await world.sleep(3)
+        assert await world.node(3).read(Shop.get(), timeout=30) == total
+        assert all(alarm.ended for alarm in world.node(3)._runtime.first.alarms.raised)
 
     play(story, tuning=paxos.Tuning(checkpoint_instances=10))
 
@@ -406,7 +478,6 @@ def test_a_command_that_comes_too_late_leaves_its_key_unused() -> None:
     async def story(world: SimCluster) -> None:
         assert await world.node(1).execute(Shop.add(1), key="old") == 1
         await world.deploy(1, Renamed)
-        await world.node(1).admin.upgrade()
         await world.node(1).admin.checkpoint()
         node = await world.deploy(1)
         with pytest.raises(paxos.VersionRefused):
@@ -419,7 +490,7 @@ def test_a_command_that_comes_too_late_leaves_its_key_unused() -> None:
 
 @pytest.mark.proof
 @pytest.mark.parametrize("seed", range(3))
-def test_calls_during_an_upgrade_are_applied_once_or_leave_their_keys_unused(seed: int) -> None:
+def test_calls_during_a_deployment_are_applied_once_or_leave_their_keys_unused(seed: int) -> None:
     async def call(node: paxos.Node, key: str, command: Any) -> str | None:
         try:
             await node.execute(command, key=key)
@@ -428,15 +499,14 @@ def test_calls_during_an_upgrade_are_applied_once_or_leave_their_keys_unused(see
         return None
 
     async def story(world: SimCluster) -> None:
-        for node in (1, 2, 3):
-            await world.deploy(node, Renamed)
-        await world.sleep(3)
-        upgrade = asyncio.create_task(world.node(1).admin.upgrade())
+        await world.node(1).admin.transfer(1)
+        await world.crash(3)
+        deployment = asyncio.create_task(roll(world, Renamed, nodes=[3]))
         calls: list[asyncio.Task[str | None]] = []
-        while not upgrade.done() or len(calls) < 100:
+        while not deployment.done() or len(calls) < 100:
             command = world.random.choice([Shop.add(1), Renamed.put(1)])
-            calls.append(asyncio.create_task(call(world.random.choice(world.nodes), str(len(calls)), command)))
-            await world.sleep(0.0002)
+            calls.append(asyncio.create_task(call(world.node(world.random.randint(1, 2)), str(len(calls)), command)))
+            await world.sleep(0.005)
         refused = [key for key in await asyncio.gather(*calls) if key is not None]
         assert 0 < len(refused) < len(calls)
         await asyncio.gather(*[world.node(2).execute(Renamed.put(1), key=key) for key in refused])
@@ -445,30 +515,20 @@ def test_calls_during_an_upgrade_are_applied_once_or_leave_their_keys_unused(see
     play(story, seed=seed)
 
 
-def row(code: str, *copies: str, span: tuple[int, int] = (1, 1)) -> r.Knows:
-    """Returns the row of node 1, which has this code for the kind "k"."""
-    return r.Knows(1, "i", {"k": span}, {"k": code}, [*copies], {code: {0: {CODE: code}}})
-
-
-def test_old_schemas_are_kept_within_bounds_or_while_a_member_has_their_code() -> None:
-    agreed = Agreed({}, {}, first=True)
-    agreed.change(row("1"))
-    agreed.begin_kind("k", [(1, "i")], [], 1)
-    for version in range(2, 100):
-        agreed.change(row("withdrawn"))
-        agreed.change(row(str(version), "7"))
-        agreed.change(r.Raise([(1, "i")]))
-    assert list(agreed.versions.schemas.bound["k"]) == [7, *range(100 - schemas.KEPT_VERSIONS, 100)]
-    assert len(agreed.versions.schemas.texts) == schemas.KEPT_VERSIONS + 1
-    assert "has forgotten" in agreed.versions.schemas.changes("k", 1, schemas.code_of({0: Shop()}))
+def test_old_classes_are_kept_within_bounds_or_while_a_member_has_them() -> None:
+    known = KindClasses()
+    for number in range(1, 10_000):
+        node = {7: 2, 8: 3}.get(number, 1)  # node 3 leaves the cluster
+        known = known.with_class(r.AddClass("", known.revision, 0, node, [1, 2], (0,), str(number), "", ""))
+    assert [each.number for each in known.classes.values()] == [7, *range(10_000 - KEPT_CLASSES, 10_000)]
 
 
 # -- kinds
 
 
 @pytest.mark.proof
-@simulate(Shop, seeds=3, kinds={"shop": Shop}, tuning=paxos.Tuning(checkpoint_instances=40), auto_upgrade=True)
-async def test_groups_follow_an_upgrade_under_faults(world: SimCluster) -> None:
+@simulate(Shop, seeds=3, kinds={"shop": Shop}, tuning=paxos.Tuning(checkpoint_instances=40))
+async def test_groups_follow_a_deployment_under_faults(world: SimCluster) -> None:
     """The simulator compares all results. A group that waits for its schema must lose no value, and apply none twice."""
     done, ended = dict.fromkeys("abc", 0), asyncio.Event()
 
@@ -490,7 +550,9 @@ async def test_groups_follow_an_upgrade_under_faults(world: SimCluster) -> None:
     await world.sleep(5)
     ended.set()
     await asyncio.gather(*tasks)
-    assert {(await node.group(name).status()).version for node in world.nodes for name in done} == {2}
+    for name in done:
+        assert len({await node.group(name).read(Shop.get()) for node in world.nodes}) == 1
+    assert numbers(world, "shop") == [2, 2, 2]
 
 
 def test_a_follower_with_new_code_reads_a_group_that_has_had_no_value() -> None:
@@ -503,24 +565,26 @@ def test_a_follower_with_new_code_reads_a_group_that_has_had_no_value() -> None:
     play(story, kinds={"shop": Shop})
 
 
-def test_a_kind_gets_its_first_group_only_with_one_schema() -> None:
+@pytest.mark.parametrize("other", [Unfit, Raw])
+def test_a_refused_node_does_not_make_the_first_group_of_a_kind(other: Any) -> None:
     async def story(world: SimCluster) -> None:
-        await world.deploy(3, kinds={"shop": Careless})
-        await world.sleep(2)
-        with pytest.raises(paxos.ChangeRefused, match=r"On node 3: .*note"):
-            await world.node(1).create_group("a", kind="shop")
-        for node in (1, 2):  # nothing is bound yet
-            await world.deploy(node, kinds={"shop": Careless})
-        assert await (await world.node(2).create_group("a", kind="shop")).execute(Careless.add(1)) == 1
+        await world.crash(3)
+        await roll(world, kinds={"shop": Shop})
+        await world.deploy(3, kinds={"shop": other})
+        await world.sleep(3)
+        with pytest.raises(paxos.ChangeRefused, match=r"total is stored as|typed commands in the cluster"):
+            await world.node(3).create_group("a", kind="shop")
+        assert await (await world.node(2).create_group("a", kind="shop")).execute(Shop.add(1)) == 1
 
-    play(story, kinds={"shop": Shop})
+    play(story)
 
 
-def test_a_kind_begins_with_a_schema_although_a_member_without_a_row_holds_its_version_back() -> None:
-    agreed = Agreed({}, {}, first=True)
-    agreed.change(row("b", span=(2, 3)))
-    agreed.begin_kind("k", [(1, "i"), (2, "new disk")], [], 1)
-    assert agreed.versions.schemas.bound == {"k": {1: schemas.Version("b", 2)}}
+def test_the_function_of_a_kind_must_make_the_same_classes(tmp_path: Path) -> None:
+    made = iter([Shop, Second])
+    with opened(tmp_path, None, kinds={"shop": lambda: next(made)()}) as node:
+        node.create_group("a", kind="shop", timeout=DEADLINE)
+        with pytest.raises(paxos.PaxosError, match="the same classes in each call"):
+            node.create_group("b", kind="shop", timeout=DEADLINE).execute(Shop.add(1), timeout=DEADLINE)
 
 
 @pytest.mark.proof
@@ -547,50 +611,34 @@ def test_a_node_that_has_missed_the_first_group_of_a_kind_stops_only_this_kind()
     async def story(world: SimCluster) -> None:
         await world.node(1).create_group("raw", kind="raw")
         await world.crash(3)
+        await roll(world, kinds={"shop": Shop, "raw": Raw}, nodes=[1, 2])
         await world.sleep(3)
         for name in "ab":
             await (await world.node(1).create_group(name, kind="shop")).execute(Shop.add(1))
-        await world.deploy(3, kinds={"shop": Careless, "raw": Raw})
-        await assert_stopped(world, 3, "note", "b")
+        await world.deploy(3, kinds={"shop": Unfit, "raw": Raw})
+        await assert_refused(world, 3, "total", "b")
         await world.node(3).group("raw").execute(b"value")
         await world.crash(2)
         assert await world.node(1).group("a").execute(Shop.add(1), timeout=30) == 2, "node 3 still votes"
 
-    play(story, kinds={"shop": Shop, "raw": Raw})
+    play(story, kinds={"shop": Raw, "raw": Raw})
 
 
-@pytest.mark.parametrize("through", ["log", "checkpoint", "restart"])
-@pytest.mark.parametrize("code", [Second, OtherSecond])
-def test_a_group_that_is_ahead_of_the_first_group_waits_for_the_schema(
-    code: type[Shop], through: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize("through", ["log", *proofs("checkpoint")])
+def test_a_group_may_be_ahead_of_the_first_group(through: str) -> None:
     async def story(world: SimCluster) -> None:
         await world.node(1).create_group("a", kind="shop")
-        for node in (1, 2, 3):
-            await world.deploy(node, kinds={"shop": Second})
         await world.sleep(2)
-        await world.node(3).admin.checkpoint()
         await world.crash(3)
+        await roll(world, kinds={"shop": Second})
         group = world.node(1).group("a")
-        await world.node(1).admin.upgrade(timeout=30)
         total = await group.execute(Shop.add(1))
         while through != "log" and not all(node.group("a").status().result().first_instance for node in world.nodes):
             total = (await group.propose_many([Shop.add(1)] * 500))[-1]
-        # Node 3 now behaves as if its first group had not reached the upgrade.
-        monkeypatch.setattr("paxos.node.cluster.deploy.schema_guard.SchemaChecks._hear", lambda self: False)
-        for _ in range(2 if through == "restart" else 1):
-            await world.deploy(3, kinds={"shop": code})
-            await world.sleep(10)
-            status = await world.node(3).group("a").status()
-            assert (status.chosen, status.version, status.alarms) == ((await group.status()).chosen, 2, {})
-            with pytest.raises(paxos.NotAvailable, match="schema of version 2"):
-                await world.node(3).group("a").read(Shop.get(), timeout=1)
-        monkeypatch.undo()
-        world.node(3)._runtime.cluster.versions.schemas.follow(True)
-        if code is Second:
-            assert await world.node(3).group("a").execute(Shop.add(1)) == total + 1
-        else:
-            await assert_stopped(world, 3, "remark", "a")
+        with mock.patch.object(HeardClasses, "_hear"):
+            node = await world.start(3)
+            assert await node.group("a").execute(Shop.add(1), timeout=30) == total + 1
+            assert await node.group("a").read(Shop.get()) == total + 1
 
     play(story, kinds={"shop": Shop}, tuning=paxos.Tuning(checkpoint_instances=10))
 
@@ -606,11 +654,11 @@ def test_a_learner_with_another_schema_gets_no_vote(tmp_path: Path, kind: str) -
     async def story(c: Cluster) -> None:
         if kind:
             await c.nodes[1].create_group("a", kind=kind, timeout=DEADLINE)
-        for node, shop in ((2, Careless), (3, Second)):
+        for node, shop in ((2, Unfit), (3, Second)):
             await c.nodes[1].admin.add(node, c.address(node), timeout=DEADLINE)
             await c.start(node, **code(shop))
             await until(lambda: STOPS & {*causes(c.nodes[2])}, "node 2 has caught up, and stops")
-        await until(lambda: 3 in c.nodes[1].members().result().voters, "the node with a frozen copy votes")
+        await until(lambda: 3 in c.nodes[1].members().result().voters, "the node with a fitting class votes")
         assert 2 not in (await c.nodes[1].members()).voters
         await c.stop(2)
         await c.start(2, **code(Shop))
@@ -620,7 +668,7 @@ def test_a_learner_with_another_schema_gets_no_vote(tmp_path: Path, kind: str) -
 
 
 @pytest.mark.parametrize("why", ["learner", "moved"])
-def test_a_node_outside_of_a_group_does_not_hold_up_a_start_without_copies(why: str) -> None:
+def test_a_node_outside_of_a_group_does_not_hold_up_a_new_class(why: str) -> None:
     async def story() -> None:
         await (await sim.node(1).create_group("a", kind="shop")).execute(Shop.add(1))
         await sim.sleep(1)
@@ -631,34 +679,11 @@ def test_a_node_outside_of_a_group_does_not_hold_up_a_start_without_copies(why: 
         for node in sim.nodes:
             await node.close()
         for id_ in (1, 2, 3):
-            await sim.install(id_, Careless, Shop)
+            await sim.install(id_, Second, Shop)
         assert await sim.node(1).group("a").execute(Shop.add(1), timeout=30) == 2
 
     with Failing(Shop, first=2 if why == "learner" else 3) as sim:
         sim.run(story())
-
-
-@pytest.mark.parametrize("kind", [*proofs(""), "bank"])
-def test_checkpoints_before_and_after_a_switch_keep_each_result(tmp_path: Path, kind: str) -> None:
-    def code(bank: type) -> dict[str, Any]:
-        return {"machine": None, "kinds": {kind: bank}} if kind else {"machine": bank}
-
-    with opened(tmp_path, **code(Bank)) as node:
-        (node.create_group("a", kind=kind, timeout=DEADLINE) if kind else node).execute(
-            Bank.deposit(10), timeout=DEADLINE
-        )
-    with opened(tmp_path, **code(FeeBank)) as node:
-        bank = node.group("a") if kind else node
-        assert bank.execute(Bank.deposit(10), timeout=DEADLINE) == 20
-        bank.admin.checkpoint()
-        assert bank.execute(Bank.deposit(10), timeout=DEADLINE) == 30
-        node.admin.upgrade(timeout=DEADLINE)
-        assert bank.execute(Bank.deposit(10), timeout=DEADLINE) == 39
-        bank.admin.checkpoint()
-        assert node.status().alarms == {}
-    with opened(tmp_path, **code(FeeBank)) as node:
-        bank = node.group("a") if kind else node
-        assert bank.execute_many([FeeBank.collect(), FeeBank.deposit(1)], timeout=DEADLINE) == [1, 39]
 
 
 def test_a_forgotten_state_machine_names_the_setting(tmp_path: Path) -> None:

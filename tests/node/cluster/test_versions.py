@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import operator
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import pytest
 from typing_extensions import override
@@ -38,24 +38,14 @@ class OnlyFeeSum(FeeSum):
     versions = (2,)
 
 
-class Change(NamedTuple):
-    old: type[paxos.StateMachine]
-    new: type[paxos.StateMachine]
-    deposit: Callable[[int], Any]
-
-
-TYPED, BYTES = Change(Bank, FeeBank, Bank.deposit), Change(Sum, FeeSum, lambda amount: b"%d" % amount)
-
-
-async def roll(world: SimCluster, change: Change = TYPED) -> None:
+async def roll(world: SimCluster) -> None:
     """Goes forth, back and forth again, with calls of upgrade() all the time. The simulator compares each result."""
-    old, new, deposit = change
+    old, new = Sum, FeeSum
 
     async def write() -> None:
         while True:
             with contextlib.suppress(paxos.PaxosError):
-                call = Bank.deposit(10) if world.random.random() < 0.8 else FeeBank.collect()
-                await world.propose(call.data if change is TYPED else deposit(10), timeout=0.5)
+                await world.propose(b"10", timeout=0.5)
             await world.sleep(0.03)
 
     async def upgrade() -> None:
@@ -75,60 +65,47 @@ async def roll(world: SimCluster, change: Change = TYPED) -> None:
     await world.settle()
     await world.sleep(5)
     assert await world.node(1).admin.upgrade(timeout=30) == 2
-    assert -await world.node(2).execute(deposit(1)) + await world.node(3).execute(deposit(10)) == 9
-
-
-@first_seeds(1)
-@simulate(Bank, seeds=2, tuning=paxos.Tuning(checkpoint_instances=40))
-async def test_a_rolling_change_under_faults_keeps_all_nodes_equal(world: SimCluster) -> None:
-    await roll(world)
+    assert -await world.node(2).execute(b"1") + await world.node(3).execute(b"10") == 9
 
 
 @first_seeds(1)
 @simulate(Sum, seeds=2, tuning=paxos.Tuning(checkpoint_instances=40))
 async def test_a_rolling_change_of_numbered_rules_keeps_all_nodes_equal(world: SimCluster) -> None:
-    await roll(world, BYTES)
+    await roll(world)
 
 
 @pytest.mark.proof
 @pytest.mark.nightly
-@simulate(Bank, seeds=range(100, 200), tuning=paxos.Tuning(checkpoint_instances=40))
+@simulate(Sum, seeds=range(100, 200), tuning=paxos.Tuning(checkpoint_instances=40))
 async def test_a_hundred_rolling_changes(world: SimCluster) -> None:
     await roll(world)
 
 
-@simulate(Bank, seeds=1, faults="none")
+@simulate(Sum, seeds=1, faults="none")
 async def test_an_absent_node_and_one_that_went_back_hold_the_version_back(world: SimCluster) -> None:
-    await world.node(1).execute(Bank.deposit(10))
-    await world.deploy(1, FeeBank)
-    await world.deploy(2, FeeBank)
+    await world.node(1).execute(b"10")
+    await world.deploy(1, FeeSum)
+    await world.deploy(2, FeeSum)
     await world.crash(3)
     with pytest.raises(paxos.VersionRefused, match=r"nodes \[3\] hold"):
         await world.node(1).admin.upgrade()
     assert ((await world.node(2).status()).version, (await world.node(2).status()).held_back_by) == (1, (3,))
-    await world.deploy(3, FeeBank)
-    await world.deploy(2, Bank)
+    await world.deploy(3, FeeSum)
+    await world.deploy(2, Sum)
     await world.sleep(2)
-    with pytest.raises(paxos.VersionRefused, match=r"FeeBank\.collect does not fit the code in force"):
-        await world.node(1).propose(FeeBank.collect())
-    for node, words in ((1, "does not fit the code in force"), (2, "does not fit the code of Bank on this node")):
-        with pytest.raises(paxos.VersionRefused, match=words):
-            await world.node(node).execute(FeeBank.collect().data, key="early")
-    await world.sleep(1)
     with pytest.raises(paxos.VersionRefused, match=r"nodes \[2\] hold"):
         await world.node(1).admin.upgrade()
-    await world.deploy(2, FeeBank)
+    await world.deploy(2, FeeSum)
     await world.sleep(2)
     await world.crash(2)  # its row speaks for it
     assert await world.node(1).admin.upgrade() == 2
-    assert await world.node(3).execute(Bank.deposit(10)) == 19
-    assert await world.node(3).execute(FeeBank.collect(), key="early") == 1, "the refusal has not used up the key"
-    assert await (await world.start(2)).read(Bank.balance()) == 19, "the replay uses the rules of each instance"
+    assert await world.node(3).execute(b"10") == 19
+    assert await (await world.start(2)).read(None) == 19, "the replay uses the rules of each instance"
 
 
-@simulate(Bank, seeds=1, faults="none")
+@simulate(Sum, seeds=1, faults="none")
 async def test_a_node_that_has_not_caught_up_upgrades_nothing(world: SimCluster) -> None:
-    await world.node(1).execute(Bank.deposit(10))
+    await world.node(1).execute(b"10")
     await world.crash(3)
     world.partition([1, 2], [3])
     node = await world.start(3)
@@ -136,11 +113,11 @@ async def test_a_node_that_has_not_caught_up_upgrades_nothing(world: SimCluster)
         await node.admin.upgrade(timeout=1)
 
 
-@simulate(Bank, seeds=1, faults="none", auto_upgrade=True)
+@simulate(Sum, seeds=1, faults="none", auto_upgrade=True)
 async def test_the_option_upgrades_after_the_last_node(world: SimCluster) -> None:
     for node in (1, 2, 3):
-        assert await world.node(node).execute(Bank.deposit(10)) == 10 * node
-        await world.deploy(node, FeeBank)
+        assert await world.node(node).execute(b"10") == 10 * node
+        await world.deploy(node, FeeSum)
         await world.sleep(3)
     assert [(await node.status()).version for node in world.nodes] == [2, 2, 2]
 
@@ -158,6 +135,40 @@ async def test_a_member_without_a_row_knows_only_version_1(world: SimCluster) ->
 @simulate(OnlyFeeSum, seeds=5, faults="none")
 async def test_a_new_cluster_begins_with_the_newest_rules(world: SimCluster) -> None:
     assert await world.node(1).execute(b"10") == 9
+
+
+def test_rules_that_are_not_in_force_are_logged_and_later_raise_an_alarm(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def story() -> None:
+        await world.node(1).execute(b"7")
+        logging.getLogger("paxos").setLevel(logging.WARNING)  # until the simulation ends
+        node = await world.deploy(1, FeeSum)
+        await world.sleep(4)
+        assert "is not in force: it needs the new code on nodes 2, 3" in caplog.text
+        assert causes(node) == {}
+        for other in (2, 3):
+            await world.deploy(other, FeeSum)
+        await world.sleep(5)
+        assert "all members have it, and `paxos admin upgrade`" in caplog.text
+        assert causes(node) == {"upgrade-overdue": 1}
+        await node.admin.upgrade()
+        await world.sleep(2)
+        assert all(alarm.ended for alarm in node._runtime.first.alarms.raised)
+
+    monkeypatch.setattr("paxos.node.cluster.versions.OVERDUE_NS", 5 * 10**9)
+    with SimCluster(Sum) as world:
+        world.run(story())
+
+
+@simulate(Sum, seeds=1, faults="none", kinds={"sum": FeeSum})
+async def test_a_checkpoint_has_the_versions_of_the_kinds(world: SimCluster) -> None:
+    await world.node(3).create_group("a", kind="sum")
+    await world.node(3).admin.checkpoint()
+    await world.crash(3)
+    node = await world.start(3)
+    await world.sleep(1)
+    assert (await node.status()).kind_versions == {"sum": 2}
 
 
 async def deploy(c: Cluster, machine: Any, *nodes: int, **options: Any) -> None:
@@ -205,27 +216,26 @@ def test_a_new_member_with_old_code_gets_no_vote(tmp_path: Path) -> None:
     run(tmp_path, story, machine=FeeSum)
 
 
-@pytest.mark.parametrize("change", [TYPED, BYTES], ids=["typed", "bytes"])
-def test_all_groups_of_a_kind_get_its_version(tmp_path: Path, change: Change) -> None:
+def test_all_groups_of_a_kind_get_its_version(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
-        new = {"bank": change.new, "later": OnlyFeeSum if change is BYTES else change.new}
+        new = {"bank": FeeSum, "later": OnlyFeeSum}
         await c.nodes[1].create_group("idle", kind="bank", timeout=DEADLINE)
         await deploy(c, Bank, 1, 2, kinds=new)
         group = await c.nodes[1].create_group("meanwhile", kind="bank", timeout=DEADLINE)
-        assert await group.execute(change.deposit(10)) == 10
+        assert await group.execute(b"10") == 10
         await until(lambda: c.nodes[1].status().result().held_back_by == (3,), "the status names the old node")
         await deploy(c, Bank, 3, kinds=new)
         first = await c.nodes[1].create_group("first of its kind", kind="later", timeout=DEADLINE)
-        assert await first.execute(change.deposit(10)) == 9
+        assert await first.execute(b"10") == 9
         await c.nodes[1].admin.upgrade(timeout=DEADLINE)
         await until(lambda: group.status().result().version == 2, "the group follows its kind")
-        assert await group.execute(change.deposit(10)) == 19
+        assert await group.execute(b"10") == 19
         after = await c.nodes[2].create_group("afterwards", kind="bank", timeout=DEADLINE)
-        assert await after.execute(change.deposit(10)) == 9
+        assert await after.execute(b"10") == 9
         await until(lambda: c.nodes[1].group("idle").status().result().version == 2, "a group without values follows")
         assert [(await node.status()).alarms for node in c.nodes.values()] == [{}] * 3
 
-    run(tmp_path, story, machine=Bank, kinds={"bank": change.old})
+    run(tmp_path, story, machine=Bank, kinds={"bank": Sum})
 
 
 def test_the_format_rises_only_when_all_members_know_it(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -242,7 +252,7 @@ def test_the_format_rises_only_when_all_members_know_it(monkeypatch: pytest.Monk
         await install(world, old + 1, 1, 2, 3)
         await world.settle()
         versions = world.node(1)._runtime.cluster.versions
-        versions.ask()
+        versions._ask()
         await world.sleep(1)
         assert [versions._reports[node].format for node in (2, 3)] == [old + 1] * 2
         await install(world, old, 3)  # its earlier answer must not count
@@ -319,12 +329,12 @@ def test_a_class_without_versions_may_use_the_names_for_itself() -> None:
 
 def test_the_command_line_upgrades(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async def story(c: Cluster) -> None:
-        await c.nodes[1].execute(Bank.deposit(10))
-        await deploy(c, FeeBank, 1, serve=f"unix:{tmp_path}/s")
+        await c.nodes[1].execute(b"10")
+        await deploy(c, FeeSum, 1, serve=f"unix:{tmp_path}/s")
         assert await asyncio.to_thread(main, ["admin", "upgrade", "--at", f"unix:{tmp_path}/s"]) == 0
         assert capsys.readouterr().out.splitlines() == [
             "the main state machine: version 2 of the rules (before: 1)",
             f"the cluster: format {formats.NEWEST_FORMAT}, as before",
         ]
 
-    run(tmp_path, story, machine=Bank, count=1)
+    run(tmp_path, story, machine=Sum, count=1)
