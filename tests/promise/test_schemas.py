@@ -1,4 +1,4 @@
-"""A directory has the schema of its classes as text. A release that words a schema differently would take known classes for new ones.
+"""A directory has the schema of its classes as text. A release that words a schema differently would know no earlier class.
 
 So change neither these classes nor ``schema.json``. They have the forms that ``service.py`` lacks.
 """

@@ -12,7 +12,7 @@ C = TypeVar("C", bound=type)
 
 async def roll(cluster: SimCluster, machine: Any = None, *, kinds: Any = None, nodes: Iterable[int] = ()) -> None:
     """Deploys as an operator does: restarts the running nodes, or ``nodes``, and waits until each one is ready."""
-    for node_id in list(nodes) or [node.status().node_id for node in cluster.nodes]:
+    for node_id in list(nodes) or [(await node.status()).node_id for node in cluster.nodes]:
         node = await cluster.deploy(node_id, machine, kinds=kinds)
         await node.wait_ready(timeout=60)
 

@@ -22,6 +22,7 @@ from paxos.group.system.records import (
     SYSTEM_ID,
     Check,
     Checksums,
+    GiveBack,
     Scope,
     decode,
 )
@@ -282,7 +283,7 @@ class Machines(Storage):
         values: dict[int, list[bytes]] = {id_: [] for id_ in sorted(self._takers)}  # events are emitted in id order
         spans = []
         for id_, run in runs:
-            if id_ not in values and id_ != SKIPS_ID:
+            if id_ not in self._takers and id_ != SKIPS_ID and not self._is_stray(id_, run):
                 raise ConfigError(
                     f"instance {instance} has values for state machine {id_}, which this node does not have"
                 )
@@ -293,9 +294,21 @@ class Machines(Storage):
         for record in map(record_in, records):
             if record is not None:
                 self.system.skipped.setdefault(value_of(record), instance)
-        results = {id_: apply(id_, instance, batch) for id_, batch in values.items()}
+        results = {
+            id_: apply(id_, instance, batch) if id_ in self._takers else [AnswerCode.FENCED] * len(batch)
+            for id_, batch in values.items()
+        }
         results[SKIPS_ID] = [None] * len(records)
         return [results[id_][start : start + count] for id_, start, count in spans]
+
+    def _is_stray(self, id_: int, values: list[bytes]) -> bool:
+        """Whether the values come from a typed node in a group of bytes, or the reverse.
+
+        Such a node may propose before it learns of its mistake. That must not stop the others (rule 84).
+        """
+        if self.is_typed:
+            return id_ in self._machines
+        return id_ == COMMITS_ID and all(each.startswith((GiveBack.PREFIX, RECEIPT)) for each in values)
 
     def _apply_unskipped(self, step: Step, id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
         """Like ``_apply_one``, but follows ``skips``, and names a deadly value. The result of a skipped value is FENCED."""

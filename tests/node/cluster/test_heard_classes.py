@@ -73,6 +73,7 @@ class Counted(Shop):
     comment: int = 0
 
 
+@paxos.stored_as("Shop")
 class Renamed(paxos.Replicated):
     """Here, ``add`` is called ``put``."""
 
@@ -253,7 +254,7 @@ def found(story: Any, classes: list[Any], seed: int) -> None:
     made = iter(classes)
     with (
         mock.patch.object(SimCluster, "check"),  # it would call the function, too
-        mock.patch.object(SimCluster, "_formed", lambda self: asyncio.sleep(0)),
+        mock.patch.object(SimCluster, "_formed", mock.AsyncMock()),
     ):
         play(story, lambda: next(made)(), seed=seed)
 
@@ -314,6 +315,24 @@ def test_code_for_bytes_applies_no_value_of_a_typed_cluster() -> None:
     machines = Machines({0: Raw()}, {}, SkipList(), table=GroupTable())
     with pytest.raises(paxos.SchemaDiffers, match="typed commands in the cluster"):
         machines.apply(0, [(r.SYSTEM_ID, [first_class(0).encode()]), (0, [b"value"])])
+
+
+@pytest.mark.parametrize(("right", "wrong"), [(Shop, Raw), (Raw, Shop)])
+def test_early_calls_of_a_node_with_other_state_machines_stop_no_other_node(right: Any, wrong: Any) -> None:
+    async def story(world: SimCluster) -> None:
+        value = Shop.add(1).data
+        await world.node(1).execute(value)
+        engine = world.node(3)._runtime.first.engine
+        submit = engine.submit if wrong is Raw else engine.submit_request
+        deadline = engine.now() + 10**9
+        submit(0, [value], deadline)
+        submit(r.SYSTEM_ID, [r.Calls(0, 0, 0, bytes(16), 1, 1, 1 << 40, value).encode()], deadline)
+        await world.sleep(2)
+        await world.node(1).execute(value)
+        assert [causes(node) for node in world.nodes] == [{}] * 3
+        assert right is Raw or await world.node(1).read(Shop.get()) == 2
+
+    play(story, right)
 
 
 def test_a_node_cannot_give_a_first_group_to_a_cluster_that_has_only_kinds() -> None:
@@ -420,6 +439,7 @@ def test_members_that_have_left_or_lack_the_kind_have_no_class() -> None:
         await world.sleep(2)
         assert classes.of("shop").members.keys() == {1, 2, 3}
         await world.deploy(2, kinds={"raw": Raw})
+        await world.sleep(2)
         await world.node(1).admin.remove(3, timeout=30)
         await world.sleep(2)
         assert (classes.of("").members.keys(), classes.of("shop").members.keys()) == ({1, 2}, {1})
