@@ -347,7 +347,7 @@ class World:
 
     def do_damage(self, name: str) -> None:
         """The tentative state gets a row that no call has written."""
-        if (branch := self.nodes[name].committer._branch) is not None:
+        if (branch := self.nodes[name].committer._branch) is not None and branch.runs_calls:
             stores_in(branch.states[0].machine)["unused"].rows.swap(b"\1", b"\1")
             self.is_damaged = True
 

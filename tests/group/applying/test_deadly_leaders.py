@@ -1,11 +1,11 @@
-"""A typed command, timer or switch ends the process of one leader after the other, but the group comes back (rule 64)."""
+"""A typed command or timer ends the process of one leader after the other, but the group comes back (rule 64)."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 from typing_extensions import override
@@ -13,10 +13,8 @@ from typing_extensions import override
 import paxos
 from failing import Failing
 from marks import proofs
-from paxos.node.cluster.deploy.trials import Trials
 from paxos.node.status.overview import take_overview
 from paxos.recipes import Dict
-from paxos.typed.tentative import Tentative
 
 #: The classes call this with the name of each place that they pass.
 meet = Mock()
@@ -28,7 +26,7 @@ class Timed(Dict[int]):
 
     @paxos.command
     def bump(self, place: str = "") -> int:
-        meet(place)  # paxos: allow
+        meet(place)
         self.count += 1
         return self.count
 
@@ -38,16 +36,18 @@ class Timed(Dict[int]):
 
     @override
     def wake_at(self) -> float | None:
-        meet("wake_at after wake" if self.count >= 100 else "wake_at")  # paxos: allow
+        meet("wake_at after wake" if self.count >= 100 else "wake_at")
         return self.due
 
     @override
     def wake(self) -> None:
-        meet("wake")  # paxos: allow
+        meet("wake")
         self.count, self.due = self.count + 100, None
 
 
 class Mended(Timed):
+    is_mended: bool = True  # another body alone makes no new class
+
     @override
     def wake(self) -> None:
         self.count, self.due = self.count + 50, None
@@ -173,7 +173,7 @@ def test_a_deadly_timer_pauses_until_it_is_resumed(place: str, name: str) -> Non
     sim.play(story)
 
 
-def test_new_code_ends_the_pause_of_a_deadly_timer() -> None:
+def test_a_new_class_ends_the_pause_of_a_deadly_timer() -> None:
     sim = Supervised()
 
     async def story() -> None:
@@ -181,7 +181,6 @@ def test_new_code_ends_the_pause_of_a_deadly_timer() -> None:
         sim.deadly = "wake"
         assert await sim.count_after_a_while() == 2
         await sim.install_all(Mended)
-        await sim.node(1).admin.upgrade()
         assert await sim.count_after_a_while() == 53
 
     sim.play(story)
@@ -199,34 +198,4 @@ def test_a_timer_that_has_run_meanwhile_is_not_blamed_for_a_second_death() -> No
             assert await sim.count_after_a_while() == 1 + 101 * sim.most_deaths
         assert len(sim.deaths) == 3
 
-    sim.play(story)
-
-
-@pytest.mark.parametrize("in_trial", [False, True])
-def test_a_deadly_switch_is_refused(in_trial: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    sim, build = Supervised(), Tentative.__init__
-
-    def build_or_die(state: Tentative, root: Any, kind: type, *rest: Any) -> None:
-        meet(kind.__name__)  # as an index would that does not fit into the memory
-        build(state, root, kind, *rest)
-
-    async def story() -> None:
-        sim.deadly = "Mended"
-        await sim.install_all(Mended)
-        said = ""
-        for _ in range(10):
-            client = await sim.connect()
-            said += str(await asyncio.gather(client.admin.upgrade(timeout=20), return_exceptions=True))
-            await sim.sleep(30)
-            said += str([each.error for each in sim.alarms])
-            if "has ended twice in a switch" in said:
-                break
-        assert "has ended twice in a switch" in said
-        await sim[4].execute(Timed.remind())
-        assert await sim.count_after_a_while() == 102
-        assert len(sim.deaths) <= 8
-
-    monkeypatch.setattr(Tentative, "__init__", build_or_die)
-    if not in_trial:
-        monkeypatch.setattr(Trials, "run", AsyncMock(return_value=(0, [])))
     sim.play(story)

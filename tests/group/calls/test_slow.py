@@ -16,7 +16,6 @@ from paxos.cli import status
 from paxos.group.calls.slow import PARTS, SlowCall, Slowness
 from paxos.node.status.overview import take_overview
 from paxos.testing import SimCluster
-from paxos.typed.tentative import Tentative
 
 DELAY = 0.25
 NS = int(DELAY * 1e9)
@@ -268,30 +267,6 @@ def test_the_limit_0_turns_it_off() -> None:
         assert s.recent() == Slowness()
 
     play(story, limit=0)
-
-
-class NewBank(Bank):
-    fees: int = 0
-
-
-def test_a_slow_switch_is_no_slow_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    def prepare(*arguments: Any) -> Tentative:
-        sim.cluster.world.clock(0, jump=NS)
-        return Tentative(*arguments)
-
-    async def story() -> None:
-        await sim.execute(Bank.deposit(1))
-        node = await sim.deploy(1, NewBank)
-        await node.admin.upgrade()
-        await node.execute(NewBank.deposit(1))
-        overview = take_overview(node._runtime, 0)
-        assert overview is not None
-        assert overview.slow[0].text.startswith("node 1: the switch to other code in the main state machine took")
-        assert "only once" in overview.slow[0].advice
-
-    monkeypatch.setattr("paxos.typed.commits.branch.Tentative", prepare)
-    with SimCluster(Bank, nodes=1, slow_call=0.2) as sim:
-        sim.run(story())
 
 
 class ChatBank(Bank):

@@ -361,15 +361,14 @@ class Corrected(Bank):
         self.bob += 1
 
 
-def test_a_correction_begins_with_its_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_correction_begins_with_the_restarts() -> None:
     sim = Banks()
 
     async def story() -> None:
+        with pytest.raises(paxos.CommandFailed):
+            await sim[1].execute(Bank.order("tea"), timeout=20)
         for node in sim.ids:
             await sim.deploy(node, Corrected)
-            with pytest.raises(paxos.CommandFailed):
-                await sim[node].execute(Corrected.order("tea"), timeout=20)
-        await sim[1].admin.upgrade()
         await sim[1].execute(Corrected.order("tea"))
         await sim.restart(1, 2, 3)
         assert await sim.views() == {(100, 1)}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -20,6 +21,7 @@ from paxos.remote.metrics.health import Health, health_in
 from paxos.testing import SimCluster
 from paxos.typed.releases import standing
 from paxos.typed.tentative import Tentative
+from process_cluster import wait_until
 
 GROUPS = "", "near"
 both_groups = pytest.mark.parametrize("group", GROUPS)
@@ -152,6 +154,25 @@ def test_the_balancer_and_a_closing_node_keep_the_groups_at_the_newest_class() -
         assert {await sim.put(name) for name in names} == {"Larger"}
 
     Shops().play(story)
+
+
+def test_the_class_counts_before_the_priority_unless_that_is_0(tmp_path: Path) -> None:
+    opened = partial(paxos.SyncNode.open, cluster=book(3), election_timeout=0.1)
+
+    def start(node: int, code: type, priority: int) -> paxos.SyncNode:
+        return opened(tmp_path / str(node), node_id=node, state_machine=code, priority=priority)
+
+    def leading() -> str:
+        return str(first.execute(Old.put(0, "a"), timeout=DEADLINE))
+
+    with start(1, Old, 1000) as first, start(2, Old, 1):
+        with start(3, Old, 1) as third:
+            third.wait_ready(DEADLINE)
+        with mock.patch.object(standing, "HAND_OVER_SECONDS", 1), start(3, Larger, 0) as third:
+            third.wait_ready(DEADLINE)
+            assert leading() == "Old"
+        with start(3, Larger, 1):
+            wait_until(lambda: leading() == "Larger", "the newer class leads")
 
 
 @both_groups
