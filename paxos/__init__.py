@@ -29,9 +29,8 @@ if TYPE_CHECKING:
     from paxos.config import Access, Options, Tuning
     from paxos.errors import *
     from paxos.group.members.member_table import Member, Members
-    from paxos.group.system.outcome import Outcome
     from paxos.machine._calls import Query
-    from paxos.machine.calls import Command
+    from paxos.machine.calls import Command, Outcome
     from paxos.machine.context import Context
     from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
     from paxos.node.founding import init
@@ -147,7 +146,7 @@ _MODULES = {
     "api.sync": ("SyncNode",),
     "config": ("Access", "Options", "Tuning"),
     "machine._calls": ("Query",),
-    "machine.calls": ("Command",),
+    "machine.calls": ("Command", "Outcome"),
     "typed.commands": ("command", "query"),
     "machine.context": ("Context",),
     "typed.codec.stored_names": ("retired", "stored_as"),
@@ -158,7 +157,6 @@ _MODULES = {
     "group.members.member_table": ("Member", "Members"),
     "node.founding": ("init",),
     "status": ("BackupInfo", "GroupInfo", "Leader", "NodeStatus"),
-    "group.system.outcome": ("Outcome",),
 }
 
 if not TYPE_CHECKING:  # if a type checker saw this function, it would accept any misspelt name

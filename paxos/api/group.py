@@ -12,11 +12,10 @@ from paxos.api.events import Subscription, SyncSubscription
 from paxos.api.waiting import ThreadWaiter, Waiter, blocking, blocking_iterator, changes, then_blocking, unchanged
 from paxos.errors import NotAvailable
 from paxos.group.members.member_table import Members
-from paxos.group.system.outcome import Outcome
 from paxos.group.tasks._pending import Pending, pending
 from paxos.group.tasks.callbacks import checked_callback
 from paxos.machine._calls import Query
-from paxos.machine.calls import Command
+from paxos.machine.calls import Command, Outcome
 from paxos.machine.statemachine import Consistency, StateMachine
 from paxos.status import GroupInfo, Leader, NodeStatus
 

@@ -144,12 +144,6 @@ class GroupRuntime:
     def closed(self) -> bool:
         return self.state.closed
 
-    def needs_code_before(self, version: int) -> bool:
-        """Whether this group may still need the typed code of an earlier version. Safe on any thread."""
-        if not self.agreed.has_begun:
-            return self.applied + 1 < self.engine.chosen()
-        return self.agreed.in_force < version
-
     def leads(self) -> bool:
         """Returns whether this node is the leader of the group, as far as it knows."""
         return self.leadership.now is not None and self.leadership.now.node_id == self.state.node_id
@@ -159,6 +153,10 @@ class GroupRuntime:
         return bool(self.proposals.waiting) or self.applier.applying or self.applier.suspended
 
     # -- startup
+
+    def lead_with(self, committer: TypedLeader) -> None:
+        """Completes a typed group. The committer needs the other parts, so it is made last."""
+        self.committer = committer
 
     def start(self, recovered: Notify) -> None:
         """Restores a checkpoint if the log lacks needed instances. Then calls ``recovered``, and starts the engine.

@@ -1,4 +1,4 @@
-"""Checks the value of a call before it is proposed.
+"""The value and the key of a call, and their checks before the call is proposed.
 
 The kernel sees a command or a query as bytes with a ``method``, which names its class and decodes its result. It learns all other
 facts about the class from :class:`TypedCalls`.
@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import cache
 from typing import Any, Generic, Protocol, TypeVar
 
 from paxos.alarm import ends_process
-from paxos.errors import InvalidValue, error_text
-from paxos.machine._calls import EncodedCall, Query, digests
+from paxos.errors import ConfigError, InvalidValue, error_text
+from paxos.machine._calls import EncodedCall, Query, digests, key_bytes
 from paxos.machine.agreed_random import VALIDATING
 from paxos.machine.statemachine import NoMachine, StateMachine, calls_hook, command_check, unwrapped
 
@@ -123,6 +124,25 @@ def label_of(owner: type | None, query: object) -> str | None:
         return None
     name = data.partition(b"(")[0].decode(errors="replace")
     return f"{owner.__name__}.{name}" if any(name in vars(base) for base in owner.__mro__) else None
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The final outcome of a key, as ``abandon`` returns it. Attempts that are still under way cannot change it.
+
+    To get the result of a value that was applied, repeat ``execute`` with the key.
+    """
+
+    applied: bool
+    """True: the value was applied exactly once. False: it was not applied, and it never will be."""
+
+
+def required_key(key: object) -> bytes:
+    """Returns the key of a caller as bytes. Raises ConfigError if it is not valid."""
+    if not isinstance(key, (str, bytes)) or not 0 < len(key) <= 1024:
+        shown = f"{key[:20]!r}... (length {len(key)})" if isinstance(key, (str, bytes)) and key else f"{key!r:.80}"
+        raise ConfigError(f"key={shown} must be a str or bytes with a length of 1 to 1024")
+    return key_bytes(key)
 
 
 def fingerprints(machine: int, owner: type | None, requests: list[Request]) -> bytes:

@@ -43,7 +43,7 @@ class Context:
     real time did. It stands still while all nodes are down. Use it for leases, time limits and ``wake_at``."""
     version: int
     """For a state machine of bytes: the version in force, one of its ``versions``. In ``restore`` it is the version of the
-    snapshot. Without a node it is the newest version that the class knows. In a :class:`Replicated`, only recipes need it."""
+    snapshot. Without a node it is the newest version that the class knows. In a :class:`Replicated`, it is always 1."""
     epoch: int
     """A number below 2**41 that rises when the group is restored, recovered, or made again after a drop. It follows the wall
     clock in milliseconds, so two restores of one backup differ. The first group of a new cluster has the epoch 0."""

@@ -14,8 +14,6 @@ from paxos.errors import ConfigError
 #: The lowest and the highest state machine version that some code supports.
 Span = tuple[int, int]
 UNVERSIONED: Final[Span] = 1, 1
-#: The end of a span that has no highest version.
-NEWEST_VERSION: Final = 0xFFFF_FFFF
 _SHORT_CHARS: Final = 40  # characters of a value in a message
 
 

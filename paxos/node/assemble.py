@@ -295,7 +295,7 @@ class _GroupBuilder:
             publisher, self._relief,
         )  # fmt: skip
         if (extension := extension_of(own)) is not None:
-            group.committer = extension.new_leader(group, platform.salt, platform.call_clock(extension))
+            group.lead_with(extension.new_leader(group, platform.salt, platform.call_clock(extension)))
         self._shutdown_checksums.watch(group)
         if self._backlog is not None:
             self._backlog.watch(group)

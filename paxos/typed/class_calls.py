@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import cached_property
 from typing import Any
 
 from paxos.machine.calls import Command, Request
@@ -16,12 +15,9 @@ from paxos.typed.fingerprints import Labels
 class ClassCalls:
     def __init__(self, owner: type) -> None:
         self._owner = owner
+        self._labels = Labels()
         self.name = type_name(owner)
         self.accepted_names = frozenset(map(type_name, owner.__mro__))
-
-    @cached_property
-    def _labels(self) -> Labels:
-        return Labels()
 
     def command_in(self, data: bytes) -> Command[Any]:
         return command_in(self._owner, data)

@@ -16,9 +16,9 @@ from campaign.callback import Callback
 from campaign.workload import Client, Workload
 from paxos.errors import Fenced, KeyReused, PaxosError, ResultNotKept
 from paxos.group.group import GroupRuntime
-from paxos.group.system.outcome import Outcome, required_key
 from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.system_machine import SystemMachine
+from paxos.machine.calls import Outcome, required_key
 from paxos.node.calls.keyed import abandon, execute
 from paxos.testing.cluster import MS, SimReplica, Violation
 

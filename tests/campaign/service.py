@@ -61,8 +61,8 @@ from paxos.errors import (
     UnknownVersion,
     VersionRefused,
 )
-from paxos.group.system.outcome import Outcome
 from paxos.machine._calls import Query
+from paxos.machine.calls import Outcome
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.testing.cluster import EPOCH_NS, SECOND, Disk, Violation
 from paxos.testing.faults import Fault

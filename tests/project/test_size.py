@@ -17,7 +17,7 @@ COUNTS = {
     "public errors": 27,
     "public names": 66,
     "methods of StateMachine": 18,
-    "top-level commands": 15,
+    "top-level commands": 14,
 }
 
 

@@ -68,7 +68,7 @@ class Applier(Receiver):
         proposals: Proposals,
         alarms: Alarms,
     ) -> None:
-        commits = machines.system.commits if machines.is_typed else None
+        commits = machines.system.commits
         agreed = machines.agreed
         marked = machines if isinstance(machines, MarkedMachines) else None
         after_values = (

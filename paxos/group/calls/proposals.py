@@ -346,7 +346,7 @@ class Proposals(Callers):
     def submit_cluster_record(self, completion: Completion, record: bytes, timeout: float) -> None:
         """Like ``submit_record``, for a record about the cluster. The first group applies these even after it has failed."""
         if self._state.follows_cluster:
-            self.submit_unchecked(completion, record, self._engine.now() + nanoseconds(timeout), SYSTEM_ID)
+            self._submit_unchecked(completion, record, self._engine.now() + nanoseconds(timeout), SYSTEM_ID)
         else:
             self.submit_record(completion, record, timeout)
 
@@ -366,16 +366,16 @@ class Proposals(Callers):
 
     def propose_unapplied(self, completion: Completion, record: bytes, deadline: int) -> None:
         """Proposes a skip or a tombstone. These records bypass the state machines, so even a failed node may propose them."""
-        self.submit_unchecked(completion, record, deadline, SKIPS_ID)
+        self._submit_unchecked(completion, record, deadline, SKIPS_ID)
 
-    def submit_unchecked(self, completion: Completion, record: bytes, deadline: int, into: int) -> None:
+    def _submit_unchecked(self, completion: Completion, record: bytes, deadline: int, into: int) -> None:
         """Proposes a record in any state of the group, even while the node closes."""
         with self.lock:
             seq = self._engine.submit(into, (record,), deadline)
             self.waiting[seq] = completion, deadline, None
 
     def request_commit(self, completion: Completion, timeout: float, record: bytes = ASK_TIME) -> None:
-        """Asks the leader of a typed group for a commit, even while proposals are held. It brings the time and due work."""
+        """Asks the leader of a typed group for a commit. It brings the time and due work."""
         if (refusal := self._refusal(None)) is not None:
             raise refusal
         deadline = self._engine.now() + nanoseconds(timeout)

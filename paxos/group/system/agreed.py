@@ -104,9 +104,9 @@ class Agreed:
     def __init__(self, machines: Mapping[int, StateMachine], last: Mapping[int, int], *, first: bool = False) -> None:
         # Remove the wrappers with which the simulator checks results. Sort by id, because that determines the order of events.
         bare = {id_: unwrapped(machines[id_]) for id_ in sorted(machines)}
-        self.classes: dict[int, type] = {id_: type(machine) for id_, machine in bare.items()}
+        classes = {id_: type(machine) for id_, machine in bare.items()}
         #: The versions that the code of this process knows.
-        self.known = known_versions(self.classes)
+        self.known = known_versions(classes)
         #: None: the state machines take bytes, or a tool applies commits without them.
         self.own_class = class_of(bare)
         self._context = GroupContext()
@@ -114,12 +114,11 @@ class Agreed:
         # Only the leader runs the timers of typed classes.
         self._with_timers = {id_: each for id_, each in bare.items() if has_timers(type(each)) and not each.commands_of}
         #: Whether a state machine has ``wake_at``.
-        self.has_timers = any(map(has_timers, self.classes.values()))
+        self.has_timers = any(map(has_timers, classes.values()))
         self.classes_seen = ClassesSeen()
         #: The timers of typed state machines that pause after an exception.
         self.pauses: dict[int, TimerPauses] = {}
         self._last = last
-        self._instance = -1
         #: Whether the state has changed since the last call of :meth:`clear_news`.
         self.news = False
         #: The earliest steady time in ns at which a state machine wants to be woken, or None.
@@ -195,12 +194,13 @@ class Agreed:
         self.news = False
 
     def _unknown(self, what: str) -> UnknownVersion:
-        if all(map(of_library, self.classes.values())):
+        classes = [type(machine) for machine in self.machines.values()]
+        if all(map(of_library, classes)):
             return UnknownVersion(
                 f"{what} version {self._context.version} of the library's rules, but this release of paxos knows "
                 f"{span_text(self.known)}. Install the release of paxos that the cluster had at its last upgrade"
             )
-        names = " and ".join(kind.__name__ for kind in self.classes.values())
+        names = " and ".join(kind.__name__ for kind in classes)
         return UnknownVersion(
             f"{what} version {self._context.version} of the rules, but the code of {names} on this node knows "
             f"{span_text(self.known)}. Start this node with code that knows version {self._context.version}"
@@ -210,7 +210,7 @@ class Agreed:
 
     def begin(self, instance: int, runs: Runs) -> None:
         """Applies the timestamp of an instance, which is valid for all its values. Wakes the state machines that are due."""
-        self._instance = self._context.instance = instance
+        self._context.instance = instance
         if not runs or runs[-1][0] != SYSTEM_ID or not is_stamp(stamp := runs[-1][1][-1]):
             return
         version = self.times.take(instance, stamp)
@@ -223,7 +223,6 @@ class Agreed:
 
     def pass_time(self, steady: int) -> None:
         """Expires old keys, and wakes the state machines whose timers are due. Call this with each timestamp, in ns."""
-        self._instance = self._context.instance  # the fast path does not call `begin`
         self.keys.forget(steady)
         for id_, machine in self._with_timers.items():
             if self._applies(id_):
@@ -254,12 +253,7 @@ class Agreed:
         self.news = True
         self.in_force = self._context.version = self.goal
         if self._context.version > self.known[1]:
-            raise self._unknown(f"since instance {self._instance}, the cluster uses")
-
-    @property
-    def outdated(self) -> bool:
-        """Whether an upgrade would replace the rules in force with those of this process."""
-        return self._context.version < self.known[1]
+            raise self._unknown(f"since instance {self._context.instance}, the cluster uses")
 
     @property
     def too_old(self) -> bool:
@@ -281,10 +275,10 @@ class Agreed:
 
     def applies(self, machine: int) -> bool:
         """Returns whether the current instance yields results. It does not if ``machine`` has stored it without marks."""
-        return self._instance > self._last.get(machine, -1) or has_marks(self.machines[machine])
+        return self._context.instance > self._last.get(machine, -1) or has_marks(self.machines[machine])
 
     def _applies(self, machine: int) -> bool:
-        return self._instance > self._last.get(machine, -1)
+        return self._context.instance > self._last.get(machine, -1)
 
     def take_keyed(self, record: KeyedCalls, step: Step, values: list[bytes] | None = None) -> Answer | GivenMany:
         """Gives the values of a batch to their state machine, except for those whose keys have an outcome already."""
@@ -324,14 +318,14 @@ class Agreed:
 
         Raises SchemaDiffers if the state machines of the first group are not those of the cluster.
         """
-        if self.unbound and any(id_ in self.classes for id_ in machines):
+        if self.unbound and any(id_ in self.machines for id_ in machines):
             self.note_use()
         if self._refusal is not None:
             raise self._refusal
         if self._context.version < self.known[0] and any(
-            id_ in self.classes and self._applies(id_) for id_ in machines
+            id_ in self.machines and self._applies(id_) for id_ in machines
         ):
-            raise self._unknown(f"instance {self._instance} needs")
+            raise self._unknown(f"instance {self._context.instance} needs")
 
     def end(self) -> None:
         """Call this after the state machines have applied an instance, or were restored."""
@@ -389,7 +383,7 @@ class Agreed:
         """Raises UnknownVersion if these state machines cannot take the checkpoint that this object has restored."""
         if self._refusal is not None:
             raise self._refusal
-        old = self._context.version < self.known[0] and any(id_ in self.classes for id_ in machines)
+        old = self._context.version < self.known[0] and any(id_ in self.machines for id_ in machines)
         if old or self._context.version > self.known[1]:
             raise self._unknown("the checkpoint was made under")
 

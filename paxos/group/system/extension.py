@@ -40,6 +40,9 @@ class TypedState(Protocol):
     #: Whether reads must wait, because the class of this process does not show the state.
     waits: bool
 
+    def hide(self) -> None:
+        """Lets reads wait until :meth:`show`. Call this before a restore."""
+
     def show(self) -> None:
         """Lets the state machines answer queries again, if they can. Call this after a restore."""
 

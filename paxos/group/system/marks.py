@@ -361,7 +361,7 @@ class MarkedMachines(Machines):
             "state-set-aside",
             "the stored state of %s cannot be used: %s. It was moved to %s. This node builds the "
             "state again from a checkpoint and the log. Keep that folder until the group works, and has all its data",
-            self.agreed.classes[id_].__name__, why, aside, path=str(aside),
+            type(self.agreed.machines[id_]).__name__, why, aside, path=str(aside),
         )  # fmt: skip
         return aside
 

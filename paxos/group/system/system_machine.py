@@ -230,7 +230,7 @@ class SystemMachine(StateMachine):
         """Restores what :meth:`snapshot` has written. Raises ValueError if the data is not valid."""
         take = _opened(reader)
         if self.commits is not None:
-            self.commits.waits = True
+            self.commits.hide()
         self.agreed.restore(take)
         self.skipped = {}
         for _ in range(_COUNT.unpack(take(_COUNT.size))[0]):

@@ -3,7 +3,7 @@ cimport cython
 from libc.stdint cimport int64_t, uint32_t
 
 cpdef enum:                         # the phases. 0: no code of the user runs
-    VALUE = 1, TIMER = 2, NEXT_WAKE = 3, SWITCH = 4, QUERY = 5
+    VALUE = 1, TIMER = 2, NEXT_WAKE = 3, QUERY = 4
 
 cdef enum:
     CALL_SLOTS = 64                 # further calls at the same time share a spare slot, which nobody reads

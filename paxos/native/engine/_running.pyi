@@ -8,12 +8,11 @@ from typing_extensions import Buffer
 __test__: dict[str, str]
 _T = TypeVar("_T")
 SIZE: Final[int]
-#: Stands for the instance of the calls, timers and switches of a typed class. They run before they are in any log.
+#: Stands for the instance of the calls and timers of a typed class. They run before they are in any log.
 UNLOGGED_INSTANCE: Final[int]
 VALUE: Final[int]
 TIMER: Final[int]
 NEXT_WAKE: Final[int]
-SWITCH: Final[int]
 QUERY: Final[int]
 
 def end_process_after(seconds: float) -> None:

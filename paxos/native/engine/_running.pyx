@@ -103,7 +103,7 @@ cdef class RunningCall:
             self.inquiry.check(phase, part)
         cdef Slot *s = &self.slots.watch.slots[self.at]
         _note(self, -1, None)
-        s.limit = INFINITY if phase == SWITCH or 0 <= s.instance < self.proven else <double>calls * self.limit
+        s.limit = INFINITY if 0 <= s.instance < self.proven else <double>calls * self.limit
         s.part, s.phase, self.blank.phase = part, phase, phase
         return 0
 
@@ -174,7 +174,7 @@ cdef void _name(const Slot *s, uint32_t node, double seconds, const char *effect
     cdef char text[512]
     cdef char place[48]
     cdef pollfd output = pollfd(2, POLLOUT, 0)
-    cdef const char **kinds = ["a call", "a call", "a timer", "a timer", "a switch to other code", "a query"]
+    cdef const char **kinds = ["a call", "a call", "a timer", "a timer", "a query"]
     place[0] = 0
     if s.instance >= 0:
         snprintf(place, sizeof(place), " at instance %lld", <long long>s.instance)

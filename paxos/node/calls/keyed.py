@@ -24,13 +24,12 @@ from paxos.group.calls._batches import Together
 from paxos.group.calls.caller_numbers import Ticket
 from paxos.group.group import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
-from paxos.group.system.outcome import Outcome, required_key
 from paxos.group.system.records import AbandonKey, KeyedCalls, Refusal
 from paxos.group.tasks.completion import Completion, copied, nanoseconds
 from paxos.group.tasks.retry import in_doubt
 from paxos.group.tasks.runner import Future, run_call
 from paxos.machine._calls import key_bytes, key_checksum
-from paxos.machine.calls import Request, fingerprints
+from paxos.machine.calls import Outcome, Request, fingerprints, required_key
 from paxos.node.calls.execute import Sender, checked, limits, outcomes_of
 from paxos.node.calls.expiry import Expiry, Proposing
 from paxos.node.runtime import NodeRuntime

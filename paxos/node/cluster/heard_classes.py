@@ -204,7 +204,7 @@ class HeardClasses:
         """Call this before a named group starts. Raises ConfigError if its state machines are not those of its kind."""
         made = group.agreed.own_class
         if group.kind not in self.own:
-            self._kinds.classes = self._kinds.classes | {group.kind: made}
+            self._kinds.note_class(group.kind, made)
         if made is not self.own[group.kind]:
             raise ConfigError(f"the function for {kind_title(group.kind)} must make the same classes in each call")
         if (refusal := self._other_machines(group.kind, made, used=True)) is not None:

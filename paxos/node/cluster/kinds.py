@@ -57,19 +57,19 @@ class Kinds:
         self._of_first: dict[int, StateMachine] = {}
 
     def learn_all(self) -> None:
-        """Finds out the schemas of all kinds. Raises ConfigError if a class has a mistake."""
+        """Finds out the classes of all kinds. Raises ConfigError if a class has a mistake."""
         for kind in self.versions:
             try:
                 self.learn(kind)
             except Exception as error:
                 if isinstance(error, ConfigError) and None not in _classes(self._source(kind)):
                     raise
-                logger.warning("the kind %r has raised %r, so its schema is not known", kind, error)
+                logger.warning("the kind %r has raised %r, so its class is not known", kind, error)
 
     def learn(self, kind: str) -> None:
-        """Finds out the schemas of a kind, unless they are known. Propagates any exception from the user's factory.
+        """Finds out the class of a kind, unless it is known. Propagates any exception from the user's factory.
 
-        The schema can be read only from an object. If a function has made it, the first group of the kind reuses it.
+        A function shows its class only in an object. If it has made one, the first group of the kind reuses it.
         """
         if kind in self.classes:
             return
@@ -77,15 +77,16 @@ class Kinds:
         if all([each is not None and each.commands_of is None for each in _classes(source)]):
             for each in filter(None, _classes(source)):
                 check_storage(each)
-            self.classes = self.classes | {kind: None}
+            self.note_class(kind, None)
             return
         machines = make_machines(source)
-        self._made_classes[kind] = classes = [type(unwrapped(machine)) for machine in machines.values()]
-        if any(each.commands_of for each in classes):  # a user's function cannot name the versions of the recipes
-            self.versions[kind] = known_versions(dict(enumerate(classes)))
+        self._made_classes[kind] = [type(unwrapped(machine)) for machine in machines.values()]
         self.check_versions(kind, self._factories[kind], machines)
         self._spare[kind] = machines
-        self.classes = self.classes | {kind: class_of(machines)}
+        self.note_class(kind, class_of(machines))
+
+    def note_class(self, kind: str, own: OwnClass | None) -> None:
+        self.classes = self.classes | {kind: own}  # a new dict, because other threads read it
 
     def needs_all_nodes(self, kind: str) -> bool:
         """Whether programs expect the groups of a kind at their own node. Raises ConfigError if this node lacks the kind."""

@@ -12,11 +12,10 @@ from paxos.errors import PartialOutcome, ValueTooLarge
 from paxos.group.events.feeds import Feed
 from paxos.group.members.member_table import Members
 from paxos.group.system.group_names import checked_name
-from paxos.group.system.outcome import required_key
 from paxos.group.tasks.callbacks import NextChange
 from paxos.group.tasks.completion import Completion, Then, ThenEach, nanoseconds
 from paxos.machine._calls import Query
-from paxos.machine.calls import Command, method_for, value_bytes
+from paxos.machine.calls import Command, method_for, required_key, value_bytes
 from paxos.machine.choice import class_names, machine_id
 from paxos.machine.statemachine import check_consistency
 from paxos.remote.client import writes

@@ -29,7 +29,6 @@ from paxos.errors import (
 from paxos.group.calls._caller import deliver
 from paxos.group.calls.caller_numbers import MOST_BYTES
 from paxos.group.calls.deadlines import still_wanted, under_way
-from paxos.group.system.outcome import Outcome
 from paxos.group.tasks.completion import (
     BatchRefused,
     Completion,
@@ -42,9 +41,10 @@ from paxos.group.tasks.completion import (
 )
 from paxos.group.tasks.retry import TRANSIENT, Retry, in_doubt
 from paxos.group.tasks.runner import Future, run_call
-from paxos.typed.codec.classes import type_name
+from paxos.machine.calls import Outcome
 from paxos.remote.client.link import Arg, Call, ClientLink, TargetGroup
 from paxos.remote.client.write_attempts import Attempts
+from paxos.typed.codec.classes import type_name
 
 #: The bytes that a key adds to a batch in the log.
 _BYTES_PER_KEY: Final = 36

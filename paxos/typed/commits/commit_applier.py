@@ -47,6 +47,10 @@ class CommitApplier:
         #: Called after each commit with its instance, the commit, and whether it was valid.
         self.watchers: list[Callable[[int, r.Commit, bool], object]] = []
 
+    def hide(self) -> None:
+        """Lets reads wait until :meth:`show`. Call this before a restore."""
+        self.waits = True
+
     def show(self) -> None:
         """Call this after a restore."""
         self.waits = not self.view.show()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos.errors import ConfigError
-from paxos.group.system.outcome import required_key
+from paxos.machine.calls import required_key
 
 
 @pytest.mark.parametrize("key", ["k" * 1025, b"k" * 1025], ids=["str", "bytes"])
