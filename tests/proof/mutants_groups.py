@@ -630,7 +630,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dead-learner-keeps-its-turn",
         "liveness: a dead learner keeps another one from its vote",
-        "node/cluster/versions.py:admit_learner",
+        "node/cluster/versions.py:_admit_learner",
         " if node > self._admitted",
         "",
         hunt="test node/cluster/test_group_voters.py::test_a_dead_learner_does_not_keep_another_from_its_vote",

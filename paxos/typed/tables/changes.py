@@ -31,6 +31,7 @@ class Changes:
         self._old, self._new, self._types = old, names_of(owner), TypeOrder([*stored.classes, *stored.fields])
         self._titles = {type_name(kind): kind.__name__ for kind in (*stored.classes, *stored.fields)}
         self._titles[ROOT] = owner.__name__
+        self._in_events = {*map(type_name, stored.classes_in(rules_of(owner).events.values()))}
 
     def _pairs(self) -> list[tuple[str, StoredClass, StoredClass]]:
         return [(self._titles[name], old, self._new[name]) for name, old in self._old.items() if name in self._new]
@@ -44,7 +45,13 @@ class Changes:
         found = []
         for title, old, new in self._with_fields():
             found += [*_missing(title, old, new)] or _without_default(title, old, new)
-        self._refuse(found)
+        self._refuse(found or [*self._unreadable_events()])
+
+    def _unreadable_events(self) -> Iterator[str]:
+        for kind in sorted(self._in_events & self._old.keys() & self._new.keys()):
+            for name, part in self._new[kind].parts.items():
+                if name not in self._old[kind].parts and not part.default:
+                    yield f"{self._titles[kind]}.{part.name} is new, so the kept events lack it. Give it a constant default"
 
     def check_defaults(self) -> None:
         """Raises TypeError if the class lacks the default for a new name."""

@@ -31,7 +31,9 @@ from nodes import DEADLINE, book, until
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.testing import SimCluster
 from paxos.typed.releases.schema import Schema
-from releases import named
+from paxos.typed.tables.changes import Changes
+from paxos.typed.tables.names import names_of
+from releases import named, roll
 
 
 def at_node(sim: SimCluster, node: int, where: str) -> paxos.Group:
@@ -212,7 +214,7 @@ class OldNamed:
 @dataclass
 class Named:
     name: str
-    last: str
+    last: str = ""
 
 
 class OldRoll(paxos.Replicated):
@@ -223,6 +225,7 @@ class OldRoll(paxos.Replicated):
         self.emit("a", OldNamed(name))
 
 
+@paxos.stored_as("OldRoll")
 class Roll(paxos.Replicated):
     emits = Named
 
@@ -232,7 +235,7 @@ class Roll(paxos.Replicated):
 
 
 @pytest.mark.parametrize("where", ["client", "named client"])
-def test_old_events_keep_their_class_after_an_upgrade(where: str) -> None:
+def test_a_new_class_reads_old_events(where: str) -> None:
     async def story(sim: SimCluster) -> None:
         writer, group = await handles(sim, where, 3, 2, 1)
         first = await cursor_of(writer)
@@ -240,16 +243,25 @@ def test_old_events_keep_their_class_after_an_upgrade(where: str) -> None:
         await group.execute(OldRoll.add("a a"))
         await writer.admin.checkpoint()
         for node in (1, 2, 3):
-            await sim.deploy(node, Roll, kinds={"board": Roll})
+            await roll(sim, Roll, kinds={"board": Roll}, nodes=[node])
             await at_node(sim, node, where).execute(Roll.add(f"b {node}"), timeout=30)
-        await sim.node(1).admin.upgrade(timeout=30)
-        await sim.sleep(3)
         await group.execute(Roll.add("c c"))
-        expected = [*map(OldNamed, ["a a", "b 1", "b 2", "b 3"]), Named("c", "c")]
+        expected = [Named("a a"), *(Named("b", node) for node in "123"), Named("c", "c")]
         for events in (live, at_node(sim, 1, where).events(after=first)):
             assert [event.value for event in await taken(events, 5)] == expected
 
     simulated(story, OldRoll)
+
+
+def test_a_new_field_of_an_event_needs_a_default() -> None:
+    @named("Named")
+    @dataclass
+    class Strict:
+        name: str
+        last: str
+
+    with pytest.raises(TypeError, match=r"Strict\.last is new, so the kept events lack it"):
+        Changes(names_of(OldRoll), type("Roll", (paxos.Replicated,), {"emits": Strict})).check_release()
 
 
 @pytest.mark.parametrize("emits", [(), Named, OldNamed | int])

@@ -164,6 +164,7 @@ def test_rules_that_are_not_in_force_are_logged_and_later_raise_an_alarm(
 @simulate(Sum, seeds=1, faults="none", kinds={"sum": FeeSum})
 async def test_a_checkpoint_has_the_versions_of_the_kinds(world: SimCluster) -> None:
     await world.node(3).create_group("a", kind="sum")
+    await world.node(3).execute(b"1")
     await world.node(3).admin.checkpoint()
     await world.crash(3)
     node = await world.start(3)

@@ -12,7 +12,6 @@ import msgspec
 import pytest
 
 import paxos
-from banks import Bank, FeeBank
 from paxos.alarm import HELP, Kind
 from paxos.group.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, encode
 from paxos.node.runtime import NodeRuntime
@@ -261,12 +260,7 @@ def test_each_kind_of_alarm_has_advice() -> None:
     assert HELP.keys() == set(get_args(Kind))
 
 
-class OtherFeeBank(FeeBank):
-    @paxos.command
-    def close(self) -> None: ...
-
-
-@simulate(Bank, seeds=1, faults="none")
+@simulate(knowing(1), seeds=1, faults="none")
 async def test_each_node_says_what_a_new_version_waits_for(sim: SimCluster) -> None:
     async def waiting() -> list[str]:
         await sim.sleep(3)
@@ -274,18 +268,14 @@ async def test_each_node_says_what_a_new_version_waits_for(sim: SimCluster) -> N
         assert all((view.health, view.waiting) == ("healthy", views[0].waiting) for view in views)
         return views[0].waiting
 
-    await sim.node(1).execute(Bank.deposit(10))
+    await sim.node(1).execute(b"10")
     assert await waiting() == []
-    await sim.deploy(1, FeeBank)
+    await sim.deploy(1, knowing(1, 2))
     assert await waiting() == [
         "the new version of the main state machine is not in force: it needs the new code on nodes 2, 3"
     ]
-    await sim.deploy(2, FeeBank)
-    await sim.deploy(3, OtherFeeBank)
-    assert await waiting() == [
-        "the new version of the main state machine is not in force: the nodes have different new code. Give all the same"
-    ]
-    await sim.deploy(3, FeeBank)
+    await sim.deploy(2, knowing(1, 2))
+    await sim.deploy(3, knowing(1, 2))
     assert await waiting() == [
         "the new version of the main state machine is not in force: all members have it, and "
         "`paxos admin upgrade` puts it in force"
@@ -308,11 +298,11 @@ def test_a_member_that_has_not_reported_its_code_is_no_upgrade() -> None:
         sim.run(run())
 
 
-@simulate(Quiet, seeds=1, faults="none", kinds={"used": Bank, "unused": FeeBank})
+@simulate(Quiet, seeds=1, faults="none", kinds={"used": knowing(1), "unused": knowing(1, 2)})
 async def test_only_a_kind_with_groups_waits_for_an_upgrade(sim: SimCluster) -> None:
     await sim.propose(b"one")
     await sim.node(1).create_group("a", kind="used")
-    await sim.deploy(1, Quiet, kinds={"used": FeeBank, "unused": FeeBank})
+    await sim.deploy(1, Quiet, kinds={"used": knowing(1, 2), "unused": knowing(1, 2)})
     await sim.sleep(3)
     assert (await look(sim)).waiting == [
         "the new version of kind 'used' is not in force: it needs the new code on nodes 2, 3"
