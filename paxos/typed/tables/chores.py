@@ -13,7 +13,7 @@ from paxos.typed.tables.index_keeper import IndexKeeper
 from paxos.typed.tables.stored import CURSOR, INDEX_MARK, StoredState
 
 #: A page ends after so many rows or bytes. It then takes a few milliseconds.
-PAGE_ROWS: Final = 500
+PAGE_ROWS: Final = 250
 PAGE_BYTES: Final = 128 << 10
 
 

@@ -255,7 +255,7 @@ def test_no_code_uses_an_index_before_it_is_complete() -> None:
     group.applied.show_in(view := new())
     group.tentative.do_chores()
     group.commit()
-    with pytest.raises(paxos.VersionRefused, match=r"M\.by_a is being filled: 500 of 600 rows"):
+    with pytest.raises(paxos.VersionRefused, match=r"M\.by_a is being filled: 250 of 600 rows"):
         len(view.by_a)
     with pytest.raises(TypeError, match="is being filled"):
         group.lead(new)
