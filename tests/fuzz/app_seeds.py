@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import array
+import enum
 import io
 import struct
 import tempfile
@@ -39,6 +40,7 @@ from paxos.remote.metrics.page import PATHS
 from paxos.remote.rpc.events import Added, Request
 from paxos.remote.rpc.replies import NAME, VERSION
 from paxos.remote.rpc.verbs import VERBS
+from paxos.typed.codec.class_codec import stands_for
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables.enum_keys import written_key_type
 from paxos.typed.tables.loading import extended_layout
@@ -143,7 +145,8 @@ def _hide(field: str, recorded: Recorded, table: Stored) -> None:
     for key, data in [*table.encoded()]:
         row = codec.decode_row(data, objects := [])
         for each in objects:
-            setattr(each, field, (1, "a"))
+            if stands_for(each) and not isinstance(each, type | enum.Enum):
+                setattr(each, field, (1, "a"))
         table.rows.swap(key, codec.encode_row(row))
 
 

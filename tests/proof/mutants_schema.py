@@ -133,9 +133,9 @@ SCHEMA = (
     Mutant(
         "misfit-below-any",
         "85: the shape alone judges a row with Any in it",
-        "typed/tables/row_check.py:checks",
-        "self._sees_all(part.allows)",
-        "True",
+        "typed/tables/row_check.py:__init__",
+        "= self._shapes.shape(kind)",
+        "= None",
         hunt=_READERS,
     ),
     Mutant(

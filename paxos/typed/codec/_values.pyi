@@ -87,7 +87,10 @@ class Codec:
     def decode_result(self, data: bytes, start: int = 0) -> Any: ...
     def encode_row(self, row: object) -> bytes: ...
     def decode_row(self, data: bytes, objects: list[Any] | None = None) -> Any:
-        """Appends each object of the row to ``objects``, except those in hidden fields."""
+        """Appends each object, member and class in the row to ``objects``, except those in hidden fields.
+
+        A repeated part adds None, because it may come from a hidden field.
+        """
 
     def check_default(self, data: bytes) -> None:
         """Raises Malformed if a reader would refuse these bytes as the default of a field in a row."""

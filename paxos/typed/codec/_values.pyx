@@ -724,7 +724,7 @@ cdef class Reader:
     cdef bytes buffer
     cdef const uint8_t *at
     cdef const uint8_t *end
-    cdef list objects           # gets each object of a row, except those in hidden fields; or None
+    cdef list objects           # see decode_row() in the stub; or None
     cdef Py_ssize_t promised    # the values whose memory is allocated, but that were not read yet
     cdef Py_ssize_t copyable    # the bytes received, minus those that objects have copied
     cdef list shared, layouts
@@ -922,10 +922,16 @@ cdef class Reader:
             raise Malformed("a row shares an immutable value")
         return self.tagged(tag, len(self.shared) - 1, depth)
 
+    cdef inline object listed(self, object value):
+        if self.objects is not None:
+            self.objects.append(value)
+        return value
+
     cdef object again(self):
         cdef uint64_t number = self.number()
         if self.shared is None or number >= <uint64_t>len(self.shared) or self.shared[number] is UNREAD:
             raise Malformed("a reference names no value")
+        self.listed(None)
         return self.shared[number]
 
     cdef object tagged(self, int tag, Py_ssize_t index, int depth):
@@ -968,7 +974,7 @@ cdef class Reader:
                 _check_leaf(size)
             value = decode_leaf(tag, self.at - size, size)
         elif tag == MEMBER:
-            value = self.member()
+            value = self.listed(self.member())
         elif tag == BIG_INT:
             value = int.from_bytes(self.sized(), "little", signed=True)
         elif tag != CLASS:
@@ -976,7 +982,7 @@ cdef class Reader:
         elif self.mode == CALL:
             raise Unstorable(None, HAS_CLASS)
         else:
-            value = self.codec.class_named(self.sized())
+            value = self.listed(self.codec.class_named(self.sized()))
         return self.made(index, _small(value) if self.mode == CALL else value)
 
     cdef object member(self):
@@ -1050,8 +1056,7 @@ cdef class Reader:
                 target = self.frozen_set(layout, items, first) if container.keys else container.make(layout.kind, items)
                 count = 0
         self.made(index, target)
-        if self.objects is not None:
-            self.objects.append(target)
+        self.listed(target)
         self.content(target, count, layout, depth, guide)
         return target
 

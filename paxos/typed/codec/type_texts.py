@@ -20,10 +20,6 @@ _STANDARD: Final = (
     abc.MutableSequence, abc.Mapping, abc.MutableMapping, abc.Set, abc.MutableSet,
     *(leaf.kind for leaf in LEAVES if isinstance(leaf.kind, type)),
 )  # fmt: skip
-_PLAIN: Final = {
-    "None", "bool", "int", "float", "str", "bytes", "Literal", "...",
-    *(type_name(leaf.kind) for leaf in LEAVES if isinstance(leaf.kind, type)),
-}  # fmt: skip
 
 #: One member of a union: its name, and its type arguments.
 _Choice = tuple[str, list[str]]
@@ -78,16 +74,6 @@ def either(first: str, second: str) -> str:
     """Returns the union of two types."""
     known = _split(first, " | ")
     return " | ".join(known + [each for each in _split(second, " | ") if each not in known])
-
-
-def unusual_names(text: str) -> Iterator[str]:
-    """Yields the names in a type, except for plain values, and for built-in containers that name their items."""
-    for name, arguments in _choices(text):
-        if arguments and name in ("list", "tuple", "dict", "set", "frozenset"):
-            for each in arguments:
-                yield from unusual_names(each)
-        elif name not in _PLAIN:
-            yield name
 
 
 def _class_of(choice: _Choice) -> _Choice:

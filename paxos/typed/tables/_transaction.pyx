@@ -193,6 +193,21 @@ cdef bint _has_mark(bytes data, tuple marks) except -1:
     return False
 
 
+cdef object _surely_fitting(Codec codec, check, bytes data):
+    """Returns a decoded row, or MISSING if the slower code of its RowCheck must decide."""
+    cdef list objects = []
+    cdef dict shapes = check.class_shapes
+    try:
+        row = codec.decode_row(data, objects)
+    except Malformed:
+        return MISSING
+    for each in objects:
+        shape = shapes.get(type(each), MISSING)
+        if shape is MISSING or (shape is not None and misfit_in_row(shape, each) is not None):
+            return MISSING
+    return row if misfit_in_row(check.shape, row) is None else MISSING
+
+
 cdef bint _is_in_reach(HeldRow held) except -1:
     """Whether something outside a row refers to a part of it, or whether a decoded copy would differ from it."""
     cdef ContentAccess access
@@ -330,17 +345,11 @@ cdef class RowStore:
 
     cdef object checked_row(self, bytes key, bytes data):
         """Decodes a row that another class may have written. Raises VersionRefused."""
-        if not _has_mark(data, self.check.marks):
-            return self.codec.read_row(data)
-        if self.check.sees_all:     # then a row that fits needs no Python code
-            try:
-                row = self.codec.read_row(data)
-                if misfit_in_row(self.shape, row) is None:
-                    return row
-            except Malformed:
-                pass                # the check below reports it
-        if why := self.check.misfit(data):
-            raise self.transaction.refuse(self.location(key) + why)
+        if _has_mark(data, self.check.marks):
+            if (row := _surely_fitting(self.codec, self.check, data)) is not MISSING:
+                return row
+            if why := self.check.misfit(data):
+                raise self.transaction.refuse(self.location(key) + why)
         return self.codec.read_row(data)
 
     def scan(self, bytes low, bytes high, bint reverse, bint keys, bint rows, RangeEnd stop):

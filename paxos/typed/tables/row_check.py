@@ -11,7 +11,7 @@ from paxos.typed.codec.class_codec import stands_for
 from paxos.typed.codec.classes import EXTRA, describe, type_name
 from paxos.typed.codec.errors import Malformed, Unstorable
 from paxos.typed.codec.texts import path_text, path_to, with_class
-from paxos.typed.codec.type_texts import ANY, TypeOrder, unusual_names
+from paxos.typed.codec.type_texts import ANY, TypeOrder
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables.declared import row_hint
 from paxos.typed.tables.names import ENUM, FLAGS, HASHED, ITEMS, ROOT, TYPED_DICT, Names, names_of, shapes_of
@@ -19,13 +19,10 @@ from paxos.typed.tables.row_codec import RowCodec, class_id
 
 
 class RowCheck:
-    """Checks the values of one attribute or table.
+    """Checks the values of one attribute or table against its ``shape``. Only bytes with one of the ``marks`` need that."""
 
-    Only bytes with one of the ``marks`` need the check. If the ``shape`` ``sees_all`` parts of a value, it decides alone.
-    """
-
-    def __init__(self, narrowing: Narrowing, shape: Shape, marks: tuple[bytes, ...], sees_all: bool) -> None:
-        self._narrowing, self.shape, self.marks, self.sees_all = narrowing, shape, marks, sees_all
+    def __init__(self, narrowing: Narrowing, shape: Shape, marks: tuple[bytes, ...]) -> None:
+        self._narrowing, self.shape, self.marks, self.class_shapes = narrowing, shape, marks, narrowing.class_shapes
         #: A write must not replace a row with one of these marks unchecked, because it could not keep the unknown fields.
         self.marks_of_unknown = narrowing.marks_of_unknown
 
@@ -39,16 +36,13 @@ class RowCheck:
         codec, objects = self._narrowing.codec, list[object]()
         try:
             row = codec.decode_row(data, objects)
-            found = row_misfit(self.shape, row)
-            if found is None and self.sees_all:
-                return ""
             codec.encode_row(row)  # finds the stand-ins
         except Malformed as error:
             return f" cannot be read: {error}"
         except Unstorable as error:
             name = stands_for(error.value)
             return path_to(error.value, row) + (f" needs {name}, which this code lacks" if name else f" {error}")
-        if found is not None:
+        if (found := row_misfit(self.shape, row)) is not None:
             return _reason(found)
         for each in objects:  # the shape does not look into Any
             if why := self._narrowing.object_misfit(each):
@@ -63,9 +57,10 @@ class Narrowing:
         stored = rules_of(owner).stored
         self._union, self._own, self._owner, self.codec = union, names_of(owner), owner, codec
         self._types, self._shapes = TypeOrder([*stored.classes, *stored.fields]), shapes_of(owner)
-        in_state = [name for name, each in union.items() if name != ROOT and each.in_state]
-        known = [name for name in in_state if name in self._own]
-        self._unknown = [name for name in in_state if name not in self._own and union[name].sort != TYPED_DICT]
+        # Also the classes that only calls name, because a command may store their objects where Any stands.
+        names = [name for name, each in union.items() if name != ROOT and (each.in_state or each.sort != TYPED_DICT)]
+        known = [name for name in names if name in self._own]
+        self._unknown = [name for name in names if name not in self._own and union[name].sort != TYPED_DICT]
         self._validated = {name: [*self._validated_fields(name)] for name in known}
         self._narrowed = [name for name in known if self._validated[name] or self._is_narrowed(name)]
         marks = [*map(class_id, self._unknown + self._narrowed)]
@@ -76,6 +71,13 @@ class Narrowing:
         self.marks_of_unknown = codec.with_defaults(map(class_id, self._unknown))
         if any(union[name].sort == TYPED_DICT for name in self._narrowed):
             self._marks = self.marks_of_unknown = (b"",)  # the bytes of a dict do not show its class
+        #: The classes whose objects need no Python code for their check. Each has its shape, or None if all objects fit.
+        self.class_shapes: dict[type, Shape | None] = {}
+        for name, kind in codec.classes.by_name.items():
+            if name not in self._narrowed:
+                self.class_shapes[kind] = None
+            elif not self._validated[name] and EXTRA not in union[name].parts:
+                self.class_shapes[kind] = self._shapes.shape(kind)
 
     def _lacking(self, kind: str) -> list[str]:
         return [name for name in self._union[kind].parts if name not in self._own[kind].parts]
@@ -113,7 +115,7 @@ class Narrowing:
             is_narrower = not self._types.widens(self._union[ROOT].parts[stored].allows, part.allows)
             marks = (b"",) if is_narrower else self._marks
             if marks and stored != ITEMS:
-                checks[part.name] = RowCheck(self, self._shape(part.name), marks, self._sees_all(part.allows))
+                checks[part.name] = RowCheck(self, self._shape(part.name), marks)
         return checks
 
     def _shape(self, name: str) -> Shape:
@@ -122,23 +124,6 @@ class Narrowing:
             return self._shapes.shape(row_hint(hint))
         shape = self._shapes.shape(hint)
         return self._shapes.or_none(shape) if getattr(self._owner, name, ABSENT) is None else shape
-
-    def _sees_all(self, text: str) -> bool:
-        """Whether a type leaves no room for a part that its shape does not check, as Any would."""
-        forms = self.codec.forms
-        if any(name in forms and forms[name].base for name in self._unknown + self._narrowed):
-            return False  # such an object passes for its built-in base
-        abstract = {type_name(kind) for kind, _ in rules_of(self._owner).stored.abstract}
-        names = [*unusual_names(text)]
-        for name in names:  # the list grows
-            own = self._own.get(name)
-            if own is None or name in abstract or (name in forms and forms[name].base):
-                return False
-            found = [subclass for subclass, each in self._own.items() if name in each.traits]
-            if own.sort not in (ENUM, FLAGS):
-                found += [each for part in own.parts.values() for each in unusual_names(part.allows)]
-            names += sorted({*found}.difference(names))
-        return True
 
     def object_misfit(self, value: Any) -> str:
         """Like :meth:`RowCheck.misfit`, for an object in any place."""

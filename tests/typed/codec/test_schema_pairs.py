@@ -381,6 +381,6 @@ def test_in_a_simulated_cluster(examples: int) -> None:
 
         with SimCluster(old.shop, seed=dice.randrange(1000)) as world:
             world.cluster.may_raise += (paxos.SchemaDiffers,)
-            world.run(story())
+            world.run(story(), limit=300)
 
     for_each_change(examples, test)

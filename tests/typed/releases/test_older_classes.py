@@ -121,6 +121,12 @@ def test_a_value_that_a_class_cannot_hold_refuses_only_its_readers(
     assert both.ask(OLD, place) == "None"
 
 
+def test_a_part_that_a_hidden_field_shares_is_checked() -> None:
+    both = Both("«class B: ...→»\n@dataclass\nclass A: «old: list[B]; →»new: Any", "t: paxos.Table[int, A]")
+    both.do(OLD, "self.t[0] = A(*[[B()]] * 2)")
+    both.refuses("needs B", NEW, "self.t[0]")
+
+
 def test_a_refusal_ends_a_timer_and_spares_the_next_call() -> None:
     (both := Both("", "t: paxos.Table[int, C]")).do(NEW, "self.t[0] = C.Y")
     leader = both.lead(OLD)
