@@ -39,6 +39,7 @@ class Overdrawn(Exception):
 class Row:
     at: datetime
     text: str
+    mark: int = 0
 
 
 def act(state: Any, verb: str, draw: int) -> str:
@@ -102,12 +103,12 @@ class Desk(paxos.Replicated):
 class SortedDesk(Desk):
     """A release with another index, through which it reads."""
 
-    by_time_and_text = paxos.Index[Row]("rows", "at", "text")
+    by_time_and_mark = paxos.Index[Row]("rows", "at", "mark")
     drawers: paxos.Table[int, int]
 
     @paxos.query
     def show(self) -> str:
-        return shown(self, [*self.by_time_and_text.values()])
+        return shown(self, [*self.by_time_and_mark.values()])
 
 
 class WideDesk(Desk):

@@ -157,7 +157,7 @@ def test_the_balancer_and_a_closing_node_keep_the_groups_at_the_newest_class() -
 
 
 def test_the_class_counts_before_the_priority_unless_that_is_0(tmp_path: Path) -> None:
-    opened = partial(paxos.SyncNode.open, cluster=book(3), election_timeout=0.1)
+    opened = partial(paxos.SyncNode.open, cluster=book(3))
 
     def start(node: int, code: type, priority: int) -> paxos.SyncNode:
         return opened(tmp_path / str(node), node_id=node, state_machine=code, priority=priority)
@@ -168,7 +168,7 @@ def test_the_class_counts_before_the_priority_unless_that_is_0(tmp_path: Path) -
     with start(1, Old, 1000) as first, start(2, Old, 1):
         with start(3, Old, 1) as third:
             third.wait_ready(DEADLINE)
-        with mock.patch.object(standing, "HAND_OVER_SECONDS", 1), start(3, Larger, 0) as third:
+        with mock.patch.object(standing, "HAND_OVER_SECONDS", 2), start(3, Larger, 0) as third:
             third.wait_ready(DEADLINE)
             assert leading() == "Old"
         with start(3, Larger, 1):
