@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
     from paxos.node.founding import init
     from paxos.node.release import __version__ as __version__
-    from paxos.status import BackupInfo, GroupInfo, Leader, NodeStatus
+    from paxos.status import BackupInfo, GroupInfo, Leader, NodeStatus, UnusedData
     from paxos.typed.codec.stored_names import retired, stored_as
     from paxos.typed.commands import command, query
     from paxos.typed.replicated import Replicated
@@ -125,6 +125,7 @@ __all__ = [
     "Tuning",
     "UnknownGroup",
     "UnknownVersion",
+    "UnusedData",
     "VersionRefused",
     "command",
     "connect",
@@ -156,7 +157,7 @@ _MODULES = {
     "typed.tables.table": ("Table",),
     "group.members.member_table": ("Member", "Members"),
     "node.founding": ("init",),
-    "status": ("BackupInfo", "GroupInfo", "Leader", "NodeStatus"),
+    "status": ("BackupInfo", "GroupInfo", "Leader", "NodeStatus", "UnusedData"),
 }
 
 if not TYPE_CHECKING:  # if a type checker saw this function, it would accept any misspelt name

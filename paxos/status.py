@@ -213,6 +213,20 @@ class NodeStatus:
 
 
 @dataclass(frozen=True, slots=True)
+class UnusedData:
+    """The values under a stored name that no member's class has; see :meth:`paxos.Admin.unused_data`."""
+
+    name: str
+    """``coupons`` for an attribute or a table, and ``Order.note`` for a field. A kind comes first, as in ``shop:coupons``."""
+    values: int
+    """For a table, the number of its rows. A field or an attribute at its first default has no stored value."""
+    groups: int
+    """The number of groups that have such values."""
+    ticket: bytes
+    """Says what was counted. :meth:`paxos.Admin.drop_data` deletes nothing else."""
+
+
+@dataclass(frozen=True, slots=True)
 class BackupInfo:
     """Describes a backup that was verified; see :meth:`paxos.Admin.backup`."""
 

@@ -17,7 +17,7 @@ from paxos.group.members.placement import RebalancePlan
 from paxos.group.system.group_names import FIND_GROUP_SECONDS
 from paxos.group.tasks.callbacks import checked_callback
 from paxos.group.tasks.completion import Completion
-from paxos.status import BackupInfo, GroupInfo, Leader
+from paxos.status import BackupInfo, GroupInfo, Leader, UnusedData
 
 
 class _Admin:
@@ -378,6 +378,31 @@ class Admin(_Admin):
         version: int = await self._ask(self._node.verbs.upgrade, timeout, kind=kind)
         return version
 
+    async def unused_data(self, *, timeout: float = 30.0) -> list[UnusedData]:
+        """Counts the values of the fields, attributes and tables that no member's class has, in all groups. Writes go on.
+
+        :param timeout: the seconds within which the leader of each group must answer. The count has no time limit.
+        :raises NotAvailable: a group has no leader.
+        :raises ConfigError: this node has no typed class.
+        """
+        found: list[UnusedData] = await self._ask(self._node.verbs.unused_data, timeout)
+        return found
+
+    async def drop_data(self, data: Sequence[UnusedData], *, timeout: float = 30.0) -> None:
+        """Deletes the values of some items of :meth:`unused_data`, and frees their names. Writes go on.
+
+        It returns when all groups have finished. Once the drop is recorded, they finish it even if this call fails. A group
+        that is restored after the count keeps its values. You may repeat the call with the same items.
+
+        :raises ChangeRefused: a deployment or another drop has changed the classes of a kind since the count. Count again.
+        :raises OutcomeUnknown, NotAvailable: a group has not answered within ``timeout``.
+        """
+        if not isinstance(data, list | tuple) or not all(isinstance(each, UnusedData) for each in data):
+            raise ConfigError(f"data={data!r:.80} must be a list with items of admin.unused_data()")
+        await self._ask(self._node.verbs.drop_data, timeout, tickets=[each.ticket for each in data])
+        while await self._ask(self._node.verbs.tables_left, timeout):
+            pass
+
     async def backup(
         self, to: str | os.PathLike[str] | BinaryIO, *, partial: bool = False, timeout: float = 30.0
     ) -> BackupInfo:
@@ -434,6 +459,8 @@ class SyncAdmin(_Admin):
     rebalance = blocking(Admin.rebalance)
     transfer_all = blocking(Admin.transfer_all)
     upgrade = blocking(Admin.upgrade)
+    unused_data = blocking(Admin.unused_data)
+    drop_data = blocking(Admin.drop_data)
     backup = blocking(Admin.backup)
     open_backup = unchanged(Admin.open_backup)
 

@@ -25,6 +25,7 @@ from paxos import (
     UnknownGroup,
     VersionRefused,
 )
+from paxos.cli import admin_drop_data
 from paxos.cli.member import protect_keys
 from paxos.cli.params import Commands, json_option
 from paxos.cli.target import Operator, RequestFailed, Target, at_option
@@ -46,7 +47,10 @@ RISK: Final = "nodes of the group that are only cut off may still answer reads, 
 
 @click.group("admin", cls=Commands)
 def command() -> None:
-    """Make checkpoints, upgrade, repair and drop groups."""
+    """Make checkpoints, upgrade, repair and drop groups and old data."""
+
+
+command.add_command(admin_drop_data.command)
 
 
 def _group(client: Operator, name: str) -> Group:

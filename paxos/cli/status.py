@@ -13,7 +13,7 @@ import click
 from paxos.cli.output import columns, member_cells
 from paxos.cli.params import json_option
 from paxos.cli.target import RequestFailed, Target, at_option
-from paxos.errors import WHY_LITTLE_ROOM
+from paxos.errors import WHY_LITTLE_ROOM, listed
 
 #: The exit statuses. 1 and 2 have the same meaning as in all commands.
 EXIT: Final = {"healthy": 0, "degraded": 3, "down": 4}
@@ -37,6 +37,12 @@ def _lines(told: dict[str, Any], every: bool) -> Iterator[str]:
         yield from _links(told["members"])
         yield from _limits(told["members"], every)
         yield from _expiring(told)
+    if told["unused"]:
+        yield ""
+        yield from _item(
+            f"note: values may be stored under names that no member's class has: {listed(told['unused'])}",
+            "what to do: Nothing, while a release may need them again. To count and delete them: paxos admin drop-data",
+        )
     if told["problems"] or told["waiting"]:
         yield ""
     for problem in told["problems"]:

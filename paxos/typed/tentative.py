@@ -15,6 +15,7 @@ from paxos.typed.tables._journal import Journal
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.attributes import attribute_names
 from paxos.typed.tables.chores import do_page
+from paxos.typed.tables.dropping import with_swept_attributes
 from paxos.typed.tables.loading import load
 from paxos.typed.tables.stored import StoredState, held_by
 
@@ -78,11 +79,11 @@ class Tentative:
 
     def lay_out(self, layout: bytes) -> None:
         """Gives the state another layout. No code may run afterwards. Raises ValueError, and has then changed nothing."""
-        self._state = self._state._replace(assigned=self._journal.assigned_attributes()).laid_out(layout)
-        sections = self._state.sections()
+        laid_out = self._state._replace(assigned=self._journal.assigned_attributes()).laid_out(layout)
+        self._state = with_swept_attributes(laid_out) if laid_out.dropped else laid_out
         self.leave_room(self._others)  # ends the limit of the last call
-        self._journal.follow(sections)
-        self._journal.start_from(sections, layout)
+        self._journal.follow(self._state.sections())
+        self._journal.start_from(laid_out.sections(), layout)
 
     @property
     def has_chores(self) -> bool:

@@ -117,7 +117,8 @@ def test_the_whole_screen(monkeypatch: pytest.MonkeyPatch) -> None:
     members[1] |= {"limits": rows(limit, ("keys", "a", 100, 1000)), "address": "b:1", "incarnation": "0123456789"}
     members[1]["zone"] = "b"  # the default needs no column
     told = {
-        "health": "degraded", "node_id": 1, "leader": 2, "cluster_id": "c1", "cluster_age": 2 * day - 1, "members": members,
+        "health": "degraded", "node_id": 1, "leader": 2, "cluster_id": "c1", "unused": [],
+        "cluster_age": 2 * day - 1, "members": members,
         "problems": rows("text advice", ("it is bad", "Mend it")), "waiting": ["for node 3"], "group_count": 9, "attention": 4,
         "slow": rows("text advice", ("s1", "Hurry"), ("s2", "Wait"), ("s3", "Hurry"), ("s4", "Wait")),
         "groups": rows("name leader here", ("a", 2, True), ("b", 0, True), ("c", 0, False), ("d", 1, True),

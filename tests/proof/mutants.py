@@ -17,6 +17,7 @@ from proof.mutants_copies import COPIES
 from proof.mutants_deployments import DEPLOYMENTS
 from proof.mutants_dict import DICT
 from proof.mutants_disk import DISK
+from proof.mutants_drops import DROPS
 from proof.mutants_events import EVENTS
 from proof.mutants_expiry import EXPIRY
 from proof.mutants_explored_commits import EXPLORED_COMMITS
@@ -731,6 +732,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *TABLES,
     *EXPLORED_COMMITS,
     *STANDING,
+    *DROPS,
     *SCHEMA,
     *DICT,
     *QUEUE,

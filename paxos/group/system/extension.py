@@ -6,7 +6,7 @@ The kernel never imports ``paxos.typed``. It asks a state machine for its extens
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from paxos.machine.statemachine import StateMachine, extension_hook
@@ -15,8 +15,12 @@ if TYPE_CHECKING:
     from paxos.errors import SchemaDiffers
     from paxos.group.group import GroupRuntime
     from paxos.group.system.kind_classes import KindClasses
+    from paxos.group.system.records import Drop, DropNames
     from paxos.group.system.system_machine import SystemMachine
+    from paxos.group.tasks.messages import AskUnused
+    from paxos.group.tasks.runner import Tasks
     from paxos.native.engine.engine_events import GivenRequest
+    from paxos.status import UnusedData
 
 
 class OwnClass(Protocol):
@@ -28,6 +32,28 @@ class OwnClass(Protocol):
 
     def judge(self, kind: str, known: KindClasses, *, lone: bool = False) -> str:
         """Returns the kind's union with this new class. Raises SchemaDiffers. A developer's ``lone`` node may lack names."""
+
+    def names_in_the_way(self, kind: str, known: KindClasses) -> list[str]:
+        """Returns the names that an operator must drop, so that the types of this class fit."""
+
+    def new_drops(
+        self,
+        first: GroupRuntime,
+        running: Mapping[int, GroupRuntime],
+        tasks: Tasks,
+        heard: Callable[[], Mapping[str, KindClasses]],
+    ) -> TypedDrops: ...
+
+
+class TypedDrops(Protocol):
+    """Serves ``paxos admin drop-data`` for all kinds of a node (rule 90)."""
+
+    def unused_names(self) -> list[str]: ...
+    def record_for(self, kind: str, known: KindClasses, drops: Sequence[Drop]) -> DropNames: ...
+    def answer(self, node: int, question: AskUnused) -> None: ...
+    async def count(self, timeout: float) -> list[UnusedData]: ...
+    async def drop(self, tickets: Sequence[bytes], timeout: float) -> None: ...
+    async def tables_left(self, timeout: float) -> dict[str, int]: ...
 
 
 class TypedState(Protocol):

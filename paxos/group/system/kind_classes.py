@@ -25,6 +25,8 @@ from paxos.native.protocol._codec import checksum as crc_of
 KEPT_CLASSES: Final = 32
 #: The file beside the checkpoints has a copy of the classes, so that ``open`` can judge its own without reading the log.
 FILE: Final = "classes"
+#: This file has only the drops that an operator has ordered while the node was stopped (rule 90).
+DROPS_FILE: Final = "drops"
 _HEAD: Final = struct.Struct("<I16s")  # the checksum of the rest, and the signature of the cluster
 
 
@@ -60,6 +62,9 @@ class KindClasses(msgspec.Struct, frozen=True, omit_defaults=True):
     def has_led(self, checksum: str, seen: ClassesSeen) -> bool:
         """Whether a class or a newer one has led the group that has ``seen`` this."""
         return 0 < self.number(checksum) <= self.number(seen.newest_leader)
+
+    def has_drop(self, drop: Drop) -> bool:
+        return any(each.id == drop.id for each in self.drops)
 
     def usual(self) -> RecordedClass | None:
         """Returns the class that most members run, and the older one in a tie. Without members, it returns the newest class."""
@@ -125,12 +130,12 @@ def other_machines(kind: str, known: KindClasses, ids: Collection[int], *, used:
     )
 
 
-def read_classes(files: Files, signature: str) -> dict[str, KindClasses]:
+def read_classes(files: Files, signature: str, name: str = FILE) -> dict[str, KindClasses]:
     """Returns the classes in the file, by kind. The log and the checkpoints have them, too, so a damaged file does no harm."""
-    if FILE not in files.names():
+    if name not in files.names():
         return {}
     try:
-        with files.open(FILE) as file:
+        with files.open(name) as file:
             data = file.read(0, file.size)
         crc, cluster = _HEAD.unpack_from(data)
         if crc != crc_of(data[4:]):
@@ -139,11 +144,11 @@ def read_classes(files: Files, signature: str) -> dict[str, KindClasses]:
             return {}
         return msgspec.json.decode(data[_HEAD.size :], type=dict[str, KindClasses])
     except (OSError, ValueError, struct.error) as error:
-        logger.warning("%s/%s is damaged, so this node writes it again: %s", files.path, FILE, error)
+        logger.warning("%s/%s is damaged, so this node does without it: %s", files.path, name, error)
         return {}
 
 
-def write_classes(files: Files, signature: str, classes: Mapping[str, KindClasses]) -> None:
+def write_classes(files: Files, signature: str, classes: Mapping[str, KindClasses], name: str = FILE) -> None:
     """Replaces the file durably. Raises OSError."""
     data = bytes.fromhex(signature) + msgspec.json.encode(classes)
-    quarantine_mark.replace(files, FILE, struct.pack("<I", crc_of(data)) + data)
+    quarantine_mark.replace(files, name, struct.pack("<I", crc_of(data)) + data)

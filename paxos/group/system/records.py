@@ -353,6 +353,8 @@ class Drop(msgspec.Struct, frozen=True):
     name: str
     last_group: int
     """The order binds only the groups up to this id."""
+    kept: tuple[str, ...] = ()
+    """The checksums of the members' classes that lack the name. A group forgets all others."""
 
 
 class DropNames(_Tagged, frozen=True):

@@ -245,6 +245,24 @@ class AskReport(Report, frozen=True):
     """Requests the receiver's report, and carries the sender's own."""
 
 
+class AskUnused(Message, frozen=True):
+    """Asks the leader of a typed group for the values that no member's class uses; see typed/releases/data_drops.py."""
+
+    group: U32
+    revision: U64  # of the classes of its kind
+    counts: bool  # False: asks only for the progress of the drops
+    asked: Time  # by the clock of the sender
+
+
+class Unused(AnswerMessage, frozen=True):
+    question: AskUnused
+    leads: bool = False  # whether the sender can answer
+    done: bool = False
+    counts: Annotated[list[tuple[tuple[U32, Text], U64]], Meta(max_length=1 << 16)] = []  # by state machine and name
+    tables_left: U32 = 0
+    error: Text = ""
+
+
 class SpareMe(Message, frozen=True):
     """The sender has handed over all its groups, and wants no leaderships for a while."""
 
@@ -377,8 +395,7 @@ ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, Appointed, AskDelays, Delays,
-    RoomLeft, ArchiveNews, LatestChecksums,
-    AskHosting, Hosting, LeadsElsewhere, AskPromotion,
+    RoomLeft, ArchiveNews, LatestChecksums, AskHosting, Hosting, LeadsElsewhere, AskPromotion, AskUnused, Unused,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them even while a method of its state machines hangs.
 WITHOUT_STATE: Final = (

@@ -502,6 +502,15 @@ class LocalNode(LocalGroup):
     def upgrade(self, done: Completion, timeout: float, *, kind: str | None) -> None:
         self._runtime.cluster.versions.upgrade(done, timeout, kind)
 
+    def unused_data(self, done: Completion, timeout: float) -> None:
+        self._runtime.tasks.start(self._runtime.cluster.versions.classes.drops.count(timeout), done)
+
+    def drop_data(self, done: Completion, timeout: float, *, tickets: list[bytes]) -> None:
+        self._runtime.tasks.start(self._runtime.cluster.versions.classes.drops.drop(tickets, timeout), done)
+
+    def tables_left(self, done: Completion, timeout: float) -> None:
+        self._runtime.tasks.start(self._runtime.cluster.versions.classes.drops.tables_left(timeout), done)
+
     def transfer_all(self, done: Completion, timeout: float, *, node_id: int) -> None:
         self._runtime.balancer.transfer_all(done, node_id, timeout)
 

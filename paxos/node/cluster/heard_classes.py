@@ -7,6 +7,9 @@ class, with the revision that it has judged. A node with a refused class runs no
 from __future__ import annotations
 
 import contextlib
+import functools
+import os
+import shlex
 from collections.abc import Iterator, Mapping
 from typing import Final
 
@@ -14,9 +17,17 @@ from paxos.errors import ConfigError, PaxosError, SchemaDiffers, kind_title
 from paxos.group.group import GroupRuntime
 from paxos.group.members.member_table import node_names
 from paxos.group.system.agreed import FIRST
-from paxos.group.system.extension import OwnClass
-from paxos.group.system.kind_classes import NO_CLASSES, KindClasses, other_machines, read_classes, write_classes
-from paxos.group.system.records import AddClass
+from paxos.group.system.extension import OwnClass, TypedDrops
+from paxos.group.system.kind_classes import (
+    DROPS_FILE,
+    NO_CLASSES,
+    KindClasses,
+    other_machines,
+    read_classes,
+    write_classes,
+)
+from paxos.group.system.records import AddClass, DropNames
+from paxos.group.tasks.messages import AskUnused
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.logger import logger
 from paxos.node.cluster.kinds import Kinds
@@ -47,6 +58,8 @@ class HeardClasses:
         self._judged: object = None  # the facts behind the refusals
         self._doubt: tuple[SchemaDiffers, int] | None = None  # a refusal by the copy, and when it counts
         self._recording: Task | None = None
+        self._ordered = read_classes(first.engine.files(), log.signature, DROPS_FILE) if log.formed else {}
+        first.peers.on(AskUnused, lambda node, question: self.has_typed() and self.drops.answer(node, question))
 
     @property
     def own(self) -> dict[str, OwnClass | None]:
@@ -60,7 +73,8 @@ class HeardClasses:
 
     def of(self, kind: str) -> KindClasses:
         """Returns the classes of a kind, with only the present members."""
-        return self.heard.get(kind, NO_CLASSES)
+        known, ordered = self.heard.get(kind, NO_CLASSES), self._ordered_drops(kind)
+        return known if ordered is None else known.with_drops(ordered)
 
     def is_new(self, kind: str) -> bool:
         """Whether this node has a class for the kind that is not recorded."""
@@ -80,6 +94,35 @@ class HeardClasses:
             if len(nodes) > 1:
                 parts = [f"class {number} on {node_names(nodes[number])}" for number in sorted(nodes)]
                 yield f"a deployment of {kind_title(kind)} is under way: {'; '.join(parts)}"
+
+    # -- drops
+
+    def has_typed(self) -> bool:
+        return any(self.own.values())
+
+    @functools.cached_property
+    def drops(self) -> TypedDrops:
+        for own in filter(None, self.own.values()):
+            return own.new_drops(self._first, self._running, self._tasks, lambda: self.heard)
+        raise ConfigError("this node has no typed class, and only those have data to drop. Ask a node that has one")
+
+    def _ordered_drops(self, kind: str) -> DropNames | None:
+        """Returns the unrecorded drops from the time when this node was stopped. They count from its start on (rule 90)."""
+        known = self.heard.get(kind, NO_CLASSES)
+        drops = [each for each in self._ordered.get(kind, NO_CLASSES).drops if not known.has_drop(each)]
+        return self.drops.record_for(kind, known, drops) if drops and known.revision and self.own.get(kind) else None
+
+    def _with_drop_command(self, refusal: SchemaDiffers) -> SchemaDiffers:
+        names = []
+        for kind, own in self.own.items():
+            if own is not None and own.machines == self.of(kind).machines:
+                names += own.names_in_the_way(kind, self.of(kind))
+        if not names:
+            return refusal
+        path = os.path.dirname(self._first.engine.files().path)
+        return SchemaDiffers(
+            f"{refusal}.\nOr DELETE the old values, and start again: paxos admin drop-data {shlex.join([*names, '--path', path])}"
+        )
 
     # -- the verdict
 
@@ -121,7 +164,7 @@ class HeardClasses:
                 raise refusal
             if (refusal := self._refusal(kind)) is not None:
                 if self._is_alone():
-                    raise refusal
+                    raise self._with_drop_command(refusal)
                 # While this node was down, the others may have taken a release back, or dropped a name.
                 self._doubt = refusal, self._tasks.now() + CATCH_UP_NS
 
@@ -217,7 +260,9 @@ class HeardClasses:
         first = self._first
         if first.error is not None and (first.agreed.unbound or not first.state.follows_cluster):
             return []
-        return [kind for kind in self.own if self.is_new(kind) and kind not in self.refusals]
+        return [
+            kind for kind in self.own if self._ordered_drops(kind) or (self.is_new(kind) and kind not in self.refusals)
+        ]
 
     def _warn_of_missing_names(self, kind: str) -> None:
         own = self.own[kind]
@@ -238,8 +283,8 @@ class HeardClasses:
             await self._tasks.sleep(first.peers.stretch(ATTEMPT_SECONDS))
         while kinds := self._unrecorded():
             with contextlib.suppress(PaxosError):  # the next round tries again
-                record = self._record_for(kinds[0]).encode()
+                record = (self._ordered_drops(kinds[0]) or self._record_for(kinds[0])).encode()
                 await first.proposals.commit(record, first.peers.deadline(ATTEMPT_SECONDS, 2))
             self.follow(formed=True, has_caught_up=True)
-            if self.is_new(kinds[0]):
+            if kinds[0] in self._unrecorded():
                 await self._tasks.sleep(PAUSE_SECONDS)

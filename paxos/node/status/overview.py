@@ -121,6 +121,7 @@ class Overview(Struct, frozen=True):
     cluster_id: str | None = None  #: None while the node has no cluster
     cluster_age: float | None = None  #: seconds since the cluster was formed, restored or recovered
     replicas: int | None = None  #: the number of voters that a new group gets; None: all
+    unused: list[str] = []  #: the stored names that no member's class has
 
 
 def take_overview(
@@ -180,6 +181,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
     waiting += runtime.cluster.versions.waits_for({"", *kinds})
     waiting += classes.mixed()
     waiting += _paused(runtime.groups.table.rows.copy(), facts)
+    classes = runtime.cluster.versions.classes
     return Overview(
         "down" if outages else "degraded" if degraded else "healthy", own, leader, members.version, members.pending,
         views, problems, alarms, [*map(printable, waiting)],
@@ -187,6 +189,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
         cluster_id=id_of(status.signature) if status.formed else None,
         cluster_age=age_of(status.signature) if status.formed else None,
         replicas=runtime.groups.table.replicas or None,
+        unused=[*map(printable, classes.drops.unused_names())] if classes.has_typed() else [],
     )  # fmt: skip
 
 

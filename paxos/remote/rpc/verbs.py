@@ -18,7 +18,7 @@ from paxos.errors import ConfigError
 from paxos.group.members.member_table import ChangeKind, Members
 from paxos.group.members.placement import GroupMove, RebalancePlan
 from paxos.remote.rpc.rights import ANY_USER, CREATE, STATUS
-from paxos.status import FailedValue, GroupInfo, Leader, NodeStatus
+from paxos.status import FailedValue, GroupInfo, Leader, NodeStatus, UnusedData
 
 #: Seconds for which a node holds a long poll for a change. The node then answers anyway, to show that it still works.
 HOLD_SECONDS: Final = 5.0
@@ -134,6 +134,9 @@ VERBS: Final[dict[str, Verb]] = {
     "PLANMOVES": Verb("plan_moves", b"PAXOS.MEMBER", _NODE, VerbEffect.NONE, _PLAN, RebalancePlan, math.inf),
     "MOVEGROUPS": Verb("move_groups", b"PAXOS.MEMBER", _NODE, VerbEffect.CLUSTER, _MOVES, list[int]),
     "UPGRADE": Verb("upgrade", b"PAXOS.UPGRADE", _NODE, VerbEffect.CLUSTER, {"kind": str | None}, int, math.inf),
+    "UNUSEDDATA": Verb("unused_data", b"PAXOS.DROPDATA", _NODE, VerbEffect.NONE, {}, list[UnusedData], math.inf),
+    "DROPDATA": Verb("drop_data", b"PAXOS.DROPDATA", _NODE, VerbEffect.CLUSTER, {"tickets": list[bytes]}),
+    "TABLESLEFT": Verb("tables_left", b"PAXOS.DROPDATA", _NODE, VerbEffect.NONE, {}, dict[str, int], math.inf),
     "SETEVENTLIMIT": Verb("set_event_limit", b"PAXOS.EVENTLIMIT", _GROUP, VerbEffect.CLUSTER, {"size": int}),
     "SETQUOTA": Verb("set_quota", b"PAXOS.QUOTA", _GROUP, VerbEffect.CLUSTER, {"size": int}),
     "SETKEYLIMIT": Verb("set_key_limit", b"PAXOS.KEYS", _GROUP, VerbEffect.CLUSTER, {"keys": int}),

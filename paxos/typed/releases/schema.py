@@ -9,12 +9,13 @@ from __future__ import annotations
 import enum
 import hashlib
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 import typing_extensions
 
 from paxos.errors import SchemaDiffers, kind_title
+from paxos.group.system.extension import TypedDrops
 from paxos.group.system.kind_classes import KindClasses, other_machines
 from paxos.machine.statemachine import StateMachine
 from paxos.typed.codec.annotations import Annotations
@@ -24,7 +25,8 @@ from paxos.typed.codec.texts import exact
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables.changes import Changes
 from paxos.typed.tables.declared import indexes_of
-from paxos.typed.tables.names import Names, names_of, union_of
+from paxos.typed.tables.dropping import droppable, full_name, holders_of, title_of
+from paxos.typed.tables.names import TYPED_DICT, Names, names_of, union_of
 
 GUIDE: Final = "docs/how-to/change-your-code.md"
 
@@ -54,12 +56,40 @@ class Schema:
                 if lone:
                     Changes(union[id_], owner).check_defaults()
                 elif usual is not None:
-                    Changes(decode_names(usual.description)[id_], owner).check_release()
+                    Changes(_still_retired(decode_names(usual.description)[id_], union[id_]), owner).check_release()
         except TypeError as error:
             raise SchemaDiffers(
                 f"{self.title} does not fit the earlier classes of {kind_title(kind)} (see {GUIDE}): {error}"
             ) from None
         return encode_names({id_: union_of(union[id_], names_of(owner)) for id_, owner in self.owners.items()})
+
+    def names_in_the_way(self, kind: str, known: KindClasses) -> list[str]:
+        """Returns the names that an operator must drop, so that the types of this class fit."""
+        found = []
+        for id_, union in decode_names(known.union).items():
+            owner, names = self.owners[id_], set()
+            for name, part in Changes(union, owner).conflicts():
+                names |= {full_name(name, part)} & droppable(union)
+                # No row would have a value for a field without a default, so the rows must go, too.
+                if name and (union[name].sort == TYPED_DICT or not names_of(owner)[name].parts[part].default):
+                    names |= holders_of(union, name)
+            found += [title_of(kind, self.machines, id_, name) for name in sorted(names)]
+        return found
+
+    def new_drops(self, *parts_of_node: Any) -> TypedDrops:
+        from paxos.typed.releases.data_drops import DataDrops  # it needs the code of a node
+
+        return DataDrops(*parts_of_node)
+
+
+def _still_retired(names: Names, union: Names) -> Names:
+    """Returns a class without the retired names that were dropped. Its successor need not retire them."""
+    return {
+        kind: msgspec.structs.replace(
+            each, retired=[name for name in each.retired if name in union.get(kind, each).parts]
+        )
+        for kind, each in names.items()
+    }
 
 
 def class_of(machines: Mapping[int, StateMachine]) -> Schema | None:

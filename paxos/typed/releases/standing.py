@@ -15,10 +15,11 @@ from typing import Final
 from paxos.errors import PaxosError, SchemaDiffers
 from paxos.group.group import GroupRuntime
 from paxos.group.system.kind_classes import NO_CLASSES, KindClasses
-from paxos.group.system.records import ASK_TIME, Chore, ClassesSeen
+from paxos.group.system.records import ASK_TIME, Chore, ClassesSeen, Drop
 from paxos.group.tasks.runner import Future, Task
 from paxos.status import Leader
 from paxos.typed.commits.commit_applier import commits_of
+from paxos.typed.tables.dropping import due_drops, layout_after, tables_to_sweep
 from paxos.typed.tables.state_check import check_rows
 
 #: The seconds until the next look at a group that catches up, or whose request has failed. They double, up to the longest.
@@ -112,7 +113,17 @@ class Standing:
             return False
         if not self._group.agreed.has_begun:
             return not self._misfit
+        if any(self._view.checksum not in each.kept for drops in self._due_drops().values() for each in drops):
+            return False  # a late group still has the old values, and its drop would delete the new ones (rule 90)
         return not self._commits.waits and (self._rows_fit or self._has_led())
+
+    def _due_drops(self) -> dict[int, list[Drop]]:
+        drops, states = self._classes.drops, self._view.states.items() if self._classes.drops else ()
+        return {id_: due for id_, state in states if (due := due_drops(state.present(), drops, id_, self._group.id))}
+
+    def _is_dropping(self) -> bool:
+        """Whether a new class must wait, because it may have a dropped name."""
+        return bool(self._due_drops()) or any(tables_to_sweep(each.present()) for each in self._view.states.values())
 
     def _decide(self) -> None:
         self.may_run = self._is_able()
@@ -166,7 +177,10 @@ class Standing:
         if not group.agreed.has_begun:
             if group.leads() and self.may_run:
                 await self._request(ASK_TIME)  # reads wait for the first state
-        elif self._view.extended and self._knows_members():
+        elif due := self._due_drops():
+            layouts = {id_: layout_after(self._view.states[id_].present(), drops) for id_, drops in due.items()}
+            await self._request_chore(layouts, group.agreed.classes_seen)
+        elif self._view.extended and self._knows_members() and not self._is_dropping():
             await self._request_chore(self._view.extended, self.seen())
         elif group.leads() and (layouts := self._without_unused_classes()):
             await self._request_chore(layouts, self.seen())
@@ -260,6 +274,8 @@ class Standing:
     def _find_refusal(self) -> str:
         if not self._number():
             return self._kind_refusal
+        if self._due_drops():
+            return ""
         if self._group.agreed.has_begun and self._commits.waits:
             return self._view.refusal()
         return self._misfit
@@ -285,6 +301,8 @@ class Standing:
             return "the first group has not recorded the class of this node yet"
         if not self._group.agreed.has_begun:
             return "the group has no first state yet"
+        if not self._is_able() and self._is_dropping():
+            return "the group deletes dropped values"
         if self._view.extended:
             return "the group has not recorded the class of this node yet"
         if self._commits.waits:

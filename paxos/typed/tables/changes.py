@@ -92,6 +92,14 @@ class Changes:
                             f"use_enum_values stores for {other}. Give it an unused value"
                         )
 
+    def conflicts(self) -> Iterator[tuple[str, str]]:
+        """Yields the class and the stored name of each part that has an incompatible type."""
+        for kind, old in self._old.items():
+            for name, now in self._new[kind].parts.items() if old.in_state and kind in self._new else ():
+                was = old.parts.get(name, now)
+                if was.sort != now.sort or not self._types.overlaps(was.type, now.type):
+                    yield kind, name
+
     def _other_types(self) -> Iterator[str]:
         yield from self._other_values()
         for title, old, new in self._pairs():

@@ -9,6 +9,7 @@ from typing import Final
 
 from paxos.typed.tables._entries import TrackedRows
 from paxos.typed.tables._rows import Rows
+from paxos.typed.tables.dropping import sweeper_for
 from paxos.typed.tables.index_keeper import IndexKeeper
 from paxos.typed.tables.stored import CURSOR, INDEX_MARK, StoredState
 
@@ -58,4 +59,8 @@ def _fill(state: StoredState, index: bytes, page: list[tuple[bytes, bytes]]) -> 
 
 
 def _sweep(state: StoredState, rows: Rows, page: list[tuple[bytes, bytes]]) -> list[TrackedRows]:
-    return [TrackedRows(rows)]
+    sweeper, tracked = sweeper_for(state.recorded, state.dropped), TrackedRows(rows)
+    for key, data in page:
+        if (swept := sweeper.swept(data)) != data:
+            tracked.swap(key, swept)
+    return [tracked]

@@ -18,8 +18,10 @@ def extended_layout(state: StoredState, owner: type, checksum: str) -> bytes | N
     """Returns the layout with a class in it, or None if the state has that layout. Raises TypeError for an incompatible type."""
     view = view_of(owner, state.recorded)
     extended = state._replace(recorded=view.recorded, defaults=defaults_of(owner, view.codec) | state.defaults)
-    layout = with_class(extended, owner, checksum).layout()
-    return None if layout == state.layout() else layout
+    extended = with_class(extended, owner, checksum)
+    if extended.layout() == state.layout():
+        return None
+    return extended._replace(dropped=frozenset()).layout()  # the class may use these names again
 
 
 def load(machine: object, state: StoredState) -> StoredState:

@@ -38,6 +38,8 @@ class _Layout(msgspec.Struct, array_like=True):
     tables: dict[Annotated[str, msgspec.Meta(min_length=1)], _TableLayout]
     classes: dict[str, dict[str, bytes]]
     key_values: dict[str, Annotated[bytes, msgspec.Meta(min_length=1)]]
+    drops: tuple[bytes, ...] = ()
+    dropped: frozenset[str] = frozenset()
 
 
 class _Head(msgspec.Struct, array_like=True):
@@ -81,6 +83,10 @@ class StoredState(NamedTuple):
     """The first ones that any class has had; see :mod:`paxos.typed.tables.key_values`."""
     chores: Rows
     """The cursor of each chore that is not done; see :mod:`paxos.typed.tables.chores`."""
+    drops: tuple[bytes, ...] = ()
+    """The ids of the drops that the state has begun; see :mod:`paxos.typed.tables.dropping`."""
+    dropped: frozenset[str] = frozenset()
+    """The names that were dropped since the last class was recorded. Chores remove their values."""
 
     def copy(self) -> StoredState:
         """Returns a snapshot without copying rows. A change of one state does not reach the other."""
@@ -112,7 +118,7 @@ class StoredState(NamedTuple):
         tables = {
             name: _TableLayout(written_key_type(each.key_type), each.sweeps) for name, each in self.tables.items()
         }
-        layout = _Layout(self.recorded, self.defaults, tables, self.classes, self.key_values)
+        layout = _Layout(self.recorded, self.defaults, tables, self.classes, self.key_values, self.drops, self.dropped)
         return msgspec.msgpack.encode(layout, order="deterministic")
 
     def laid_out(self, data: bytes) -> StoredState:
@@ -135,6 +141,8 @@ class StoredState(NamedTuple):
             defaults=layout.defaults,
             tables=tables,
             key_values=layout.key_values,
+            drops=layout.drops,
+            dropped=layout.dropped,
             chores=chores,
         )
         return state.with_indexes(layout.classes)

@@ -93,6 +93,8 @@ USUAL: dict[str, dict[str, Any]] = {
     "admin.set_replicas": {"replicas": None},
     "admin.rebalance": {"unpin": ()},
     "admin.upgrade": {"kind": "bank"},
+    "admin.unused_data": {},
+    "admin.drop_data": {"data": []},
 }
 #: Each of these takes the place of each argument.
 ODD: list[Any] = [None, True, -1, 1.5, math.nan, 1 << 70, "", "\ud800", b"x", [None], ["1"], Overdrawn]
@@ -259,6 +261,8 @@ async def use_cluster(script: Script, node: Any, peer: paxos.Node, path: Path) -
     await expect(paxos.ChangeRefused, node, "admin.promote", 3)
     assert len(heard) == 1
     await expect(1, node, "admin.upgrade")
+    await expect([], node, "admin.unused_data")
+    await expect(None, node, "admin.drop_data", [])
 
     info = await expect(paxos.BackupInfo, node, "admin.backup", path / "backup")
     assert (info.bytes, set(info.instances)) == ((path / "backup").stat().st_size, {"", "kept"})

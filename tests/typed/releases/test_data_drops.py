@@ -1,0 +1,186 @@
+"""An operator counts and drops unused data in all groups of a cluster (rule 90)."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import Awaitable, Callable
+from typing import Any
+from unittest import mock
+
+import msgspec
+import pytest
+
+import paxos
+from dropped_names import NAMES, Retired, Retyped, Shop, SmallOrder
+from paxos.testing import SimCluster
+from paxos.typed.releases.data_drops import Ticket
+from paxos.typed.releases.standing import Standing
+from paxos.typed.tables import chores, dropping
+from paxos.typed.tables.stored import write_state
+from releases import roll
+
+ROWS = 40
+
+
+class Tidy(paxos.Replicated):
+    orders: paxos.Table[int, SmallOrder]
+
+
+@pytest.fixture(autouse=True)
+def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(chores, "PAGE_ROWS", 1)
+    monkeypatch.setattr(dropping, "COUNT_PAGE_BYTES", 1)
+
+
+class Shops(SimCluster):
+    """The first group, and the groups "near" and "far", have the values of ``Shop``. Node 1 lacks "far"."""
+
+    def __init__(self) -> None:
+        super().__init__(Shop, kinds={"shop": Shop}, seed=1)
+
+    def play(self, story: Callable[[Shops], Awaitable[None]]) -> None:
+        async def run() -> None:
+            await self.node(2).create_group("near", kind="shop", timeout=30)
+            await self.node(2).create_group("far", kind="shop", voters=[2, 3], timeout=30)
+            for group in self.groups():
+                await group.execute(Shop.fill(ROWS))
+            await story(self)
+
+        with self:
+            self.run(run())
+
+    def groups(self) -> list[Any]:
+        return [self.node(2), self.node(2).group("near"), self.node(2).group("far")]
+
+    async def roll(self, code: type, *nodes: int) -> None:
+        await roll(self, code, kinds={"shop": code}, nodes=nodes)
+
+    def secrets(self, name: str) -> int:
+        runtime, pieces = self.node(2)._runtime, list[bytes]()
+        group: Any = runtime.groups.get(name) if name else runtime.first
+        write_state(group.applier.machines.system.commits.states[0].pinned(), pieces.extend)
+        return b"".join(pieces).count(b"secret")
+
+
+@pytest.mark.parametrize("remote", [False, True])
+def test_all_groups_are_counted_and_swept_and_the_names_are_free(remote: bool) -> None:
+    async def story(sim: Shops) -> None:
+        await sim.roll(Retired, 1, 2)
+        assert await sim.node(1).admin.unused_data() == []
+        await sim.roll(Retired, 3)
+        await sim.sleep(30)  # the groups fall asleep
+        admin = (await sim.connect(1) if remote else sim.node(1)).admin
+        found = await admin.unused_data()
+        assert [each.name for each in found] == NAMES + [f"shop:{name}" for name in NAMES]
+        assert [(each.values, each.groups) for each in found] == [
+            (ROWS, 1),
+            (1, 1),
+            (1, 1),
+            (2 * ROWS, 2),
+            (2, 2),
+            (2, 2),
+        ]
+        await admin.drop_data(found[3:4])
+        await admin.drop_data(found[3:4])
+        await sim.settle()
+        assert [sim.secrets(name) for name in ("", "near", "far")] == [ROWS + 2, 2, 2]
+        await admin.drop_data(await admin.unused_data())
+        assert await admin.unused_data() == []
+        await sim.roll(Tidy)
+        await sim.roll(Retyped)
+        assert [await each.read(Retyped.seen(5)) for each in sim.groups()] == [(5, 7, 0, 8)] * 3
+
+    Shops().play(story)
+
+
+def test_writes_go_on_and_other_leaders_finish_the_sweep() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.roll(Retired)
+        found = await sim.node(1).admin.unused_data()
+        call, price = asyncio.ensure_future(sim.node(1).admin.drop_data(found[:3])), ROWS - 1
+        while sim.secrets("") > ROWS - 5:
+            price = await sim.node(2).execute(Retired.add(ROWS - 1))
+        assert sim.secrets("") > 0
+        call.cancel()
+        for node in 1, 2, 3:
+            await sim.crash(node, power=True)
+        await asyncio.gather(sim.start(2), sim.start(3))
+        await sim.sleep(10)
+        assert sim.secrets("") == 0
+        assert await sim.node(2).execute(Retired.add(ROWS - 1)) == price + 1
+
+    Shops().play(story)
+
+
+def test_a_deployment_after_the_count_refuses_the_drop() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.roll(Retired)
+        admin = sim.node(1).admin
+        found = await admin.unused_data()
+        ticket = msgspec.msgpack.decode(found[0].ticket, type=Ticket)
+        for change in {"name": (0, "orders")}, {"signature": "other"}, {"kind": "other", "revision": 0}:
+            forged = msgspec.msgpack.encode(msgspec.structs.replace(ticket, **change))
+            with pytest.raises(paxos.ChangeRefused):
+                await admin.drop_data([dataclasses.replace(found[0], ticket=forged)])
+        for wrong in NAMES, [dataclasses.replace(found[0], ticket=b"")]:
+            with pytest.raises(paxos.ConfigError, match="unused_data"):
+                await admin.drop_data(wrong)
+        for code in Shop, Retired:
+            await sim.roll(code, 3)
+            with pytest.raises(paxos.ChangeRefused, match="Count them again"):
+                await admin.drop_data(found)
+        assert sim.secrets("") == ROWS + 2
+        await sim.crash(3)
+        await sim.sleep(10)
+        with pytest.raises(paxos.NotAvailable, match="no leader answers for group 'far'"):
+            await admin.unused_data(timeout=3)
+
+    Shops().play(story)
+
+
+def test_a_late_group_drops_before_the_name_is_used_again() -> None:
+    request = Standing._request_chore
+
+    async def late_in_near(self: Standing, *arguments: Any) -> None:
+        if self._group.name == "near":
+            self._look_again(0.5)
+        else:
+            await request(self, *arguments)
+
+    async def install(sim: Shops, code: type) -> None:
+        for node in 1, 2, 3:
+            await sim.deploy(node, code, kinds={"shop": code})
+            await sim.sleep(2)
+
+    async def story(sim: Shops) -> None:
+        with mock.patch.object(Standing, "_request_chore", late_in_near):
+            await install(sim, Retired)
+            admin = sim.node(1).admin
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(admin.drop_data(await admin.unused_data()), 3)
+            await install(sim, Shop)
+            write = asyncio.ensure_future(sim.node(2).group("near").execute(Shop.fill(1, "new"), timeout=30))
+            await sim.sleep(1)
+        await write
+        await sim.sleep(5)
+        assert await sim.node(2).group("near").read(Shop.seen(0)) == (0, "new", 1, "new")
+        assert sim.secrets("near") == 0
+
+    Shops().play(story)
+
+
+def test_a_name_belongs_to_one_state_machine() -> None:
+    async def story() -> None:
+        for machine in 1, 2:
+            await sim.node(1).execute(Shop.fill(3), machine=machine)
+        await roll(sim, {1: Shop, 2: Retired})
+        found = await sim.node(1).admin.unused_data()
+        assert [each.name for each in found] == [f"{name}@2" for name in NAMES]
+        await sim.node(1).admin.drop_data(found)
+        await roll(sim, {1: Shop, 2: Shop})
+        seen = [await sim.node(1).read(Shop.seen(1), machine=machine) for machine in (1, 2)]
+        assert seen == [(1, "secret", 1, "secret"), (1, "", 0, "")]
+
+    with SimCluster({1: Shop, 2: Shop}, seed=1) as sim:
+        sim.run(story())
