@@ -18,7 +18,8 @@ import paxos
 from commands import complaint, printed
 from dropped_names import NAMES, Retired, Retyped, Shop
 from nodes import DEADLINE, book
-from paxos.offline import group_in_backup, restore_group
+from paxos.offline.backups.backup_reader import group_in_backup
+from paxos.offline.backups.restore_group import restore_group
 
 
 @contextmanager

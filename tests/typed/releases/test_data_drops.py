@@ -26,6 +26,10 @@ ROWS = 40
 class Tidy(paxos.Replicated):
     orders: paxos.Table[int, SmallOrder]
 
+    @paxos.command
+    def clear(self) -> None:
+        self.orders.clear()
+
 
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:

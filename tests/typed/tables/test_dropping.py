@@ -129,13 +129,19 @@ def test_a_required_field_goes_from_inner_objects_attributes_and_defaults() -> N
     assert (leader.view.usual, leader.view.last) == (BareTag(2), BareTag(3))
 
 
+class Idle(paxos.Replicated):
+    @paxos.command
+    def idle(self) -> None:
+        pass
+
+
 def holding(row: Any, first: object = None) -> Any:
     def begin(self: Any) -> None:
         if first is not None:
             self.rows[1] = first
 
     hints = {"rows": paxos.Table[int, list[row]], "others": paxos.Table[int, int]}
-    return type("Rows", (paxos.Replicated,), {"__annotations__": hints, "__init__": begin})
+    return type("Rows", (Idle,), {"__annotations__": hints, "__init__": begin})
 
 
 def test_a_model_forgets_that_a_dropped_field_was_set() -> None:
