@@ -48,6 +48,14 @@ DEPLOYMENTS = (
         hunt=_TEST + "a_node_that_has_missed_a_rollback_opens_with_the_next_release",
     ),
     Mutant(
+        "refused-build-is-recorded",
+        "84: a build that does not open records its other classes",
+        "node/cluster/heard_classes.py:may_fail_to_open",
+        "self._doubt is not None",
+        "False",
+        hunt=_TEST + "a_build_that_does_not_open_records_none_of_its_classes",
+    ),
+    Mutant(
         "class-of-a-member-forgotten",
         "84: the class of an absent member is judged again",
         "group/system/kind_classes.py:with_class",

@@ -170,16 +170,17 @@ class HeardClasses:
 
     def is_opening(self) -> bool:
         """Whether ``open`` must wait for the verdict. Raises SchemaDiffers if it must fail."""
-        if self._doubt is None:
+        if (doubt := self._doubt) is None:
             return False
-        if self._judged is not None:
-            for refusal in self.refusals.values():
-                raise refusal
-            return False
-        refusal, deadline = self._doubt
-        if self._tasks.now() > deadline:
+        refusal, deadline = doubt
+        if self._tasks.now() >= deadline:
             raise refusal
         return True
+
+    @property
+    def may_fail_to_open(self) -> bool:
+        """Such a node tells the cluster nothing about its code, not even about the kinds that fit."""
+        return self._doubt is not None
 
     def _judge(self) -> None:
         table = self._first.applier.machines.system.table
@@ -193,6 +194,9 @@ class HeardClasses:
                 refusals[kind] = refusal
         before, self.refusals = self.refusals, refusals
         self._judged = facts
+        if self._doubt is not None:
+            self._doubt = (refusals[min(refusals)], 0) if refusals else None
+            return
         for kind in [each for each in refusals if each not in before]:
             self._first.alarms.sound(
                 "schema-differs", "%s. This node runs no calls of %s, but still votes", refusals[kind], kind_title(kind)
@@ -258,6 +262,8 @@ class HeardClasses:
 
     def _unrecorded(self) -> list[str]:
         first = self._first
+        if self.may_fail_to_open:
+            return []
         if first.error is not None and (first.agreed.unbound or not first.state.follows_cluster):
             return []
         return [
@@ -277,7 +283,7 @@ class HeardClasses:
 
     async def _record(self) -> None:
         first = self._first
-        for kind in self._unrecorded():
+        for kind in filter(self.is_new, self._unrecorded()):
             self._warn_of_missing_names(kind)
         if not (self.heard or first.leads()):  # all nodes of a new cluster begin at once, and one record suffices
             await self._tasks.sleep(first.peers.stretch(ATTEMPT_SECONDS))

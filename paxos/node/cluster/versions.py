@@ -267,7 +267,9 @@ class Versions:
 
     def _must_report(self) -> bool:
         first = self._first
-        if self.starting or first.agreed.unbound:  # an entry would take the instance that the first class needs
+        if self.starting or self.classes.may_fail_to_open:
+            return False
+        if first.agreed.unbound:  # an entry would take the instance that the first class needs
             return False
         return not self.reported and (first.error is None or first.state.follows_cluster)
 

@@ -239,7 +239,7 @@ def test_a_new_class_reads_old_events(where: str) -> None:
     async def story(sim: SimCluster) -> None:
         writer, group = await handles(sim, where, 3, 2, 1)
         first = await cursor_of(writer)
-        live = group.events(after=first)
+        live = group.events(after=first, machine=Roll)
         await group.execute(OldRoll.add("a a"))
         await writer.admin.checkpoint()
         for node in (1, 2, 3):

@@ -419,6 +419,19 @@ def test_a_node_that_has_missed_a_rollback_opens_with_the_next_release() -> None
     play(story)
 
 
+def test_a_build_that_does_not_open_records_none_of_its_classes() -> None:
+    async def story(world: SimCluster) -> None:
+        await world.sleep(2)
+        table = world.node(1)._runtime.first.agreed.versions
+        before = table.entries, table.classes
+        with pytest.raises(paxos.SchemaDiffers, match="total"):
+            await world.deploy(3, Second, kinds={"shop": Unfit})
+        await world.sleep(2)
+        assert (table.entries, table.classes) == before
+
+    play(story, kinds={"shop": Shop})
+
+
 def test_of_two_classes_that_were_judged_at_once_only_one_is_recorded() -> None:
     agreed, known = Agreed({}, {}, first=True), first_class(0, "k")
     agreed.change_classes(0, known, has_groups=False)
