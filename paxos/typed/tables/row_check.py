@@ -63,11 +63,7 @@ class Narrowing:
         self._unknown = [name for name in names if name not in self._own and union[name].sort != TYPED_DICT]
         self._validated = {name: [*self._validated_fields(name)] for name in known}
         self._narrowed = [name for name in known if self._validated[name] or self._is_narrowed(name)]
-        marks = [*map(class_id, self._unknown + self._narrowed)]
-        for name in known:
-            if union[name].sort == ENUM:
-                marks += [member.encode() for member in self._lacking(name)]
-        self._marks = codec.with_defaults(marks)
+        self._marks = codec.with_defaults(map(class_id, self._unknown + self._narrowed))
         self.marks_of_unknown = codec.with_defaults(map(class_id, self._unknown))
         if any(union[name].sort == TYPED_DICT for name in self._narrowed):
             self._marks = self.marks_of_unknown = (b"",)  # the bytes of a dict do not show its class
@@ -79,9 +75,6 @@ class Narrowing:
             elif not self._validated[name] and EXTRA not in union[name].parts:
                 self.class_shapes[kind] = self._shapes.shape(kind)
 
-    def _lacking(self, kind: str) -> list[str]:
-        return [name for name in self._union[kind].parts if name not in self._own[kind].parts]
-
     def _validated_fields(self, kind: str) -> Iterator[str]:
         """Yields the fields whose annotation is narrower, although their validator lets a command store any type."""
         for name, own in self._own[kind].parts.items():
@@ -89,12 +82,15 @@ class Narrowing:
                 yield own.name
 
     def _is_narrowed(self, kind: str) -> bool:
-        union, own, lacking = self._union[kind], self._own[kind], self._lacking(kind)
+        union, own = self._union[kind], self._own[kind]
+        lacking = union.parts.keys() - own.parts.keys()
         if union.traits != own.traits or union.is_open != own.is_open:
             return True
         if lacking and HASHED in own.traits:  # two keys of a dict may differ only in a hidden field
             return True
-        if own.sort in (FLAGS, TYPED_DICT) and any(name not in own.retired for name in lacking):
+        if lacking and own.sort in (ENUM, FLAGS):
+            return True
+        if own.sort == TYPED_DICT and lacking.difference(own.retired):
             return True
         for name, part in own.parts.items():
             if not self._types.widens(union.parts[name].allows, part.allows):

@@ -134,7 +134,7 @@ def test_the_items_of_a_recipe_keep_their_type() -> None:
 
 
 def test_a_class_that_only_events_have_changes_freely() -> None:
-    upgraded(*pair("@dataclass\nclass Sold:\n    «a→b»: int\n    c: «int→str»", "emits = Sold"))
+    upgraded(*pair("@dataclass\nclass Sold:\n    c: «int→str»\n    «a→b»: int = 0", "emits = Sold"))
 
 
 @pytest.mark.parametrize(
