@@ -7,12 +7,12 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 
-from paxos.typed.codec.classes import type_name
-from paxos.typed.codec.errors import Unstorable
-from paxos.typed.codec.texts import path_to
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.topics import Unfit, checked_data, checked_topic
 from paxos.typed import outcomes
+from paxos.typed.codec.classes import type_name
+from paxos.typed.codec.errors import Unstorable
+from paxos.typed.codec.texts import path_to
 from paxos.typed.declarations import ClassRules, own_events, rules_of, subclasses
 
 #: ``record(topic, data)`` adds an event to the log of a group.

@@ -293,12 +293,6 @@ def applied_state(machine: StateMachine) -> AppliedState:
     return _running_of(machine).applied or AppliedState(held_by(machine).copy())
 
 
-def state_in(machine: StateMachine) -> StateSpec:
-    """Returns the description of the state of a typed state machine."""
-    assert isinstance(machine, Replicated)
-    return _running_of(machine).state
-
-
 def object_beside(root: StateMachine, kind: type, context: Context) -> Replicated:
     """Returns an object without a state for the group of ``root``, with the same time limit."""
     machine: Replicated = object.__new__(kind)  # its __init__ does not run

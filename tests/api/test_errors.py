@@ -20,9 +20,9 @@ import paxos.recipes
 import paxos.testing
 from nodes import DEADLINE, book
 from paxos.errors import ValueTooLarge
-from paxos.typed.codec.class_codec import ClassCodec
 from paxos.remote.rpc.replies import Outcomes, Raised, decode_error, encode
 from paxos.typed import outcomes
+from paxos.typed.codec.class_codec import ClassCodec
 
 PUBLIC = {
     kind

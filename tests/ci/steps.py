@@ -107,7 +107,7 @@ LONG: Final = [
           "paxos/group/members/*.py", "paxos/group/system/**/*.py", "paxos/group/tasks/*.py",
           "tests/proof/bare_nodes.py", "tests/proof/explore_*.py", EXPLORED_NODES)),
     Step("explore-commits", 100, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_COMMITS}',
-         ("paxos/typed/commits/*.py", "paxos/group/system/*.py", "paxos/typed/tentative.py",
+         ("paxos/typed/commits/*.py", "paxos/typed/releases/*.py", "paxos/group/system/*.py", "paxos/typed/tentative.py",
           *compiled("paxos/group", "paxos/typed/tables"), "tests/proof/commit_*.py", "tests/proof/explore_commits.py",
           EXPLORED_COMMITS)),
     Step("known-inputs", 90, f'{FUZZ} ARGS="--runs 0"', (*CYTHON, "tests/fuzz/*.*", "tests/fuzz/corpus/*")),

@@ -24,13 +24,13 @@ from paxos.errors import PaxosError
 from paxos.group.tasks.completion import NOBODY, Completion, Then, nanoseconds
 from paxos.kernel import keep_alive, show_in_top
 from paxos.logger import logger
-from paxos.typed.codec.classes import type_name
 from paxos.remote.client import writes
 from paxos.remote.client.link import GRACE_SECONDS, KEEPALIVE, Arg, Call, ClientLink, Sent, TargetGroup, Wire
 from paxos.remote.client.write_attempts import Attempts
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.replies import VERSION, decode_error
+from paxos.typed.codec.classes import type_name
 
 #: A client opens its direct connection after this many calls. Most short programs thus need no second connection.
 WARM_UP_CALLS: Final = 16

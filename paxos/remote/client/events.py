@@ -14,10 +14,10 @@ from paxos.group.events.cursors import cursor_text
 from paxos.group.events.feeds import Entry, Feed, size_of
 from paxos.group.tasks.completion import NOBODY, Completion, complete, copied
 from paxos.group.tasks.runner import Future, run_call
-from paxos.typed.codec.classes import type_name
 from paxos.remote.client.link import Call, ClientLink, TargetGroup
 from paxos.remote.rpc.events import HOLD_SECONDS, MOST_NEW_FEEDS, Added, FeedNews, News, Request, read_news
 from paxos.remote.rpc.replies import decode_error
+from paxos.typed.codec.classes import type_name
 from paxos.typed.events import ClassNames, loaded_class
 
 #: Seconds within which a call must reach a node.

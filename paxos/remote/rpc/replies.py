@@ -15,8 +15,8 @@ import hiredis
 from paxos import errors
 from paxos.config import BOUNDS
 from paxos.errors import Applied, Overloaded, PartialOutcome, PaxosError, error_repr, error_text
-from paxos.typed.codec.class_codec import ClassCodec
 from paxos.typed import outcomes
+from paxos.typed.codec.class_codec import ClassCodec
 
 #: Version of the calls in :mod:`paxos.remote.server.server`. A client sends it first.
 VERSION: Final = 10

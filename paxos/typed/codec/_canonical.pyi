@@ -1,10 +1,10 @@
 from collections.abc import Callable
 
 def canonical_forms(
-    calls: list[tuple[str | bytes, bytes]],
-    machine: int,
     head_of: Callable[[bytes], tuple[bytes, tuple[bytes | None, ...]]],
     layout_of: Callable[[bytes], tuple[bytes, int | None, tuple[bytes | None, ...]]],
+    machine: int,
+    calls: list[tuple[str | bytes, bytes]],
 ) -> list[bytes]:
     """Returns a canonical form for each pair of a key and a call. Only equal calls share it.
 

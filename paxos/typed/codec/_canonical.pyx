@@ -19,7 +19,7 @@ cdef enum:
     LONGEST_CONTAINER_BYTES = 64  # a longer container is replaced by its hash, so outer levels do not copy it again
 
 
-def canonical_forms(list calls not None, Py_ssize_t machine, head_of, layout_of):
+def canonical_forms(head_of, layout_of, Py_ssize_t machine, list calls not None):
     cdef bytes call, head = None
     cdef list forms = []
     name = labels = None

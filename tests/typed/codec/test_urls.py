@@ -19,7 +19,7 @@ PROGRAM = """
 import dataclasses, io, typing, paxos, pydantic
 from pydantic import %s as Site, PostgresDsn
 from paxos.typed.releases.schema import Schema
-from paxos.typed.replicated import state_in
+from paxos.typed.declarations import rules_of
 
 HOME = pydantic.TypeAdapter(Site).validate_python("https://a.b")
 
@@ -51,7 +51,7 @@ copy.restore(io.BytesIO(stream.getvalue()))
 assert (copy.last, [*copy.rows.values()]) == (hook.site, [hook, Plain(hook.site), hook.site])
 print(pydantic.VERSION, Schema({0: type(hooks)}).checksum, sep="\\n")
 print(copy.rows[0].model_dump_json(), hooks.digest(), stream.getvalue(), sep="\\n")
-print(state_in(hooks).rules.results.encode_result([hook, hook.site]))
+print(rules_of(type(hooks)).results.encode_result([hook, hook.site]))
 """
 OLD = str(Path(sys.prefix, "programs", "pydantic"))
 
