@@ -392,3 +392,16 @@ def test_a_layout_may_follow_calls_in_one_commit() -> None:
         group.tentative.lay_out(b"?")
     group.fill(new)
     assert (group.view(new).count, [*group.view(new).by_a]) == (1, [(2, 1)])
+
+
+@pytest.mark.parametrize("failure", ["raise KeyError", "rows[2].a = rows[1].a"])
+def test_an_undo_keeps_the_zones_that_a_chore_has_counted(failure: str) -> None:
+    old, new = releases(source("a: datetime.datetime", f"«→{UNIQUE}»"))
+    group = Group(old, "rows[1] = Row(NOON)")
+    group.record(new)
+    group.do("rows[2] = Row(NOON.replace(day=2))")
+    group.fill(new)
+    with pytest.raises(paxos.PaxosError):
+        group.do(f"rows[3] = Row(NOON.replace(day=3)); {failure}")
+    with pytest.raises(paxos.PaxosError, match="time zone"):
+        group.do("rows[3] = Row(NOON.replace(tzinfo=datetime.UTC))")
