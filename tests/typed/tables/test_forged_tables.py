@@ -84,7 +84,7 @@ def test_forged_defaults_are_refused(name: str) -> None:
         forms[kind] = Form("", dict.fromkeys(forms[kind].fields, default))
     with pytest.raises(ValueError, match=why):
         restore_with(recorded).rows[1]
-    del recorded.names["Order"]  # now the restore reads the rows itself
+    recorded.names["Order"].traits.append("frozen")  # now the restore reads the rows itself
     with pytest.raises(ValueError, match=why):
         restore_with(recorded)
 
@@ -101,7 +101,7 @@ def test_forged_defaults_are_refused(name: str) -> None:
 )
 def test_a_forged_form_is_refused(form: Any, why: str) -> None:
     (recorded := schema()).forms["Order"] = form
-    del recorded.names["Order"]
+    recorded.names["Order"].traits.append("frozen")
     with pytest.raises(ValueError, match=why):
         restore_with(recorded)
 

@@ -23,7 +23,7 @@ from lone_leader import LoneLeader
 from marks import proofs
 from paxos.machine.context import CommitContext, Context
 from paxos.typed import tentative
-from paxos.typed.replicated import applied_state, serve_with, serving
+from paxos.typed.replicated import applied_state
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of
 from paxos.typed.tables.applied import AppliedState, read_changes
@@ -325,7 +325,7 @@ def test_a_command_has_no_instance_not_even_in_a_unit_test() -> None:
 def test_a_node_that_cannot_read_an_attribute_applies_but_does_not_answer() -> None:
     leader = LoneLeader(Shop())
     leader.applied.apply_changes(b"\3\0\0\4\4note\1\x86", print)
-    with pytest.raises(TypeError, match=r"cannot read Shop\.note"):
+    with pytest.raises(paxos.VersionRefused, match=r"cannot read Shop\.note"):
         leader.root.read(Shop.look())
     act(leader, lambda shop: setattr(shop, "note", 1))
     assert leader.root.read(Shop.look()) == (1, 0)
@@ -340,10 +340,10 @@ def test_a_restore_frees_the_rows_first_and_no_query_sees_that() -> None:
     root = LoneLeader(Shop()).root
     root.snapshot(stream := io.BytesIO())()
     root.restore(Reader(stream.getvalue()))
-    assert serving(root) is applied_state(root)
+    assert not applied_state(root).is_shown
     with pytest.raises(paxos.UnknownVersion):
         root.read(Shop.look())
-    serve_with(root, Shop)
+    applied_state(root).show_in(root)
     assert [*root.rows] == [0]
 
 
@@ -381,7 +381,7 @@ def test_dropped_objects_do_not_wait_for_the_garbage_collector() -> None:
     leader = LoneLeader(Shop(), Bare)
     own = Tentative(leader.root, Bare, Context(), lambda *_: None)
     own.run([Bare.play([("raise", 1, Row())]).data])
-    objects = [*map(weakref.ref, (own.machine, leader.root, serving(leader.root), leader.applied))]
+    objects = [*map(weakref.ref, (own.machine, leader.root, leader.view, leader.applied))]
     gc.disable()
     try:
         del own, leader

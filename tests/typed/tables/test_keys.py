@@ -14,8 +14,7 @@ import pytest
 
 import paxos
 from paxos.testing import SimCluster
-from paxos.typed.tables.stored import Stored
-from two_releases import modules, moved, releases
+from two_releases import modules, moved, releases, upgraded
 
 
 class Size(enum.IntEnum):
@@ -108,14 +107,14 @@ class M(paxos.Replicated):
 
 
 def check_move(machine: Any, model: Any) -> Any:
-    machine = moved(machine, type(model))
+    machine = upgraded(machine, type(model))
     assert (dict(machine.rows), machine.digest()) == (dict(model.rows), model.digest())
     return machine
 
 
 @pytest.mark.parametrize("members", ["A = 1; B = 2«→; C = 3»", "«A = 1; B = 2→B = 1; C = 2; A = 3»"])
 def test_a_new_or_reordered_member_touches_no_key(members: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(Stored, "encoded")
+    monkeypatch.delattr("paxos.typed.tables.state_check._is_key")
     check_move(*prepared(members, "Size", "Size.A, Size.B", base="IntEnum"))
 
 
@@ -148,7 +147,7 @@ def test_keys_that_fit_go_forward_and_back(members: str, hint: str, keys: str) -
 def test_a_key_that_does_not_fit_refuses_the_release(members: str, hint: str, keys: str, why: str) -> None:
     old, new = prepared(members, hint, keys)
     with pytest.raises(TypeError, match=why):
-        moved(old, type(new))
+        upgraded(old, type(new))
     assert old.rows == type(old)().fill().rows
 
 
