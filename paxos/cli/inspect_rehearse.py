@@ -23,7 +23,7 @@ from paxos.cli.output import printable
 from paxos.cli.params import json_option
 from paxos.errors import group_title, kind_title, listed
 from paxos.offline.backups.backup_reader import groups_in_backup
-from paxos.offline.rehearsal import Rehearsal, rehearse
+from paxos.offline.rehearsal import Rehearsal, rehearse, rehearse_kind
 from paxos.offline.replay import GroupSource, StoredGroup, known_name, machines_of
 from paxos.offline.stopped_node import Progress
 
@@ -44,13 +44,9 @@ def _named_groups(
                 yield source
 
 
-def _rehearse(
-    first: GroupSource, locations: dict[str, Any], app: Any, revision: int, kind: str, names: tuple[str, ...]
+def _rehearse_groups(
+    first: GroupSource, locations: dict[str, Any], app: Any, revision: int, wanted: list[str]
 ) -> list[Rehearsal]:
-    if not (kind or names):
-        return [rehearse(first, app or app_of("", here_first=True), revision)]
-    wanted = [known_name(first.kinds, name) for name in dict.fromkeys(names)]
-    wanted += [name for name, each in first.kinds.items() if kind and each == kind and name in first.held]
     reports: list[Rehearsal] = []
     # One bar for all groups, because there may be thousands.
     with closing(
@@ -59,13 +55,38 @@ def _rehearse(
         for source in sources:
             first.progress("groups", len(reports), len(wanted))
             reports.append(rehearse(source, app or app_of(source.kind, here_first=True), revision))
+    return reports
+
+
+def _rehearse(
+    first: GroupSource, locations: dict[str, Any], app: Any, revision: int, kind: str, names: tuple[str, ...]
+) -> list[Rehearsal]:
+    if not (kind or names):
+        return [rehearse(first, app, revision)] if app else _rehearse_as_a_node(first, locations, revision)
+    wanted = [known_name(first.kinds, name) for name in dict.fromkeys(names)]
+    wanted += [name for name, each in first.kinds.items() if kind and each == kind and name in first.held]
+    reports = _rehearse_groups(first, locations, app, revision, wanted)
     if lacking := set(names) - {each.group for each in reports}:
         raise UnknownGroup(f"the backup lacks {group_title(min(lacking))}. Use a backup of a node that holds it")
     if not reports and (away := [name for name, each in first.kinds.items() if each == kind]):
         return _rehearse(first, locations, app, revision, "", (away[0],))  # its error names the nodes to ask
+    if not reports and kind in first.classes:
+        return [rehearse_kind(kind, first.classes[kind], app or app_of(kind, here_first=True))]
     if not reports:
         known = listed([repr(each) for each in sorted(set(first.kinds.values()))]) or "none"
         raise UnknownGroup(f"there is no group of {kind_title(kind)} here. The kinds of the cluster: {known}")
+    return reports
+
+
+def _rehearse_as_a_node(first: GroupSource, locations: dict[str, Any], revision: int) -> list[Rehearsal]:
+    """Rehearses the main state machine, and each typed kind of the settings. Any of them can keep a node from starting."""
+    kinds = [kind for kind in first.classes if app_of(kind, required=False, here_first=True)]
+    main = app_of("", required=first.is_typed or not kinds, here_first=True)
+    reports = [] if main is None else [rehearse(first, main, revision)]
+    names = [name for name, kind in first.kinds.items() if kind in kinds and name in first.held]
+    reports += _rehearse_groups(first, locations, None, revision, names)
+    for kind in sorted({*kinds} - {each.kind for each in reports}):
+        reports.append(rehearse_kind(kind, first.classes[kind], app_of(kind, here_first=True)))
     return reports
 
 
@@ -98,8 +119,9 @@ def _findings(reports: list[Rehearsal]) -> Iterator[str]:
         if report.problem is not None:
             problems.setdefault(report.problem, []).append(report)
     for problem, same in problems.items():
+        titles = [group_title(each.group) if each.has_group else kind_title(each.kind) for each in same]
         first, *more = problem.split("\n")
-        yield f"{listed([group_title(each.group) for each in same])}: {first}"
+        yield f"{listed(titles)}: {first}"
         yield from (f"  {line}" for line in more)  # indented, so that no quoted data pass for a line of the report
     if differing := [(each.group, each.difference) for each in reports if each.difference is not None]:
         group, found = differing[0]
@@ -139,8 +161,8 @@ def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
         yield from _comparisons(of_bytes)
     if fitting := [each for each in reports if each.is_typed and each.problem is None]:
         what = "is new" if any(each.is_new_class for each in fitting) else "is already recorded"
-        seconds = sum(each.seconds for each in fitting)
-        yield f"the class {what}; groups that it fits: {len(fitting):,}; their rows and indexes took {seconds:.3f} s"
+        groups, seconds = sum(each.has_group for each in fitting), sum(each.seconds for each in fitting)
+        yield f"the class {what}; groups that it fits: {groups:,}; their rows and indexes took {seconds:.3f} s"
     if warned := [each for each in reports if each.warning]:
         yield f"warning for {listed([group_title(each.group) for each in warned])}: {warned[0].warning}"
     if upgrades := [(each.upgrade, each.group) for each in reports if each.upgrade is not None]:
@@ -180,7 +202,8 @@ def command(
 
     It checks the code as a starting node does. For a Replicated, it also checks the rows, and fills the indexes. For a state
     machine of bytes, it replays the log, and compares the results. It also tries its checkpoints, in a temporary folder.
-    Without --kind and --group, it rehearses the main state machine. At a running node, the user needs the right +backup.
+    Without --kind and --group, it rehearses the main state machine, and with -c also each typed kind.
+    At a running node, the user needs the right +backup.
     It looks for the code in the current folder first, and then beside the file of -c.
 
     \b
@@ -202,14 +225,14 @@ def command(
             group_at(locations, args, progress) as first,
         ):
             reports = _rehearse(first, locations, app, revision_of(results_revision), kind, names)
-            classes = sorted({*_classes(app, {first.kinds.get(each.group, "") for each in reports})})
+            classes = sorted({*_classes(app, {each.kind for each in reports})})
     except PaxosError as error:  # a problem with the data or the node; errors in the user's code are in the reports
         raise click.UsageError(str(error)) from error
     if not app and not any(each.upgrade or each.is_new_class or each.problem for each in reports):
         for _, file in classes:
             _refuse_hidden_code(file)
     code = [f"{name} in {file}" for name, file in classes]
-    done = {each.group for each in reports}
+    done = {each.group for each in reports if each.has_group}
     others = Counter(each for name, each in {"": "", **first.kinds}.items() if name not in done)
     conclusion = "passed" if any(each.is_typed or each.compared for each in reports) else "not compared"
     if any(each.problem is not None for each in reports):
@@ -223,7 +246,7 @@ def command(
             if conclusion == "not compared"
             else conclusion.upper()
         )
-        if conclusion == "failed" and others and not (kind or names or reports[0].replayed):
+        if conclusion == "failed" and others and len(reports) == 1 and not (kind or names or reports[0].replayed):
             click.echo(
                 "Only the main state machine was rehearsed. If this class belongs to named groups, add --kind KIND."
             )

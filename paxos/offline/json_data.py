@@ -24,7 +24,7 @@ from paxos.typed.codec.leaves import leaf_of
 from paxos.typed.declarations import rules_of
 from paxos.typed.replicated import Replicated
 from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
-from paxos.typed.tables._transaction import store_of
+from paxos.typed.tables._transaction import TRANSACTIONS, store_of
 from paxos.typed.tables.enum_keys import KeyEnum
 from paxos.typed.tables.stored import tables_in
 from paxos.typed.tables.table import Table
@@ -82,6 +82,8 @@ def _attributes(value: object) -> dict[str, object]:
         default = inspect.getattr_static(kind, name, found)
         if default is not found and not hasattr(default, "__get__"):
             found.setdefault(name, default)
+    if id(value) in TRANSACTIONS:  # the default must not pass for a value of another release
+        found |= {name: f"<{why}>" for name, why in TRANSACTIONS[id(value)].unreadable.items()}
     return {name: each for name, each in found.items() if not name.startswith("__pydantic")}
 
 

@@ -16,14 +16,15 @@ from paxos.errors import DamagedState, PaxosError, StateMachineFailed, StorageEr
 from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import has_checkpoints
 from paxos.group.system.answers import Runs
+from paxos.group.system.kind_classes import KindClasses, other_machines
 from paxos.group.system.records import BATCHES, CALLS_ID, COMMITS_ID, SYSTEM_ID, Check, JoinParts, decode
 from paxos.group.system.results import OtherResults
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachineFactory
 from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, replica, scratch_files
-from paxos.typed.releases.fitting import check_fit, skipped_fill
-from paxos.typed.releases.schema import class_of
+from paxos.typed.releases.fitting import after_drops, check_fit, skipped_fill
+from paxos.typed.releases.schema import Schema, class_of
 
-__all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "rehearse", "replayed"]
+__all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "rehearse", "rehearse_kind", "replayed"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +57,7 @@ class Rehearsal:
     group: str
     is_typed: bool = False
     """Whether the log has commits. Their replay runs no code, so it says nothing about the new code."""
+    kind: str = ""
     replayed: int = 0
     """The number of instances with values for the state machines."""
     compared: int = 0
@@ -73,6 +75,11 @@ class Rehearsal:
     warning: str | None = None
     problem: str | None = None
     """Why a node with this code would stop, or not start."""
+
+    @property
+    def has_group(self) -> bool:
+        """False if only the class of a kind was judged."""
+        return bool(self.group) or not self.kind
 
 
 class _Replay:
@@ -196,7 +203,7 @@ def replayed(
 
 def rehearse(source: GroupSource, factory: StateMachineFactory, revision: int = 0) -> Rehearsal:
     """Replays a group, and tries the new code on it. Raises StorageError if the directory is at fault, and not the code."""
-    report = Rehearsal(source.name, source.is_typed)
+    report = Rehearsal(source.name, source.is_typed, source.kind)
     try:
         if source.is_typed:
             _rehearse_class(source, factory, revision, report)
@@ -211,15 +218,33 @@ def rehearse(source: GroupSource, factory: StateMachineFactory, revision: int = 
     return report
 
 
-def _rehearse_class(source: GroupSource, factory: StateMachineFactory, revision: int, report: Rehearsal) -> None:
-    source.check_machines(machines := machines_of(factory))
-    own, known = class_of(machines), source.classes[source.kind]
+def rehearse_kind(kind: str, known: KindClasses, factory: StateMachineFactory) -> Rehearsal:
+    """Judges the class of a typed kind without any rows. A node does so even if it holds no group of that kind."""
+    report = Rehearsal("", is_typed=True, kind=kind)
+    try:
+        _judged_class(known, factory, report)
+    except PaxosError as error:
+        report.problem = str(error)
+    return report
+
+
+def _judged_class(known: KindClasses, factory: StateMachineFactory, report: Rehearsal) -> Schema:
+    own = class_of(machines_of(factory))
+    if refusal := other_machines(report.kind, known, () if own is None else own.machines):
+        raise refusal
     assert own is not None
     report.is_new_class = not known.number(own.checksum)
     if report.is_new_class:
-        own.judge(source.kind, known)
+        own.judge(report.kind, known)
+    return own
+
+
+def _rehearse_class(source: GroupSource, factory: StateMachineFactory, revision: int, report: Rehearsal) -> None:
+    known = source.classes[source.kind]
+    own = _judged_class(known, factory, report)
     with replayed(source, source.without_code(), revision, None, report) as copy:
-        states, begun = copy.stored_states(), time.perf_counter()
+        begun = time.perf_counter()
+        states = after_drops(copy.stored_states(), known.drops, 0 if source.row is None else source.row.id)
         check_fit(states, own, has_led=known.has_led(own.checksum, copy.state.agreed.classes_seen))
         report.seconds = time.perf_counter() - begun
         report.warning = skipped_fill(states, own.description)

@@ -17,7 +17,7 @@ import paxos
 from nodes import DEADLINE, book
 from paxos.testing import SimCluster
 
-GROUPS: list[paxos.SyncGroup] = []  # paxos: allow
+GROUPS: list[paxos.SyncGroup] = []
 
 
 @dataclass

@@ -57,7 +57,7 @@ RUNS: Counter[int] = Counter()
 
 
 def error_of(number: int) -> BaseException:
-    RUNS[number] += 1  # paxos: allow
+    RUNS[number] += 1
     error: BaseException = KINDS[number % len(KINDS)]("mine")
     return error
 

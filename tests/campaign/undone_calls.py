@@ -40,7 +40,7 @@ STRAINS: Final[dict[str, Strain]] = {}
 
 def meet_host(request: str) -> None:
     """The last step of a command or a timer."""
-    strain = STRAINS.get(request, Strain())  # paxos: allow
+    strain = STRAINS.get(request, Strain())
     strain.runs += 1
     fate = strain.fates.pop() if strain.fates else 0
     if not isinstance(fate, int):

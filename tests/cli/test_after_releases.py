@@ -146,3 +146,21 @@ def test_an_old_moment_is_restored_under_any_class_that_fits(
     with opened(till, "other") as node:
         node.execute(till.add(1), timeout=DEADLINE)
         assert int(tool("inspect state total -c node.toml")) == 107
+
+
+def test_a_rehearsal_with_settings_covers_each_typed_kind_even_without_a_group(project: Project, tool: Tool) -> None:
+    project.write({"other.py": FILES["till.py"].replace("total: int = 0", "total: str = ''")})
+    with opened(till := project.load("till:Till"), kinds={"used": till, "idle": till}) as node:
+        node.create_group("a", kind="used", timeout=DEADLINE).execute(till.add(1), timeout=DEADLINE)
+        node.wait_ready(DEADLINE)
+        line = "inspect rehearse -c node.toml --set kinds="
+        assert "groups that it fits: 2;" in tool(f"{line}used=till:Till,idle=till:Till")
+        for kind in "used", "idle":
+            tool(f"{line}{kind}=other:Till", 1)
+            tool(f"{line}{kind}=other:Till --kind {kind}", 1)
+
+
+def test_a_default_does_not_pass_for_a_value_that_the_class_cannot_hold(project: Project, tool: Tool) -> None:
+    project.edit("total: int", "total: typing.Literal[0]")
+    project.edit("import paxos", "import paxos, typing")
+    assert "<Till.total is the int 777" in tool("inspect state -c node.toml --path data")

@@ -188,7 +188,7 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
             assert not tool.err
         text = await tool("history", *bare, "--to", found[2]["instance"], "--text", "b", "--limit", 1)
         assert text.endswith('Z  add -> null; stock["b\\u001b\\u009b"] = 5\n')
-        assert "Use the code" in await tool("state", *app("Words"), *bare, status=1)
+        assert "Run this command in a checkout" in await tool("state", *app("Words"), *bare, status=1)
         assert "no group 'europa'" in await tool("state", *app("OldShop"), "--group", "europa", *place, status=1)
 
     async def story() -> None:

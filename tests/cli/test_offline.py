@@ -106,8 +106,8 @@ def test_torn_writes_and_leftovers_are_not_damage() -> None:
           checkpoints/0000000000000002-0.data    good                     5 bytes  the stream of state machine 0
           checkpoints/0000000000000002-1.data    good                   ~ bytes  the stream of state machine 4294967292
           checkpoints/0000000000000002-2.data    good                   125 bytes  groups of state machine 4294967292
-          log/members                            good                     4 bytes  a copy of the members: needed if the log is ...
           log/classes                            good                     4 bytes  a copy of the classes: the node writes it ...
+          log/members                            good                     4 bytes  a copy of the members: needed if the log is ...
           log/spare-1.tmp                        good                     4 bytes  a spare segment: not part of the log
 
         TORN log/0000000000000001.seg, offset 16384: the write here is not complete: it was under way when the process ended

@@ -173,7 +173,9 @@ class Catalog:
         self.lacks_heads = len(self.damage) > known
         if not self.signature and self.damage:  # probably the key is wrong
             raise DamagedBackup(self.damage[0])
+        known = len(self.damage)
         typed = archive.typed_kinds(self.damage)  # read last, because a node uploads a kind before its values
+        self.damaged_kinds = self.damage[known:]
         self.classes = {kind: KindClasses(revision=1, machines=ids) for kind, ids in typed.items()}
         progress("reading the index of the archive", 1, 1)
 

@@ -7,7 +7,7 @@ import math
 import os
 import tempfile
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import datetime
 from typing import IO, Final, NamedTuple
@@ -18,6 +18,7 @@ from paxos.group.system.answers import Runs
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.records import SKIPS_ID, Tombstone, decode
 from paxos.group.system.skip_list import record_in
+from paxos.machine.statemachine import StateMachine
 from paxos.native.log._log_tail import values_of_run
 from paxos.native.log._python_files import Files
 from paxos.node.archive.archive_format import Run, Saved, Span
@@ -73,6 +74,11 @@ class ArchiveSource(GroupSource):
         self.complete = self.dropped = False
         #: The nodes of the group, if none of them uses this archive.
         self.moved_to = catalog.moved_to(self.row)
+
+    def check_machines(self, machines: Mapping[int, StateMachine]) -> None:
+        if self._catalog.damaged_kinds and not self.is_typed and any(each.commands_of for each in machines.values()):
+            raise DamagedBackup(f"{self._catalog.damaged_kinds[0]}. A restore of the whole cluster does not need it")
+        super().check_machines(machines)
 
     def begin_with_state(self) -> bool:
         """Fetches the newest intact checkpoint before the limit. Returns False if no replay can begin."""

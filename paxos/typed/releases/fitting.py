@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from paxos.errors import SchemaDiffers, listed
+from paxos.group.system.records import Drop
 from paxos.typed.releases.schema import Schema, decode_names
 from paxos.typed.tables.applied import AppliedState
 from paxos.typed.tables.chores import finish_chores
+from paxos.typed.tables.dropping import due_drops, full_name, layout_after, with_swept_attributes
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.names import ROOT, Names
 from paxos.typed.tables.state_check import check_rows
@@ -28,14 +30,24 @@ def recorded_with(state: StoredState, owner: type, checksum: str) -> StoredState
     return state if layout is None else state.laid_out(layout)
 
 
+def after_drops(states: Mapping[int, StoredState], drops: Sequence[Drop], group: int) -> dict[int, StoredState]:
+    """Returns the states of a group when it has begun the drops that it still owes."""
+    found = dict(states)
+    for id_, state in states.items():
+        if due := due_drops(state, drops, id_, group):
+            found[id_] = with_swept_attributes(state.laid_out(layout_after(state, due)))
+    return found
+
+
 def check_fit(states: Mapping[int, StoredState], own: Schema, *, has_led: bool) -> None:
     """Raises SchemaDiffers if a group with these states would refuse a class.
 
     ``has_led``: this class or a later one has led the group, so its nodes would not check the rows.
     """
     for id_, stored in states.items():
-        owner = own.owners[id_]
-        state = recorded_with(stored.copy(), owner, own.checksum)
+        owner, state = own.owners[id_], stored.copy()
+        finish_chores(state)  # a class is recorded only when all dropped values are gone
+        state = recorded_with(state, owner, own.checksum)
         finish_chores(state)
         if not (indexes := state.index_state(own.checksum)).is_complete:
             raise _misfit(owner, indexes.text)
@@ -48,7 +60,7 @@ def check_fit(states: Mapping[int, StoredState], own: Schema, *, has_led: bool) 
 
 def _stored_names(names: Names) -> set[str]:
     """Returns the attributes, tables and fields of a state, such as ``orders`` and ``Order.price``."""
-    return {f"{kind}.{name}".lstrip(".") for kind, each in names.items() if each.in_state for name in each.parts}
+    return {full_name(kind, name) for kind, each in names.items() if each.in_state for name in each.parts}
 
 
 def is_unrelated(states: Mapping[int, StoredState], union: str) -> bool:

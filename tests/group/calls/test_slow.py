@@ -20,7 +20,7 @@ from paxos.testing import SimCluster
 DELAY = 0.25
 NS = int(DELAY * 1e9)
 #: Lets time pass at the node that the test watches.
-STALL: list[Callable[[object], None]] = []  # paxos: allow
+STALL: list[Callable[[object], None]] = []
 
 
 @pytest.fixture(autouse=True)

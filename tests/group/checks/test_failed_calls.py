@@ -42,8 +42,8 @@ class Bank(paxos.Replicated):
     def transfer(self, amount: int) -> int:
         self.ada -= amount
         self.emit("moved", amount)
-        if lacking():  # paxos: allow
-            raise getattr(builtins, lacking())("zone")  # paxos: allow
+        if lacking():
+            raise getattr(builtins, lacking())("zone")
         self.bob += amount
         return self.bob
 
@@ -315,7 +315,7 @@ class Sleeper(Dict[int]):
 
     @override
     def wake(self) -> None:
-        WOKEN.add(self.paxos.steady)  # paxos: allow
+        WOKEN.add(self.paxos.steady)
         raise TimeoutError if self.bug == "slow" else KeyError
 
 

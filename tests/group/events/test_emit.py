@@ -46,7 +46,7 @@ def rich() -> Rich:
 
 
 #: Topics and events that are refused, and a part of the reason.
-BAD: dict[str, tuple[Any, Any, str]] = {  # paxos: allow
+BAD: dict[str, tuple[Any, Any, str]] = {
     "class": ("a", 5, r"event 5 .*emits = Model \| None \| int"),
     "subclass": ("a", Louder(1), "<Louder>.*not declared"),
     "no data": ("a", object(), "<object>.*not declared"),

@@ -19,6 +19,7 @@ from paxos.group.applying.fetcher import Fetcher
 from paxos.group.life_cycle.state import GroupState
 from paxos.native.engine.engine_events import LeaderChanged
 from paxos.offline.backups.restore_group import GroupRestore, RestoredGroup
+from paxos.offline.rehearsal import rehearse
 from paxos.offline.replay import GroupSource
 from paxos.testing import SimCluster
 
@@ -297,9 +298,12 @@ def test_an_old_state_gets_the_class_of_the_nodes(world: World) -> None:
 
 @pytest.mark.parametrize("when", ["BEGINRESTORE", *proofs("SEEDPIECE", "ENDRESTORE")])
 def test_a_class_may_appear_during_the_restore(world: World, when: str) -> None:
+    async def deploy() -> None:
+        await world.deploy(3, kinds={"bank": FeeBank, "interest": Interest})
+        await world.sleep(3)  # that node may have led
+
     async def main() -> None:
-        kinds = {"bank": FeeBank, "interest": Interest}
-        await world.restore(await world.source(), None, None, **{when: lambda: world.deploy(3, kinds=kinds)})
+        await world.restore(await world.source(), None, None, **{when: deploy})
         await world.sleep(10)
         assert await world.node(2).group("new").execute(Bank.deposit(3)) == 9
 
@@ -393,7 +397,7 @@ def test_a_copy_of_the_first_group_follows_its_code(world: World, deploy_first: 
 def test_another_kind_needs_the_code_of_the_first_group(world: World) -> None:
     async def main() -> None:
         source = await world.source("")
-        with pytest.raises(paxos.ConfigError, match="no version of the kind 'interest'"):
+        with pytest.raises(paxos.ConfigError, match="the nodes run another class"):
             await world.restore(source, Bank, "interest")
         await world.restore(source, Bank, "bank")
         assert await world.balances() == {7}
@@ -439,3 +443,21 @@ async def _with_a_crash(world: World) -> None:
     await world.settle()
     assert await world.node(count).group("new").execute(Bank.deposit(1), timeout=30) == 8, world.seed
     assert await world.balances() == {8}, world.seed
+
+
+class Reused(Notes):
+    total: str = ""
+
+
+def test_a_rehearsal_counts_a_drop_that_the_group_still_owes_but_a_restore_does_not(world: World) -> None:
+    async def main() -> None:
+        source, admin = await world.source(), lambda: world.node(1).admin
+        await roll_in(world, Moved)
+        await admin().drop_data(await admin().unused_data())
+        source.classes = world.cluster.replicas[0].groups.first.agreed.versions.classes
+        assert rehearse(source, Reused).problem is None
+        await roll_in(world, Reused)
+        with pytest.raises(ConfigError, match="cannot become `str`"):
+            await world.restore(source, Reused)
+
+    world.run(main())
