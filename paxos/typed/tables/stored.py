@@ -176,10 +176,6 @@ class StoredState(NamedTuple):
         """Returns a state that has forgotten all other classes, and the indexes that only they have."""
         return self.with_indexes({checksum: each for checksum, each in self.classes.items() if checksum in kept})
 
-    def without_class(self, checksum: str) -> bytes:
-        """Returns the layout that forgets one class."""
-        return self.with_classes(self.classes.keys() - {checksum}).layout()
-
     # -- chores and indexes
 
     def cursor(self, table: str, index: bytes = b"") -> bytes | None:

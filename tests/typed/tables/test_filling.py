@@ -78,7 +78,8 @@ class Group:
         self.lay_out(extended_layout(self.applied.pinned(), kind, kind.__module__))
 
     def forget(self, kind: Any) -> None:
-        self.lay_out(self.applied.pinned().without_class(kind.__module__))
+        state = self.applied.pinned()
+        self.lay_out(state.with_classes(state.classes.keys() - {kind.__module__}).layout())
 
     def fill(self, kind: Any) -> Any:
         self.record(kind)
