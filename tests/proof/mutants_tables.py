@@ -151,8 +151,8 @@ TABLES = (
     Mutant(
         "filler-gets-no-entry",
         "79: an index lacks the rows that a later default has made readable",
-        "typed/tables/stored.py:_outdates",
-        "recorded == self.recorded",
+        "typed/tables/stored_index.py:is_outdated",
+        "before == after",
         "True",
         hunt=_FILLING + "a_later_default_gives_an_entry_to_a_row_without_the_field",
     ),

@@ -15,9 +15,8 @@ from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS, RowStore, store_of
 from paxos.typed.tables.attributes import attribute_names, defaults_of
 from paxos.typed.tables.enum_keys import read_key_type, written_key_type
-from paxos.typed.tables.stored_index import LACKING, IndexDefinition, IndexState, StoredIndex, read_definition
+from paxos.typed.tables.stored_index import IndexState, StoredIndex, read_definition
 from paxos.typed.tables.table import Table
-from paxos.typed.tables.view import Recorded
 
 #: The section of an index has the name of its table, this mark, and its position. No text has this byte.
 INDEX_MARK: Final = b"\xff"
@@ -132,7 +131,11 @@ class StoredState(NamedTuple):
         tables, chores = {}, self.chores.copy()
         for name, new in layout.tables.items():
             old = self.tables.get(name, Stored(None, Rows()))
-            indexes = {index: each for index, each in old.indexes.items() if not self._outdates(each, layout.recorded)}
+            indexes = {
+                index: each
+                for index, each in old.indexes.items()
+                if not each.is_outdated(self.recorded, layout.recorded)
+            }
             tables[name] = Stored(read_key_type(new.key_type), old.rows, indexes, new.sweeps)
             if new.sweeps != old.sweeps and old.rows.count:
                 chores.swap(_chore(name), CURSOR)
@@ -146,12 +149,6 @@ class StoredState(NamedTuple):
             chores=chores,
         )
         return state.with_indexes(layout.classes)
-
-    def _outdates(self, index: StoredIndex, recorded: bytes) -> bool:
-        """Whether another schema may give a value to a row that has lacked a field of the index."""
-        if recorded == self.recorded or index.notes.get(LACKING) is None:
-            return False
-        return _defaults_for(index.definition, recorded) != _defaults_for(index.definition, self.recorded)
 
     def with_indexes(self, classes: dict[str, dict[str, bytes]]) -> StoredState:
         """Returns a state with these classes, and with exactly their indexes. Each new one gets a chore. Raises ValueError."""
@@ -222,16 +219,6 @@ NO_STATE: Final = StoredState(b"", {}, {}, {}, {}, {}, Rows())
 
 def _chore(table: str, index: bytes = b"") -> bytes:
     return table.encode() + INDEX_MARK + index
-
-
-def _defaults_for(definition: IndexDefinition, recorded: bytes) -> dict[tuple[str, str], object]:
-    """Returns what each class reads for the fields of an index, if a row has no value."""
-    return {
-        (name, field): (form.fields[field], form.fillers.get(field))
-        for name, form in Recorded.decode(recorded).forms.items()
-        for field in definition.renamed.get(name, definition.fields)
-        if field in form.fields
-    }
 
 
 def tables_in(machine: object) -> Mapping[str, Table[Any, Any]]:

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import functools
+import re
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from paxos.typed.codec.type_texts import ANY
 from paxos.typed.tables._keys import CODES, DOTS, OR_NONE, decode_key
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables.enum_keys import read_key_type, with_enums
+from paxos.typed.tables.names import ROOT, Names
+from paxos.typed.tables.row_codec import Form
+from paxos.typed.tables.view import Recorded
 
 #: The key of the note that a row has lacked a field. A later filler gives such a row a value, so the index begins again.
 LACKING: Final = b""
@@ -76,6 +81,21 @@ class StoredIndex(NamedTuple):
     def copy(self) -> StoredIndex:
         return StoredIndex(self.definition, self.entries.copy(), self.notes.copy())
 
+    def is_outdated(self, before: bytes, after: bytes) -> bool:
+        """Whether a change of the recorded schema may give other entries to the same rows."""
+        if before == after:
+            return False
+        old, new, definition = Recorded.decode(before), Recorded.decode(after), self.definition
+        for kind in _classes_of_rows(old.names, definition.table):
+            was, now = old.forms.get(kind, Form()), new.forms.get(kind, Form())
+            for field in definition.renamed.get(kind, definition.fields):
+                if field in was.fields and field not in now.fields:  # an operator has dropped it
+                    return True
+                gets_default = (was.fields | was.fillers).get(field) != (now.fields | now.fillers).get(field)
+                if gets_default and self.notes.get(LACKING) is not None:
+                    return True
+        return False
+
     def is_sound(self) -> bool:
         """Whether no row that the index has seen is in its way."""
         return self.notes.after(FAULT, True) is None and not self._with_mixed_zones()
@@ -102,3 +122,10 @@ class StoredIndex(NamedTuple):
             shown = " and ".join(f"{name}={value!r:.100}" for name, value in values)
             return f"{text}. It is unique, but {location(key)} and {location(twin[0][len(head) :])} both have {shown}"
         return f"{text}. It cannot sort {location(key)}: {note.removeprefix(UNSORTABLE).decode()}"
+
+
+def _classes_of_rows(names: Names, table: str) -> list[str]:
+    """Returns at least the classes that any release has allowed as rows of a table."""
+    part = names[ROOT].parts.get(table)
+    mentioned = {ANY} if part is None else {*re.findall(r"[\w.]+", part.allows)}
+    return [kind for kind, each in names.items() if mentioned & {ANY, kind, *each.traits}]

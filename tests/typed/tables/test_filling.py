@@ -14,12 +14,14 @@ import pytest
 
 import paxos
 from marks import proofs
+from paxos.group.system.records import Drop
 from paxos.machine.context import Context
 from paxos.typed import tentative
 from paxos.typed.releases.schema import Schema
 from paxos.typed.replicated import applied_state, join_node
 from paxos.typed.tables import chores
 from paxos.typed.tables._transaction import TRANSACTIONS
+from paxos.typed.tables.dropping import layout_after
 from paxos.typed.tables.loading import extended_layout, show
 from paxos.typed.tables.stored import Stored, StoredState
 from paxos.typed.tables.stored_index import LACKING
@@ -374,6 +376,18 @@ def test_a_later_default_gives_an_entry_to_a_row_without_the_field() -> None:
     assert [*group.view(first).by_a] == [(1, 1)]
     group.fill(last)
     assert [*group.view(first).by_a] == [*group.view(last).by_a] == [(1, 1), (7, 2)]
+
+
+def test_a_drop_of_its_field_in_one_class_of_rows_makes_an_index_begin_again() -> None:
+    fields = "a: int«→; box: Box | None = None\nclass Gift(Row): pass\nclass Box(NamedTuple): a: int»"
+    old, new = releases(source(fields, BY_A))
+    group = Group(new, "rows.update({1: Row(1, Box(1)), 2: Gift(2)})")
+    group.record(old)
+    for name, stays_complete in ("Box.a", True), ("Gift.a", False):
+        group.lay_out(layout_after(group.applied.pinned(), [Drop(name.encode(), 0, name, 0, (old.__module__,))]))
+        assert group.state_of(old).is_complete == stays_complete
+        group.fill(old)
+    assert [*group.view(old).by_a] == [(1, 1)]
 
 
 def test_a_class_replaces_and_deletes_rows_that_it_cannot_read() -> None:
