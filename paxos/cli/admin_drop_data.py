@@ -9,14 +9,14 @@ from typing import Final
 import click
 
 from paxos import ConfigError, UnusedData
-from paxos.cli.inspect_sources import group_at, node_options
+from paxos.cli.inspect_sources import node_options
 from paxos.cli.output import columns, printable
 from paxos.cli.target import Operator, Target
-from paxos.errors import group_title, listed
+from paxos.errors import DirectoryInUse, group_title, listed
 from paxos.group.system.kind_classes import DROPS_FILE, KindClasses, read_classes, write_classes
 from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.offline.replay import StoredGroup
-from paxos.offline.stopped_node import silent
+from paxos.offline.stopped_node import StoppedNode
 from paxos.typed.releases.data_drops import Name, by_kind, count_group, summed, used_names
 
 #: The seconds within which the leader of each group must answer.
@@ -47,9 +47,11 @@ def command(names: tuple[str, ...], yes: bool, at: Target | None, path: Path | N
     if at is not None and path is None:
         _at_running_node(at, names, yes)
     elif at is None and path is not None:
-        with group_at({"at": None, "path": path}, ["STATE", ""], silent) as first:
-            assert isinstance(first, StoredGroup)
-            _at_stopped_node(first, names, yes)
+        try:
+            with StoppedNode(path) as node:
+                _at_stopped_node(node, names, yes)
+        except DirectoryInUse as error:
+            raise ConfigError(f"a node is running on {path}: stop it, or ask it with --at ADDRESS") from error
     else:
         raise click.UsageError("give exactly one of --at, --path")
 
@@ -88,14 +90,15 @@ def _at_running_node(at: Target, names: Sequence[str], yes: bool) -> None:
         click.echo("the values are deleted, and the names are free. The next release needs no @paxos.retired for them")
 
 
-def _at_stopped_node(first: StoredGroup, names: Sequence[str], yes: bool) -> None:
-    node, files, found = first.node, first.node.folder.files(), list[UnusedData]()
+def _at_stopped_node(node: StoppedNode, names: Sequence[str], yes: bool) -> None:
     if len(node.system().members) > 1:
         raise ConfigError(f"the cluster of {node.path} has other members. Ask a running one, with --at ADDRESS")
+    first, files, found = StoredGroup(node, alone=True), node.folder.files(), list[UnusedData]()
+    kinds = {"": ""} | {name: kind for name, kind in first.kinds.items() if name in first.held}
     for kind, known in sorted(first.classes.items()):
         used, groups = set() if names else used_names(known), dict[int, dict[Name, int]]()
-        for name in [name for name, each in {"": "", **first.kinds}.items() if each == kind]:
-            source = StoredGroup(node, name, first=first) if name else first
+        for name in [name for name, each in kinds.items() if each == kind]:
+            source = StoredGroup(node, name, first=first, alone=True) if name else first
             with replayed(source, source.without_code(), 0, None, Rehearsal(name)) as copy:
                 list(count_group(copy.stored_states(), used, groups.setdefault(source.id, {})))
         found += summed(first.signature, kind, known, used, groups)

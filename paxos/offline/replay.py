@@ -305,12 +305,20 @@ class GroupSource(ABC):
 class StoredGroup(GroupSource):
     """The group ``name`` in the directory of a stopped node. Pass ``first`` to reuse a first group that is already read.
 
+    A node that is ``alone`` has chosen all that it has accepted, but after a kill its log does not say so for the last values.
+
     :raises StorageError: the log is damaged.
     :raises UnknownGroup: the cluster has no such group, or this node does not hold it.
     """
 
     def __init__(
-        self, node: StoppedNode, name: str = "", progress: Progress = silent, first: StoredGroup | None = None
+        self,
+        node: StoppedNode,
+        name: str = "",
+        progress: Progress = silent,
+        first: StoredGroup | None = None,
+        *,
+        alone: bool = False,
     ) -> None:
         self.node, self.name, self.progress = node, name, progress
         if name:
@@ -334,6 +342,11 @@ class StoredGroup(GroupSource):
         self.checkpoints = usable_checkpoints(self.store, self.skips, system.signature, start)
         self._log = ChosenLog(node.path, system.node, system.incarnation, self.id, files, system.chosen, system.chain)
         self.first, self.end = self._log.oldest(system.first_instance), system.chosen
+        self._accepted: dict[int, Runs] = {}
+        while alone and len(self._accepted) < system.accepted and (found := node.values(self.end, self.id)):
+            value = found[0].record.value
+            self._accepted[self.end] = [(machine, [data]) for _, machine, data in value.values()] if value else []
+            self.end += 1
         if not name:
             newest = next(iter(self.checkpoints), None)
             cluster = cluster_state(self.store, newest)
@@ -346,4 +359,5 @@ class StoredGroup(GroupSource):
             self.held = {name for name, row in self._rows.items() if row.id in kept and row.is_on(system.node)}
 
     def _chosen(self, first: int) -> Iterator[tuple[int, Runs]]:
-        return self._log.since(first, self.first, self.checkpoints)
+        yield from self._log.since(first, self.first, self.checkpoints)
+        yield from (each for each in self._accepted.items() if each[0] >= first)

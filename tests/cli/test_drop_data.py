@@ -18,6 +18,7 @@ import paxos
 from commands import complaint, printed
 from dropped_names import NAMES, Retired, Retyped, Shop
 from nodes import DEADLINE, book
+from paxos.offline import restore
 from paxos.offline.backups.backup_reader import group_in_backup
 from paxos.offline.backups.restore_group import restore_group
 
@@ -83,6 +84,22 @@ def test_the_command_in_the_refusal_gets_a_killed_lone_node_going(tmp_path: Path
             for group in node, node.group("a"):
                 assert group.read(Retyped.seen(2), timeout=DEADLINE) == expected
                 group.execute(Retyped.mark(2), timeout=DEADLINE)
+
+
+@pytest.mark.proof
+def test_a_restored_cluster_repeats_no_drop(tmp_path: Path) -> None:
+    with running(tmp_path, Shop) as node:
+        fill(node)
+    with running(tmp_path, Retired) as node:
+        node.admin.drop_data(node.admin.unused_data())
+    with running(tmp_path, Retyped) as node:
+        node.group("a").execute(Retyped.mark(2), timeout=DEADLINE)
+        node.admin.backup(tmp_path / "backup")
+    (tmp_path / "new").mkdir()
+    restore(tmp_path / "backup", tmp_path / "new" / "data", node_id=1)
+    with running(tmp_path / "new", Retyped) as node:
+        assert node.admin.unused_data() == []
+        assert node.group("a").read(Retyped.seen(2), timeout=DEADLINE) == (2, 9, 0, 9)
 
 
 def test_the_old_code_finds_no_value_that_was_dropped_while_it_was_stopped(tmp_path: Path) -> None:
