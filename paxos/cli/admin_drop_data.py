@@ -13,11 +13,8 @@ from paxos.cli.inspect_sources import node_options
 from paxos.cli.output import columns, printable
 from paxos.cli.target import Operator, Target
 from paxos.errors import DirectoryInUse, group_title, listed
-from paxos.group.system.kind_classes import DROPS_FILE, KindClasses, read_classes, write_classes
-from paxos.offline.rehearsal import Rehearsal, replayed
-from paxos.offline.replay import StoredGroup
+from paxos.offline.drop_data import count_data, order_drops
 from paxos.offline.stopped_node import StoppedNode
-from paxos.typed.releases.data_drops import Name, by_kind, count_group, summed, used_names
 
 #: The seconds within which the leader of each group must answer.
 TIMEOUT_SECONDS: Final = 30.0
@@ -91,21 +88,6 @@ def _at_running_node(at: Target, names: Sequence[str], yes: bool) -> None:
 
 
 def _at_stopped_node(node: StoppedNode, names: Sequence[str], yes: bool) -> None:
-    if len(node.system().members) > 1:
-        raise ConfigError(f"the cluster of {node.path} has other members. Ask a running one, with --at ADDRESS")
-    first, files, found = StoredGroup(node, alone=True), node.folder.files(), list[UnusedData]()
-    kinds = {"": ""} | {name: kind for name, kind in first.kinds.items() if name in first.held}
-    for kind, known in sorted(first.classes.items()):
-        used, groups = set() if names else used_names(known), dict[int, dict[Name, int]]()
-        for name in [name for name, each in kinds.items() if each == kind]:
-            source = StoredGroup(node, name, first=first, alone=True) if name else first
-            with replayed(source, source.without_code(), 0, None, Rehearsal(name)) as copy:
-                list(count_group(copy.stored_states(), used, groups.setdefault(source.id, {})))
-        found += summed(first.signature, kind, known, used, groups)
-    if tickets := by_kind(_confirmed(found, names, yes)):
-        ordered = read_classes(files, first.signature, DROPS_FILE)
-        for kind, of_kind in tickets.items():
-            earlier = ordered.get(kind, KindClasses()).drops
-            ordered[kind] = KindClasses(drops=(*earlier, *(each.drop(first.classes[kind]) for each in of_kind)))
-        write_classes(files, first.signature, ordered, DROPS_FILE)
+    if tickets := _confirmed(count_data(node, also_used=bool(names)), names, yes):
+        order_drops(node, tickets)
         click.echo("the node deletes these values at its next start, with whichever code it has then")

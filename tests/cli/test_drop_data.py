@@ -95,8 +95,8 @@ def test_a_restored_cluster_repeats_no_drop(tmp_path: Path) -> None:
     with running(tmp_path, Retyped) as node:
         node.group("a").execute(Retyped.mark(2), timeout=DEADLINE)
         node.admin.backup(tmp_path / "backup")
-    (tmp_path / "new").mkdir()
-    restore(tmp_path / "backup", tmp_path / "new" / "data", node_id=1)
+    restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1], copy=False)
+    (tmp_path / "new" / "1").rename(tmp_path / "new" / "data")
     with running(tmp_path / "new", Retyped) as node:
         assert node.admin.unused_data() == []
         assert node.group("a").read(Retyped.seen(2), timeout=DEADLINE) == (2, 9, 0, 9)
@@ -107,6 +107,7 @@ def test_the_old_code_finds_no_value_that_was_dropped_while_it_was_stopped(tmp_p
         fill(node)
     for name in "motto", "Order.note":
         printed(0, "admin", "drop-data", name, "--yes", "--path", tmp_path / "data")
+    printed(0, "inspect", "verify", tmp_path / "data")
     with running(tmp_path, Shop) as node:
         assert node.read(Shop.seen(1), timeout=DEADLINE) == (1, "", 1, "")
         assert node.group("a").read(Shop.seen(1), timeout=DEADLINE) == (1, "secret", 1, "secret")

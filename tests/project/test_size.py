@@ -15,7 +15,7 @@ COUNTS = {
     "options": 30,
     "options for tuning": 12,
     "public errors": 27,
-    "public names": 66,
+    "public names": 67,
     "methods of StateMachine": 18,
     "top-level commands": 14,
 }
