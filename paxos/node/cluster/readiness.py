@@ -6,6 +6,7 @@ only at the first group, because one broken group must not keep callers away fro
 
 from __future__ import annotations
 
+import sys
 from typing import Final, NamedTuple
 
 from paxos.errors import NotAvailable, SchemaDiffers, kind_title
@@ -16,7 +17,9 @@ from paxos.group.tasks.runner import Tasks
 from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.versions import Versions
 
-#: A node waits this many ns for a group without a leader. The group may have lost its majority.
+#: The result of a search through the groups holds this many ns for each group. Otherwise polling would slow down the start.
+SEARCH_NS: Final = 50_000
+#: A node stops waiting for groups without a leader if none gets one for this many ns. They may have lost their majority.
 ELECTION_NS: Final = 3 * 10**9
 #: ``open`` of a lone node waits at most this many ns for the verdict of its groups on a new class.
 OPEN_NS: Final = 60 * 10**9
@@ -47,7 +50,9 @@ class Readiness:
         self._groups, self._first, self._versions, self._tasks = groups, groups.first, versions, tasks
         self._was_ready = False
         self._opened_at = tasks.now()
-        self._groups_started_at: int | None = None
+        self._found: Obstacle | None = None
+        self._search_at = self._elected_at = self._opened_at
+        self._fewest_leaderless = sys.maxsize
 
     def obstacle(self, group: GroupRuntime) -> Obstacle | None:
         """Like :func:`obstacle_in`, but the first group stands for the node."""
@@ -68,15 +73,24 @@ class Readiness:
                 return Obstacle(text, str(classes.refusals.get(kind, "")))
         if self._versions.starting or self._groups.starting:
             return Obstacle("this node is catching up with the list of groups")
-        self._groups_started_at = self._groups_started_at or self._tasks.now()
-        may_elect = self._tasks.now() - self._groups_started_at < ELECTION_NS
-        found = None
+        if (now := self._tasks.now()) >= self._search_at:
+            self._found = self._search(now)
+            self._search_at = now + SEARCH_NS * len(self._groups.running)
+        return self._found
+
+    def _search(self, now: int) -> Obstacle | None:
+        led: list[Obstacle] = []
+        leaderless: list[Obstacle] = []
         for group in self._groups.snapshot().values():
-            if (each := obstacle_in(group)) is not None and each.refusal:
-                return each
-            if may_elect or group.leadership.leader_id:
-                found = found or each
-        return found
+            if (obstacle := obstacle_in(group)) is None:
+                continue
+            if obstacle.refusal:
+                return obstacle
+            (led if group.leadership.leader_id else leaderless).append(obstacle)
+        if len(leaderless) < self._fewest_leaderless:
+            self._fewest_leaderless, self._elected_at = len(leaderless), now
+        awaited = led + leaderless if now - self._elected_at < ELECTION_NS else led
+        return awaited[0] if awaited else None
 
     def wait(self, group: GroupRuntime, completion: Completion) -> None:
         """Begins ``wait_ready``."""
