@@ -16,7 +16,6 @@ from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.unapplied import FILE, reach, unapplied_in
 from paxos.group.system.folders import SET_ASIDE
 from paxos.group.system.group_table import group_of_file
-from paxos.group.system.kind_classes import DROPS_FILE
 from paxos.group.system.kind_classes import FILE as CLASSES
 from paxos.native.engine.known_members import COPY, Others, others_of
 from paxos.native.log._data_dir import DataDir, segment_number
@@ -433,8 +432,6 @@ def _check_other_files(node: StoppedNode, report: Report) -> None:
             report.check(f"log/{name}", size, "good", "a spare segment: not part of the log")
         elif name == COPY:
             report.check(f"log/{name}", size, "good", "a copy of the members: needed if the log is lost")
-        elif name == DROPS_FILE:
-            report.check(f"log/{name}", size, "good", "the orders of `paxos admin drop-data --path`")
         elif name == CLASSES:
             report.check(f"log/{name}", size, "good", "a copy of the classes: the node writes it again if it is lost")
         elif name.endswith(".tmp"):

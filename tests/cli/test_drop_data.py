@@ -87,7 +87,8 @@ def test_the_command_in_the_refusal_gets_a_killed_lone_node_going(tmp_path: Path
 
 
 @pytest.mark.proof
-def test_a_restored_cluster_repeats_no_drop(tmp_path: Path) -> None:
+@pytest.mark.parametrize("recovers", [False, True])
+def test_a_new_cluster_repeats_no_drop(tmp_path: Path, recovers: bool) -> None:
     with running(tmp_path, Shop) as node:
         fill(node)
     with running(tmp_path, Retired) as node:
@@ -95,7 +96,21 @@ def test_a_restored_cluster_repeats_no_drop(tmp_path: Path) -> None:
     with running(tmp_path, Retyped) as node:
         node.group("a").execute(Retyped.mark(2), timeout=DEADLINE)
         node.admin.backup(tmp_path / "backup")
-    restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1], copy=False)
+    if recovers:
+        printed(
+            0,
+            "recover",
+            tmp_path / "data",
+            "--to",
+            tmp_path / "new",
+            "--nodes",
+            "1",
+            "--yes",
+            "--copies",
+            "--new-cluster",
+        )
+    else:
+        restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1], copy=False)
     (tmp_path / "new" / "1").rename(tmp_path / "new" / "data")
     with running(tmp_path / "new", Retyped) as node:
         assert node.admin.unused_data() == []
