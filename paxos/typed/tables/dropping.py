@@ -1,6 +1,6 @@
 """Counts and removes the values of stored names in the state of one group, without any class (rule 90).
 
-A name is ``coupons`` for an attribute or a table, and ``Order.note`` for a field. A dropped field becomes a *tombstone* in its
+A name is ``coupons`` for an attribute or a table, and ``Order.note`` for a field. A dropped field becomes a placeholder in its
 form, which keeps its place and its tag. So no later field can read its values, and a chore can sweep them out in pages.
 """
 
@@ -20,7 +20,7 @@ from paxos.typed.codec._values import NO_VALUE
 from paxos.typed.codec.class_codec import stands_for
 from paxos.typed.codec.classes import FIELDS_SET
 from paxos.typed.tables.names import FIELD, ITEMS, ROOT, TYPED_DICT, Names
-from paxos.typed.tables.row_codec import TOMBSTONE, BareCodec, Form, class_id
+from paxos.typed.tables.row_codec import DROPPED_MARK, BareCodec, Form, class_id
 from paxos.typed.tables.stored import StoredState
 from paxos.typed.tables.view import Recorded
 
@@ -97,7 +97,7 @@ class Sweeper:
         for each in filter(stands_for, objects):
             kind, fields = stands_for(each), vars(each)
             for field in [*fields]:
-                if (name := full_name(kind, field.partition(TOMBSTONE)[0])) in self._names:
+                if (name := full_name(kind, field.partition(DROPPED_MARK)[0])) in self._names:
                     del fields[field]
                     has_changed = True
                     if counts is not None:
@@ -172,7 +172,7 @@ def _form_without(kind: str, form: Form, names: Collection[str], sweeper: Sweepe
     fields: dict[str, bytes | None] = {}
     for position, (name, default) in enumerate(form.fields.items()):
         if full_name(kind, name) in names:
-            fields[f"{name}{TOMBSTONE}{position}"] = None if default is None else NO_VALUE
+            fields[f"{name}{DROPPED_MARK}{position}"] = None if default is None else NO_VALUE
         else:
             fields[name] = None if default is None else sweeper.swept(default)
     fillers = {name: sweeper.swept(data) for name, data in form.fillers.items() if full_name(kind, name) not in names}

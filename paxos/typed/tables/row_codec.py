@@ -26,7 +26,7 @@ from paxos.typed.tables.hidden_values import HiddenValues
 
 _ID_BYTES, _TAG_BYTES = 4, 2
 #: A form has a dropped field under its name, this mark and its position (rule 90).
-TOMBSTONE: Final = " dropped "
+DROPPED_MARK: Final = " dropped "
 _MOST_FIELD_NAMES: Final = 4096  # of a form, so that each one finds a free tag
 _read_further: Final = msgspec.msgpack.Decoder(list[str]).decode
 
@@ -75,7 +75,7 @@ def _tags(form: Form) -> dict[str, bytes]:
     """Returns the tag of each field. If two names have one checksum, the later field takes the next free number."""
     names: dict[int, str] = {}
     for name in form.fields:
-        number = zlib.crc32(name.partition(TOMBSTONE)[0].encode()) & 0xFFFF
+        number = zlib.crc32(name.partition(DROPPED_MARK)[0].encode()) & 0xFFFF
         while names.setdefault(number, name) != name:
             number = (number + 1) & 0xFFFF
     return {name: FIELD_TAG + number.to_bytes(_TAG_BYTES, "little") for number, name in names.items()}
@@ -143,7 +143,7 @@ class RowCodec(Codec):
             fields, tags = self.forms[name].fields, _tags(self.forms[name])
             for field in sorted(hidden):
                 yield msgspec.msgpack.encode(field)  # as a further attribute
-                if field in fields and TOMBSTONE not in field:
+                if field in fields and DROPPED_MARK not in field:
                     yield class_id(name) if fields[field] is None else tags[field]
 
     def with_defaults(self, wanted: Iterable[bytes]) -> tuple[bytes, ...]:
@@ -267,7 +267,7 @@ class RowCodec(Codec):
         bare.url_prefix = self.url_prefix
         hidden = {bare.class_named(class_id(name)): fields for name, fields in self._hidden.items()}
         retired = {
-            name: retired_of(self.classes.by_name[name]) | {each for each in fields if TOMBSTONE in each}
+            name: retired_of(self.classes.by_name[name]) | {each for each in fields if DROPPED_MARK in each}
             for name, fields in self._hidden.items()
         }
         return HiddenValues(self, bare, hidden, retired)
