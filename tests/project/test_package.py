@@ -107,6 +107,7 @@ with paxos.SyncNode.open("data", node_id=1, cluster={1: "127.0.0.1:%d"}, state_m
             caller.execute(Counter.add(), key=repr(caller), timeout=60)
             caller.read(Counter.get(), timeout=60)
             caller.abandon("key")
+            caller.admin.unused_data(timeout=60)
 """
 
 

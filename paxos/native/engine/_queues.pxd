@@ -78,7 +78,7 @@ cdef enum OrderType:
     ORDER_TRIM_LOG = 1              # a checkpoint of all instances below `instance` is durable here
     ORDER_INSTALL = 2               # a checkpoint of another node is installed. value: the membership in the checkpoint
     ORDER_PEER_MESSAGE = 3          # send `value` to the Python side of node `node`
-    # chain=1: new values must wait for a checkpoint if the log is at its budget. node=1: this node should not lead.
+    # chain=1: new values must wait for a checkpoint if the log is at its budget. node: its rank; 0: it should not lead.
     # instance: the new budget of the log; 0: unchanged
     ORDER_CHECKPOINT = 4
     ORDER_DAMAGED_SEGMENT = 5       # segment `instance` is damaged: delete it as soon as a checkpoint covers it

@@ -23,8 +23,8 @@ from paxos.group.tasks.runner import Tasks
 from paxos.status import UnusedData
 from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.typed.commits.commit_applier import commits_of
-from paxos.typed.releases.schema import decode_names, encode_names
 from paxos.typed.tables.dropping import count_values, droppable, due_drops, names_without, tables_to_sweep, title_of
+from paxos.typed.tables.names import decode_names, encode_names
 from paxos.typed.tables.stored import StoredState
 from paxos.typed.tables.view import Recorded
 
@@ -37,7 +37,7 @@ ASK_AGAIN_SECONDS, ANSWER_KEPT_SECONDS = 0.25, 10
 Name = tuple[int, str]
 
 
-class Ticket(msgspec.Struct, frozen=True, array_like=True):
+class DropTicket(msgspec.Struct, frozen=True, array_like=True):
     signature: str
     kind: str
     revision: int
@@ -79,16 +79,16 @@ def summed(
     """Adds up the counts of all ``groups`` of a kind. Only the kind's table may have a name, or only a restored group."""
     for name in sorted(names_in(known.union).union(*groups.values()) - used):
         counts = [each[name] for each in groups.values() if each.get(name)]
-        ticket = msgspec.msgpack.encode(Ticket(signature, kind, known.revision, max(groups, default=0), name))
+        ticket = msgspec.msgpack.encode(DropTicket(signature, kind, known.revision, max(groups, default=0), name))
         yield UnusedData(title_of(kind, known.machines, *name), sum(counts), len(counts), ticket)
 
 
-def by_kind(tickets: Sequence[bytes]) -> dict[str, list[Ticket]]:
+def by_kind(tickets: Sequence[bytes]) -> dict[str, list[DropTicket]]:
     """Raises ConfigError."""
-    found: dict[str, list[Ticket]] = {}
+    found: dict[str, list[DropTicket]] = {}
     for data in dict.fromkeys(tickets):
         try:
-            ticket = msgspec.msgpack.decode(data, type=Ticket)
+            ticket = msgspec.msgpack.decode(data, type=DropTicket)
         except msgspec.DecodeError as error:
             raise ConfigError(f"a ticket is not valid: {error}. Pass items of admin.unused_data()") from None
         found.setdefault(ticket.kind, []).append(ticket)
@@ -137,7 +137,7 @@ class DataDrops:
             while record := await self._next_record(kind, of_kind, timeout):
                 await self._first.proposals.commit(record.encode(), self._first.peers.deadline(timeout))
 
-    async def _next_record(self, kind: str, tickets: list[Ticket], timeout: float) -> DropNames | None:
+    async def _next_record(self, kind: str, tickets: list[DropTicket], timeout: float) -> DropNames | None:
         """Returns None if all drops are recorded. A ticket comes from a caller, so its name needs a check, too."""
         await self._catch_up(timeout)
         known = self._heard().get(kind, NO_CLASSES)

@@ -6,12 +6,12 @@ from collections.abc import Mapping, Sequence
 
 from paxos.errors import SchemaDiffers, listed
 from paxos.group.system.records import Drop
-from paxos.typed.releases.schema import Schema, decode_names
+from paxos.typed.releases.schema import Schema
 from paxos.typed.tables.applied import AppliedState
 from paxos.typed.tables.chores import finish_chores
 from paxos.typed.tables.dropping import due_drops, full_name, layout_after, with_swept_attributes
 from paxos.typed.tables.loading import extended_layout
-from paxos.typed.tables.names import ROOT, Names
+from paxos.typed.tables.names import ROOT, Names, decode_names
 from paxos.typed.tables.state_check import check_rows
 from paxos.typed.tables.stored import StoredState
 from paxos.typed.tables.view import Recorded

@@ -23,10 +23,11 @@ from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import describe, is_foreign, tuple_fields, type_name
 from paxos.typed.codec.texts import exact
 from paxos.typed.declarations import rules_of
+from paxos.typed.releases.data_drops import DataDrops
 from paxos.typed.tables.changes import Changes
 from paxos.typed.tables.declared import indexes_of
 from paxos.typed.tables.dropping import droppable, full_name, holders_of, title_of
-from paxos.typed.tables.names import TYPED_DICT, Names, names_of, union_of
+from paxos.typed.tables.names import TYPED_DICT, Names, decode_names, encode_names, names_of, union_of
 
 GUIDE: Final = "docs/how-to/change-your-code.md"
 
@@ -77,8 +78,6 @@ class Schema:
         return found
 
     def new_drops(self, *parts_of_node: Any) -> TypedDrops:
-        from paxos.typed.releases.data_drops import DataDrops  # it needs the code of a node
-
         return DataDrops(*parts_of_node)
 
 
@@ -101,16 +100,6 @@ def class_of(machines: Mapping[int, StateMachine]) -> Schema | None:
 @cached
 def _schema_of(owners: tuple[tuple[int, type], ...]) -> Schema:
     return Schema(dict(owners))
-
-
-def encode_names(names: Mapping[int, Names]) -> str:
-    """Returns the description of a class or of a union. ``names`` are by the id of the state machine."""
-    return msgspec.json.encode(names).decode()
-
-
-def decode_names(description: str) -> dict[int, Names]:
-    """Undoes :func:`encode_names`."""
-    return msgspec.json.decode(description, type=dict[int, Names])
 
 
 def declarations_of(owner: type) -> dict[str, str]:

@@ -220,3 +220,13 @@ def _traits(owner: type, kind: type) -> Iterator[str]:
         if issubclass(each, enum.Enum):
             for member in each:
                 yield stored_by_value(type_name(each), stored_name(each, member.name), exact(member._value_))
+
+
+def encode_names(names: Mapping[int, Names]) -> str:
+    """Returns the description of a class or of a union. ``names`` are by the id of the state machine."""
+    return msgspec.json.encode(names).decode()
+
+
+def decode_names(description: str) -> dict[int, Names]:
+    """Undoes :func:`encode_names`."""
+    return msgspec.json.decode(description, type=dict[int, Names])

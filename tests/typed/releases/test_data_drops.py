@@ -14,7 +14,7 @@ import pytest
 import paxos
 from dropped_names import NAMES, Retired, Retyped, Shop, SmallOrder
 from paxos.testing import SimCluster
-from paxos.typed.releases.data_drops import Ticket
+from paxos.typed.releases.data_drops import DropTicket
 from paxos.typed.releases.standing import Standing
 from paxos.typed.tables import chores, dropping
 from paxos.typed.tables.stored import write_state
@@ -122,7 +122,7 @@ def test_a_deployment_after_the_count_refuses_the_drop() -> None:
         await sim.roll(Retired)
         admin = sim.node(1).admin
         found = await admin.unused_data()
-        ticket = msgspec.msgpack.decode(found[0].ticket, type=Ticket)
+        ticket = msgspec.msgpack.decode(found[0].ticket, type=DropTicket)
         for change in {"name": (0, "orders")}, {"signature": "other"}, {"kind": "other", "revision": 0}:
             forged = msgspec.msgpack.encode(msgspec.structs.replace(ticket, **change))
             with pytest.raises(paxos.ChangeRefused):
