@@ -107,7 +107,7 @@ def tables(data: bytes) -> None:
     _use(shop.orders)
     _use(shop.keys)
     for number in range(3):  # the new row gets the hidden values of the old one
-        with suppress(TypeError, ValueError, MissingResource):
+        with suppress(TypeError, ValueError, MissingResource, paxos.VersionRefused):
             shop.place(number, Order(2, Key(3)))
     for store in stores_in(shop).values():
         while last := store.rows.before(None):
@@ -116,9 +116,11 @@ def tables(data: bytes) -> None:
 
 
 def _use(table: paxos.Table[Any, Any]) -> None:
-    with suppress(TypeError, ValueError, OverflowError, MissingResource):
+    with suppress(TypeError, ValueError, OverflowError, MissingResource, paxos.VersionRefused):
         table.get(1)
-    with suppress(ValueError, OverflowError, MissingResource):  # a row is decoded only when it is used
+    with suppress(
+        ValueError, OverflowError, MissingResource, paxos.VersionRefused
+    ):  # a row is decoded only when it is used
         list(islice(table.items(), 100))
 
 
