@@ -341,7 +341,7 @@ def test_a_restore_frees_the_rows_first_and_no_query_sees_that() -> None:
     root.snapshot(stream := io.BytesIO())()
     root.restore(Reader(stream.getvalue()))
     assert not applied_state(root).is_shown
-    with pytest.raises(paxos.UnknownVersion):
+    with pytest.raises(paxos.NotAvailable):
         root.read(Shop.look())
     applied_state(root).show_in(root)
     assert [*root.rows] == [0]

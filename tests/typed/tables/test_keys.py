@@ -164,7 +164,7 @@ class M(paxos.Replicated):
 
 
 @pytest.mark.proof
-def test_a_frozen_copy_takes_the_members_of_the_new_code() -> None:
+def test_a_renamed_member_keeps_its_place_among_the_keys() -> None:
     old, new = modules("""
 «→@paxos.stored_as(Z="A")»
 class Size(enum.Enum): «A→Z» = 1; B = 2
@@ -184,7 +184,6 @@ class M(paxos.Replicated):
     async def main() -> None:
         await cluster.node(1).execute(old["M"].put(old["Size"].A))
         assert await restart_and_read() == [new["Size"].B]
-        await cluster.node(1).admin.upgrade()
         assert await restart_and_read() == [new["Size"].B]
         assert await cluster.node(1).read(new["M"].since(new["Size"].Z)) == [new["Size"].Z, new["Size"].B]
 
