@@ -133,9 +133,9 @@ SCHEMA = (
     Mutant(
         "misfit-below-any",
         "85: the shape alone judges a row with Any in it",
-        "typed/tables/row_check.py:__init__",
-        "= self._shapes.shape(kind)",
-        "= None",
+        "typed/tables/row_check.py:_class_shapes",
+        "self._shapes.shape(kind)",
+        "None",
         hunt=_READERS,
     ),
     Mutant(

@@ -68,12 +68,14 @@ class Narrowing:
         if any(union[name].sort == TYPED_DICT for name in self._narrowed):
             self._marks = self.marks_of_unknown = (b"",)  # the bytes of a dict do not show its class
         #: The classes whose objects need no Python code for their check. Each has its shape, or None if all objects fit.
-        self.class_shapes: dict[type, Shape | None] = {}
-        for name, kind in codec.classes.by_name.items():
+        self.class_shapes = dict(self._class_shapes())
+
+    def _class_shapes(self) -> Iterator[tuple[type, Shape | None]]:
+        for name, kind in self.codec.classes.by_name.items():
             if name not in self._narrowed:
-                self.class_shapes[kind] = None
-            elif not self._validated[name] and EXTRA not in union[name].parts:
-                self.class_shapes[kind] = self._shapes.shape(kind)
+                yield kind, None
+            elif not self._validated[name] and EXTRA not in self._union[name].parts:
+                yield kind, self._shapes.shape(kind)
 
     def _validated_fields(self, kind: str) -> Iterator[str]:
         """Yields the fields whose annotation is narrower, although their validator lets a command store any type."""

@@ -314,7 +314,7 @@ def test_an_attribute_that_no_node_could_read_fails_its_call() -> None:
 
 
 def test_a_command_has_no_instance_not_even_in_a_unit_test() -> None:
-    for context in Shop().paxos, CommitContext(Context(), 1):
+    for context in Shop().paxos, CommitContext(Context()):
         with pytest.raises(AttributeError, match="next_number"):
             print(context.instance)
 
