@@ -397,7 +397,7 @@ def test_a_new_class_needs_the_names_of_the_class_that_most_members_run(kind: st
         await deploy(Shop, 3)  # a known class always starts
         await deploy(OtherSecond, 2)  # a corrected build replaces the canary
         assert numbers(world, kind) == [1, 3, 1]
-        with pytest.raises(paxos.SchemaDiffers, match="comment is stored as `str`"):
+        with pytest.raises(paxos.SchemaDiffers, match=r"Counted does not fit the earlier.*comment is stored as `str`"):
             await deploy(Counted, 2)
 
     play(story, kinds={"shop": Shop})
@@ -532,8 +532,8 @@ def test_calls_during_a_deployment_are_applied_once_or_leave_their_keys_unused(s
         return None
 
     async def story(world: SimCluster) -> None:
-        await world.node(1).admin.transfer(1)
         await world.crash(3)
+        await world.node(1).execute(Shop.add(0), timeout=30)
         deployment = asyncio.create_task(roll(world, Renamed, nodes=[3]))
         calls: list[asyncio.Task[str | None]] = []
         while not deployment.done() or len(calls) < 100:
