@@ -176,15 +176,15 @@ def test_a_snapshot_with_deep_content() -> None:
 
 
 def test_the_recorded_schema() -> None:
-    forms, names, earlier, has_changed = msgspec.msgpack.decode(held_by(Shop()).recorded)
+    forms, names = msgspec.msgpack.decode(held_by(Shop()).recorded)
     assert (forms["Order"], forms["collections.Counter"]) == (
         ["", {"count": None, "note": b"\x86\0"}, {}],
         ["dict", {}, {}],
     )
-    assert ([*names], earlier, has_changed) == (["", "Color", "Order", "Rights"], {}, False)
+    assert [*names] == ["", "Color", "Order", "Rights"]
     fields = {
-        "count": ["count", "a field", "int", "int", "", True],
-        "note": ["note", "a field", "str", "str", "''", True],
+        "count": ["count", "a field", "int", "int", "", True, False],
+        "note": ["note", "a field", "str", "str", "''", True, False],
     }
     assert names["Order"] == ["a class", fields, [], True, False, []]
     # A release compares these texts with its own, so other words would refuse each checkpoint.
