@@ -260,8 +260,13 @@ class GroupRuntime:
             raise
         return unfinished
 
+    def is_up_to(self, read_index: int) -> bool:
+        """Whether the group has reached a read index, and no other work is due. A request may wait without an event."""
+        has_requests = self.committer is not None and bool(self.committer.inbox)
+        return self.applier.fast_path and read_index <= self.applier.applied + 1 and not has_requests
+
     def answer_reads(self, event: ReadAnswer) -> None:
-        """A shortcut for ``handle`` if the only event is a read index and the fast path is open. No other work is due then."""
+        """A shortcut for ``handle`` if the only event is a read index for which ``is_up_to`` holds."""
         try:
             self._handle_event(event)
             self.checks.follow_objections()

@@ -245,7 +245,7 @@ class NodeRuntime:
         id_, events = self._unhandled[0]
         if events and len(events) == 1 and type(event := events[0]) is ReadAnswer and not self._ended:
             group = self.groups.running.get(id_)
-            if group is not None and group.applier.fast_path and event.index <= group.applier.applied + 1:
+            if group is not None and group.is_up_to(event.index):
                 self._unhandled.clear()
                 self._active[id_] = None
                 group.answer_reads(event)

@@ -588,8 +588,16 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "no-op-does-not-advance",
         "16: an instance without values does not count as applied",
         "group/applying/applier.py:_applied",
-        "        self.applied = instance\n",
-        "        self.applied = instance if results else self.applied\n",
+        "= instance, chain",
+        "= instance if results else self.applied, chain",
+    ),
+    Mutant(
+        "read-hides-a-request",
+        "liveness: a request waits for the next event if it arrives together with a read index",
+        "group/group.py:is_up_to",
+        " and not has_requests",
+        "",
+        hunt="test typed/commits/test_wake_ups.py",
     ),
     Mutant(
         "chain-forgets-the-instance",

@@ -14,7 +14,6 @@ from campaign.brought_back import call, newest_checkpoint
 from fences import parse
 from paxos.offline.backups.restore_group import GroupRestore
 from paxos.testing import SimCluster
-from paxos.typed.replicated import serving
 from sources import TOP
 from tests.support.two_releases import module
 
@@ -54,7 +53,6 @@ class Service:
         for node in 1, 2, 3:
             await self.some_calls()
             await (await self.cluster.deploy(node, kind)).wait_ready(timeout=60)
-        await self.cluster.node(1).admin.upgrade(timeout=60)
         await self.some_calls()
 
     async def end(self) -> Any:
@@ -62,7 +60,7 @@ class Service:
         self._is_done = True
         await self._task
         await self.cluster.node(1).execute(self.caller.place(0, "ada", 5))
-        return serving(self.cluster.machine(1))
+        return self.cluster.machine(1)
 
 
 @pytest.mark.parametrize("callers_first", [False, True])
@@ -74,7 +72,7 @@ def test_callers_may_come_before_or_after_the_nodes(text: str, callers_first: bo
     async def story() -> None:
         service = Service(cluster, new if callers_first else old)
         await service.deploy(new)
-        await cluster.node(1).admin.rollback(timeout=60)
+        await service.deploy(old)
         rows = (await service.end()).orders.values()
         assert [(each.customer, each.price) for each in rows] == [("ada", 5)] * service.placed
 
@@ -96,14 +94,13 @@ def test_a_new_unit_takes_three_releases() -> None:
         service = Service(cluster, old)
         await service.deploy(first["Shop"])
         service.caller = first["Shop"]
-        with pytest.raises(paxos.VersionRefused, match=r"rows of Shop\.orders .*Shop\.orders\[0\]\.cents is None"):
+        with pytest.raises(paxos.SchemaDiffers, match=r"rows of Shop\.orders .*Shop\.orders\[0\]\.cents is None"):
             await service.deploy(second["Shop"])
         await first["fill_all"](cluster.node(2))
-        await cluster.node(1).admin.upgrade(timeout=60)
-        await service.some_calls()
+        await service.deploy(second["Shop"])
         service.caller = second["Shop"]
         await service.deploy(third["Shop"])
-        await cluster.node(1).admin.rollback(timeout=60)
+        await service.deploy(second["Shop"])
         shop = await service.end()
         assert [each.cents for each in shop.orders.values()] == [500] * service.placed
         assert shop.orders[1].price == 5
