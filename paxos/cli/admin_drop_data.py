@@ -33,7 +33,7 @@ Examples:
 @click.option("--yes", is_flag=True, help="Do not ask. This needs a NAME.")
 @node_options
 def command(names: tuple[str, ...], yes: bool, at: Target | None, path: Path | None) -> None:
-    """DELETE the values of fields, attributes and tables that no class has.
+    """DELETE the stored values that no class uses.
 
     The command shows the counts in all groups, and asks. Without a NAME, it offers all that no member's class has. Writes go on
     meanwhile. Once the drop is recorded, the cluster finishes it by itself. A stopped lone node may also drop a NAME of its last

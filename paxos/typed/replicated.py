@@ -143,7 +143,7 @@ class Replicated(StateMachine):
             _check_time_limit(self)
             _check_own_thread(self)
             if id(self) not in _running:
-                _start(self, newest=True)
+                _start(self, for_node=True)
         except TypeError as error:
             raise ConfigError(str(error)) from error
 
@@ -219,12 +219,12 @@ class _Running:
 _running: Final[dict[int, _Running]] = {}  # by the id of the object
 
 
-def _start(machine: Replicated, *, newest: bool) -> _Running:
+def _start(machine: Replicated, *, for_node: bool) -> _Running:
     """Checks and prepares a state machine. Raises TypeError."""
     kind = type(machine)
     bind(machine)
     TRANSACTIONS[id(machine)].accept_attributes(machine)
-    state = state_of(kind, newest=newest)
+    state = state_of(kind, for_node=for_node)
     if not state.rules.commands.methods:
         raise TypeError(f"{kind.__name__} has no commands: mark the methods that change its state with @paxos.command")
     running = _running[id(machine)] = _Running(state, TRANSACTIONS[id(machine)])
@@ -233,7 +233,7 @@ def _start(machine: Replicated, *, newest: bool) -> _Running:
 
 
 def _running_of(machine: Replicated) -> _Running:
-    return _running.get(id(machine)) or _start(machine, newest=False)
+    return _running.get(id(machine)) or _start(machine, for_node=False)
 
 
 def _check_time_limit(machine: Replicated) -> None:

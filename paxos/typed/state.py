@@ -89,13 +89,13 @@ def next_piece(reader: SnapshotReader, name: str) -> bytes:
 _state: Final = cached(StateSpec)
 
 
-def state_of(owner: type, *, newest: bool) -> StateSpec:
+def state_of(owner: type, *, for_node: bool) -> StateSpec:
     """Returns the StateSpec of a class. Raises TypeError if the class has a mistake.
 
-    ``newest`` adds the checks that only the class of a node needs.
+    ``for_node`` adds the checks that only the class of a node needs.
     """
     state = _state(rules := rules_of(owner))
-    if newest:
+    if for_node:
         _check_abstract(state)
         _check_subclasses(rules)
         _check_nested(state)

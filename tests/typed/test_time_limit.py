@@ -206,7 +206,7 @@ def test_which_commands_have_a_limit() -> None:
 
     Bench(Off).execute(Plain.fill(1000))
     bench = Bench(Plain)
-    for kind in Plain, Off:  # the second stands for a frozen copy
+    for kind in Plain, Off:
         bench.lead(kind)
         with pytest.raises(paxos.CommandFailed, match="time_limit"):
             bench.execute(Plain.fill(1000))
