@@ -125,7 +125,7 @@ def test_a_new_type_of_key_gets_a_new_table() -> None:
         cluster.run(story())
 
 
-def test_a_restored_group_stays_with_the_release_that_fills_its_new_table() -> None:
+def test_a_restored_group_asks_for_the_release_that_fills_its_new_table() -> None:
     old, first = release(FIRST)["Shop"], release(BOTH_UNITS + BOTH_KEYS)
     last = release(
         BOTH_UNITS + BOTH_KEYS.replace("class Shop", '@paxos.retired("orders")\nclass Shop'),
@@ -137,13 +137,13 @@ def test_a_restored_group_stays_with_the_release_that_fills_its_new_table() -> N
         await cluster.node(1).admin.checkpoint()
         with newest_checkpoint(cluster, 1, "") as source:
             for kind in first["Shop"], last:
-                await (await cluster.deploy(1, kind)).admin.upgrade(timeout=60)
+                await (await cluster.deploy(1, kind)).wait_ready(timeout=60)
             async with await cluster.connect() as client:
                 made = await GroupRestore(partial(call, client), source, "back").run(last)
-                assert "lacks orders, and no command has filled Order.cents, orders_by_code" in str(made.warning)
-                await first["fill_all"](client.group("back"))
-        await cluster.node(1).admin.upgrade(timeout=60)
-        assert type(shop := serving(cluster.machine(1, group="back"))) is last
+                assert "not show orders, and no command has filled Order.cents, orders_by_code" in str(made.warning)
+        await first["fill_all"]((await cluster.deploy(1, first["Shop"])).group("back"))
+        await (await cluster.deploy(1, last)).wait_ready(timeout=60)
+        shop = cluster.machine(1, group="back")
         assert (shop.orders_by_code["A-1"].price, shop.orders_by_code["A-1"].cents) == (5, None)
 
     with SimCluster(old, nodes=1) as cluster:
