@@ -106,7 +106,4 @@ class Answerer:
         transaction: TableTransaction,
     ) -> None: ...
     def answer(self, machine: object, queries: Iterable[object]) -> list[object]:
-        """Returns a copy of the result for each Query, and the encoded outcome for each query in bytes.
-
-        ``root`` is the state machine that the node created, and ``machine`` is the object of the code in force.
-        """
+        """Returns a copy of the result for each Query, and the encoded outcome for each query in bytes."""
