@@ -37,6 +37,9 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.AddClass("k", 4, 3, 1, [2], (0,), "c", "d", "u"), tagged(
         '{"type":"AddClass","kind":"k","revision":4,"instance":3,"node":1,"members":[2],"machines":[0],"checksum":"c",'
         '"description":"d","union":"u"}')),
+    (r.DropNames("k", 4, (r.Drop(b"id", 0, "A.b", 2, ("c",)),), ["d"], "u"), tagged(
+        '{"type":"DropNames","kind":"k","revision":4,"drops":[{"id":"aWQ=","machine":0,"name":"A.b","last_group":2,'
+        '"kept":["c"]}],"forgotten":["d"],"union":"u"}')),
     (r.Raise([(1, "ab")], 3), tagged('{"type":"Raise","members":[[1,"ab"]],"format":3,"kind":null}')),
     (r.Lifetime(5), tagged('{"type":"Lifetime","ns":5}')),
     (r.Skip(1, 2, "0000abcd"), tagged('{"type":"Skip","instance":1,"index":2,"checksum":"0000abcd"}')),
