@@ -108,7 +108,16 @@ def test_the_bytes_of_all_records_have_not_changed() -> None:
 
 @pytest.mark.parametrize(
     "data",
-    [b"", b"\x02{}", b"\x01", b"\x01[]", tagged(""), tagged('{"type":"DropGroup"'), r.EMPTY[:-1], WRITTEN[8][1]],
+    [
+        b"",
+        b"\x02{}",
+        b"\x01",
+        b"\x01[]",
+        tagged(""),
+        tagged('{"type":"DropGroup"'),
+        r.EMPTY[:-1],
+        r.Skip(1, 0, "0" * 8).encode(),
+    ],
 )
 def test_bytes_that_are_no_system_record_change_nothing(data: bytes) -> None:
     system = SystemMachine({}, {}, GroupTable())
