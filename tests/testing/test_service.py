@@ -76,16 +76,16 @@ def test_the_judge_of_the_logs_finds_a_group_that_holds_them_back(monkeypatch: p
 
 @pytest.mark.proof
 def test_the_model_of_the_tables_finds_lost_and_unfit_values(monkeypatch: pytest.MonkeyPatch) -> None:
-    # With this seed, a client reads a ledger while release 1 is in force again. Only that read can miss a retired field.
     plan, seed = Plan(seconds=1, rate=10, groups=1, workload="service"), 1637
     outcome = run(plan, seed, schedule=[])
     assert outcome.violation is None
-    needed = "declined calls undone", "failed calls undone", "rollbacks to release 1", "rollbacks refused by a trial"
+    needed = "declined calls undone", "failed calls undone", "three releases at once", "rows that refuse release 2"
     assert [name for name in needed if not outcome.operations[name]] == []
     for place, bug, finding in [
         ("paxos.recipes.Outbox.add_effect", lambda machine, item: None, "effects"),
         ("paxos.typed.tables.row_codec.RowCodec.keep_hidden", lambda codec, before, row: row, "accounts"),
-        ("paxos.typed.tables.loading._Check.table", lambda *arguments: False, "row of a wider type"),
+        ("paxos.typed.tables.row_check.Narrowing.checks", lambda self: {}, "release 2 as its leader"),
+        ("paxos.typed.tables.chores._fill", lambda *arguments: [], "declared index"),
     ]:
         with monkeypatch.context() as patch:
             patch.setattr(place, bug)

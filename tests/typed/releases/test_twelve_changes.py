@@ -307,11 +307,11 @@ class Caller:
         choice, number = self.cluster.random.choice, self.calls
         who, luck = choice(list(self.people)), self.cluster.random.random()
         unfinished = [key for key, order in self.orders.items() if not order["done"]]
-        if luck < 0.01:
+        if luck < 0.003:
             await self.register(f"{len(self.people)}@example.org", str(number))
-        elif luck < 0.1 or not unfinished:
+        elif luck < 0.04 or not unfinished:
             await self.place(who, choice(["new", "paid"]))
-        elif luck < 0.15:
+        elif luck < 0.06:
             await self.call("finish", key := choice(unfinished))
             self.orders[key]["done"] = True
         elif luck < 0.6:
@@ -396,5 +396,5 @@ def test_twelve_changes_lose_no_value_and_fail_no_call(callers: str) -> None:
         if caller.client is not None:
             await caller.client.close()
 
-    with SimCluster(first["Store"], nodes=3, limit=3000) as cluster:
+    with SimCluster(first["Store"], nodes=3, limit=3000, tuning=paxos.Tuning(checkpoint_instances=100)) as cluster:
         cluster.run(story())
