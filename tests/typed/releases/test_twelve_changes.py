@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 import paxos
+from marks import nightly
 from paxos.testing import SimCluster
 from releases import roll
 from tests.support.two_releases import module
@@ -379,7 +380,7 @@ async def deploy_all(caller: Caller) -> None:
 
 
 @pytest.mark.proof
-@pytest.mark.parametrize("callers", ["client", "embedded"])
+@pytest.mark.parametrize("callers", ["client", *nightly("embedded")])
 def test_twelve_changes_lose_no_value_and_fail_no_call(callers: str) -> None:
     first = module(FIRST)
 
