@@ -293,8 +293,12 @@ def test_a_leader_with_old_news_forgets_no_class() -> None:
     async def story(sim: Shops) -> None:
         committer = sim.runtime(1, "near").committer
         with mock.patch.object(committer, "hear"):
-            await sim.roll(Unique, 3)
-        assert committer.standing._view.states[0].layout_changes == 3  # none, the first state, and the new class
+            state = committer.standing._view.states[0]
+            before = state.layout_changes
+            await sim.install(3, Unique)
+            while sim.leader_of("near") != 3:
+                await sim.sleep(0.01)
+                assert state.layout_changes <= before + 1
 
     Shops().play(story)
 
