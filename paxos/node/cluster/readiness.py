@@ -58,19 +58,23 @@ class Readiness:
         """Like :func:`obstacle_in`, but the first group stands for the node."""
         found = obstacle_in(group)
         if found is None and group is self._first and not self._was_ready:
-            found = self._obstacle_in_named()
+            found = self._obstacle_of_node()
             self._was_ready = found is None
         return found
 
-    def _obstacle_in_named(self) -> Obstacle | None:
+    def _obstacle_of_node(self) -> Obstacle | None:
         classes, state = self._versions.classes, self._first.state
-        kinds = [kind for kind, own in classes.own.items() if kind and own is not None]
-        if not kinds or state.stopped or state.outside is not None:
+        checksums = {kind: own.checksum for kind, own in classes.own.items() if own is not None}
+        if not checksums or state.stopped or state.outside is not None:
             return None
-        for kind in kinds:
-            if classes.is_new(kind):
+        for kind, checksum in checksums.items():
+            # As long as the kind lists this node with its previous class, the names and indexes of that class stay in use.
+            listed = classes.of(kind).members.get(self._first.node_id, checksum)
+            if classes.is_new(kind) or listed != checksum:
                 text = f"the first group has not recorded the class of {kind_title(kind)}"
                 return Obstacle(text, str(classes.refusals.get(kind, "")))
+        if not any(checksums):  # only the first group is typed
+            return None
         if self._versions.starting or self._groups.starting:
             return Obstacle("this node is catching up with the list of groups")
         if (now := self._tasks.now()) >= self._search_at:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 import paxos
 from nodes import DEADLINE, book
 from paxos.group.system.records import NewEpoch
+from paxos.node.cluster.versions import Versions
 from paxos.node.status.figures import take_snapshot
 from paxos.remote.metrics.health import Health, health_in
 from paxos.testing import SimCluster
@@ -134,6 +135,18 @@ def test_the_newest_class_leads_when_its_node_is_ready_and_a_rollback_is_a_resta
         await sim.sleep(1)
         assert [await sim.put(name, 2) for name in GROUPS] == ["Old"] * 2  # the unique index has gone
         assert [sim.recorded(name) for name in GROUPS] == [1, 1]
+
+    Shops().play(story)
+
+
+def test_a_node_is_not_ready_while_the_kind_lists_its_previous_class() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.roll(Larger, 3)
+        with mock.patch.object(Versions, "_must_report", return_value=False):
+            node = await sim.install(2, Larger)
+            with pytest.raises(paxos.NotAvailable, match="has not recorded"):
+                await node.wait_ready(3)
+        await sim.roll(Larger, 2)
 
     Shops().play(story)
 
