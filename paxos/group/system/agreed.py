@@ -152,7 +152,7 @@ class Agreed:
     @property
     def has_begun(self) -> bool:
         """False until typed state machines have their first state."""
-        return not self.is_typed or bool(self.classes_seen.newest_leader)
+        return not self.is_typed or bool(self.classes_seen.leaders)
 
     @property
     def context(self) -> GroupContext:

@@ -60,8 +60,9 @@ class KindClasses(msgspec.Struct, frozen=True, omit_defaults=True):
         return 0 if found is None else found.number
 
     def has_led(self, checksum: str, seen: ClassesSeen) -> bool:
-        """Whether a class or a newer one has led the group that has ``seen`` this."""
-        return 0 < self.number(checksum) <= self.number(seen.newest_leader)
+        """Whether a class has led the group that has ``seen`` this, or is older than all those that have."""
+        own, leaders = self.number(checksum), {*map(self.number, seen.leaders)} - {0}
+        return own in leaders or 0 < own < min(leaders, default=0)
 
     def has_drop(self, drop: Drop) -> bool:
         return any(each.id == drop.id for each in self.drops)

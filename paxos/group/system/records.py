@@ -225,8 +225,8 @@ _Time = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 class ClassesSeen(msgspec.Struct, frozen=True, array_like=True):
     """The facts that a typed group keeps about the classes of its kind (rule 89)."""
 
-    newest_leader: str = ""
-    """The checksum of the newest class that has led. It is empty until the group has its first state."""
+    leaders: tuple[str, ...] = ()
+    """The checksums of the last classes that have led. There is none until the group has its first state."""
     epoch: _Epoch = 0
     revision: int = 0
     """The highest revision of the kind from which a chore was computed in this ``epoch``."""

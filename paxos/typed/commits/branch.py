@@ -198,7 +198,7 @@ class Branch:
             due, pauses = self._system.agreed.due, self._system.agreed.pauses
         if seen is not None:
             self._seen = None
-            if pauses and seen.newest_leader != self._system.agreed.classes_seen.newest_leader != "":
+            if pauses and seen.leaders != self._system.agreed.classes_seen.leaders != ():
                 due, pauses = 0, {}  # a new class may have mended a timer
             for machine, layout in self._layouts.items():
                 self.states[machine].lay_out(layout)

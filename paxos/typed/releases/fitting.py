@@ -42,7 +42,7 @@ def after_drops(states: Mapping[int, StoredState], drops: Sequence[Drop], group:
 def check_fit(states: Mapping[int, StoredState], own: Schema, *, has_led: bool) -> None:
     """Raises SchemaDiffers if a group with these states would refuse a class.
 
-    ``has_led``: this class or a later one has led the group, so its nodes would not check the rows.
+    ``has_led``: the nodes would not check the rows; see :meth:`KindClasses.has_led`.
     """
     for id_, stored in states.items():
         owner, state = own.owners[id_], stored.copy()

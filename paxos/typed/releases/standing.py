@@ -34,6 +34,8 @@ RECHECK_FACTOR: Final = 10
 PAGE_PAUSE_SECONDS: Final = 0.001
 #: An able node is ready when its class leads, or after so many seconds. Its priority may be 0, for example.
 HAND_OVER_SECONDS: Final = 4.0
+#: A group remembers this many classes that have led it.
+KEPT_LEADERS: Final = 8
 
 
 class Standing:
@@ -90,9 +92,9 @@ class Standing:
 
     def seen(self, *, as_leader: bool = False) -> ClassesSeen:
         """Returns what the group will have seen after a chore of this node."""
-        agreed = self._group.agreed
-        newest = self._view.checksum if as_leader else agreed.classes_seen.newest_leader
-        return ClassesSeen(newest, agreed.epoch, max(self._classes.revision, self._seen_revision()))
+        agreed, own = self._group.agreed, (self._view.checksum,) if as_leader else ()
+        leaders = (agreed.classes_seen.leaders + own)[-KEPT_LEADERS:]
+        return ClassesSeen(leaders, agreed.epoch, max(self._classes.revision, self._seen_revision()))
 
     def _seen_revision(self) -> int:
         """A restored or recovered group has a new epoch. Its earlier revision may be one of another cluster."""
@@ -105,7 +107,7 @@ class Standing:
         return 0 if self._kind_refusal else self._classes.number(self._view.checksum)
 
     def _has_led(self) -> bool:
-        """Whether this class or a newer one has led the group. Its rows then need no check, so a rollback always works."""
+        """The rows need no check for a class that has led, so a rollback always works."""
         return not self._kind_refusal and self._classes.has_led(self._view.checksum, self._group.agreed.classes_seen)
 
     def _is_able(self) -> bool:
@@ -191,7 +193,7 @@ class Standing:
 
     async def _step_as_leader(self) -> None:
         leader = self._group.leadership.now
-        if self.may_run and not self._has_led():
+        if self.may_run and self._view.checksum not in self._group.agreed.classes_seen.leaders:
             await self._request_chore({}, self.seen(as_leader=True))
         elif self.may_run and self._group.agreed.has_timers and self._planned_by != leader:
             # The last leader may have had another wake_at(), even with the same class.

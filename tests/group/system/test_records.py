@@ -62,7 +62,7 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.SetHosts(1, [2]), tagged('{"type":"SetHosts","group":1,"hosts":[2],"placement":0}')),
     (r.SetVoters(1, None), tagged('{"type":"SetVoters","group":1,"voters":null,"wanted":0,"placement":null}')),
     (r.NewEpoch(7, "", True, "cd"), tagged('{"type":"NewEpoch","least":7,"paused":true,"cluster":"cd"}')),
-    (r.Chore(b"b", {3: b"l"}, r.ClassesSeen("c", 4, 5)), fixed("011c0000", "93c40162", "8103c4016c", "93a1630405")),
+    (r.Chore(b"b", {3: b"l"}, r.ClassesSeen(("c",), 4, 5)), fixed("011c0000", "93c40162", "8103c4016c", "9391a1630405")),
     (r.CheckAgain(), tagged('{"type":"CheckAgain"}')),
     (r.Resume(), tagged('{"type":"Resume"}')),
     (r.ResetTime(), tagged('{"type":"ResetTime"}')),
@@ -74,8 +74,8 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     ),
     (r.GiveBack(2), fixed("011a0000", "02000000")),
     (
-        r.Commit(b"a" * 16, b"b" * 16, 1, 2, None, [r.Answered(3, b"r", [b"o", 6])], {3: b"c"}, {}, r.ClassesSeen("", 4, 5)),
-        fixed("01190000", "99c410", "61" * 16, "c410", "62" * 16, "0102c0", "919303c4017292c4016f06", "8103c40163", "8093a00405"),
+        r.Commit(b"a" * 16, b"b" * 16, 1, 2, None, [r.Answered(3, b"r", [b"o", 6])], {3: b"c"}, {}, r.ClassesSeen((), 4, 5)),
+        fixed("01190000", "99c410", "61" * 16, "c410", "62" * 16, "0102c0", "919303c4017292c4016f06", "8103c40163", "8093900405"),
     ),
     (r.AbandonKey(4, 5, 6, b"k" * 16), fixed("01180000", "0400000000000000", "0500000000000000", "06000000", "6b" * 16)),
     (r.Calls(1, 2, 3, b"c" * 16, 4, 5, 6, b"v"), fixed(

@@ -71,6 +71,10 @@ class Larger(Old):
         pass
 
 
+class Noted(Old):
+    motto: str = ""
+
+
 def health_of(node: paxos.Node) -> Health:
     return health_in(take_snapshot(node._runtime, named=True), node._runtime)
 
@@ -263,6 +267,29 @@ def test_a_rollback_is_not_refused_by_the_rows_of_the_newer_class() -> None:
         assert await sim.put("near", 3) == "Narrow"
 
     Shops(Narrow).play(story)
+
+
+def test_a_drop_after_a_rollback_does_not_stop_the_group() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.roll(Noted, 3)
+        await sim.spoil("near")
+        await sim.roll(Narrow, 3)
+        admin = sim.node(1).admin
+        await admin.drop_data(await admin.unused_data())  # the kind forgets the newest class that has led
+        assert await sim.put("near", 3) == "Narrow"
+
+    Shops(Narrow).play(story)
+
+
+def test_a_refused_class_is_still_checked_after_a_release_that_corrects_rows() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.spoil("near")
+        for _ in range(2):
+            with pytest.raises(paxos.SchemaDiffers, match="stored data refuse"):
+                await sim.roll(Narrow, 3)
+            await sim.roll(Larger, 3, 2, 1)
+
+    Shops().play(story)
 
 
 def test_a_leader_fills_its_own_index_while_calls_wait() -> None:
