@@ -8,8 +8,6 @@ from __future__ import annotations
 import itertools
 import shutil
 import statistics
-import subprocess
-import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -20,7 +18,7 @@ import msgspec
 import pytest
 
 from harness import probes, shops
-from harness.nodes import CALL_LIMIT_SECONDS, Nodes
+from harness.nodes import Nodes
 from harness.report import Report
 from harness.rows import ROWS_PER_CALL, STYLES, VALUES, filled_store, row_class
 
@@ -142,7 +140,9 @@ def test_new_index(report: Report, tmp_path: Path, tiny: bool) -> None:
     rows = 1000 if tiny else 1_000_000
     source = shutil.copytree(Path(shops.__file__).parent, tmp_path / "code/harness") / "shops.py"
     plain = source.read_text()
-    indexed = plain.replace("# a release adds an index here", "\n    by_stock = paxos.Index('products', 'stock', 'customer')")
+    indexed = plain.replace(
+        "# a release adds an index here", "\n    by_stock = paxos.Index('products', 'stock', 'customer')"
+    )
     figures = {}
     with Nodes(tmp_path / "nodes", shops.Shop, checkout=tmp_path / "code") as nodes:
         writer, canary = nodes.members[nodes.leader()], nodes.members[nodes.follower()]

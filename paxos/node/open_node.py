@@ -135,9 +135,10 @@ def open_node(
             rate=options.checkpoint_rate or None, code=code,
         )  # fmt: skip
 
+    shared_call_clock: Callable[..., object] = cache(lambda extension: extension.new_call_clock(threads.tick))
     platform = Platform(
         engine=engine, background=threads, workers=workers, wall_clock=time.time_ns,
-        call_clock=cache(lambda extension: extension.new_call_clock(threads.tick)),
+        call_clock=shared_call_clock,
         new_maker=new_maker, policy=CheckpointPolicy.of(options), directory=directory,
         addresses={node: address_text(*address) for node, address in book.items()},
         free_space=lambda: shutil.disk_usage(directory).free, obstacles=engine.obstacles, shared=shared,

@@ -19,7 +19,7 @@ def new_state(machines: Mapping[int, StateMachine], system: SystemMachine) -> Co
     return CommitApplier(machines, system)
 
 
-def new_call_clock(later: Callable[[float, Callable[[], None]], object] | None) -> CallClock:
+def new_call_clock(later: Callable[[float, Callable[[], object]], object] | None) -> CallClock:
     return CallClock(later)
 
 

@@ -296,7 +296,7 @@ def _from_node_2(frame: bytes, kind: int = 0) -> bytes:
 def _hello() -> bytes:
     high, low = struct.unpack("<QQ", b"".join(SECRETS[:2]))
     return _from_node_2(
-        f.frame(f.HELLO, 2, sig_hi=high, sig_lo=low, to=1, restart_count=1, state=2, oldest=9, newest=9)
+        f.frame(f.HELLO, 2, sig_hi=high, sig_lo=low, to=1, restart_count=1, state=2, oldest=10, newest=10)
     )
 
 
@@ -311,7 +311,7 @@ def peers() -> list[bytes]:
     ]
     whole = f.frame(f.LEARNED, 2)
     frames.append(_from_node_2(f.frame(f.PIECE, 2, lane=1, total=len(whole), data=whole)))
-    strangers = [f.frame(f.HELLO, 3, oldest=9, newest=9, address=address) for address in (b"init/", b"127.0.0.1:1")]
+    strangers = [f.frame(f.HELLO, 3, oldest=10, newest=10, address=address) for address in (b"init/", b"127.0.0.1:1")]
     return [_hello() + CUT + each for each in frames] + [each[:8] + bytes(4) + each[12:] for each in strangers]
 
 

@@ -23,7 +23,7 @@ from paxos.status import BackupInfo
 
 T = TypeVar("T")
 
-VERSION: Final = 9
+VERSION: Final = 10
 MAGIC: Final = b"PXBACKUP"
 #: The body of the last record.
 END: Final = b"end"

@@ -111,7 +111,7 @@ class Extension(Protocol):
 
     def new_state(self, machines: Mapping[int, StateMachine], system: SystemMachine) -> TypedState: ...
 
-    def new_call_clock(self, later: Callable[[float, Callable[[], None]], object] | None) -> object:
+    def new_call_clock(self, later: Callable[[float, Callable[[], object]], object] | None) -> object:
         """Returns the clock for the time limits of calls. All groups of a node share it, and so need only one timer."""
 
     def new_leader(self, group: GroupRuntime, salt: bytes, call_clock: Any) -> TypedLeader: ...

@@ -394,10 +394,10 @@ cdef inline int ballot_compare(const Ballot *a, const Ballot *b) noexcept nogil:
 # ---- constants of the protocol and its formats: changing one between releases can corrupt data ----
 cdef enum:
     # Frames and log records have separate versions. So a new frame version leaves existing data directories readable.
-    WIRE_VERSION = 9                # newest frame version that this release speaks
-    WIRE_OLDEST = 9                 # oldest frame version that this release speaks
+    WIRE_VERSION = 10                # newest frame version that this release speaks
+    WIRE_OLDEST = 10                 # oldest frame version that this release speaks
     RECORD_VERSION = 1
-    SEGMENT_VERSION = 9             # version of a log segment; it also covers the library's records in values
+    SEGMENT_VERSION = 10             # version of a log segment; it also covers the library's records in values
     FRAME_MAGIC = 0x31465850        # "PXF1"
     SEGMENT_MAGIC = 0x31535850      # "PXS1"
     RECEIPT_KIND = 0x1B01           # the first bytes of the value of a Receipt: format 1, kind 27

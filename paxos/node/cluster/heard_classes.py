@@ -59,7 +59,7 @@ class HeardClasses:
         self._doubt: tuple[SchemaDiffers, int] | None = None  # a refusal by the copy, and when it counts
         self._recording: Task | None = None
         self._ordered = read_classes(first.engine.files(), log.signature, DROPS_FILE) if log.formed else {}
-        first.peers.on(AskUnused, lambda node, question: self.has_typed() and self.drops.answer(node, question))
+        first.peers.on(AskUnused, self._count_for)
 
     @property
     def own(self) -> dict[str, OwnClass | None]:
@@ -105,6 +105,10 @@ class HeardClasses:
         for own in filter(None, self.own.values()):
             return own.new_drops(self._first, self._running, self._tasks, lambda: self.heard)
         raise ConfigError("this node has no typed class, and only those have data to drop. Ask a node that has one")
+
+    def _count_for(self, node: int, question: AskUnused) -> None:
+        if self.has_typed():
+            self.drops.answer(node, question)
 
     def _ordered_drops(self, kind: str) -> DropNames | None:
         """Returns the unrecorded drops from the time when this node was stopped. They count from its start on (rule 90)."""

@@ -27,6 +27,7 @@ from paxos.group.system.records import COMMIT_ID_BYTES, SYSTEM_ID, Chore, Commit
 from paxos.group.system.timers import how_to_resume
 from paxos.native.engine.engine_events import GivenRequest
 from paxos.typed.commits.branch import Branch
+from paxos.typed.commits.commit_applier import commits_of
 from paxos.typed.commits.sender import CommitSender
 from paxos.typed.releases.standing import Standing
 
@@ -66,7 +67,7 @@ class Committer:
         self._keeps_since: int | None = None
         self._watches_idle = self._has_run_calls = False
         self._alarmed: dict[str, int] = {}
-        self._system.commits.watchers.append(self._note_applied)
+        commits_of(self._system).watchers.append(self._note_applied)
         applier.give_requests_to(self.inbox, self.run)
 
     @property

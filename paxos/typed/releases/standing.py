@@ -299,7 +299,8 @@ class Standing:
     def _why_unready(self) -> str:
         if self.refusal:
             return "the class of this node is refused: see the alarm in its log"
-        if not self._number():
+        own = self._view.checksum
+        if not self._number() or self._classes.members.get(self._group.node_id, own) != own:
             return "the first group has not recorded the class of this node yet"
         if not self._group.agreed.has_begun:
             return "the group has no first state yet"

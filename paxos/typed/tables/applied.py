@@ -17,7 +17,7 @@ from paxos.typed.tables.attributes import Attributes
 from paxos.typed.tables.loading import show
 from paxos.typed.tables.stored import INDEX_MARK, NO_STATE, StoredState, read_state, write_state
 
-_FORMAT: Final = 5  # of the snapshots
+_FORMAT: Final = 6  # of the snapshots
 _HEAD: Final = struct.Struct("<I")  # the format
 _TITLE: Final = "a typed state machine"
 

@@ -42,7 +42,7 @@ class Changes:
 
     def check_release(self) -> None:
         """Raises TypeError if the class lacks an old name, or the default for a new one."""
-        found = []
+        found: list[str] = []
         for title, old, new in self._with_fields():
             found += [*_missing(title, old, new)] or _without_default(title, old, new)
         self._refuse(found or [*self._unreadable_events()])

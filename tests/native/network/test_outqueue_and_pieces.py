@@ -290,7 +290,7 @@ NOT_NEXT = "it does not fit the pieces before it"
         pytest.param([piece(FRAME[:1000], 1, MAX_FRAME + 1, 0)], "length", id="too large"),
         pytest.param(pieces(changed(3 * PIECE_BYTES, b"?", seal=False)), "crc", id="wrong checksum of the whole frame"),
         pytest.param(pieces(changed(13, bytes([99]))), "type", id="unknown type"),
-        pytest.param(pieces(changed(12, b"\x10")), "version", id="unknown version"),
+        pytest.param(pieces(changed(12, b"\x11")), "version", id="unknown version"),
         pytest.param(pieces(changed(ACCEPT_HEAD + 4, b"\2")), "body", id="malformed value"),
     ],
 )

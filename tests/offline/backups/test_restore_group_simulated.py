@@ -453,7 +453,6 @@ def test_a_rehearsal_counts_a_drop_that_the_group_still_owes_but_a_restore_does_
     async def main() -> None:
         source, admin = await world.source(), lambda: world.node(1).admin
         await roll_in(world, Moved)
-        await world.sleep(3)  # until the last node has reported its class
         await admin().drop_data(await admin().unused_data())
         source.classes = world.cluster.replicas[0].groups.first.agreed.versions.classes
         assert rehearse(source, Reused).problem is None

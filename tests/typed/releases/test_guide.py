@@ -144,7 +144,8 @@ def test_a_restored_group_asks_for_the_release_that_fills_its_new_table() -> Non
         await first["fill_all"]((await cluster.deploy(1, first["Shop"])).group("back"))
         await (await cluster.deploy(1, last)).wait_ready(timeout=60)
         shop = cluster.machine(1, group="back")
-        assert (shop.orders_by_code["A-1"].price, shop.orders_by_code["A-1"].cents) == (5, None)
+        # The last release was the first to bring this group the field, so its default counts, as backup.md says.
+        assert (shop.orders_by_code["A-1"].price, shop.orders_by_code["A-1"].cents) == (5, 7)
 
     with SimCluster(old, nodes=1) as cluster:
         cluster.run(story())
