@@ -12,7 +12,7 @@ import pytest
 
 import paxos
 from harness.report import Report
-from paxos.group.system import callers
+from paxos.group.system import caller_table as callers
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import SYSTEM_ID, Calls, Stamp
 from paxos.group.system.skip_list import SkipList

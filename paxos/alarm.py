@@ -62,7 +62,7 @@ Kind = Literal[
 ]
 
 _FEWER_CLIENTS: Final = "Use fewer clients and shorter timeouts. Later calls free the slots whose time is over"
-#: The effect of each limit, and the remedy; see :mod:`paxos.node.status.limits`. The name of a limit is also the cause of its
+#: The effect of each limit, and the remedy; see :mod:`paxos.node.status.limit_watcher`. The name of a limit is also the cause of its
 #: alarm.
 LIMITS: Final = {
     "callers": f"the group refuses new clients. {_FEWER_CLIENTS}",

@@ -24,7 +24,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 import shim
-from paxos.group.checks.skip_vote import Reply, Skipping
+from paxos.group.checks.skip_vote import Reply, SkipVote
 from paxos.group.tasks.messages import AskSkip
 from process_cluster import Cluster, MakeCluster
 
@@ -149,11 +149,11 @@ def all_nodes_fail(monkeypatch: pytest.MonkeyPatch) -> None:
 def silent_witnesses(monkeypatch: pytest.MonkeyPatch) -> None:
     """The answers of a node that has applied a value are lost. Only then can the others skip this value (rule 33)."""
 
-    def answer(vote: Skipping, node: int, question: AskSkip) -> None:
+    def answer(vote: SkipVote, node: int, question: AskSkip) -> None:
         if (reply := vote._answer(question)).reply != Reply.APPLIED:
             vote._peers.send(node, reply)
 
-    monkeypatch.setattr(Skipping, "_on_question", answer)
+    monkeypatch.setattr(SkipVote, "_on_question", answer)
 
 
 @pytest.fixture

@@ -6,6 +6,6 @@
 
 **A call** passes a future to a backend, and waits for it.
 
-    Group.execute --> backend --+--> node/calls/local        a node in this process
+    Group.execute --> backend --+--> node/calls/local_group        a node in this process
                                 +--> remote/client/remote    a node in another process
 """

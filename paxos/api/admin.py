@@ -15,8 +15,8 @@ from paxos.errors import ConfigError, NotAvailable
 from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.group.members.placement import RebalancePlan
 from paxos.group.system.group_names import FIND_GROUP_SECONDS
-from paxos.group.tasks.callbacks import checked_callback
 from paxos.group.tasks.completion import Completion
+from paxos.group.tasks.subscriptions import checked_callback
 from paxos.status import BackupInfo, GroupInfo, Leader, UnusedData
 
 

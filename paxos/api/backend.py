@@ -1,6 +1,6 @@
 """The backend interfaces. Through them, the public classes call a node, whether it is in this process or in another.
 
-:mod:`paxos.node.calls.local` and :mod:`paxos.remote.client.remote` implement these protocols. Each method begins a call, and
+:mod:`paxos.node.calls.local_group` and :mod:`paxos.remote.client.remote` implement these protocols. Each method begins a call, and
 never waits, unless the calling thread would wait for ``done`` anyway. ``done`` later gets the result or the error. A method
 may also raise an error directly, if the failure is already certain. Each method matches the public method of that name. Timeouts
 are in seconds.
@@ -12,15 +12,15 @@ import io
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 
-from paxos.group.events.feeds import Feed
+from paxos.group.events.feed import Feed
 from paxos.group.members.member_table import Members
-from paxos.group.tasks.callbacks import NextChange
 from paxos.group.tasks.completion import Completion
+from paxos.group.tasks.subscriptions import NextChange
 from paxos.machine.calls import Command
 from paxos.status import Leader
 
 if TYPE_CHECKING:  # a client must not import the node's modules
-    from paxos.node.calls.local import LocalGroup, LocalNode
+    from paxos.node.calls.local_group import LocalGroup, LocalNode
 
 
 class GroupCalls(Protocol):

@@ -13,8 +13,8 @@ from paxos.errors import IF_NO_MEMBER
 from paxos.group.system.shared_folders import shared_folders
 from paxos.kernel import show_in_top
 from paxos.native.network._engine import Engine
-from paxos.node.calls.local import ELSEWHERE, LocalNode
-from paxos.node.runtime import RUNTIMES, NodeRuntime
+from paxos.node.calls.local_group import ELSEWHERE, LocalNode
+from paxos.node.node_runtime import RUNTIMES, NodeRuntime
 from paxos.node.stopping import STOPS, Stop
 
 if TYPE_CHECKING:

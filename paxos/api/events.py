@@ -13,7 +13,7 @@ from paxos.api.backend import GroupCalls
 from paxos.api.waiting import GRACE_SECONDS, STUCK, Waiter, blocking
 from paxos.errors import ConfigError, NodeClosed, NotAvailable, VersionRefused
 from paxos.group.events.cursors import cursor_text
-from paxos.group.events.feeds import Entry, Feed
+from paxos.group.events.feed import Entry, Feed
 from paxos.group.tasks.completion import NOBODY, nanoseconds
 from paxos.group.tasks.runner import Future, run_call
 from paxos.logger import logger

@@ -13,7 +13,7 @@ from paxos.api.waiting import ThreadWaiter, Waiter, blocking, blocking_iterator,
 from paxos.errors import NotAvailable
 from paxos.group.members.member_table import Members
 from paxos.group.tasks._pending import Pending, pending
-from paxos.group.tasks.callbacks import checked_callback
+from paxos.group.tasks.subscriptions import checked_callback
 from paxos.machine._calls import Query
 from paxos.machine.calls import Command, Outcome
 from paxos.machine.statemachine import Consistency, StateMachine

@@ -21,11 +21,11 @@ from paxos.kernel import show_in_top
 from paxos.logger import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.network._engine import Engine
-from paxos.node.calls.local import Applying, LocalNode
+from paxos.node.calls.local_group import Applying, LocalNode
 from paxos.node.closing import SETTLE_SECONDS, SETTLE_STEP_SECONDS
 from paxos.node.cluster.kinds import Kinds
+from paxos.node.node_runtime import NodeRuntime
 from paxos.node.open_node import may_open, open_node
-from paxos.node.runtime import NodeRuntime
 from paxos.node.stopping import POLL_SECONDS
 
 #: At process exit, wait at most this many seconds for a running state machine method to return.

@@ -22,8 +22,8 @@ from typing import Any, BinaryIO, Concatenate, Final, ParamSpec, Protocol, TypeV
 
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.tasks._pending import FutureMaker
-from paxos.group.tasks.callbacks import ENDED, NextChange
 from paxos.group.tasks.completion import complete, nanoseconds
+from paxos.group.tasks.subscriptions import ENDED, NextChange
 from paxos.machine._calls import is_in_call
 from paxos.status import BackupInfo
 

@@ -1,4 +1,4 @@
-"""One Paxos group on one node: it takes calls, applies the chosen values in order, and answers. Read `group.py` first.
+"""One Paxos group on one node: it takes calls, applies the chosen values in order, and answers. Read `group_runtime.py` first.
 
 The engine chooses the values; see `_core.pyx`. `GroupRuntime` hands the events of the engine to these parts:
 

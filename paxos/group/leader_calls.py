@@ -7,9 +7,9 @@ from collections.abc import Iterable
 from functools import partial
 
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError
-from paxos.group.group import GroupRuntime
-from paxos.group.members.current_members import electorate
-from paxos.group.members.known_leader import LEASE_MAX_SECONDS, Leader, Leadership, ask
+from paxos.group.group_runtime import GroupRuntime
+from paxos.group.members.known_members import electorate
+from paxos.group.members.leadership import LEASE_MAX_SECONDS, Leader, Leadership, ask
 from paxos.group.system.records import EMPTY
 from paxos.group.tasks.completion import NOBODY, Completion
 

@@ -309,7 +309,7 @@ class StateMachine:
         """Receives the node's timer, and a function for proposing values from this node. Use both on the applying thread."""
 
     def _paxos_limits(self) -> Sequence[tuple[str, int, int]]:
-        """Returns the limits that only this state machine knows; see :mod:`paxos.node.status.limits`."""
+        """Returns the limits that only this state machine knows; see :mod:`paxos.node.status.limit_watcher`."""
         return ()
 
     def _paxos_stop(self, proposing: bool, late: bool) -> bool:

@@ -1,4 +1,4 @@
-"""A node: it runs groups that share one log, one set of connections and one applying thread. Read `runtime.py` first.
+"""A node: it runs groups that share one log, one set of connections and one applying thread. Read `node_runtime.py` first.
 
 `open_node.py` opens a real node. `assemble.py` builds the parts of real and simulated nodes; `platform.py` has their differences.
 Each part exists once in a node. The parts that exist once in each group are in `paxos.group`.

@@ -13,32 +13,32 @@ from paxos.config import Options, parse_address
 from paxos.group.applying.applier import Applier
 from paxos.group.applying.deaths import Deaths
 from paxos.group.applying.fetcher import Fetcher
+from paxos.group.applying.group_recovery import GroupRecovery
 from paxos.group.applying.own_thread import StoringApplier, ThreadApplier
-from paxos.group.applying.recovery import GroupRecovery
 from paxos.group.applying.repair import ReadGuard, Repair, state_scrubs
 from paxos.group.calls.large_values import LargeValueBudget
 from paxos.group.calls.proposals import Proposals
 from paxos.group.calls.reads import Reads
-from paxos.group.calls.slow import SlowCalls
-from paxos.group.checkpoints.checkpoint import CheckpointStore
-from paxos.group.checkpoints.policy import StoredSizes
+from paxos.group.calls.slow_calls import SlowCalls
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
+from paxos.group.checkpoints.schedule import StoredSizes
 from paxos.group.checkpoints.scrub import Scrub
-from paxos.group.checks.checksum_vote import Checks
+from paxos.group.checks.checksum_vote import ChecksumVote
 from paxos.group.checks.divergence import Divergence
-from paxos.group.checks.skip_vote import Skipping
+from paxos.group.checks.skip_vote import SkipVote
 from paxos.group.events.publisher import Publisher
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
+from paxos.group.life_cycle.group_state import GroupState
 from paxos.group.life_cycle.last_resort import LastResort
-from paxos.group.life_cycle.state import GroupState
-from paxos.group.members.current_members import KnownMembers
-from paxos.group.members.known_leader import Leadership
+from paxos.group.members.known_members import KnownMembers
+from paxos.group.members.leadership import Leadership
 from paxos.group.members.relief import Relief
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.extension import extension_of
 from paxos.group.system.folders import Folders
 from paxos.group.system.group_table import GroupRow, GroupTable, Site
 from paxos.group.system.machines import Machines
-from paxos.group.system.marks import MarkedMachines
+from paxos.group.system.marked_machines import MarkedMachines
 from paxos.group.system.results import Results
 from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.background import Guard, Shared
@@ -51,18 +51,18 @@ from paxos.node.checkpoints.log_budget import LogBudget
 from paxos.node.checks.comparisons import Comparisons
 from paxos.node.checks.shutdown_checksums import ShutdownChecksums
 from paxos.node.closing import Closing
-from paxos.node.cluster.balancing import Balancer
-from paxos.node.cluster.cluster import ClusterRuntime
+from paxos.node.cluster.balancer import Balancer
+from paxos.node.cluster.cluster_runtime import ClusterRuntime
 from paxos.node.cluster.dropped_files import DroppedFiles
 from paxos.node.cluster.groups import Groups, TableChanges
 from paxos.node.cluster.kinds import Kinds
-from paxos.node.cluster.leader_scores import Scores
+from paxos.node.cluster.leader_scores import LeaderScores
 from paxos.node.cluster.learners import Learners
 from paxos.node.cluster.moved_groups import MovedGroups
 from paxos.node.cluster.versions import Versions
 from paxos.node.hangs import Hangs
+from paxos.node.node_runtime import NodeRuntime
 from paxos.node.platform import Platform
-from paxos.node.runtime import NodeRuntime
 from paxos.node.status.survey import Survey
 from paxos.node.upkeep import Upkeep
 
@@ -148,7 +148,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         upkeep,
         comparisons,
         scheduler,
-        Balancer(first, table, running, tasks, Scores(first, options.priority)),
+        Balancer(first, table, running, tasks, LeaderScores(first, options.priority)),
         scrub,
         log_budget,
         hangs,
@@ -161,12 +161,12 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
 def _archiver(platform: Platform, groups: Groups, tasks: Tasks, backlog: Backlog, survey: Survey) -> Archiver:
     from paxos.node.archive.archiver import Archiver
     from paxos.node.archive.checkpoint_uploads import CheckpointUploads
-    from paxos.node.archive.store_requests import Requests
+    from paxos.node.archive.store_requests import StoreRequests
     from paxos.node.archive.uploaders import Uploaders
 
     assert platform.archive is not None
     uploaders = Uploaders(groups.first, backlog, platform.wall_clock, platform.archive[0].window)
-    requests = Requests(*platform.archive, groups.first, tasks, uploaders, platform.salt)
+    requests = StoreRequests(*platform.archive, groups.first, tasks, uploaders, platform.salt)
     checkpoints = CheckpointUploads(backlog, uploaders, requests, tasks, survey.disk_free)
     return Archiver(groups, tasks, backlog, uploaders, requests, checkpoints)
 
@@ -285,13 +285,13 @@ class _GroupBuilder:
         diverged = applier.failures.diverge
         # Each node has the first group, so only that group compares checksums on a timer. An idle named group has no timer.
         divergence = Divergence(engine, peers, tasks, alarms, diverged, heal=options.self_repair, timed=not id_)
-        skip_vote = Skipping(engine, peers, tasks, alarms, applier, proposals, checkpoints, diverged)
+        skip_vote = SkipVote(engine, peers, tasks, alarms, applier, proposals, checkpoints, diverged)
         leadership = Leadership(alarms)
         last_resort = LastResort(engine, peers, state, leadership, upkeep, options.election_timeout)
         publisher = Publisher(engine, applier, reads, leadership, proposals.choice, tasks.background)
         group = GroupRuntime(
             id_, kind, engine, state, guard, tasks, upkeep, peers, proposals, applier, reads, leadership, members,
-            checkpoints, divergence, Checks(engine, peers, applier, proposals), skip_vote, last_resort, fetcher, recovery,
+            checkpoints, divergence, ChecksumVote(engine, peers, applier, proposals), skip_vote, last_resort, fetcher, recovery,
             publisher, self._relief,
         )  # fmt: skip
         if (extension := extension_of(own)) is not None:

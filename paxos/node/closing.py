@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.leader_calls import has_majority
 from paxos.machine.statemachine import stop_hook
 from paxos.node.cluster.timestamps import Timestamps

@@ -14,7 +14,7 @@ from functools import partial
 from types import FrameType
 from typing import Final
 
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.background import Background
 from paxos.native.engine._node_engine import NodeEngine
 from paxos.native.engine._running import CallSlots

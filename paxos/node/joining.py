@@ -1,6 +1,6 @@
 """The option ``join``: before its engine opens, a node asks any member to add it and to send the others' addresses.
 
-The member adds the node as ``add`` would, see :func:`paxos.group.members.change_requests.admit_nodes`.
+The member adds the node as ``add`` would, see :func:`paxos.group.members.membership_changes.admit_nodes`.
 The node then starts like any added node (rule 63).
 """
 

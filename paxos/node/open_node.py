@@ -28,11 +28,11 @@ from paxos.config import (
 from paxos.errors import ConfigError
 from paxos.group.applying.deaths import mapped_slots
 from paxos.group.applying.own_thread import WorkerThreads
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.maker import AppliedMachines, Maker
 from paxos.group.checkpoints.mirror import refuse_in_child
-from paxos.group.checkpoints.policy import CheckpointPolicy
 from paxos.group.checkpoints.same_code import loaded_code
+from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.system.shared_folders import prepare_shared, shared_folders
 from paxos.group.tasks.background import Background, Threads
 from paxos.group.tasks.children import open_standard_streams
@@ -45,8 +45,8 @@ from paxos.node.certificate_expiry_and_renewal import NodeCertificates
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.joining import Sockets, has_joined, joined_addresses, refuse_half_moved
 from paxos.node.mounts import check_mount, has_log, misplaced, warn_of_volume
+from paxos.node.node_runtime import NodeRuntime
 from paxos.node.platform import Platform
-from paxos.node.runtime import NodeRuntime
 
 if TYPE_CHECKING:
     from paxos.node.archive.archive_format import Archive

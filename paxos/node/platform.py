@@ -8,10 +8,10 @@ from mmap import mmap
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_manager import CheckpointManager
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.maker import AppliedMachines, Maker
-from paxos.group.checkpoints.manager import CheckpointManager
-from paxos.group.checkpoints.policy import CheckpointPolicy
+from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.checkpoints.scrub import PASS_PAUSE_SECONDS
 from paxos.group.system.extension import Extension
 from paxos.group.system.shared_folders import SharedFolder
@@ -19,7 +19,7 @@ from paxos.group.tasks.background import Background, NodeBackground, Workers
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.engine._node_engine import GroupEngine, NodeEngine
 from paxos.native.engine._running import SIZE
-from paxos.node.cluster.restore_group import STRIDE_INSTANCES
+from paxos.node.cluster.group_restorer import STRIDE_INSTANCES
 
 if TYPE_CHECKING:
     from paxos.node.archive.archive_format import Archive
@@ -85,6 +85,6 @@ class Platform:
     restore_stride: int = STRIDE_INSTANCES
     """Smaller in simulations, whose judge needs memory for each instance below an initial checkpoint."""
     whole_after: int | None = None
-    """Overrides the bytes between two marks that include the system state; see :mod:`paxos.group.system.marks`."""
+    """Overrides the bytes between two marks that include the system state; see :mod:`paxos.group.system.marked_machines`."""
     parts: tuple[int, int] | None = None
     """Overrides the size limits for large values; see :class:`paxos.group.calls.large_values.LargeValueBudget`."""

@@ -6,7 +6,7 @@ import time
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from paxos.node.runtime import RUNTIMES, NodeRuntime
+from paxos.node.node_runtime import RUNTIMES, NodeRuntime
 
 #: The timeout in seconds for draining the calls in flight after ``stop_delay``.
 GRACE_SECONDS: Final = 2.0

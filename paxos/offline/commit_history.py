@@ -20,7 +20,7 @@ from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.typed.commits.commit_applier import commits_of
 from paxos.typed.outcomes import for_people
 from paxos.typed.tables._keys import decode_key
-from paxos.typed.tables.applied import LoggedChange, read_changes
+from paxos.typed.tables.applied_state import LoggedChange, read_changes
 from paxos.typed.tables.enum_keys import KeyEnum, with_enums
 from paxos.typed.tables.row_codec import BareCodec
 from paxos.typed.tables.stored import NO_STATE, StoredState

@@ -23,7 +23,7 @@ from paxos.alarm import text_of_peer
 from paxos.api.node import Node
 from paxos.config import KEY, Options, Tuning, address_text, doubts, parse_address, parse_cluster, unprotected
 from paxos.errors import WHY_LITTLE_ROOM, ConfigError, PaxosError, StorageError
-from paxos.group.checkpoints.policy import CheckpointPolicy
+from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.system.folders import SET_ASIDE
 from paxos.group.system.shared_folders import shared_folders
 from paxos.group.tasks.retry import Retry

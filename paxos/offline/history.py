@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from paxos.group.system.answers import Runs
-from paxos.group.system.callers import NODES, WINDOW_BATCHES
-from paxos.group.system.parts import PartTable
+from paxos.group.system.caller_table import NODES, WINDOW_BATCHES
+from paxos.group.system.part_table import PartTable
 from paxos.group.system.records import (
     BATCHES,
     CALLS_ID,

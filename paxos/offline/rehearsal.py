@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 
 from paxos.errors import DamagedState, PaxosError, StateMachineFailed, StorageError, UnknownVersion
-from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import has_checkpoints
 from paxos.group.system.answers import Runs
 from paxos.group.system.kind_classes import KindClasses, other_machines

@@ -22,7 +22,7 @@ from paxos.errors import (
     error_repr,
     group_title,
 )
-from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.chosen import ChosenLog, usable_checkpoints
 from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines, table_in
 from paxos.group.system.agreed import FIRST
@@ -47,7 +47,7 @@ from paxos.node.backups.excerpt import earliest_state
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
 from paxos.typed.releases.fitting import recorded_with
 from paxos.typed.replicated import applied_state
-from paxos.typed.tables.applied import AppliedState
+from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.stored import StoredState
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import DamagedCheckpoint, DamagedLog
-from paxos.group.checkpoints.checkpoint import SUSPECT, CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import SUSPECT, CheckpointStore
 from paxos.group.checkpoints.files import DATA, MANIFEST, PieceFile, file_name, found, parse_name
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.unapplied import FILE, reach, unapplied_in

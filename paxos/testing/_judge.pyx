@@ -690,7 +690,7 @@ cdef void lost(Judge *j, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexc
 
 cdef void judge_installed(Judge *j, uint32_t index, uint64_t instance, uint32_t chain) noexcept nogil:
     if j.group and instance > j.chosen_count and chain == 0x5EED5EED:
-        # The first node installs an initial checkpoint (rule 73). The numbers match node/cluster/restore_group.py.
+        # The first node installs an initial checkpoint (rule 73). The numbers match node/cluster/group_restorer.py.
         j.chosen = <Chosen *>array_reach(j.chosen, &j.chosen_count, instance - 1, sizeof(Chosen))
         j.chosen[instance - 1].chain = chain
         j.chosen[instance - 1].reign.version = instance

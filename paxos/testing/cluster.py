@@ -20,14 +20,14 @@ from typing import Any, Final, TypeAlias, cast
 from paxos.alarm import Alarm, Alarms
 from paxos.config import MAX_MEMBERS, ArchiveUrl, Options, Tuning
 from paxos.errors import DamagedLog, PaxosError, StorageError, error_parts
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_manager import CheckpointManager
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.files import freed_at
 from paxos.group.checkpoints.maker import AppliedMachines
-from paxos.group.checkpoints.manager import CheckpointManager
 from paxos.group.checkpoints.manifest import Manifest
-from paxos.group.checkpoints.policy import CheckpointPolicy
-from paxos.group.group import GroupRuntime
-from paxos.group.members.known_leader import Leader
+from paxos.group.checkpoints.schedule import CheckpointPolicy
+from paxos.group.group_runtime import GroupRuntime
+from paxos.group.members.leadership import Leader
 from paxos.group.members.member_table import MembershipTable
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.records import Commit
@@ -50,8 +50,8 @@ from paxos.node.archive.archive_format import Archive
 from paxos.node.assemble import assemble
 from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.kinds import Kinds
+from paxos.node.node_runtime import NodeRuntime
 from paxos.node.platform import Platform
-from paxos.node.runtime import NodeRuntime
 from paxos.testing._sim import SimEngine, Violation, World
 from paxos.testing.simarchive import REQUEST_SECONDS, SimStore
 from paxos.testing.simbackground import SimBackground, SimMaker, SimWorkers

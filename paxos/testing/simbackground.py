@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from paxos.config import Options
 from paxos.errors import CheckpointFailed
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.maker import AppliedMachines, Made, Maker
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.snapshot import Cut, Writing

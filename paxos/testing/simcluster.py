@@ -35,7 +35,7 @@ from paxos.errors import (
     UnknownGroup,
     error_repr,
 )
-from paxos.group.checkpoints.policy import CheckpointPolicy
+from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.machine.calls import Command
 from paxos.machine.inspection import known_versions
 from paxos.machine.statemachine import NoMachine, StateMachine, StateMachineFactory, make_machines

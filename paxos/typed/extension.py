@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.statemachine import StateMachine, unwrapped
 from paxos.typed._call_limit import CallClock
 from paxos.typed.commits.commit_applier import CommitApplier
+from paxos.typed.commits.commit_sender import CommitSender
 from paxos.typed.commits.committer import Committer
-from paxos.typed.commits.sender import CommitSender
 from paxos.typed.releases.schema import class_of as class_of
 from paxos.typed.replicated import limit_calls
 

@@ -34,7 +34,7 @@ from paxos.typed.hooks import check_hooks
 from paxos.typed.methods import Declaration
 from paxos.typed.state import StateSpec, state_of
 from paxos.typed.tables._transaction import TRANSACTIONS, TableTransaction
-from paxos.typed.tables.applied import AppliedState
+from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.binding import bind
 from paxos.typed.tables.declared import check_state
 from paxos.typed.tables.loading import load_alone

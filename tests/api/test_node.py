@@ -75,7 +75,7 @@ def test_propose_many_keeps_the_order_of_values(tmp_path: Path) -> None:
 def test_a_value_costs_one_round_and_one_log_write_per_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Measures it: one round trip, and one log write and one sync per node, for each value."""
     # After some seconds, the leader would propose the checksums of its results.
-    monkeypatch.setattr("paxos.group.checks.checksum_vote.Checks.step", lambda *_: None)
+    monkeypatch.setattr("paxos.group.checks.checksum_vote.ChecksumVote.step", lambda *_: None)
 
     async def main() -> None:
         async with cluster(tmp_path) as nodes:

@@ -213,7 +213,7 @@ def judge(notes: Notes, entries: Sequence[int]) -> None:
 
 def few_places(few: bool) -> AbstractContextManager[object]:
     """Gives all groups tiny tables of callers, so that one attempt of a batch is refused and another one is applied."""
-    return patch.multiple("paxos.group.system.callers", MOST_CALLERS=5, MOST_BATCHES=6) if few else nullcontext()
+    return patch.multiple("paxos.group.system.caller_table", MOST_CALLERS=5, MOST_BATCHES=6) if few else nullcontext()
 
 
 class ClientsCluster(CallersCluster):

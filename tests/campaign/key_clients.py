@@ -15,7 +15,7 @@ from typing import Any
 from campaign.callback import Callback
 from campaign.workload import Client, Workload
 from paxos.errors import Fenced, KeyReused, PaxosError, ResultNotKept
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.calls import Outcome, required_key

@@ -21,7 +21,7 @@ from campaign.sites import round_trips
 from campaign.workload import LARGEST_BURST, Probe, Workload
 from paxos.config import Tuning
 from paxos.errors import PaxosError, Refused
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.group_table import GroupRow
 from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica, Violation
 from paxos.testing.faults import Faults

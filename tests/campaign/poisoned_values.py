@@ -18,7 +18,7 @@ from paxos.alarm import Alarm
 from paxos.api.group import Group
 from paxos.errors import ConfigError, PaxosError, UnknownGroup
 from paxos.testing.simcluster import SimCluster
-from paxos.typed.tables.applied import AppliedState
+from paxos.typed.tables.applied_state import AppliedState
 
 __all__ = ["POISON", "Poisoned", "SkippingOperator", "poisoning_commits"]
 

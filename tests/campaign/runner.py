@@ -59,9 +59,9 @@ from paxos import Tuning
 from paxos.alarm import Alarm
 from paxos.config import Options
 from paxos.errors import OutcomeUnknown, PaxosError, Refused
-from paxos.group.checkpoints.manager import MAKE_AGAIN_SECONDS
-from paxos.group.checkpoints.policy import CheckpointPolicy
+from paxos.group.checkpoints.checkpoint_manager import MAKE_AGAIN_SECONDS
 from paxos.group.checkpoints.progress import HANG_SECONDS
+from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.leader_calls import hand_over
 from paxos.native.log._recovery import recover
 from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica, Violation, quiet

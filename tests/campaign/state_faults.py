@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from paxos.group.system.folders import SET_ASIDE
-from paxos.group.system.marks import MOST_REPAIRS, NEVER_COMPARED
+from paxos.group.system.marked_machines import MOST_REPAIRS, NEVER_COMPARED
 from paxos.testing.cluster import SimReplica, Violation
 from paxos.testing.faults import GROUPS
 from paxos.testing.simcluster import SimCluster

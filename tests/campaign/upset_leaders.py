@@ -16,7 +16,7 @@ from paxos.group.tasks.completion import NOBODY
 from paxos.testing.cluster import SECOND
 from paxos.testing.faults import Fault
 from paxos.testing.simcluster import SimCluster
-from paxos.typed.commits.sender import CommitSender
+from paxos.typed.commits.commit_sender import CommitSender
 
 __all__ = ["upset_leaders"]
 

@@ -16,7 +16,7 @@ import paxos.sql
 from faults import judge, sql_callers
 from faults.history import ACKNOWLEDGED, FINAL, HOLD, SLOW, History, present_part
 from faults.machines import CALLERS, DEADLINE, GROUPS, PLACED, ROLES, TYPED, ZONES, Machine, Machines, group_of, kill
-from paxos.group.system.marks import MOST_REPAIRS
+from paxos.group.system.marked_machines import MOST_REPAIRS
 from paxos.sql import session
 
 

@@ -7,7 +7,7 @@ from functools import cache
 import paxos
 from fuzz.app import CUT
 from paxos.group.system.records import COMMITS_ID
-from paxos.typed.tables.applied import AppliedState
+from paxos.typed.tables.applied_state import AppliedState
 from proof.commit_nodes import machines_of, restore, saved
 from proof.explore_commits import STORIES, World, log_of, variants
 

@@ -36,7 +36,7 @@ SCHEMA = (
     "typed/tables/view",
     "typed/tables/changes",
     "typed/tables/loading",
-    "typed/tables/row_check",
+    "typed/tables/narrowing",
     "typed/tables/state_check",
     "typed/tables/attributes",
     "typed/codec/type_texts",
@@ -107,12 +107,12 @@ TARGETS = {
         ("typed/codec/_values.pyx:tagged", "self.need(8)", "pass"), large=app_seeds.large_values,
     ),
     "changes": Target(
-        "typed", (*ROWS, "typed/tables/_journal", "typed/tables/applied", *CHORES), app_seeds.changes, 8192,
+        "typed", (*ROWS, "typed/tables/_journal", "typed/tables/applied_state", *CHORES), app_seeds.changes, 8192,
         ("typed/tables/_journal.pyx:_read_sized", " or size > end - at[0]", ""),
     ),
     "commits": Target(
         "commits", (*SYSTEM, "group/system/[ckp]*", "group/system/records"), commits.seeds, 8192,
-        ("group/system/keys.py:_repeat", "is None:", "is False:"),
+        ("group/system/key_table.py:_repeat", "is None:", "is False:"),
     ),
     "tables": Target(
         "typed", (*VALUES, *ROWS, *SCHEMA), app_seeds.tables, 8192,

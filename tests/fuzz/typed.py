@@ -17,7 +17,7 @@ from paxos.machine.context import Context
 from paxos.typed.codec.errors import MissingResource
 from paxos.typed.state import next_piece, write_pieces
 from paxos.typed.tables._rows import Rows
-from paxos.typed.tables.applied import AppliedState, read_changes
+from paxos.typed.tables.applied_state import AppliedState, read_changes
 from paxos.typed.tables.stored import NO_STATE, held_by, read_state, stores_in
 from paxos.typed.tentative import Tentative
 

@@ -23,7 +23,7 @@ from handles import submit
 from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms, kind_of
 from paxos.errors import ValueTooLarge
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.leader_calls import hand_over, set_lease
 from paxos.group.system.records import KeyLimit, Skip
 from paxos.group.system.skip_list import ValueId

@@ -9,7 +9,7 @@ import pytest
 
 from nodes import Journal
 from paxos.group.applying.applier import TURN_NS
-from paxos.node.runtime import LONGEST_TURN_NS, VALUES_OF_MANY
+from paxos.node.node_runtime import LONGEST_TURN_NS, VALUES_OF_MANY
 from paxos.testing import SimCluster
 from scripted_engine import Script, chosen, group
 

@@ -12,7 +12,7 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, SMALL, book
-from paxos.group.system.parts import PartTable
+from paxos.group.system.part_table import PartTable
 from paxos.offline import chosen_values
 from process_cluster import wait_until
 

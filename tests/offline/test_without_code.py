@@ -22,7 +22,7 @@ from paxos.cli import main
 from paxos.group.system.records import ValuePart
 from paxos.offline import Recovery, chosen_values, make_cluster
 from paxos.offline.stopped_node import StoppedNode
-from paxos.typed.tables.applied import AppliedState
+from paxos.typed.tables.applied_state import AppliedState
 from process_cluster import wait_until
 
 Tool = Callable[..., str]

@@ -129,14 +129,14 @@ def test_every_folder_of_the_package_is_a_layer() -> None:
     [
         ("native/log/_log_writer.pyx", "from paxos.native.engine._state cimport Host"),
         ("native/protocol/_codec.pyx", "    import paxos.native.log._python_files"),
-        ("group/group.py", "def f():\n    from paxos.node import groups"),
-        ("group/group.py", "from ..api.node import Node"),
+        ("group/group_runtime.py", "def f():\n    from paxos.node import groups"),
+        ("group/group_runtime.py", "from ..api.node import Node"),
         ("remote/server/backups.py", "from paxos.remote.client.link import ClientLink"),
         ("testing/cluster.py", "from paxos import cli"),
         ("machine/choice.py", "from paxos.typed.codec.classes import type_name"),
         ("native/engine/_running.pyx", "from paxos.typed._call_limit cimport CallLimit"),
         ("group/system/extension.py", "if TYPE_CHECKING:\n    from paxos.typed.tentative import Tentative"),
-        ("node/calls/local.py", "def f():\n    from paxos import Replicated"),
+        ("node/calls/local_group.py", "def f():\n    from paxos import Replicated"),
     ],
 )
 def test_an_import_from_below_is_found(file: str, text: str) -> None:
@@ -274,7 +274,7 @@ def test_folders_on_top_use_only_public_names_and_their_interface(folder: str) -
         ("kv/server.py", "from paxos.sql import Database"),
         ("kv/machine.py", "    def _paxos_scrub(self, piece): ..."),
         ("sql/file.py", "def f():\n    from paxos.remote.server.port import PortClients"),
-        ("sql/file.py", "import paxos\npaxos.node.runtime.RUNTIMES.clear()"),
+        ("sql/file.py", "import paxos\npaxos.node.node_runtime.RUNTIMES.clear()"),
         ("sql/_vfs.pyx", "from paxos.native.protocol._codec cimport crc32c, decode"),
         ("sql/_tree.pxd", "cimport paxos.native.engine._state as state"),
         ("recipes/lock.py", "from ..machine import replicated"),

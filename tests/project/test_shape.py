@@ -34,7 +34,7 @@ NO_PARTS = {
     "paxos.logger": {"record"},  # of the standard library
     "paxos.typed.methods": {"make"},  # a function
     "paxos.testing.simulation": {"done"},  # a function
-    "paxos.group.calls.slow": {"self.meter"},  # its native part
+    "paxos.group.calls.slow_calls": {"self.meter"},  # its native part
     "paxos.group.system.results": {"self.tally"},  # its native part
     "paxos.remote.server.events": {"news"},  # the message that it is writing
     "paxos.group.system.agreed": {"self._context"},  # plain data that the state machines read as `self.paxos`
@@ -249,3 +249,18 @@ def test_one_function_builds_nodes_and_one_builds_groups() -> None:
         if isinstance(node, ast.Call) and getattr(node.func, "id", "") in ("NodeRuntime", "GroupRuntime", "Groups")
     }
     assert {name for _, name in builders} == {"paxos.node.assemble"}
+
+
+def test_a_file_has_the_name_of_its_main_class() -> None:
+    """A main class is public, and has more than half of the lines. The file of a format has its writer and its reader."""
+    wrong = []
+    for folder in "group", "node", "typed":
+        for path in sorted((TOP / "paxos" / folder).rglob("*.py")):
+            text = path.read_text()
+            for each in parsed(text).body:
+                if not isinstance(each, ast.ClassDef) or each.name.startswith("_") or path.stem.endswith("_format"):
+                    continue
+                is_main = 2 * ((each.end_lineno or 0) - each.lineno) > text.count("\n")
+                if is_main and each.name.lower() != path.stem.replace("_", ""):
+                    wrong.append(f"{path.relative_to(TOP)}: {each.name}")
+    assert not wrong

@@ -11,9 +11,9 @@ from typing import Any
 import paxos
 from paxos.group.system import records as r
 from paxos.group.system.answers import Answer, AnswerCode
-from paxos.group.system.keys import LIFETIME_NS
+from paxos.group.system.key_table import LIFETIME_NS
 from paxos.native.engine.engine_events import NOT_AVAILABLE_CODE, RequestEnd
-from paxos.typed.tables.applied import read_changes
+from paxos.typed.tables.applied_state import read_changes
 from proof.commit_nodes import Desk, Overdrawn, act, shown
 from proof.explore_votes import require
 

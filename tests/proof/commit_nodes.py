@@ -21,8 +21,8 @@ from paxos.group.system.records import Commit, ValuePart
 from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.completion import fail
 from paxos.native.engine.engine_events import GivenRequest
+from paxos.typed.commits.commit_sender import CommitSender
 from paxos.typed.commits.committer import Committer
-from paxos.typed.commits.sender import CommitSender
 
 SECOND = 10**9
 #: The length of a lease, and the delay of a timer.

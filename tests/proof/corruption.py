@@ -31,7 +31,7 @@ from typing import Final
 
 from campaign.workload import Registers
 from paxos.errors import DamagedLog, StorageError
-from paxos.group.checkpoints.policy import CheckpointPolicy
+from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.native.engine.known_members import COPY
 from paxos.native.log._recovery import recover
 from paxos.offline import verify

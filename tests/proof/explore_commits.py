@@ -16,7 +16,7 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 import paxos
-from paxos.group.system import callers
+from paxos.group.system import caller_table as callers
 from paxos.group.system import records as r
 from paxos.group.system.answers import DONE, Runs
 from paxos.group.tasks.completion import complete
@@ -24,7 +24,7 @@ from paxos.native.engine.engine_events import GivenRequest, RequestEnd
 from paxos.testing import Violation
 from paxos.typed import tentative
 from paxos.typed.tables import chores
-from paxos.typed.tables.applied import AppliedState
+from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.stored import stores_in
 from proof.commit_judge import Call, Truth, is_refusal

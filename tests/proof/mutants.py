@@ -594,7 +594,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "read-hides-a-request",
         "liveness: a request waits for the next event if it arrives together with a read index",
-        "group/group.py:is_up_to",
+        "group/group_runtime.py:is_up_to",
         " and not has_requests",
         "",
         hunt="test typed/commits/test_wake_ups.py",
@@ -680,7 +680,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "deleted-before-the-checkpoint-is-durable",
         "26: the log is deleted while the checkpoint is still being made",
-        "group/checkpoints/manager.py:_begin",
+        "group/checkpoints/checkpoint_manager.py:_begin",
         "        try:\n",
         "        self._engine.trim_log_below(applied + 1)\n        try:\n",
     ),
@@ -694,7 +694,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "checkpoint-not-asked-for",
         "repair: a node that needs deleted instances does not fetch a checkpoint",
-        "group/group.py:_handle_event",
+        "group/group_runtime.py:_handle_event",
         "self.guard(self.fetcher.catch_up)",
         "pass",
         hunt="test group/system/test_marks.py::test_a_fetched_checkpoint_replaces_an_older_state",
@@ -702,7 +702,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "restores-what-is-ahead",
         "16: a checkpoint replaces a state machine that has applied more instances than the checkpoint",
-        "group/applying/recovery.py:older",
+        "group/applying/group_recovery.py:older",
         " if instance < manifest.instance - 1]",
         "]",
         hunt="test group/applying/test_rescue.py::test_a_fetched_checkpoint_leaves_a_newer_stored_state_alone",
@@ -710,7 +710,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "checkpoint-of-states-apart",
         "16: a checkpoint is made while the state machines of a group have applied different instances",
-        "group/checkpoints/manager.py:refusal",
+        "group/checkpoints/checkpoint_manager.py:refusal",
         "            if instance > applied:\n",
         "            if False:\n",
     ),

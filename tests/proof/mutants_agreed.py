@@ -101,7 +101,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "fast-path-hides-a-timer",
         "liveness: the leader does not notice a timer that an instance on the fast path has set",
-        "node/runtime.py:drain",
+        "node/node_runtime.py:drain",
         "timed.guard(self.cluster.versions.notice, timed)",
         "pass",
         hunt="test group/system/test_time.py::test_a_timer_keeps_the_fast_path_and_fires_in_time",
@@ -181,21 +181,21 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "key-applied-again",
         "39: a value is applied again although its key was applied",
-        "group/system/keys.py:take",
+        "group/system/key_table.py:take",
         "            if entry is not None and time <= entry[1]:\n",
         "            if entry is not None and time <= entry[1] and entry[2] in (_SKIPPED, _ABANDONED):\n",
     ),
     Mutant(
         "abandoned-key-applied",
         "39: a late copy is applied although its key is abandoned",
-        "group/system/keys.py:take",
+        "group/system/key_table.py:take",
         "            if entry is not None and time <= entry[1]:\n",
         "            if entry is not None and time <= entry[1] and entry[2] != _ABANDONED:\n",
     ),
     Mutant(
         "expired-call-applied",
         "39: a late copy is applied after its key was forgotten",
-        "group/system/keys.py:take",
+        "group/system/key_table.py:take",
         "time > record.expiry",
         "False",
         hunt="test node/calls/test_keys.py::test_a_late_copy_does_not_look_like_a_new_key",
@@ -203,7 +203,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "key-forgotten-during-a-call",
         "39: a key is forgotten while a second call still repeats it",
-        "group/system/keys.py:take",
+        "group/system/key_table.py:take",
         "self._store.extend(key, record.expiry)",
         "pass",
         hunt="test node/calls/test_keys.py::test_a_late_copy_does_not_look_like_a_new_key",
@@ -211,7 +211,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "keys-not-in-checkpoints",
         "39: a node that starts from a checkpoint has forgotten the keys",
-        "group/system/keys.py:restored",
+        "group/system/key_table.py:restored",
         "return table",
         "return cls()",
         hunt="service",
@@ -219,7 +219,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "key-takes-another-value",
         "39: a call with a used key gets the result of another value",
-        "group/system/keys.py:take",
+        "group/system/key_table.py:take",
         "entry[0] != fingerprint",
         "False",
         hunt="files",
@@ -227,7 +227,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "key-takes-another-command",
         "39: a typed call with a used key gets the result of another command",
-        "group/system/keys.py:take_outcomes",
+        "group/system/key_table.py:take_outcomes",
         "first in (fingerprint, NO_FINGERPRINT)",
         "True",
         hunt="service",
@@ -235,7 +235,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "abandoned-key-not-kept",
         "39: a value is applied after abandon has said that it never will be",
-        "group/system/keys.py:abandon",
+        "group/system/key_table.py:abandon",
         "self._store.add(key, NO_FINGERPRINT, until, _ABANDONED, record.user)",
         "pass",
         hunt="test group/system/test_key_table.py::test_an_abandoned_key_outlasts_calls_under_an_earlier_lifetime",
@@ -243,7 +243,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "abandoned-under-a-shorter-lifetime",
         "39: a call that has begun under a longer lifetime outlasts its abandoned key",
-        "group/system/keys.py:set_lifetime",
+        "group/system/key_table.py:set_lifetime",
         "time + self.lifetime",
         "0",
         hunt="test group/system/test_key_table.py::test_an_abandoned_key_outlasts_calls_under_an_earlier_lifetime",
@@ -251,7 +251,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "call-outlasts-abandoned-key",
         "39: a call expires later than a lifetime after the time that its node has seen",
-        "node/calls/expiry.py:choose_expiry",
+        "node/calls/proposing.py:choose_expiry",
         "seen + lifetime))",
         "now + lifetime))",
         hunt="test node/calls/test_keys.py::test_no_call_expires_later_than_a_lifetime_after_the_present_time",
@@ -299,7 +299,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "refused-batch-takes-new-keys",
         "39: new keys are added although their batch has expired",
-        "group/system/keys.py:take",
+        "group/system/key_table.py:take",
         "at if is_expired else ",
         "",
         hunt="test group/system/test_key_table.py::test_the_table_follows_its_model",
@@ -307,7 +307,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "skip-misses-a-key",
         "33: the key of a skipped value counts as applied",
-        "group/system/keys.py:_keep",
+        "group/system/key_table.py:_keep",
         "if results[at] is AnswerCode.FENCED:",
         "if False:",
         hunt="test node/calls/test_keyed_batches.py::test_a_skip_fences_only_its_key_of_a_batch",
@@ -315,7 +315,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "results-under-other-keys",
         "39: after a repeated key, the results of a batch are kept under other keys",
-        "group/system/keys.py:_keep",
+        "group/system/key_table.py:_keep",
         "for at in offsets])",
         "for at in range(len(offsets))])",
         hunt="test group/system/test_key_table.py::test_the_table_follows_its_model",
@@ -451,7 +451,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "restored-callers-in-another-order",
         "39: a restored node forgets other callers",
-        "group/system/callers.py:restored",
+        "group/system/caller_table.py:restored",
         "(name, until, due, watermark)",
         "(name, until, until, watermark)",
         hunt="test group/system/test_caller_limits.py::test_a_restored_table_forgets_the_same_callers",
@@ -475,7 +475,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "callers-not-in-checkpoints",
         "39: a node that starts from a checkpoint has forgotten the callers",
-        "group/system/callers.py:restored",
+        "group/system/caller_table.py:restored",
         "return table",
         "return cls()",
         hunt="test node/calls/test_callers.py::test_copies_of_a_batch_get_the_first_results",

@@ -138,7 +138,7 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
     _events(
         "stored-cursor-passes-waiting-events",
         "49: the cursor of a subscription is ahead of the events that it has given",
-        "group/events/feeds.py:cursor",
+        "group/events/feed.py:cursor",
         "self.entries[0][0] - 1",
         "self.entries[-1][0]",
     ),

@@ -12,7 +12,7 @@ COPIES: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unread-checkpoint-replaces-the-log",
         "26: the log is deleted below a checkpoint that the start has not read",
-        "group/checkpoints/manager.py:_free_log_without_checkpoint",
+        "group/checkpoints/checkpoint_manager.py:_free_log_without_checkpoint",
         "if not self.retention.proven:",
         "if False:",
         hunt="test group/checkpoints/test_copies.py::test_no_log_is_deleted_below_a_checkpoint_that_the_start_has_not_read",
@@ -20,7 +20,7 @@ COPIES: Final[tuple[Mutant, ...]] = (
     Mutant(
         "pinned-state-is-restored",
         "61: a restore replaces a state that a function still copies",
-        "group/checkpoints/manager.py:release",
+        "group/checkpoints/checkpoint_manager.py:release",
         "if not self._maker.pinned:",
         "if True:",
         hunt="test group/checkpoints/test_copies.py::test_a_fetched_checkpoint_waits_for_the_function",
@@ -28,7 +28,7 @@ COPIES: Final[tuple[Mutant, ...]] = (
     Mutant(
         "pinned-state-is-closed",
         "61: a drop closes the files that a function still copies",
-        "group/group.py:close",
+        "group/group_runtime.py:close",
         "self.checkpoints.release(self.applier.marked.close)",
         "True",
         hunt="test group/checkpoints/test_copies.py::test_a_drop_closes_the_files_only_after_the_function",
@@ -36,7 +36,7 @@ COPIES: Final[tuple[Mutant, ...]] = (
     Mutant(
         "replay-ignores-the-pin",
         "61: a suspended group restores a state that a function still copies",
-        "group/applying/recovery.py:advance",
+        "group/applying/group_recovery.py:advance",
         "if not self._checkpoints.release(self._wake):\n                return\n            self.restore_newest()",
         "self.restore_newest()",
         hunt="test group/checkpoints/test_copies.py::test_a_fetched_checkpoint_waits_for_the_function",
@@ -52,7 +52,7 @@ COPIES: Final[tuple[Mutant, ...]] = (
     Mutant(
         "repair-ignores-the-pin",
         "61: a repair moves a state that a function still copies",
-        "group/applying/recovery.py:advance",
+        "group/applying/group_recovery.py:advance",
         "if not self._checkpoints.release(self._wake):\n                return\n            assert self.repair",
         "assert self.repair",
         hunt="test group/checkpoints/test_copies.py::test_a_repair_waits_for_the_function",

@@ -124,7 +124,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "detached-feed-moves-on",
         "49: the cursor of a slow subscriber passes events that it has not got",
-        "group/events/feeds.py:unfollow",
+        "group/events/feed.py:unfollow",
         "self._source = None",
         "pass",
         hunt="test group/events/test_subscriptions.py::test_a_slow_subscriber_costs_bounded_memory_and_delays_nobody",

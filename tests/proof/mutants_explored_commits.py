@@ -70,7 +70,7 @@ EXPLORED_COMMITS: Final = (
     _explored(
         "commit-overtakes-parts",
         "liveness: a commit in parts does not hold back the next one",
-        "typed/commits/sender.py:send",
+        "typed/commits/commit_sender.py:send",
         "= True, receipts",
         "= False, receipts",
     ),
@@ -100,7 +100,7 @@ EXPLORED_COMMITS: Final = (
     _explored(
         "receipts-after-their-commit",
         "87: the engine may refuse a request whose commit it has proposed",
-        "typed/commits/sender.py:send",
+        "typed/commits/commit_sender.py:send",
         "self._engine.submit_commit(commit, receipts, COMMIT_DEADLINE_NS)",
         "self._engine.submit_commit(commit, [], COMMIT_DEADLINE_NS)",
     ),

@@ -20,7 +20,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unapplied-values-deleted",
         "26: the log is deleted although no checkpoint and no file has the values that a failed group has not applied",
-        "group/checkpoints/manager.py:_free_log_without_checkpoint",
+        "group/checkpoints/checkpoint_manager.py:_free_log_without_checkpoint",
         "self.unapplied.begin(newest, state.applied + 1 if applies else None)",
         "self._engine.trim_log_below(self._engine.chosen())",
         hunt="test node/cluster/test_groups_simulated.py::test_a_group_that_failed_everywhere_does_not_stop_the_others",
@@ -28,7 +28,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "hanging-group-holds-the-log",
         "liveness: a group whose state machine hangs keeps the log of all groups from getting shorter",
-        "group/checkpoints/manager.py:_free_log_without_checkpoint",
+        "group/checkpoints/checkpoint_manager.py:_free_log_without_checkpoint",
         "elif state.hangs or (",
         "elif not state.hangs and (",
         hunt="test group/applying/test_hanging_groups.py::test_a_group_that_hangs_on_all_nodes_holds_no_log",
@@ -101,7 +101,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "sealed-group-serves",
         "41: the nodes of a dropped group serve it until they hear of the drop from the first group",
-        "group/group.py:_find_tombstone",
+        "group/group_runtime.py:_find_tombstone",
         "Tombstone(self.id).encode() in records:",
         "Tombstone(self.id).encode() in records and self.node_id == 3:",
         hunt="test node/cluster/test_names.py::test_nodes_that_do_not_hear_of_a_drop_cannot_use_the_group",
@@ -269,7 +269,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "closed-node-leaves-reads-waiting",
         "liveness: a read that is under way while its node closes never ends",
-        "group/group.py:close",
+        "group/group_runtime.py:close",
         "self.reads.end()",
         "pass",
         hunt="service",
@@ -370,7 +370,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-members-not-asked-for",
         "liveness: a node cannot return to a group whose other members have all been replaced",
-        "node/cluster/cluster.py:tend_members",
+        "node/cluster/cluster_runtime.py:tend_members",
         "        self.steps.find_members()\n",
         "",
         hunt="test node/cluster/test_groups_simulated.py::test_a_node_returns_to_a_group_whose_other_members_are_new",
@@ -378,7 +378,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "failed-group-holds-the-log-back",
         "liveness: a group whose state machine has failed keeps the log of all groups from getting shorter",
-        "group/checkpoints/manager.py:start_if_due",
+        "group/checkpoints/checkpoint_manager.py:start_if_due",
         "            self._free_log_without_checkpoint()\n",
         "            pass\n",
         hunt="test node/cluster/test_groups_simulated.py::test_a_group_that_failed_everywhere_does_not_stop_the_others",
@@ -386,7 +386,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "checkpoint-forgotten-at-a-start",
         "liveness: after a restart, the engine never hears of the checkpoint of an idle group",
-        "group/checkpoints/manager.py:_free_log_without_checkpoint",
+        "group/checkpoints/checkpoint_manager.py:_free_log_without_checkpoint",
         "self.retention.trim_log(covered)",
         "pass",
         hunt="test node/checkpoints/test_log_budget.py::test_a_start_knows_the_checkpoint_of_an_idle_group",
@@ -394,7 +394,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "failing-snapshot-holds-the-log-back",
         "liveness: a group whose snapshot fails keeps the log of all groups from getting shorter",
-        "group/checkpoints/manager.py:_free_log_without_checkpoint",
+        "group/checkpoints/checkpoint_manager.py:_free_log_without_checkpoint",
         "self.obstacle() is not None):",
         "state.stopped):",
         hunt="test node/checkpoints/test_log_budget.py::test_a_failing_snapshot_costs_only_its_group",
@@ -435,7 +435,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "stalled-mirror-holds-the-log",
         "liveness: a mirror that makes no progress keeps the log from being deleted",
-        "group/checkpoints/manager.py:obstacle",
+        "group/checkpoints/checkpoint_manager.py:obstacle",
         "if self.stalls:",
         "if False:",
         hunt="test node/checkpoints/test_log_budget.py::test_a_mirror_that_hangs_costs_only_its_group[1]",
@@ -483,7 +483,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "force-ignores-groups",
         "44: a forced removal does not wait for the groups",
-        "group/members/change_requests.py:_check_requests",
+        "group/members/membership_changes.py:_check_requests",
         "change.removes and self._groups.hold",
         "change.kind is ChangeKind.REMOVE and self._groups.hold",
         hunt="test node/cluster/test_group_voters.py::test_a_forced_removal_moves_the_groups_first",
@@ -622,7 +622,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "one-group-holds-up-all",
         "liveness: a group without a majority keeps a node from leaving the first group, and others from leaving",
-        "node/cluster/group_member_steps.py:overdue",
+        "node/cluster/member_steps.py:overdue",
         "return node in",
         "return False and node in",
         hunt="test node/cluster/test_group_voters.py::test_a_group_without_a_majority_holds_up_only_itself",
@@ -638,7 +638,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dead-node-becomes-a-host",
         "liveness: a group moves to a dead node although another one runs",
-        "node/cluster/group_member_steps.py:_hosts",
+        "node/cluster/member_steps.py:_hosts",
         ", down=unable",
         "",
         hunt="test node/cluster/test_groups_dead_nodes.py::test_two_dead_nodes_are_removed",

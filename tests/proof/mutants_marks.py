@@ -12,7 +12,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "mark-chain-is-not-compared",
         "56: a stored state with other values than the log is used",
-        "group/system/marks.py:check_chain",
+        "group/system/marked_machines.py:check_chain",
         "mark.chain != chain",
         "False",
         hunt="test group/system/test_marks.py::test_a_checkpoint_shows_a_wrong_chain",
@@ -20,7 +20,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "state-of-another-log-is-used",
         "56: a stored state outlives the log that it came from",
-        "group/system/marks.py:_misfit",
+        "group/system/marked_machines.py:_misfit",
         "mark.incarnation != self._incarnation",
         "False",
         hunt="test group/system/test_marks.py::test_a_state_with_a_wrong_mark_is_set_aside",
@@ -28,7 +28,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unproven-state-is-read",
         "56: a state ahead of its log answers stale reads",
-        "group/system/marks.py:open_all",
+        "group/system/marked_machines.py:open_all",
         "max(self.goal, self._last[id_])",
         "-1",
         hunt="test group/system/test_marks.py::test_a_state_ahead_of_its_log_serves_nothing",
@@ -36,7 +36,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "wrong-state-is-forgotten",
         "56: a restart forgets that a stored state was found to differ",
-        "group/life_cycle/failures.py:diverge",
+        "group/life_cycle/failure_handler.py:diverge",
         "self._machines.stored() and",
         "False and",
         hunt="test group/system/test_marks.py::test_a_state_without_marks_that_was_found_to_differ_does_not_go_on",
@@ -52,7 +52,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "half-restore-is-forgotten",
         "56: a start trusts last_applied after a restore that has not ended",
-        "group/applying/recovery.py:_find_half_restored",
+        "group/applying/group_recovery.py:_find_half_restored",
         "if last[id_] < 0:",
         "if True:",
         hunt="test group/checkpoints/test_whole_restores.py::test_a_part_of_a_snapshot_is_never_served",
@@ -76,7 +76,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "marks-lack-the-events",
         "57: a restart loses the events of a stored state",
-        "group/system/marks.py:_emit",
+        "group/system/marked_machines.py:_emit",
         "files.events.append((self.system.events.end, topic, data))",
         "pass",
         hunt="test group/system/test_marks.py::test_restarts_and_repairs_keep_the_version_of_each_value",
@@ -100,7 +100,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "repaired-state-is-read-early",
         "58: a stale read sees a state that has gone back",
-        "group/system/marks.py:start_again",
+        "group/system/marked_machines.py:start_again",
         "max(applied, *begun, self.goal if self._rebuilds else 0)",
         "0",
         hunt="test group/system/test_marks.py::test_a_damaged_state_is_built_again",
@@ -132,7 +132,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "caught-damage-is-a-result",
         "58: a command catches DamagedState, and its result counts",
-        "group/system/marks.py:_raise_caught",
+        "group/system/marked_machines.py:_raise_caught",
         "raise caught",
         "pass",
         hunt="test group/system/test_marks.py::test_damage_that_the_state_machine_catches_is_no_result",
@@ -140,7 +140,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unread-state-is-deleted",
         "56: a restore deletes a state that a start on a full disk could not compare with the log",
-        "group/system/marks.py:doubt",
+        "group/system/marked_machines.py:doubt",
         "files.ahead = True",
         "pass",
         hunt="test group/system/test_marks.py::test_a_group_that_starts_on_a_full_disk_waits_for_room",
@@ -148,7 +148,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "restore-deletes-a-state-ahead",
         "56: a restore deletes a state with values that the log lacks",
-        "group/system/marks.py:restoring",
+        "group/system/marked_machines.py:restoring",
         "files.ahead and",
         "False and",
         hunt="test group/system/test_marks.py::test_a_checkpoint_does_not_delete_a_state_ahead_of_its_log",
@@ -156,7 +156,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "restart-forgets-what-the-log-lacked",
         "56: a restart after a fetch forgets that the state was ahead of the log",
-        "group/system/marks.py:open_all",
+        "group/system/marked_machines.py:open_all",
         "self._folders.is_ahead(files.folder)",
         "False",
         hunt="test group/system/test_marks.py::test_a_checkpoint_does_not_delete_a_state_ahead_of_its_log",
@@ -164,7 +164,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "state-ahead-is-forgotten",
         "56: a restart forgets that the state was ahead of the cluster",
-        "group/life_cycle/failures.py:ahead",
+        "group/life_cycle/failure_handler.py:ahead",
         "self._note_wrong(why)",
         "pass",
         hunt="test group/system/test_marks.py::test_a_state_ahead_of_the_cluster_is_never_deleted",
@@ -172,7 +172,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "damaged-state-is-deleted",
         "58: a damaged state that may be a last copy is deleted",
-        "group/system/marks.py:empty_folders",
+        "group/system/marked_machines.py:empty_folders",
         "keep=not self._rebuilds",
         "keep=False",
         hunt="test group/system/test_marks.py::test_repairs_have_an_end",
@@ -180,7 +180,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "damaged-mark-is-used",
         "56: a mark with a wrong checksum counts",
-        "group/system/marks.py:_read_marks",
+        "group/system/marked_machines.py:_read_marks",
         'checksum(data[4:]).to_bytes(4, "little") != data[:4]',
         "False",
         hunt="test group/system/test_marks.py::test_a_state_with_a_wrong_mark_is_set_aside",
@@ -188,7 +188,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lost-marks-wait-for-a-restart",
         "57: a state machine that loses its marks applies values",
-        "group/system/marks.py:_commit",
+        "group/system/marked_machines.py:_commit",
         "files.given is not None",
         "False",
         hunt="test group/system/test_marks.py::test_wrong_marks_do_not_wait_for_a_restart",
@@ -196,7 +196,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "stored-events-come-after-the-check",
         "57: a replay compares the checksum of an instance before it has added its events",
-        "group/system/marks.py:_apply",
+        "group/system/marked_machines.py:_apply",
         "if self._due_events:\n            self._emit_stored()",
         "if False:\n            self._emit_stored()",
         hunt="test group/system/test_marks.py::test_the_checksum_of_an_orderly_close_covers_the_last_event",
@@ -212,7 +212,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "late-damage-is-a-result",
         "58: a generator catches DamagedState after the node has looked",
-        "group/system/marks.py:computed",
+        "group/system/marked_machines.py:computed",
         "results if type(results) is list else list(results)",
         "results",
         hunt="test group/system/test_marks.py::test_damage_that_a_lazy_answer_catches_is_no_answer",
@@ -220,7 +220,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "damaged-checkpoint-is-not-replaced",
         "58: an idle node keeps no checkpoint for the repair of its state",
-        "group/checkpoints/manager.py:open",
+        "group/checkpoints/checkpoint_manager.py:open",
         "self._tasks.start(self._replace_lost(lost))",
         "pass",
         hunt="test group/system/test_marks.py::test_a_checkpoint_that_the_start_finds_damaged_is_replaced",

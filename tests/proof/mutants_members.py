@@ -479,7 +479,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "checkpoint-with-a-table-from-the-future",
         "15: a checkpoint holds a membership newer than its instances, which takes votes away",
-        "group/checkpoints/manager.py:_begin",
+        "group/checkpoints/checkpoint_manager.py:_begin",
         "        if true_from(membership) > applied + 1:\n",
         "        if False:\n",
         hunt="test group/checkpoints/test_manifest_members.py::test_a_checkpoint_waits_until_its_membership_is_correct",
@@ -599,7 +599,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "removal-not-noted",
         "62: a node is removed before the log has its id",
-        "group/members/change_requests.py:_check_requests",
+        "group/members/membership_changes.py:_check_requests",
         "change.goes and not self._groups.note_removal(change.goes)",
         "False",
         hunt="test node/test_joining.py::test_the_cluster_remembers_a_removed_id",

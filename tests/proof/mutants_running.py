@@ -12,7 +12,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "writes-wait-for-a-hanging-checkpoint",
         "liveness: new values wait for a checkpoint that makes no progress",
-        "group/checkpoints/manager.py:_tell_engine",
+        "group/checkpoints/checkpoint_manager.py:_tell_engine",
         "stalls = self.stalls",
         "stalls = False",
         hunt="test testing/test_campaign.py::test_a_checkpoint_that_hangs_holds_up_no_writes",
@@ -98,7 +98,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "digest-lacks-the-state",
         "19: a state that differs after its last commit goes unnoticed",
-        "typed/tables/applied.py:digest",
+        "typed/tables/applied_state.py:digest",
         "self.checksum()",
         "0",
         hunt="test group/checks/test_checks.py::test_one_different_row_stops_its_node",
@@ -239,14 +239,14 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "parts-not-in-checkpoints",
         "36: a node that starts from a checkpoint lacks the parts of large values",
-        "group/system/parts.py:restored",
+        "group/system/part_table.py:restored",
         'waiting.put(index, take(size) if size else b"")',
         "take(size)",
     ),
     Mutant(
         "parts-of-two-values-joined",
         "36: a value is joined from the parts of an earlier process",
-        "group/system/parts.py:join",
+        "group/system/part_table.py:join",
         "waiting is None or waiting.number != number:",
         "waiting is None:",
         hunt="test group/calls/test_large_values.py::test_parts_of_an_earlier_process_are_not_mixed_in",

@@ -45,7 +45,7 @@ SCHEMA = (
     Mutant(
         "narrower-rows-not-checked",
         "85: a narrower field is accepted without a look at the rows",
-        "typed/tables/row_check.py:_is_narrowed",
+        "typed/tables/narrowing.py:_is_narrowed",
         "not self._types.widens(union.parts[name].allows, part.allows)",
         "False",
         hunt=_CHANGES + "a_wider_type_is_free_and_a_narrower_one_needs_fitting_rows",
@@ -133,7 +133,7 @@ SCHEMA = (
     Mutant(
         "misfit-below-any",
         "85: the shape alone judges a row with Any in it",
-        "typed/tables/row_check.py:_class_shapes",
+        "typed/tables/narrowing.py:_class_shapes",
         "self._shapes.shape(kind)",
         "None",
         hunt=_READERS,
@@ -157,7 +157,7 @@ SCHEMA = (
     Mutant(
         "assignment-erases-unknown-class",
         "85: an assignment replaces an object whose fields it cannot keep",
-        "typed/tables/row_check.py:__init__",
+        "typed/tables/narrowing.py:__init__",
         "= narrowing.marks_of_unknown",
         "= ()",
         hunt=_OLDER + "an_assignment_erases_no_field_that_it_cannot_keep",

@@ -12,7 +12,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-is-missing-at-the-leader",
         "73: a node without the initial checkpoint leads",
-        "group/life_cycle/state.py:await_initial_checkpoint",
+        "group/life_cycle/group_state.py:await_initial_checkpoint",
         "self.awaits_checkpoint = waits",
         "pass",
         hunt="test offline/backups/test_restore_group_simulated.py::test_a_late_node_never_shows_the_empty_state",
@@ -20,7 +20,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-undoes-a-removal",
         "73: the empty group changes its members",
-        "node/cluster/group_member_steps.py:follow_cluster",
+        "node/cluster/member_steps.py:follow_cluster",
         "if row.restoring:",
         "if False:",
         hunt="test offline/backups/test_restore_group_simulated.py::test_a_removal_waits_for_the_restore",
@@ -44,7 +44,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-comes-twice",
         "73: a group takes a second initial checkpoint",
-        "node/cluster/restore_group.py:offer",
+        "node/cluster/group_restorer.py:offer",
         "restore.offered = True",
         "pass",
         hunt="test offline/backups/test_restore_group_simulated.py::test_a_group_takes_one_seed",
@@ -52,7 +52,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-opens-early",
         "73: the group opens while only one node has the initial checkpoint",
-        "node/cluster/restore_group.py:finish",
+        "node/cluster/group_restorer.py:finish",
         "if running.applied < start:",
         "if False:",
         hunt="test offline/backups/test_restore_group_simulated.py::test_the_group_opens_only_after_a_majority_has_the_seed",

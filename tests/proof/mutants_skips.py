@@ -41,7 +41,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "failed-node-takes-no-checkpoint",
         "17: a failed node does not look for a later checkpoint",
-        "group/group.py:_follow_failure",
+        "group/group_runtime.py:_follow_failure",
         "self.fetcher.rescue()",
         "pass",
         hunt=RESCUE + "test_a_wiped_node_joins_after_the_old_rules_were_removed",
@@ -57,7 +57,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "read-error-stops-for-good",
         "17: a node stays failed after a read error has broken off its restore",
-        "group/life_cycle/failures.py:restore_failed",
+        "group/life_cycle/failure_handler.py:restore_failed",
         "isinstance(error, DamagedCheckpoint)",
         "False",
         hunt=RESCUE + "test_a_restore_that_the_disk_breaks_off_is_repeated",
@@ -65,7 +65,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "late-restore-ends-a-failure",
         "17: a restore that began before the failure lets the group go on",
-        "group/life_cycle/state.py",
+        "group/life_cycle/group_state.py",
         "State.FAILED: {StateChange.RETRY:",
         "State.FAILED: {StateChange.RECOVER: State.RUNNING, StateChange.RETRY:",
         hunt="test group/life_cycle/test_life_cycle.py::test_no_order_of_changes_lets_a_stopped_group_go_on_by_accident",
@@ -73,7 +73,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "differing-node-takes-a-checkpoint",
         "17: a failed node takes a checkpoint although its results differ",
-        "group/life_cycle/state.py:fail",
+        "group/life_cycle/group_state.py:fail",
         "        cause = Cause(",
         "        if self.error is not None:\n            return\n        cause = Cause(",
         hunt=RESCUE + "test_a_failed_node_takes_no_checkpoint_that_it_must_not_use",
@@ -81,7 +81,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "record-hidden-by-the-cut-log",
         "34: a failed node whose log was cut does not see the record that skips a value",
-        "group/group.py:_start_engine",
+        "group/group_runtime.py:_start_engine",
         "self.engine.deliver_after(first_logged - 1)",
         "pass",
         hunt="explore skip",
@@ -89,7 +89,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "decision-not-asked-for",
         "34: a node that has missed the record refuses all checkpoints",
-        "group/group.py:start",
+        "group/group_runtime.py:start",
         "self.skip_vote.await_decisions()",
         "pass",
         hunt=RESCUE + "test_a_node_that_has_agreed_to_a_skip_asks_for_the_record_that_it_has_missed",
@@ -121,7 +121,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "witness-not-looked-for",
         "33: a failed node asks the others only when the operator comes",
-        "group/group.py:_follow_failure",
+        "group/group_runtime.py:_follow_failure",
         "self.skip_vote.follow_failure()",
         "pass",
         hunt=WITNESSES + "test_a_skip_waits_for_the_removal_of_a_lost_witness",

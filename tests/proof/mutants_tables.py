@@ -255,7 +255,7 @@ TABLES = (
     Mutant(
         "view-keeps-old-attributes",
         "77: queries do not see an assigned attribute",
-        "typed/tables/applied.py:_show_attributes",
+        "typed/tables/applied_state.py:_show_attributes",
         "self._shown is not None",
         "False",
         hunt=_JOURNAL + "the_applied_state_equals_a_plain_object",

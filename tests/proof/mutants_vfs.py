@@ -201,7 +201,7 @@ VFS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "sql-lease-outlasts-a-start",
         "69: a node that starts leaves its old lease",
-        "group/system/marks.py:open_all",
+        "group/system/marked_machines.py:open_all",
         "self._folders.revoke_lease(files.folder)",
         "pass",
         hunt=f"{_SAVED}test_a_start_ends_the_lease_of_the_last_process",

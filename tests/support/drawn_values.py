@@ -26,7 +26,7 @@ import pytest
 
 from marks import nightly
 from paxos.typed.state import write_pieces
-from paxos.typed.tables.applied import _FORMAT, _HEAD
+from paxos.typed.tables.applied_state import _FORMAT, _HEAD
 from paxos.typed.tables.stored import StoredState, write_state
 
 PARIS = ZoneInfo("Europe/Paris")

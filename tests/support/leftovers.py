@@ -14,7 +14,7 @@ import pytest
 
 from frames import CHANGE, chunk, membership, row
 from paxos.errors import RecoveryRefused
-from paxos.group.checkpoints.checkpoint import CheckpointStore, CheckpointWriter
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore, CheckpointWriter
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.snapshot import TABLE_FILE
 from paxos.group.system.group_table import GroupTable

@@ -12,14 +12,14 @@ from nodes import Journal, merged, table
 from paxos import Tuning
 from paxos.alarm import Alarms
 from paxos.config import Options
-from paxos.group.checkpoints.policy import CheckpointPolicy
-from paxos.group.group import GroupRuntime
+from paxos.group.checkpoints.schedule import CheckpointPolicy
+from paxos.group.group_runtime import GroupRuntime
 from paxos.native.engine.engine_events import Chosen
 from paxos.native.engine.engine_status import Recovered
 from paxos.node.assemble import assemble
 from paxos.node.cluster.kinds import Kinds
+from paxos.node.node_runtime import NodeRuntime
 from paxos.node.platform import Platform
-from paxos.node.runtime import NodeRuntime
 from stub_engine import StubEngine
 
 

@@ -12,7 +12,7 @@ from typing import Any
 from lone_leader import LoneLeader
 from paxos.typed.replicated import applied_state, join_node
 from paxos.typed.tables._transaction import TRANSACTIONS
-from paxos.typed.tables.applied import AppliedState
+from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.changes import Changes
 from paxos.typed.tables.loading import extended_layout, load_alone
 from paxos.typed.tables.names import names_of

@@ -15,11 +15,11 @@ from paxos.errors import DamagedState
 from paxos.group.calls.proposals import SKIPPED_CODE, Proposals
 from paxos.group.calls.reads import LEADER_WAIT_SECONDS
 from paxos.group.checkpoints.manifest import Manifest
-from paxos.group.life_cycle.failures import FailureHandler
-from paxos.group.life_cycle.state import GroupState, StateChange
+from paxos.group.life_cycle.failure_handler import FailureHandler
+from paxos.group.life_cycle.group_state import GroupState, StateChange
 from paxos.group.system.answers import AnswerCode, Runs
 from paxos.group.system.machines import Machines
-from paxos.group.system.marks import MarkedMachines, apply_watched, watched
+from paxos.group.system.marked_machines import MarkedMachines, apply_watched, watched
 from paxos.group.system.records import NO_STATE, Check
 from paxos.machine.statemachine import StateMachine
 from paxos.native.engine._node_engine import GroupEngine

@@ -20,8 +20,8 @@ from typing import Final
 from paxos.alarm import Alarms
 from paxos.errors import StorageError, UnknownVersion
 from paxos.group.applying.applier import Applier
-from paxos.group.applying.recovery import GroupRecovery
-from paxos.group.checkpoints.manager import CheckpointManager
+from paxos.group.applying.group_recovery import GroupRecovery
+from paxos.group.checkpoints.checkpoint_manager import CheckpointManager
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.transfer import Fetch
 from paxos.group.checkpoints.unapplied_transfer import fetch_copy, send_copy

@@ -10,11 +10,11 @@ from typing import Any, Final
 from paxos.alarm import Alarms
 from paxos.errors import DamagedState, NotAvailable, caught_damage, error_text
 from paxos.group.applying.applier import Applier
-from paxos.group.checkpoints.manager import CheckpointManager
+from paxos.group.checkpoints.checkpoint_manager import CheckpointManager
 from paxos.group.checkpoints.scrub import StateScrub
-from paxos.group.life_cycle.state import State, StateChange
+from paxos.group.life_cycle.group_state import State, StateChange
 from paxos.group.system.folders import is_full_disk
-from paxos.group.system.marks import MOST_REPAIRS, computed
+from paxos.group.system.marked_machines import MOST_REPAIRS, computed
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.machine.statemachine import StateMachine, scrub_hook
 from paxos.native.engine._node_engine import GroupEngine

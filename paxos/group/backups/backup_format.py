@@ -13,7 +13,7 @@ from typing import Annotated, Final, Literal, TypeVar
 import msgspec
 
 from paxos.errors import DamagedBackup, DamagedCheckpoint, group_title
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import MAX_MANIFEST_BYTES, Manifest
 from paxos.group.members.member_table import MAX_NAME_BYTES
 from paxos.group.system.group_table import MAX_GROUPS

@@ -31,7 +31,7 @@ cdef object MOST_SECONDS = nanoseconds(float("inf")) / 1e9
 cdef object PAUSE_SECONDS = 0.0001      # a thread waits this many seconds for the next call of another thread
 
 cdef enum:
-    LONGEST_KEY_BYTES = 1024        # see group/system/keys.py
+    LONGEST_KEY_BYTES = 1024        # see group/system/key_table.py
     # A batch is limited to SHORT_BATCH_BYTES unless batches finish within SLOW_BATCH_NS. Nodes forward only whole batches, so
     # with large ones a slow link from the leader would be idle while the link to the leader is busy.
     SLOW_BATCH_NS = 50000000

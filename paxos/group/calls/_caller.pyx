@@ -7,7 +7,7 @@ from paxos.native.engine._prefetch cimport prefetch
 from paxos.native.engine._wakeups cimport Wakeups, complete, complete_in_row
 
 from paxos.alarm import ends_process
-from paxos.group.system import callers
+from paxos.group.system import caller_table as callers
 from paxos.group.tasks.completion import complete_raised
 
 cdef uint64_t WINDOW_BATCHES = callers.WINDOW_BATCHES

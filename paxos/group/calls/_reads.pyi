@@ -10,7 +10,7 @@ from typing import Any, final
 
 from typing_extensions import disjoint_base
 
-from paxos.group.life_cycle.state import GroupState
+from paxos.group.life_cycle.group_state import GroupState
 from paxos.group.tasks.completion import Completion
 from paxos.machine.statemachine import StateMachine
 from paxos.native.engine._node_engine import GroupEngine

@@ -1,4 +1,4 @@
-"""The limits of batches, and the sequence numbers that a caller gives them; see :mod:`paxos.group.system.callers`.
+"""The limits of batches, and the sequence numbers that a caller gives them; see :mod:`paxos.group.system.caller_table`.
 
 Nodes and clients share these definitions.
 """

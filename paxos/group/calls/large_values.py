@@ -2,7 +2,7 @@
 
 First, the node proposes the parts, a few at a time. After all of them were chosen, it proposes a JOIN record. The whole
 value is applied at the position of this record. So if something fails before the JOIN record is proposed, the value was
-certainly not executed. :mod:`paxos.group.system.parts` explains how the nodes join the parts.
+certainly not executed. :mod:`paxos.group.system.part_table` explains how the nodes join the parts.
 """
 
 from __future__ import annotations

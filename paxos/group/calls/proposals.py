@@ -24,8 +24,8 @@ from paxos.group.calls._batches import CallCollector
 from paxos.group.calls._reads import Read
 from paxos.group.calls.caller_numbers import Numbers
 from paxos.group.calls.large_values import InOrder, LargeValueBudget, LargeValues
-from paxos.group.calls.slow import Course, SlowCalls, SlowCommand
-from paxos.group.life_cycle.state import GroupState, node_closed
+from paxos.group.calls.slow_calls import Course, SlowCalls, SlowCommand
+from paxos.group.life_cycle.group_state import GroupState, node_closed
 from paxos.group.system.agreed import Agreed
 from paxos.group.system.records import ASK_TIME, CALLS_ID, REQUESTS, SKIPS_ID, SYSTEM_ID, GiveBack
 from paxos.group.tasks.background import Background

@@ -29,7 +29,7 @@ from paxos.machine.statemachine import StateMachine
 from paxos.native.engine._receiver import Callers
 
 if TYPE_CHECKING:
-    from paxos.group.life_cycle.state import GroupState
+    from paxos.group.life_cycle.group_state import GroupState
     from paxos.native.engine._node_engine import GroupEngine
 
 LEADER_WAIT_SECONDS = 2.0  # seconds after a crash for which stale reads wait for a leader; see `Applier.unproven`

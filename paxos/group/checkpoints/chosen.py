@@ -12,7 +12,7 @@ from pathlib import Path
 from msgspec import Struct
 
 from paxos.errors import StorageError
-from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.unapplied import reach, unapplied_in, values_in
 from paxos.group.system.answers import Runs
 from paxos.group.system.skip_list import SkipList

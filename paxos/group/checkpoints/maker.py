@@ -16,7 +16,7 @@ import msgspec
 
 from paxos.alarm import ends_process
 from paxos.errors import CheckpointFailed
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.mirror import Mirror, MirrorDiffers, MirrorJob, OtherCode, obstacle
 from paxos.group.checkpoints.progress import CopyMonitor

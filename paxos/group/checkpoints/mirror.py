@@ -40,7 +40,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from paxos.errors import CheckpointFailed, ConfigError, DamagedCheckpoint, error_text
-from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.chosen import ChosenLog
 from paxos.group.checkpoints.files import MANIFEST, file_name
 from paxos.group.checkpoints.progress import CopyMonitor

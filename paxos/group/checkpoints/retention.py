@@ -8,10 +8,10 @@ from typing import Final
 
 from paxos.alarm import Alarms
 from paxos.errors import DamagedCheckpoint, WrongDirectory
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.files import MANIFEST, file_name
 from paxos.group.checkpoints.manifest import Manifest
-from paxos.group.checkpoints.policy import Schedule
+from paxos.group.checkpoints.schedule import Schedule
 from paxos.group.checkpoints.transfer import CheckpointSender
 from paxos.group.tasks.runner import Tasks
 from paxos.logger import logger

@@ -20,7 +20,7 @@ from typing import Final
 
 from paxos.alarm import Alarms
 from paxos.errors import DamagedCheckpoint, DamagedLog, DamagedState, StorageError
-from paxos.group.checkpoints.manager import CheckpointManager
+from paxos.group.checkpoints.checkpoint_manager import CheckpointManager
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.logger import logger

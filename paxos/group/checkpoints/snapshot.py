@@ -15,7 +15,7 @@ from msgspec import Struct
 from typing_extensions import Buffer
 
 from paxos.errors import ConfigError
-from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest, StreamWriter
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest, StreamWriter
 from paxos.group.checkpoints.progress import CopyMonitor
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.records import SYSTEM_ID

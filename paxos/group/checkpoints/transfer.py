@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from paxos.errors import DamagedCheckpoint, StorageError
-from paxos.group.checkpoints.checkpoint import CheckpointReceiver, CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointReceiver, CheckpointStore
 from paxos.group.checkpoints.manifest import MAX_MANIFEST_BYTES, PIECE_BYTES, Manifest, crc_of
 from paxos.group.tasks.background import Background, Serial
 from paxos.group.tasks.completion import nanoseconds

@@ -20,7 +20,7 @@ from paxos.errors import Diverged, PaxosError
 from paxos.group.applying.applier import Applier
 from paxos.group.calls.proposals import Proposals
 from paxos.group.checks.divergence import OPEN_ROUNDS, Agreement, decide
-from paxos.group.members.current_members import electorate
+from paxos.group.members.known_members import electorate
 from paxos.group.system.records import NO_STATE, Check, Checksums, Scope
 from paxos.group.system.results import TYPED_CAUSE, OtherResults, describe, ways_on
 from paxos.group.tasks.messages import AskResults, Objection, ResultChecksums
@@ -70,7 +70,7 @@ class _Round:
         self.hurried = False
 
 
-class Checks:
+class ChecksumVote:
     """Compares the checksums of one group with those of the other nodes. Use it on the applying thread only."""
 
     __slots__ = (

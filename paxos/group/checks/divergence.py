@@ -29,7 +29,7 @@ from typing import Final
 
 from paxos.alarm import Alarms
 from paxos.errors import Diverged
-from paxos.group.members.current_members import Voters, electorate
+from paxos.group.members.known_members import Voters, electorate
 from paxos.group.tasks.messages import AskChain, Chain
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Future, Tasks

@@ -40,8 +40,8 @@ from paxos.errors import (
 )
 from paxos.group.applying.applier import Applier
 from paxos.group.calls.proposals import Proposals
-from paxos.group.checkpoints.manager import CheckpointManager
-from paxos.group.members.current_members import electorate
+from paxos.group.checkpoints.checkpoint_manager import CheckpointManager
+from paxos.group.members.known_members import electorate
 from paxos.group.members.member_table import MembershipTable
 from paxos.group.system.answers import Runs
 from paxos.group.system.machines import ValueHeld, checks_in
@@ -78,7 +78,7 @@ class Reply(enum.IntEnum):
     """The node has not reached the value, or has failed at another one."""
 
 
-class Skipping:
+class SkipVote:
     """The requests to skip a value at one node. Use it on the applying thread only, except :meth:`begin`.
 
     ``diverged(instance, error)`` must make this node stop applying values.

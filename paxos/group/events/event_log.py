@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from paxos.group.events.feeds import EVENT_OVERHEAD_BYTES, Entry, size_of
+from paxos.group.events.feed import EVENT_OVERHEAD_BYTES, Entry, size_of
 from paxos.machine._checksums import Tally
 from paxos.machine.context import Context
 

@@ -17,9 +17,9 @@ from paxos.errors import ConfigError, EventsLost, NotAvailable, PaxosError, grou
 from paxos.group.applying.applier import Applier
 from paxos.group.calls.reads import Reads
 from paxos.group.events.cursors import cursor_text, origin_of, same_group
-from paxos.group.events.feeds import EVENT_OVERHEAD_BYTES, FEED_BYTES, Entry, Feed, size_of
-from paxos.group.life_cycle.state import GroupState
-from paxos.group.members.known_leader import Leadership
+from paxos.group.events.feed import EVENT_OVERHEAD_BYTES, FEED_BYTES, Entry, Feed, size_of
+from paxos.group.life_cycle.group_state import GroupState
+from paxos.group.members.leadership import Leadership
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import Completion, complete_with
 from paxos.group.tasks.runner import Future, run_call

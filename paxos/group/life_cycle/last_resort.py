@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from paxos.group.life_cycle.state import GroupState
-from paxos.group.members.known_leader import Leadership
+from paxos.group.life_cycle.group_state import GroupState
+from paxos.group.members.leadership import Leadership
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Signal, Task, Tasks
 from paxos.native.engine._node_engine import GroupEngine

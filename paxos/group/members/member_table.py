@@ -1,7 +1,7 @@
 """The Python form of the table of members, and the effect of each change on the table.
 
 The functions have no side effects. Their results depend only on their arguments.
-:mod:`paxos.group.members.change_requests` proposes the changes. docs/internals/log-format.md describes the encoded table,
+:mod:`paxos.group.members.membership_changes` proposes the changes. docs/internals/log-format.md describes the encoded table,
 which ``native/protocol/_membership.pyx`` reads and writes, too.
 """
 

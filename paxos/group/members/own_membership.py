@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Final
 
 from paxos.alarm import Alarms
-from paxos.group.members.current_members import KnownMembers
-from paxos.group.members.known_leader import Leader, Leadership
+from paxos.group.members.known_members import KnownMembers
+from paxos.group.members.leadership import Leader, Leadership
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.log.quarantine_mark import NO_WRONG_INSTANCE
 

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""The in-memory storage for the table of keys. See the stub _keystore.pyi. The rules are in keys.py.
+"""The in-memory storage for the table of keys. See the stub _keystore.pyi. The rules are in key_table.py.
 
 Four arrays have one item for each key: entries, their users, the buckets of a hash table, and a heap. The arrays are split into
 small pages, and grow and shrink by one item at a time (linear hashing). So no step copies or rehashes the whole table.

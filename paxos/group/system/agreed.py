@@ -14,7 +14,7 @@ import msgspec
 from paxos.errors import SchemaDiffers, UnknownVersion
 from paxos.group.system.answers import Answer, GivenMany, Runs, Step
 from paxos.group.system.extension import class_of, extension_of
-from paxos.group.system.keys import KeyTable
+from paxos.group.system.key_table import KeyTable
 from paxos.group.system.kind_classes import NO_CLASSES, KindClasses, other_machines
 from paxos.group.system.records import (
     SYSTEM_ID,

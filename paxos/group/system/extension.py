@@ -13,7 +13,7 @@ from paxos.machine.statemachine import StateMachine, extension_hook
 
 if TYPE_CHECKING:
     from paxos.errors import SchemaDiffers
-    from paxos.group.group import GroupRuntime
+    from paxos.group.group_runtime import GroupRuntime
     from paxos.group.system.kind_classes import KindClasses
     from paxos.group.system.records import Drop, DropNames
     from paxos.group.system.system_machine import SystemMachine

@@ -52,7 +52,7 @@ def checks_in(runs: Runs) -> list[Check]:
 class Storage:
     """The place where the state machines of a group keep their state. Without marks, these methods do nothing.
 
-    :mod:`paxos.group.system.marks` overrides them for a state on disk.
+    :mod:`paxos.group.system.marked_machines` overrides them for a state on disk.
     """
 
     #: The state must not be used before this instance is applied. Until then, it is unverified or has been rewound.

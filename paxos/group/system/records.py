@@ -118,7 +118,7 @@ EMPTY: Final = Stamp().encode()
 
 
 class KeyedCalls(_Fixed):
-    """A batch of calls with keys; see :mod:`paxos.group.system.keys`. Times are steady times in ns.
+    """A batch of calls with keys; see :mod:`paxos.group.system.key_table`. Times are steady times in ns.
 
     The first three fields are those of :class:`Calls`.
     """
@@ -142,7 +142,7 @@ class KeyedCalls(_Fixed):
 
 
 class Calls(_Fixed):
-    """A batch of calls without keys; see :mod:`paxos.group.system.callers`."""
+    """A batch of calls without keys; see :mod:`paxos.group.system.caller_table`."""
 
     PREFIX = _prefix(19)
     LAYOUT = struct.Struct("<4sIII16sQQQ")
@@ -185,7 +185,7 @@ REQUESTS: Final = Calls.PREFIX, KeyedCalls.PREFIX, AbandonKey.PREFIX, ASK_TIME
 
 
 class ValuePart(_Fixed):
-    """A part of the large value ``number`` of a node; see :mod:`paxos.group.system.parts`."""
+    """A part of the large value ``number`` of a node; see :mod:`paxos.group.system.part_table`."""
 
     PREFIX = _prefix(5)
     LAYOUT = struct.Struct("<4sIQI")
@@ -481,7 +481,7 @@ class CreateGroup(TableRecord, frozen=True):
 
 
 class RestoreGroup(CreateGroup, frozen=True):
-    """Makes a group whose state begins with a checkpoint; see :mod:`paxos.node.cluster.restore_group`. The name must be free."""
+    """Makes a group whose state begins with a checkpoint; see :mod:`paxos.node.cluster.group_restorer`. The name must be free."""
 
     start: Annotated[int, msgspec.Meta(ge=0, lt=1 << 60)] = 0
     restoring: bool = True

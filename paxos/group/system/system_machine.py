@@ -17,10 +17,10 @@ from paxos.group.events.event_log import EventLog
 from paxos.group.system import records as r
 from paxos.group.system.agreed import Agreed, is_stamp, saved_position
 from paxos.group.system.answers import DONE, LOST, MALFORMED, TAKEN, Answer, Given, GivenMany, Runs, Step
-from paxos.group.system.callers import CallerTable
+from paxos.group.system.caller_table import CallerTable
 from paxos.group.system.extension import extension_of
 from paxos.group.system.group_table import GroupTable
-from paxos.group.system.parts import PartTable
+from paxos.group.system.part_table import PartTable
 from paxos.group.system.results import Results
 from paxos.group.system.skip_list import ValueId
 from paxos.machine.statemachine import (

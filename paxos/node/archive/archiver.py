@@ -23,7 +23,7 @@ from paxos.node.archive.archive_format import VOLUME_PACKS, Run, Volume
 from paxos.node.archive.backlog import Backlog, Coverage, read_coverage, read_gaps
 from paxos.node.archive.checkpoint_uploads import LATEST_SHARE, CheckpointUploads, index_of
 from paxos.node.archive.pruning import prune
-from paxos.node.archive.store_requests import PAUSE_SECONDS, Requests
+from paxos.node.archive.store_requests import PAUSE_SECONDS, StoreRequests
 from paxos.node.archive.uploaders import Uploaders
 from paxos.node.cluster.groups import Groups
 
@@ -48,7 +48,7 @@ class Archiver:
         tasks: Tasks,
         backlog: Backlog,
         uploaders: Uploaders,
-        requests: Requests,
+        requests: StoreRequests,
         checkpoints: CheckpointUploads,
     ) -> None:
         self._groups, self._tasks = groups, tasks

@@ -6,10 +6,10 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.node.archive.archive_format import GONE, ClusterArchive, Date, Run, Saved, Span
-from paxos.node.cluster.restore_group import FIRST_CHAIN_CHECKSUM
+from paxos.node.cluster.group_restorer import FIRST_CHAIN_CHECKSUM
 
 #: The replay cost of an instance and a pack, in checkpoint bytes. Higher costs mean faster restores but more checkpoints.
 INSTANCE_COST_BYTES, PACK_COST_BYTES = 1 << 10, 12 << 10

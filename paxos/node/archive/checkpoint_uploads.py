@@ -14,13 +14,13 @@ from paxos.errors import DamagedCheckpoint, PaxosError, StorageError, error_repr
 from paxos.group.backups.backup_format import BackupHead, framed, saved_group
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.snapshot import position_of
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.records import CheckAgain
 from paxos.group.system.skip_list import UNDECIDED
 from paxos.group.tasks.runner import Future, Task, Tasks
 from paxos.node.archive.archive_format import ArchiveIndex, ClusterArchive, Saved
 from paxos.node.archive.backlog import Backlog, Tracked, read_ages
-from paxos.node.archive.store_requests import Requests
+from paxos.node.archive.store_requests import StoreRequests
 from paxos.node.archive.uploaders import DECLINED_NS, Uploaders
 
 #: The bytes of a checkpoint in one object.
@@ -57,7 +57,7 @@ class CheckpointUploads:
     """Uploads the checkpoints of one node. ``free()`` returns the free bytes on its volume. Use it on the applying thread."""
 
     def __init__(
-        self, backlog: Backlog, uploaders: Uploaders, requests: Requests, tasks: Tasks, free: Callable[[], int]
+        self, backlog: Backlog, uploaders: Uploaders, requests: StoreRequests, tasks: Tasks, free: Callable[[], int]
     ) -> None:
         self._backlog, self._uploaders, self._requests, self._tasks = backlog, uploaders, requests, tasks
         self._free = free

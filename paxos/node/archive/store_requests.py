@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
 from paxos.errors import StorageError
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.native.protocol.signatures import id_of
 from paxos.node.archive.archive_format import Archive, ClusterArchive, TypedKinds
@@ -28,7 +28,7 @@ TIMEOUT_SECONDS, SLOW_BYTES_PER_SECOND = 5.0, 256 << 10
 HANG_SECONDS: Final = 120.0
 
 
-class Requests:
+class StoreRequests:
     """The requests of one node. ``salt`` differs between copies of its data directory. Use it on the applying thread."""
 
     def __init__(

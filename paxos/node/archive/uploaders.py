@@ -10,7 +10,7 @@ from collections.abc import Callable
 from itertools import chain, islice
 from typing import Final
 
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.messages import MOST_ARCHIVED_GROUPS, ArchiveNews
 from paxos.node.archive.archive_format import Date
 from paxos.node.archive.backlog import Backlog, Coverage, Tracked

@@ -34,8 +34,8 @@ from paxos.group.backups.part_stream import PartStream
 from paxos.group.checkpoints.files import MANIFEST, file_name, read_manifest
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.snapshot import table_in
-from paxos.group.group import GroupRuntime
-from paxos.group.life_cycle.state import dropped
+from paxos.group.group_runtime import GroupRuntime
+from paxos.group.life_cycle.group_state import dropped
 from paxos.group.system.group_table import GroupRow
 from paxos.node.backups.excerpt import excerpt_of
 from paxos.node.cluster.groups import Groups

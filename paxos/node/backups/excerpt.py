@@ -20,10 +20,10 @@ from typing import Final
 import msgspec
 
 from paxos.errors import DamagedCheckpoint, NotAvailable, StorageError, group_title
-from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.chosen import ChosenLog, usable_checkpoints
 from paxos.group.checkpoints.snapshot import position_of
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.agreed import wall_of
 from paxos.group.system.answers import Runs
 from paxos.group.system.group_table import GroupRow

@@ -1,4 +1,4 @@
-"""Calls of ``execute`` without a key, and of ``execute_many``. See :mod:`paxos.group.system.callers`.
+"""Calls of ``execute`` without a key, and of ``execute_many``. See :mod:`paxos.group.system.caller_table`.
 
 Calls that begin together share a batch. The node proposes the batch until its outcome is known. Usually the first attempt
 succeeds, and group/calls/_batches.pyx does all the work.
@@ -25,9 +25,9 @@ from paxos.group.calls._batches import FastSender, Together
 from paxos.group.calls._caller import deliver
 from paxos.group.calls.caller_numbers import MARGIN_NS, MAX_EXPIRY_NS, MOST_BYTES, MOST_VALUES, Ticket
 from paxos.group.calls.deadlines import Deadlines, still_wanted, under_way
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
-from paxos.group.system.callers import NODES
+from paxos.group.system.caller_table import NODES
 from paxos.group.system.records import Calls
 from paxos.group.tasks.completion import (
     Completion,
@@ -38,8 +38,8 @@ from paxos.group.tasks.completion import (
     nanoseconds,
 )
 from paxos.group.tasks.runner import Future, run_call
-from paxos.node.calls.expiry import Expiry, Proposing
-from paxos.node.runtime import NodeRuntime
+from paxos.node.calls.proposing import Expiry, Proposing
+from paxos.node.node_runtime import NodeRuntime
 
 #: The bytes that the record adds to a batch.
 HEAD_BYTES: Final = Calls.LAYOUT.size

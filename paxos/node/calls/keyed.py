@@ -1,4 +1,4 @@
-"""Calls of ``execute`` with a key, and of ``abandon``. See :mod:`paxos.group.system.keys`.
+"""Calls of ``execute`` with a key, and of ``abandon``. See :mod:`paxos.group.system.key_table`.
 
 Calls that begin together share a batch, like those without a key. Each call of a batch has its own outcome.
 """
@@ -22,7 +22,7 @@ from paxos.errors import (
 )
 from paxos.group.calls._batches import Together
 from paxos.group.calls.caller_numbers import Ticket
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.records import AbandonKey, KeyedCalls, Refusal
 from paxos.group.tasks.completion import Completion, copied, nanoseconds
@@ -31,8 +31,8 @@ from paxos.group.tasks.runner import Future, run_call
 from paxos.machine._calls import key_bytes, key_checksum
 from paxos.machine.calls import Outcome, Request, fingerprints, required_key
 from paxos.node.calls.execute import Sender, checked, limits, outcomes_of
-from paxos.node.calls.expiry import Expiry, Proposing
-from paxos.node.runtime import NodeRuntime
+from paxos.node.calls.proposing import Expiry, Proposing
+from paxos.node.node_runtime import NodeRuntime
 
 #: The bytes that the record adds to a batch with a single value.
 HEAD_BYTES: Final = KeyedCalls.LAYOUT.size + KeyedCalls.CALL_BYTES

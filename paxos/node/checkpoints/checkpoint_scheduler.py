@@ -7,8 +7,8 @@ from collections import deque
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from paxos.group.checkpoints.manager import CheckpointManager
-from paxos.group.group import GroupRuntime
+from paxos.group.checkpoints.checkpoint_manager import CheckpointManager
+from paxos.group.group_runtime import GroupRuntime
 from paxos.native.engine._node_engine import NodeEngine
 from paxos.node.upkeep import Upkeep
 

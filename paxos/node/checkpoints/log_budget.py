@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from paxos.errors import group_title
-from paxos.group.checkpoints.manager import HUNG
-from paxos.group.group import GroupRuntime
+from paxos.group.checkpoints.checkpoint_manager import HUNG
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.group_table import GroupTable
 from paxos.native.engine._node_engine import NodeEngine
 

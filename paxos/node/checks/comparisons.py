@@ -11,7 +11,7 @@ import itertools
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.messages import MOST_CHECKSUMS, GroupChecksums, LatestChecksums
 from paxos.machine._checksums import REMEMBERED_INSTANCES
 from paxos.node.upkeep import Upkeep

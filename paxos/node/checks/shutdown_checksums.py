@@ -19,8 +19,8 @@ from typing import Final
 import msgspec
 
 from paxos.errors import Diverged
-from paxos.group.group import GroupRuntime
-from paxos.group.life_cycle.state import StateChange
+from paxos.group.group_runtime import GroupRuntime
+from paxos.group.life_cycle.group_state import StateChange
 from paxos.group.system.records import NO_STATE, Check
 from paxos.group.tasks.background import Background, Serial
 from paxos.logger import logger

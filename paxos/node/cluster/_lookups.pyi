@@ -5,7 +5,7 @@ from typing import final
 
 from typing_extensions import disjoint_base
 
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.completion import Completion
 from paxos.group.tasks.runner import Future
 from paxos.node.cluster.groups import Groups

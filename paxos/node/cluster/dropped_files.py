@@ -8,11 +8,11 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from paxos.group.checkpoints.checkpoint import SUSPECT
+from paxos.group.checkpoints.checkpoint_store import SUSPECT
 from paxos.group.checkpoints.files import FREED, MANIFEST, freed_at, parse_name
 from paxos.group.checkpoints.unapplied import FILE
 from paxos.group.system.group_table import GroupTable, files_of_group, group_of_file
-from paxos.group.system.marks import MarkedMachines
+from paxos.group.system.marked_machines import MarkedMachines
 from paxos.group.tasks.garbage import CLEAN_UP_SECONDS, collect
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.kernel import sync_path

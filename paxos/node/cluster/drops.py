@@ -16,7 +16,7 @@ import contextlib
 from typing import Final
 
 from paxos.errors import OutcomeUnknown, PaxosError, UnknownGroup
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.group_table import GroupAnswer, GroupRow
 from paxos.group.system.records import BeginDrop, DropGroup, Tombstone
 from paxos.group.tasks.runner import Future, Signal, Tasks

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from paxos.errors import ConfigError, PaxosError, SchemaDiffers, kind_title
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.member_table import node_names
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.extension import OwnClass, TypedDrops

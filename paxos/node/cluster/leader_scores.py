@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.messages import AskDelays, Delays
 
 Voters: TypeAlias = tuple[int, ...]
@@ -37,7 +37,7 @@ def _distance(delays: Delays, voters: Voters) -> float:
     return sorted([0.0, *(delays.round_trips.get(node, math.inf) for node in voters)])[len(voters) // 2]
 
 
-class Scores:
+class LeaderScores:
     """Compares this node with the other nodes of its ``priority``. Use it on the applying thread."""
 
     def __init__(self, first: GroupRuntime, priority: int) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.member_table import NO_NODE_ID, true_from
 from paxos.group.system.group_table import GroupTable
 from paxos.group.tasks.messages import AskPromotion

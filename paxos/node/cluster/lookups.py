@@ -11,8 +11,8 @@ from typing import Any
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed, UnknownGroup
 from paxos.group.calls._reads import MAX_WAITING_READS
-from paxos.group.group import GroupRuntime
-from paxos.group.members.known_leader import no_leader
+from paxos.group.group_runtime import GroupRuntime
+from paxos.group.members.leadership import no_leader
 from paxos.group.system.group_names import checked_name
 from paxos.group.system.records import EMPTY
 from paxos.group.tasks.completion import NOBODY

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from paxos.group.checkpoints.files import FREED, freed_at
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.group_table import GroupRow, GroupTable, files_of_group, group_of_file
 from paxos.group.tasks.messages import AskOffer, Offer
 from paxos.group.tasks.runner import Task

@@ -10,8 +10,8 @@ import sys
 from typing import Final, NamedTuple
 
 from paxos.errors import NotAvailable, SchemaDiffers, kind_title
-from paxos.group.group import GroupRuntime
-from paxos.group.members.known_leader import no_leader
+from paxos.group.group_runtime import GroupRuntime
+from paxos.group.members.leadership import no_leader
 from paxos.group.tasks.completion import FOREVER_NS, Completion
 from paxos.group.tasks.runner import Tasks
 from paxos.node.cluster.groups import Groups

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple, Protocol
 
 from paxos.errors import how_to_name
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.leader_calls import propose_timestamp
-from paxos.group.members.known_leader import Leader
+from paxos.group.members.leadership import Leader
 from paxos.group.tasks.runner import Tasks
 from paxos.machine.inspection import UNVERSIONED
 

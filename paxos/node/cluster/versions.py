@@ -22,7 +22,7 @@ from paxos.errors import (
     kind_title,
     listed,
 )
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.member_table import NO_NODE_ID, node_names
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.records import EMPTY, Incarnation, Knows, Raise

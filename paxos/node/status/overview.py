@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from paxos.alarm import HELP, Help, Limit, kind_of
 from paxos.errors import IF_MAJORITY_LOST, NodeClosed, group_title, listed, no_cluster_advice
-from paxos.group.calls.slow import PARTS
+from paxos.group.calls.slow_calls import PARTS
 from paxos.group.members.group_members import ENOUGH_VOTERS, staying_voters
 from paxos.group.members.member_table import Member, node_names
 from paxos.group.members.placement import Placement
@@ -27,7 +27,7 @@ from paxos.group.tasks.messages import MOST_FACTS, Facts, LinkFact
 from paxos.native.network.obstacles import explain
 from paxos.native.protocol.signatures import age_of, id_of
 from paxos.node.cluster.groups import Groups
-from paxos.node.runtime import NodeRuntime
+from paxos.node.node_runtime import NodeRuntime
 from paxos.node.status.survey import DEADLY_TIMER, FAILED, HANGS, MAX_LAG_INSTANCES, NO_VOTE, NOT_READY, printable
 from paxos.status import GroupInfo
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from paxos.group.checkpoints.policy import CheckpointPolicy
-from paxos.group.group import GroupRuntime
+from paxos.group.checkpoints.schedule import CheckpointPolicy
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.messages import RoomLeft
 
 #: Bytes for further spare segments of the log, and for the small writes that do not check for room.
@@ -23,7 +23,7 @@ def largest_states(room: int, policy: CheckpointPolicy) -> int:
     return max(shared // (copies + 1), (shared - policy.budget) // copies, 0)
 
 
-class Room:
+class RoomToGrow:
     """The disk space left on this node, and the last report of every other node. Any thread may call :meth:`of`."""
 
     def __init__(self, running: Mapping[int, GroupRuntime], policy: CheckpointPolicy, free: Callable[[], int]) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.machine.statemachine import StateMachine, unwrapped
 from paxos.node.upkeep import Upkeep
 

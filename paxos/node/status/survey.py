@@ -13,8 +13,8 @@ from typing import Final
 
 from paxos.alarm import LIMITS, LastAlarm, text_of_peer
 from paxos.errors import NodeClosed
-from paxos.group.checkpoints.policy import CheckpointPolicy
-from paxos.group.group import GroupRuntime
+from paxos.group.checkpoints.schedule import CheckpointPolicy
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.member_table import node_names
 from paxos.group.system.timers import awaits_resume
 from paxos.group.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts, LinkFact
@@ -24,8 +24,8 @@ from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.missing_voters import MissingVoters
 from paxos.node.cluster.timestamps import FAR_AHEAD_SECONDS
 from paxos.node.release import __version__
-from paxos.node.status.limits import fullest
-from paxos.node.status.room_to_grow import Room
+from paxos.node.status.limit_watcher import fullest
+from paxos.node.status.room_to_grow import RoomToGrow
 
 #: A group counts as caught up while at most this number of chosen instances is not applied.
 MAX_LAG_INSTANCES: Final = 1000
@@ -78,7 +78,7 @@ class Survey:
         self.archive_lag, self._archive_id, self._comparison_lag = archive_lag, archive_id, comparison_lag
         self._engine = groups.first.engine.node
         self._free_space = free_space
-        self.room = Room(groups.running, policy, self.disk_free)
+        self.room = RoomToGrow(groups.running, policy, self.disk_free)
         self._obstacles = obstacles
         self._foreign: set[int] = set()  # the members of other clusters that the alarm has named
         self._wall = wall

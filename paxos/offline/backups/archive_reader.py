@@ -13,7 +13,7 @@ from datetime import datetime
 from typing import IO, Final, NamedTuple
 
 from paxos.errors import DamagedBackup
-from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.system.answers import Runs
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.records import SKIPS_ID, Tombstone, decode

@@ -12,7 +12,7 @@ from typing import IO, Final
 import msgspec
 
 from paxos.errors import StorageError, UnknownGroup, group_title
-from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.system.answers import Runs
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.skip_list import SkipList

@@ -23,7 +23,7 @@ import msgspec
 
 from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, StorageError, listed
 from paxos.group.backups.backup_format import BackupReader, Section
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.files import PieceFile, StreamReader
 from paxos.group.checkpoints.manifest import Manifest, ManifestEntry
 from paxos.group.checkpoints.snapshot import TABLE_FILE, table_in

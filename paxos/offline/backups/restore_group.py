@@ -1,6 +1,6 @@
 """Restores one group under a new name, in a running cluster (rule 73).
 
-:mod:`paxos.node.cluster.restore_group` is the node's side.
+:mod:`paxos.node.cluster.group_restorer` is the node's side.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from paxos.errors import (
     SchemaDiffers,
     group_title,
 )
-from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import Cut, Writing, has_checkpoints
 from paxos.group.system.kind_classes import KindClasses
 from paxos.group.system.records import SYSTEM_ID, NewEpoch
 from paxos.machine.statemachine import StateMachineFactory
-from paxos.node.cluster.restore_group import SeedPlan
+from paxos.node.cluster.group_restorer import SeedPlan
 from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, scratch_files
 from paxos.remote.client.admin_calls import ask

@@ -28,7 +28,7 @@ import msgspec
 
 from paxos.config import MAX_ID, MAX_MEMBERS
 from paxos.errors import ConfigError, DirectoryInUse, RecoveryRefused, StorageError
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import PIECE_BYTES, UNCOMPRESSED, Manifest, ManifestEntry
 from paxos.group.checkpoints.snapshot import TABLE_FILE
 from paxos.group.members.member_table import ALPHA, VOTER, MembershipTable, Row

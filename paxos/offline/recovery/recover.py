@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from paxos.errors import ConfigError, RecoveryRefused, UnknownVersion
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.snapshot import table_in
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.group.system.records import SYSTEM_ID, TableRecord, decode

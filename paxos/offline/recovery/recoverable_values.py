@@ -64,7 +64,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from paxos.errors import DamagedCheckpoint, RecoveryRefused
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.members.member_table import ALPHA
 from paxos.offline.log_records import Value, leadership_of, membership_fields
 from paxos.offline.recovery.survivors import Ballot, Checkpoint, ChosenRun, Survivor

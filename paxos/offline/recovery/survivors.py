@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from paxos.errors import DamagedLog, RecoveryRefused
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.unapplied import FILE
 from paxos.group.system.group_table import group_of_file

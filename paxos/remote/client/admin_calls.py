@@ -9,9 +9,9 @@ from typing import Any, Final
 from paxos.alarm import ends_process
 from paxos.errors import ConfigError, NodeClosed, NotAvailable, Overloaded, PaxosError, UnknownGroup
 from paxos.group.members.member_table import Members
-from paxos.group.tasks.callbacks import ENDED
 from paxos.group.tasks.completion import NOBODY, Completion, Then, complete, complete_with
 from paxos.group.tasks.runner import Future, run_call
+from paxos.group.tasks.subscriptions import ENDED
 from paxos.logger import logger
 from paxos.remote.client.link import Call, ClientLink, TargetGroup
 from paxos.remote.rpc.rights import FOR_PROGRAMS
@@ -54,7 +54,7 @@ class Watch:
         self._newest = 0, 0  # the client's count of cluster moves, and the newest version seen
 
     def next_change(self, post: Post, done: Completion, known: object) -> Callable[[], None]:
-        """With ``post`` bound, this method is a :data:`paxos.group.tasks.callbacks.NextChange`."""
+        """With ``post`` bound, this method is a :data:`paxos.group.tasks.subscriptions.NextChange`."""
         values: list[object] = [known] if isinstance(known, Leader | Members | int | None) else []
         return _start(post, lambda link: self._next(link, values, may_refuse=not values), done)
 

@@ -11,7 +11,7 @@ import msgspec
 
 from paxos.errors import NodeClosed, NotAvailable, Overloaded, UnknownGroup
 from paxos.group.events.cursors import cursor_text
-from paxos.group.events.feeds import Entry, Feed, size_of
+from paxos.group.events.feed import Entry, Feed, size_of
 from paxos.group.tasks.completion import NOBODY, Completion, complete, copied
 from paxos.group.tasks.runner import Future, run_call
 from paxos.remote.client.link import Call, ClientLink, TargetGroup

@@ -9,11 +9,11 @@ from typing import Any, ClassVar, Final, Protocol
 
 from paxos.config import CATCH_UP_SECONDS, voter_ids
 from paxos.errors import PartialOutcome, ValueTooLarge
-from paxos.group.events.feeds import Feed
+from paxos.group.events.feed import Feed
 from paxos.group.members.member_table import Members
 from paxos.group.system.group_names import checked_name
-from paxos.group.tasks.callbacks import NextChange
 from paxos.group.tasks.completion import Completion, Then, ThenEach, nanoseconds
+from paxos.group.tasks.subscriptions import NextChange
 from paxos.machine._calls import Query
 from paxos.machine.calls import Command, method_for, required_key, value_bytes
 from paxos.machine.choice import class_names, machine_id

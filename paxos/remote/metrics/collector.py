@@ -10,7 +10,7 @@ from prometheus_client.utils import floatToGoString
 
 from paxos.alarm import Kind
 from paxos.errors import ConfigError, DiskFull, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed
-from paxos.node.runtime import RUNTIMES, NodeRuntime
+from paxos.node.node_runtime import RUNTIMES, NodeRuntime
 from paxos.node.status.figures import GroupSnapshot, NodeSnapshot, take_snapshot
 from paxos.node.status.overview import FRESH_NS, take_overview
 from paxos.remote.metrics.catalog import OF_GROUP, OF_NODE, type_of

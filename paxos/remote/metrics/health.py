@@ -9,7 +9,7 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from paxos.errors import NodeClosed
-from paxos.node.runtime import RUNTIMES, NodeRuntime
+from paxos.node.node_runtime import RUNTIMES, NodeRuntime
 from paxos.node.status.figures import GroupSnapshot, NodeSnapshot, take_snapshot
 from paxos.node.status.survey import MAX_LAG_INSTANCES
 from paxos.node.stopping import STOPS

@@ -13,7 +13,7 @@ import msgspec
 
 from paxos.kernel import show_in_top
 from paxos.logger import logger
-from paxos.node.runtime import NodeRuntime
+from paxos.node.node_runtime import NodeRuntime
 from paxos.node.status.overview import take_overview
 from paxos.remote.metrics.trends import POINT_EVERY_SECONDS, Point, Trends
 

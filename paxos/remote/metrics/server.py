@@ -20,7 +20,7 @@ from paxos.config import parse_address
 from paxos.group.tasks.loop_thread import LoopThread
 from paxos.kernel import defer_accept
 from paxos.logger import logger
-from paxos.node.runtime import RUNTIMES
+from paxos.node.node_runtime import RUNTIMES
 from paxos.remote.metrics.collector import Collector
 from paxos.remote.metrics.health import Health
 from paxos.remote.metrics.page import PATHS, POLICY, REUSE_FACTOR, MetricsPage

@@ -6,7 +6,7 @@ import time
 from collections import deque
 from typing import Final, NamedTuple
 
-from paxos.node.runtime import NodeRuntime
+from paxos.node.node_runtime import NodeRuntime
 
 #: Seconds between two points, and the number of points that are kept.
 POINT_EVERY_SECONDS: Final = 1.0

@@ -12,7 +12,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from paxos.group.events.feeds import Entry
+from paxos.group.events.feed import Entry
 
 #: The maximum time between two answers on a connection, in seconds. The answers act as heartbeats for the client.
 HOLD_SECONDS: Final = 3.0

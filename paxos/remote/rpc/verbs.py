@@ -96,7 +96,7 @@ def _watch(method: str, scope: Scope, value: Any) -> Verb:
 
 
 def _restore_step(step: str, result: Any, hold: float = 0.0, /, **arguments: Any) -> Verb:
-    """Returns the call for a method of :class:`paxos.node.cluster.restore_group.GroupRestorer`."""
+    """Returns the call for a method of :class:`paxos.node.cluster.group_restorer.GroupRestorer`."""
     return Verb(f"restore_{step}", b"PAXOS.RESTORE", Scope.NODE, VerbEffect.NODE, arguments, result, hold)
 
 

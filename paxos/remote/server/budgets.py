@@ -22,7 +22,7 @@ from weakref import WeakKeyDictionary
 
 from paxos.errors import Overloaded
 from paxos.kernel import available_memory
-from paxos.node.runtime import RUNTIMES
+from paxos.node.node_runtime import RUNTIMES
 from paxos.remote.server.strangers import Stranger
 from paxos.remote.server.tls_transport import Tunnel
 from paxos.remote.server.users import NOBODY, User

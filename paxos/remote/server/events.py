@@ -10,9 +10,9 @@ from typing import Final
 import msgspec
 
 from paxos.errors import ConfigError, EventsLost, NotAvailable, Overloaded, PaxosError
-from paxos.group.events.feeds import Entry, Feed
+from paxos.group.events.feed import Entry, Feed
 from paxos.group.events.publisher import Arrival
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import Completion, complete, complete_with
 from paxos.machine.topics import LONGEST_TOPIC_BYTES

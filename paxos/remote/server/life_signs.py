@@ -14,9 +14,9 @@ from typing import Final
 
 from msgspec import Struct
 
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.completion import Completion
-from paxos.node.runtime import NodeRuntime
+from paxos.node.node_runtime import NodeRuntime
 
 #: Seconds between two signs of life.
 SIGN_EVERY_SECONDS: Final = 0.25

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from paxos.errors import ChangeRefused, Overloaded
 from paxos.group.tasks.completion import Completion, complete, complete_with
-from paxos.node.runtime import NodeRuntime
+from paxos.node.node_runtime import NodeRuntime
 from paxos.remote.server.budgets import Share, budgets_of
 
 #: After creating a group, a user yields to others for _PAUSE_FACTOR times the call's duration, but at most

@@ -11,13 +11,13 @@ from typing import Final
 
 from paxos.errors import InvalidValue, NotAvailable, PartialOutcome, PaxosError
 from paxos.group.calls.caller_numbers import MAX_EXPIRY_NS, MOST_BYTES, MOST_VALUES
-from paxos.group.group import GroupRuntime
-from paxos.group.system.callers import client_name
+from paxos.group.group_runtime import GroupRuntime
+from paxos.group.system.caller_table import client_name
 from paxos.group.system.records import KeyedCalls
 from paxos.group.tasks.completion import FOREVER_NS
 from paxos.node.calls.execute import HEAD_BYTES, checked, send_batch
-from paxos.node.calls.expiry import Expiry, Proposing
 from paxos.node.calls.keyed import send_abandon, send_keyed
+from paxos.node.calls.proposing import Expiry, Proposing
 from paxos.remote.rpc.replies import NAME, Limits, Outcomes
 from paxos.remote.server.users import User
 

@@ -50,12 +50,12 @@ from paxos.errors import (
     VersionRefused,
     error_repr,
 )
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.completion import Completion, Then, nanoseconds
 from paxos.group.tasks.runner import run_call
 from paxos.logger import logger
-from paxos.node.calls.expiry import Proposing
-from paxos.node.calls.local import LocalNode
+from paxos.node.calls.local_group import LocalNode
+from paxos.node.calls.proposing import Proposing
 from paxos.node.cluster.lookups import Reference
 from paxos.remote.rpc.addresses import give_up
 from paxos.remote.rpc.cluster_identity import Identity, node_tag

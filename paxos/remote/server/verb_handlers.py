@@ -13,10 +13,10 @@ import msgspec
 
 from paxos.errors import ConfigError, NodeClosed, NotAvailable, PaxosError
 from paxos.group.members.wait_reasons import waits_for
-from paxos.group.tasks.callbacks import ENDED
 from paxos.group.tasks.completion import Completion, Then, complete, complete_raised, complete_with, nanoseconds
-from paxos.node.calls.local import LocalGroup, LocalNode
-from paxos.node.runtime import RUNTIMES
+from paxos.group.tasks.subscriptions import ENDED
+from paxos.node.calls.local_group import LocalGroup, LocalNode
+from paxos.node.node_runtime import RUNTIMES
 from paxos.node.status.overview import Problem, take_overview
 from paxos.remote.rpc.verbs import HOLD_SECONDS, Place, Scope, Verb
 from paxos.remote.server.permits import shown_to

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from paxos.group.system.answers import AnswerCode
-from paxos.group.system.callers import NODES
+from paxos.group.system.caller_table import NODES
 from paxos.group.system.records import AbandonKey, Calls, KeyedCalls, Refusal
 from paxos.group.system.system_machine import SystemMachine
 

@@ -20,7 +20,7 @@ from typing import Final
 from paxos.alarm import ends_process
 from paxos.errors import SchemaDiffers
 from paxos.group.calls.proposals import give_back
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.kind_classes import KindClasses
 from paxos.group.system.machines import ValueHeld
 from paxos.group.system.records import COMMIT_ID_BYTES, SYSTEM_ID, Chore, Commit
@@ -28,7 +28,7 @@ from paxos.group.system.timers import how_to_resume
 from paxos.native.engine.engine_events import GivenRequest
 from paxos.typed.commits.branch import Branch
 from paxos.typed.commits.commit_applier import commits_of
-from paxos.typed.commits.sender import CommitSender
+from paxos.typed.commits.commit_sender import CommitSender
 from paxos.typed.releases.standing import Standing
 
 #: A commit takes no further request after this many ns or bytes. The disks then work while the leader runs the next one.

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, PaxosError, group_title, kind_title
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.kind_classes import NO_CLASSES, KindClasses
 from paxos.group.system.records import Drop, DropNames
 from paxos.group.tasks.completion import FOREVER_NS

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from paxos.errors import SchemaDiffers, listed
 from paxos.group.system.records import Drop
 from paxos.typed.releases.schema import Schema
-from paxos.typed.tables.applied import AppliedState
+from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.chores import finish_chores
 from paxos.typed.tables.dropping import due_drops, full_name, layout_after, with_swept_attributes
 from paxos.typed.tables.loading import extended_layout

@@ -13,7 +13,7 @@ import logging
 from typing import Final
 
 from paxos.errors import PaxosError, SchemaDiffers
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.kind_classes import NO_CLASSES, KindClasses
 from paxos.group.system.records import ASK_TIME, Chore, ClassesSeen, Drop
 from paxos.group.tasks.runner import Future, Task

@@ -13,7 +13,7 @@ from paxos.typed.tables._rows import Rows
 from paxos.typed.tables.class_indexes import ClassIndexes
 from paxos.typed.tables.index import IndexSpec
 from paxos.typed.tables.index_keeper import IndexKeeper
-from paxos.typed.tables.row_check import RowCheck
+from paxos.typed.tables.narrowing import RowCheck
 from paxos.typed.tables.row_codec import RowCodec
 from paxos.typed.tables.stored import StoredState
 

@@ -10,13 +10,13 @@ from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables._keys import decode_key
 from paxos.typed.tables._rows import Rows
-from paxos.typed.tables.applied import AppliedState
+from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.attributes import attribute_misfit, attribute_names, defaults_of
 from paxos.typed.tables.binding import row_shapes
 from paxos.typed.tables.changes import Changes
 from paxos.typed.tables.declared import key_hint, key_type
 from paxos.typed.tables.enum_keys import KeyEnum, keeps_keys, with_enums
-from paxos.typed.tables.row_check import RowCheck
+from paxos.typed.tables.narrowing import RowCheck
 from paxos.typed.tables.stored import NO_STATE, Stored, StoredState
 from paxos.typed.tables.view import view_of
 

@@ -13,7 +13,7 @@ import msgspec
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables.changes import Changes
 from paxos.typed.tables.names import ROOT, Names, names_of, union_of
-from paxos.typed.tables.row_check import Narrowing, RowCheck
+from paxos.typed.tables.narrowing import Narrowing, RowCheck
 from paxos.typed.tables.row_codec import Form, RowCodec
 
 

@@ -12,7 +12,7 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, Cluster, flip, run, until
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.testing import SimCluster
 from paxos.typed.tables.stored import read_state
 
@@ -53,7 +53,7 @@ def gate(monkeypatch: pytest.MonkeyPatch) -> Iterator[Gate]:
     made, real = Gate(), CheckpointStore.verify_data
     monkeypatch.setattr("paxos.group.applying.own_thread.SMALL_TABLES_BYTES", 0)
     monkeypatch.setattr("paxos.group.checkpoints.retention.READ_AT_ONCE_BYTES", 0)
-    monkeypatch.setattr("paxos.typed.tables.applied.read_state", made.read_state)
+    monkeypatch.setattr("paxos.typed.tables.applied_state.read_state", made.read_state)
     monkeypatch.setattr(CheckpointStore, "verify_data", verify)
     yield made
     made.open.set()

@@ -203,7 +203,7 @@ def test_a_damaged_checkpoint_is_not_used(tmp_path: Path, how: str, caplog: pyte
 def test_a_new_checkpoint_replaces_a_damaged_one_of_the_same_instance(
     tmp_path: Path, suffix: str, found: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.group.checkpoints.manager.READ_AGAIN_SECONDS", 0.1)
+    monkeypatch.setattr("paxos.group.checkpoints.checkpoint_manager.READ_AGAIN_SECONDS", 0.1)
 
     async def story(c: Cluster) -> None:
         await c.write(10)

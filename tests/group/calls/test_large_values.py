@@ -19,10 +19,10 @@ import paxos
 from campaign.runner import Plan, run
 from nodes import DEADLINE, Journal, cluster
 from paxos.group.calls.large_values import LargeValueBudget, LargeValues
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.machines import Machines
-from paxos.group.system.parts import LIFETIME_INSTANCES, PartTable
+from paxos.group.system.part_table import LIFETIME_INSTANCES, PartTable
 from paxos.group.system.records import SYSTEM_ID, JoinParts, KeyedCalls, ValuePart
 from paxos.group.system.skip_list import SkipList, ValueId
 from paxos.group.system.system_machine import SystemMachine

@@ -17,7 +17,7 @@ from paxos.errors import PaxosError
 from paxos.group.calls._reads import MAX_WAITING_READS, READS_AT_ONCE
 from paxos.group.calls.reads import Reads
 from paxos.group.checkpoints.manifest import Manifest
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._receiver import Callers
 from paxos.native.engine.engine_events import ReadAnswer

@@ -13,7 +13,7 @@ import pytest
 
 import paxos
 from paxos.cli import status
-from paxos.group.calls.slow import PARTS, SlowCall, Slowness
+from paxos.group.calls.slow_calls import PARTS, SlowCall, Slowness
 from paxos.node.status.overview import take_overview
 from paxos.testing import SimCluster
 
@@ -25,7 +25,7 @@ STALL: list[Callable[[object], None]] = []
 
 @pytest.fixture(autouse=True)
 def short_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.group.calls.slow.RECENT_NS", 6 * 10**9)
+    monkeypatch.setattr("paxos.group.calls.slow_calls.RECENT_NS", 6 * 10**9)
 
 
 class Bank(paxos.Replicated):

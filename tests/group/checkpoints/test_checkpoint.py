@@ -20,7 +20,7 @@ from proof._memory_disk import MemoryDisk
 
 from checkpoint_parts import LARGE, MEMBERSHIP, MIB, SIGNATURE, SMALL, check, kinds, noise, read, words, write
 from paxos.errors import DamagedCheckpoint, StorageError
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.files import PieceFile, StreamReader
 from paxos.group.checkpoints.manifest import UNCOMPRESSED, ZSTD, Manifest, ManifestEntry, pieces_of
 from paxos.group.checkpoints.progress import CopyMonitor

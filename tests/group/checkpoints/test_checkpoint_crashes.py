@@ -14,7 +14,7 @@ from proof._memory_disk import MemoryDisk
 from checkpoint_parts import LARGE, MEMBERSHIP, MIB, SIGNATURE, SMALL, Content, FailingFiles, check, kinds, noise, write
 from marks import proofs
 from paxos.errors import DamagedCheckpoint, StorageError
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import Manifest
 
 OLD, NEW = 5, 9

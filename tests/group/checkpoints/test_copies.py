@@ -23,10 +23,11 @@ from failing import BUDGET_BYTES, LARGE, Failing, Sum
 from nodes import DEADLINE, Cluster, book, merged, run, until
 from paxos.cli import main
 from paxos.errors import CheckpointFailed
-from paxos.group.checkpoints import manager, progress, retention
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints import checkpoint_manager as manager
+from paxos.group.checkpoints import progress, retention
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import UNCOMPRESSED, Manifest, ManifestEntry
-from paxos.group.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
+from paxos.group.checkpoints.schedule import CheckpointPolicy, Schedule, StoredSizes
 from paxos.group.checkpoints.snapshot import TABLE_FILE
 from paxos.node.cluster import dropped_files
 from paxos.testing import SimCluster

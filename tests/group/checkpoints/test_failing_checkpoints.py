@@ -15,7 +15,7 @@ import paxos
 from nodes import DEADLINE, SMALL, Cluster, book, run, until
 from paxos.alarm import Alarms
 from paxos.errors import CheckpointFailed
-from paxos.group.checkpoints import manager
+from paxos.group.checkpoints import checkpoint_manager as manager
 from paxos.group.checkpoints.progress import HANG_SECONDS, FailureAlarms, Progress
 
 

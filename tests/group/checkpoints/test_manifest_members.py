@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from calls import Call, leader_of
 from campaign.workload import Registers
 from paxos.group.checkpoints.manifest import Manifest
-from paxos.group.checkpoints.policy import CheckpointPolicy
+from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.members.member_table import MembershipTable, true_from
 from paxos.testing.cluster import Cluster
 

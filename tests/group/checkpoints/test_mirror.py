@@ -29,7 +29,7 @@ from marks import proofs
 from nodes import Cluster, cluster, until
 from paxos.errors import CheckpointFailed, ConfigError, StorageError
 from paxos.group.checkpoints import chosen, mirror
-from paxos.group.checkpoints.checkpoint import CheckpointStore, Manifest
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.mirror import Mirror, MirrorJob, obstacle
 from paxos.group.checkpoints.snapshot import Cut, Writing, has_checkpoints, restore_machines
 from paxos.group.system.group_table import GroupTable
@@ -185,7 +185,7 @@ def test_a_mirror_makes_a_checkpoint_of_the_nodes_state(tmp_path: Path, part: sl
 def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a mirror, a checkpoint of a large group would stop all groups of the node."""
     monkeypatch.setattr("paxos.group.checkpoints.maker.SMALL_IN_MEMORY_BYTES", 0)
-    monkeypatch.setattr("paxos.group.checkpoints.manager.STALL_SECONDS", math.inf)  # also on a slow machine
+    monkeypatch.setattr("paxos.group.checkpoints.checkpoint_manager.STALL_SECONDS", math.inf)  # also on a slow machine
     jobs: list[int] = []
     running: list[int] = []
 
@@ -241,8 +241,8 @@ def test_a_mirror_that_has_stalled_continues_although_its_log_is_deleted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The node has copied the values of the group meanwhile, and another group has had its own mirror."""
-    monkeypatch.setattr("paxos.group.checkpoints.manager.STALL_SECONDS", 0.5)
-    monkeypatch.setattr("paxos.group.checkpoints.manager.HANG_SECONDS", 10 * DEADLINE)
+    monkeypatch.setattr("paxos.group.checkpoints.checkpoint_manager.STALL_SECONDS", 0.5)
+    monkeypatch.setattr("paxos.group.checkpoints.checkpoint_manager.HANG_SECONDS", 10 * DEADLINE)
     os.mkfifo(pipe := tmp_path / "pipe")
     kinds: Any = {"paused": functools.partial(machines.Paused, str(pipe), os.getpid()), "journal": machines.Journal}
     values = [bytes([number]) * 60_000 for number in range(6)]

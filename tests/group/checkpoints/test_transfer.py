@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from msgspec.structs import replace as changed
 
 from checkpoint_parts import FailingFiles
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.files import MANIFEST, file_name
 from paxos.group.checkpoints.manifest import MAX_MANIFEST_BYTES, PIECE_BYTES, UNCOMPRESSED, Manifest, ManifestEntry
 from paxos.group.checkpoints.transfer import CheckpointSender, Fetch

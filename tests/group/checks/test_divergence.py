@@ -17,7 +17,7 @@ from nodes import Cluster as RealCluster
 from nodes import other_than, run, until
 from paxos.errors import Diverged
 from paxos.group.checks.divergence import Agreement, decide
-from paxos.group.members.current_members import Voters
+from paxos.group.members.known_members import Voters
 from paxos.native.log.quarantine_mark import NO_WRONG_INSTANCE, distrusted, mark, set_aside
 from paxos.testing.cluster import Cluster
 from proof.wrongwriter import substitute

@@ -14,7 +14,7 @@ from campaign.callback import Callback
 from failing import Failing, Fussy, ThreadFussy, fill
 from marks import proofs
 from paxos.errors import DamagedCheckpoint
-from paxos.group.checks.skip_vote import Skipping
+from paxos.group.checks.skip_vote import SkipVote
 from paxos.testing.cluster import Cluster, SimReplica
 
 POISON = b"poison"
@@ -162,7 +162,7 @@ def test_a_node_that_restarts_before_the_decision_goes_on_by_itself(name: str, c
     async def story() -> None:
         await sim.make(name, busy=True)
         value = await sim.poison(name, 1, 2, 3)
-        with patch.object(Skipping, "_decide", side_effect=paxos.NotAvailable), pytest.raises(paxos.OutcomeUnknown):
+        with patch.object(SkipVote, "_decide", side_effect=paxos.NotAvailable), pytest.raises(paxos.OutcomeUnknown):
             await sim.at(1, name).admin.skip(*value)
         await sim.restart(1, 2, 3)
         await sim.until(lambda: all(sim.failed(node, name) for node in (1, 2, 3)))

@@ -18,7 +18,7 @@ from emitting import MIB, Board, Said
 from paxos.group.events import event_log
 from paxos.group.events.cursors import cursor_text, origin_of, parse_cursor
 from paxos.group.events.event_log import EventLog
-from paxos.group.events.feeds import FEED_BYTES, Entry, Feed, size_of
+from paxos.group.events.feed import FEED_BYTES, Entry, Feed, size_of
 from paxos.machine._checksums import Tally
 from paxos.machine.statemachine import read_exactly
 from paxos.machine.topics import Unfit

@@ -17,7 +17,7 @@ from emitting import MIB, Board
 from paxos.errors import ConfigError, EventsLost, NodeClosed, NotAvailable
 from paxos.group.events.cursors import cursor_text
 from paxos.group.events.event_log import EventLog
-from paxos.group.events.feeds import Feed
+from paxos.group.events.feed import Feed
 from paxos.group.events.publisher import Publisher
 from paxos.group.tasks.completion import complete, complete_with
 from paxos.machine._checksums import Tally

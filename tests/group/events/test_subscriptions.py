@@ -30,7 +30,7 @@ from emitting import (
 )
 from marks import proofs
 from nodes import until
-from paxos.group.events.feeds import FEED_BYTES, Feed, size_of
+from paxos.group.events.feed import FEED_BYTES, Feed, size_of
 from paxos.group.events.publisher import Publisher
 from paxos.testing import SimCluster
 

@@ -16,7 +16,7 @@ from emitting import Board, Said
 from paxos.api.events import Subscription, SyncSubscription
 from paxos.api.waiting import _finish
 from paxos.group.events.cursors import cursor_text, origin_of
-from paxos.group.events.feeds import Feed
+from paxos.group.events.feed import Feed
 from paxos.typed.declarations import rules_of
 from paxos.typed.events import encoded
 

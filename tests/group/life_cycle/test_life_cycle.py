@@ -7,8 +7,8 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
+from paxos.group.life_cycle.group_state import GroupState, StateChange
 from paxos.group.life_cycle.last_resort import LastResort
-from paxos.group.life_cycle.state import GroupState, StateChange
 
 FAILURES = StateChange.FAIL, StateChange.DIVERGE
 WAYS_BACK = StateChange.RETRY, StateChange.RESUME

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
-from paxos.group.members.current_members import KnownMembers
+from paxos.group.members.known_members import KnownMembers
 from paxos.group.members.member_table import LEARNER, LEAVING, VOTER, MembershipTable, Row
 
 

@@ -11,10 +11,10 @@ import pytest
 import paxos
 from nodes import table
 from paxos.group.checkpoints.manifest import ZSTD, Manifest, ManifestEntry
-from paxos.group.members import change_requests
-from paxos.group.members.change_requests import MAX_CHANGES
-from paxos.group.members.known_leader import lease_not_chosen
+from paxos.group.members import membership_changes as change_requests
+from paxos.group.members.leadership import lease_not_chosen
 from paxos.group.members.member_table import ChangeKind, MembershipChange
+from paxos.group.members.membership_changes import MAX_CHANGES
 from paxos.group.tasks.messages import ChangeDenied, ChangeDone, RequestChange, encode
 from paxos.native.engine.engine_events import MembershipChanged, PeerMessage
 from scripted_engine import MEMBERS, OutsiderEngine, drain, group

@@ -14,9 +14,9 @@ import pytest
 import paxos
 from banks import Bank
 from nodes import DEADLINE, book
-from paxos.group.system import callers
+from paxos.group.system import caller_table as callers
 from paxos.group.system.answers import FULL, Answer, AnswerCode
-from paxos.group.system.callers import NODES, CallerTable, client_name
+from paxos.group.system.caller_table import NODES, CallerTable, client_name
 from paxos.remote.client.write_attempts import Attempts
 from paxos.remote.rpc.replies import NAME
 from paxos.testing import SimCluster, simulate

@@ -10,10 +10,10 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from paxos.group.system import keys
+from paxos.group.system import key_table as keys
 from paxos.group.system._keystore import KeyStore
 from paxos.group.system.answers import AnswerCode, Step
-from paxos.group.system.keys import KeyTable
+from paxos.group.system.key_table import KeyTable
 from paxos.group.system.records import AbandonKey, KeyedCalls
 from paxos.machine._calls import key_checksum
 

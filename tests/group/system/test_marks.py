@@ -25,7 +25,7 @@ from marks import proofs
 from nodes import DEADLINE, book
 from paxos.errors import DamagedCheckpoint
 from paxos.group.checkpoints import maker, retention
-from paxos.group.system import marks
+from paxos.group.system import marked_machines as marks
 from paxos.group.system.folders import Folders
 from paxos.native.protocol._codec import checksum
 from paxos.offline import verify
@@ -1314,7 +1314,7 @@ def test_a_failed_repair_names_the_file(monkeypatch: pytest.MonkeyPatch) -> None
     async def story(sim: SimCluster) -> None:
         sim.cluster.may_raise = (paxos.DamagedState,)
         group = await sim.node(1).create_group("g", kind="damaged", timeout=WAIT)
-        monkeypatch.setattr("paxos.group.system.marks.MarkedMachines.empty_folders", refuse)
+        monkeypatch.setattr("paxos.group.system.marked_machines.MarkedMachines.empty_folders", refuse)
         with pytest.raises(paxos.StateMachineFailed, match="data/set-aside"):
             await group.execute(b"a", timeout=WAIT)
 

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import paxos
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.records import SYSTEM_ID, AbandonKey, Calls, KeyedCalls, KeyLimit
@@ -44,7 +44,7 @@ def system() -> SystemMachine:
 
 
 class Group:
-    """A system state machine with its state machines, as in ``paxos.group.group`` and in the mirror."""
+    """A system state machine with its state machines, as in ``paxos.group.group_runtime`` and in the mirror."""
 
     def __init__(self, *ids: int) -> None:
         self.table = system()

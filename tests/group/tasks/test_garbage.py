@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from paxos import cli
-from paxos.group.calls.slow import SlowCalls
+from paxos.group.calls.slow_calls import SlowCalls
 from paxos.group.tasks import garbage
 from paxos.native.engine._meter import Meter
 from paxos.recipes import Counter

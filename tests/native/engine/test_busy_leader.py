@@ -19,7 +19,7 @@ from nodes import book
 from paxos.errors import NotAvailable, OutcomeUnknown
 from paxos.group.members.relief import Relief
 from paxos.native.engine.engine_events import LeaderBusy
-from paxos.node.cluster.balancing import Balancer
+from paxos.node.cluster.balancer import Balancer
 from paxos.testing import SimCluster
 from process_cluster import wait_until
 

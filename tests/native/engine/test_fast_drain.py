@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from paxos.native.engine.engine_events import LeaderChanged, ReadAnswer
-from paxos.node.runtime import CHECK_EVERY_NS
+from paxos.node.node_runtime import CHECK_EVERY_NS
 from scripted_engine import Script, chosen, node
 
 

@@ -14,7 +14,7 @@ import paxos
 from engines import HOUR_NS, Engines, MakeEngines
 from nodes import DEADLINE, Journal, book
 from paxos.alarm import Alarms
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.records import CALLS_ID, SKIPS_ID, SYSTEM_ID, Calls

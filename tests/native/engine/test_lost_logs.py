@@ -22,7 +22,7 @@ from frames import BALLOT, membership
 from leftovers import BASE, Leftovers, digest
 from nodes import DEADLINE, SMALL, Journal, book, flip, until
 from paxos.errors import DamagedLog
-from paxos.group.members.current_members import keep_copy
+from paxos.group.members.known_members import keep_copy
 from paxos.group.members.member_table import ChangeKind
 from paxos.native.engine._replay import voters_in
 from paxos.native.engine.known_members import Others, copy_in, decide, keep, newest, others_of, save

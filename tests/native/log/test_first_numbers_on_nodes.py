@@ -13,7 +13,7 @@ from engines import HOUR_NS, Engines
 from frames import membership, row
 from leftovers import BASE, Leftovers, add_system_state
 from nodes import DEADLINE, Cluster, run
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.native.engine.engine_events import Chosen
 
 

@@ -18,7 +18,7 @@ import frames
 import paxos
 from engines import HOUR_NS, Engines, MakeEngines
 from nodes import DEADLINE, Journal, cluster
-from paxos.group.checks.checksum_vote import Checks
+from paxos.group.checks.checksum_vote import ChecksumVote
 from paxos.group.tasks.messages import AskResults, ResultChecksums
 from paxos.native.engine.engine_events import PeerMessage, ReadAnswer
 from paxos.native.network._engine import Engine
@@ -209,14 +209,14 @@ def test_the_checks_of_several_groups_are_one_burst(
 ) -> None:
     """The regular work sends the questions, and the handling of events sends the answers."""
     steps: list[str] = []
-    tell_all = Checks._tell_all
+    tell_all = ChecksumVote._tell_all
 
     class Watched(Engine):
         def gather(self, begin: bool) -> None:
             steps.append("(" if begin else ")")
             super().gather(begin)
 
-    def tell(checks: Checks, message: ResultChecksums) -> None:
+    def tell(checks: ChecksumVote, message: ResultChecksums) -> None:
         steps.append("m" if type(message) is sort else "-")
         tell_all(checks, message)
 
@@ -232,7 +232,7 @@ def test_the_checks_of_several_groups_are_one_burst(
                     await asyncio.sleep(0.1)  # the checks come only once in a second
 
     monkeypatch.setattr("paxos.node.open_node.Engine", Watched)
-    monkeypatch.setattr(Checks, "_tell_all", tell)
+    monkeypatch.setattr(ChecksumVote, "_tell_all", tell)
     asyncio.run(main())
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from archives import Archiving, notes_in, scene
-from paxos.group.checks.checksum_vote import Checks
+from paxos.group.checks.checksum_vote import ChecksumVote
 from paxos.node.archive.archive_format import Run, Saved
 from paxos.node.archive.backlog import Coverage
 from paxos.offline import restore
@@ -23,7 +23,7 @@ def test_a_bucket_may_delete_what_is_two_windows_old(
 ) -> None:
     born: dict[str, float] = {}
     if not checks:
-        monkeypatch.setattr(Checks, "enabled", False)
+        monkeypatch.setattr(ChecksumVote, "enabled", False)
 
     async def body(sim: Archiving) -> None:
         for name in "idle", "unwritten", "dropped", "rare":
@@ -84,7 +84,7 @@ async def test_an_overdue_renewal_raises_the_alarm_in_time(sim: Archiving, monke
     await sim.add(1)
     await sim.until(lambda: sim.names("checkpoints"))
     with monkeypatch.context() as patch:
-        patch.setattr(Checks, "_tell_all", lambda self, message: None)
+        patch.setattr(ChecksumVote, "_tell_all", lambda self, message: None)
         await sim.sleep(WINDOW)
     assert len(sim.names("checkpoints")) == 1
     assert [(alarm.kind, alarm.cause) for alarm in sim.alarms] == [("archive-failed", "archive-unrenewed")] * 3

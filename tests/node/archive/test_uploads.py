@@ -14,7 +14,7 @@ from typing_extensions import override
 import paxos
 from archives import Archiving, Notes, notes_in, scene
 from paxos.group.checkpoints.snapshot import Writing
-from paxos.group.checks.checksum_vote import Checks
+from paxos.group.checks.checksum_vote import ChecksumVote
 from paxos.group.system.records import NO_STATE
 from paxos.group.system.results import Results
 from paxos.node.archive import archiver, checkpoint_uploads
@@ -216,7 +216,7 @@ async def test_a_long_outage_leaves_a_gap_that_no_restore_crosses(sim: Archiving
 @scene(window=70)
 async def test_a_checkpoint_waits_for_the_checks(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(Checks, "_tell_all", lambda self, message: None)
+        patch.setattr(ChecksumVote, "_tell_all", lambda self, message: None)
         await sim.add(1, 2, pause=15)
         assert any([(await node.status()).checkpoint for node in sim.nodes])
         assert not sim.names("checkpoints")
@@ -466,7 +466,7 @@ async def _write_until_a_checkpoint(sim: Archiving, item: int | bytes = 1) -> bo
 async def test_a_checkpoint_waits_for_the_first_digest(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
     """A node that has loaded a checkpoint knows of no earlier digest either."""
     with monkeypatch.context() as patch:
-        patch.setattr(Checks, "_next_scope", lambda self: NO_STATE)
+        patch.setattr(ChecksumVote, "_next_scope", lambda self: NO_STATE)
         assert not await _write_until_a_checkpoint(sim)
     assert await _write_until_a_checkpoint(sim)
 
@@ -502,7 +502,7 @@ async def test_a_checkpoint_asks_again_after_a_last_check_without_a_digest(
 ) -> None:
     """A leader makes such a check if only system records follow the last value, as when groups are created."""
     with monkeypatch.context() as patch:
-        patch.setattr(Checks, "_next_scope", lambda self: NO_STATE)
+        patch.setattr(ChecksumVote, "_next_scope", lambda self: NO_STATE)
         await sim.add(0, pause=30)
         assert not sim.names("checkpoints")
     await sim.until(lambda: sim.names("checkpoints"), within=15)

@@ -21,7 +21,7 @@ from marks import first_seeds, proofs
 from nodes import Cluster, Journal, book, run, until
 from paxos.errors import ValueTooLarge
 from paxos.group.calls.caller_numbers import Numbers
-from paxos.group.system import callers
+from paxos.group.system import caller_table as callers
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import CALLS_ID, SYSTEM_ID, Calls, Stamp

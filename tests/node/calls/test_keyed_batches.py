@@ -21,8 +21,8 @@ from paxos.group.system.machines import Machines
 from paxos.group.system.records import CALLS_ID, KeyedCalls
 from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.runner import run_call
-from paxos.node.calls.expiry import Proposing
 from paxos.node.calls.keyed import HEAD_BYTES, send_keyed
+from paxos.node.calls.proposing import Proposing
 from paxos.testing import SimCluster, simulate
 
 

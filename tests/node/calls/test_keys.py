@@ -20,7 +20,7 @@ from paxos.group.system.records import SYSTEM_ID, KeyedCalls, Stamp
 from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.completion import FOREVER_NS
 from paxos.group.tasks.runner import run_call
-from paxos.node.calls.expiry import Expiry, Proposing
+from paxos.node.calls.proposing import Expiry, Proposing
 from paxos.testing import SimCluster, simulate
 from support.alarm_causes import causes
 

@@ -13,7 +13,7 @@ import pytest
 from marks import proofs
 from paxos.group.members.relief import Relief
 from paxos.group.tasks.messages import Appointed, SpareMe
-from paxos.node.cluster import balancing
+from paxos.node.cluster import balancer as balancing
 from paxos.status import Leader
 
 S, VOTERS = 10**9, (1, 3, 4, 5)

@@ -13,7 +13,7 @@ import pytest
 import paxos
 from failing import Sum
 from paxos.config import NodeOptions
-from paxos.group.system.parts import PartTable
+from paxos.group.system.part_table import PartTable
 from paxos.group.system.records import JoinParts
 from paxos.node.status.figures import take_snapshot
 from paxos.testing import SimCluster

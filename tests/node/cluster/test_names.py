@@ -15,7 +15,7 @@ import paxos
 from failing import Sum
 from handles import leads
 from marks import proofs
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.records import BeginDrop, CreateGroup, DropGroup, KnownKinds
 from paxos.group.tasks.completion import Completion

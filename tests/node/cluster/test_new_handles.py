@@ -12,7 +12,7 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, book
-from paxos.group.life_cycle.state import StateChange
+from paxos.group.life_cycle.group_state import StateChange
 from paxos.remote.client import link
 from paxos.testing import SimCluster
 

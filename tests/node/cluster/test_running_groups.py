@@ -15,14 +15,14 @@ from nodes import Journal, table
 from paxos.alarm import Alarms
 from paxos.errors import ConfigError, NotAvailable
 from paxos.group.applying.applier import TURN_NS
-from paxos.group.checkpoints.manager import CheckpointManager
-from paxos.group.checkpoints.policy import CheckpointPolicy, StoredSizes
+from paxos.group.checkpoints.checkpoint_manager import CheckpointManager
+from paxos.group.checkpoints.schedule import CheckpointPolicy, StoredSizes
 from paxos.group.members.member_table import MembershipTable
 from paxos.group.system.group_table import GroupRow, GroupTable
-from paxos.group.system.keys import KeyTable
+from paxos.group.system.key_table import KeyTable
 from paxos.group.system.records import CreateGroup, DropGroup, KnownKinds, SetHosts
 from paxos.native.engine.engine_events import ClusterFormed, LeaderChanged
-from paxos.node.runtime import NodeRuntime
+from paxos.node.node_runtime import NodeRuntime
 from scripted_engine import Script, node
 
 

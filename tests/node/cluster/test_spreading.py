@@ -19,7 +19,7 @@ from campaign.callback import Callback
 from campaign.workload import Registers
 from marks import nightly, proofs
 from paxos.group.leader_calls import hand_over
-from paxos.node.cluster.leader_scores import Scores
+from paxos.node.cluster.leader_scores import LeaderScores
 from paxos.node.status.overview import take_overview
 from paxos.testing import Link, SimCluster
 from paxos.testing.cluster import MS, Cluster
@@ -250,7 +250,7 @@ def test_the_choice_of_an_operator_holds_until_the_node_gets_much_worse(name: st
 
 
 def test_nodes_in_a_lan_ask_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Scores, "_receive", receive := Mock())
+    monkeypatch.setattr(LeaderScores, "_receive", receive := Mock())
     with cluster_of(links=Link(round_trip=0.002)) as cluster:
         make(cluster, 3)
         write(cluster, 15)

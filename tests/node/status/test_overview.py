@@ -14,7 +14,7 @@ import pytest
 import paxos
 from paxos.alarm import HELP, Kind
 from paxos.group.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, encode
-from paxos.node.runtime import NodeRuntime
+from paxos.node.node_runtime import NodeRuntime
 from paxos.node.status import survey
 from paxos.node.status.overview import Overview, take_overview
 from paxos.testing import SimCluster, simulate

@@ -23,7 +23,7 @@ from disk_machines import Table
 from mirror_machines import Bare, Counted
 from nodes import DEADLINE, PATIENT, book, cluster, merged, story, until
 from paxos.errors import RecoveryRefused
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.node.backups.backup_stream import BackupStream
 from paxos.offline import restore, verify_backup
 from paxos.offline.backups.backup_reader import group_in_backup

@@ -20,7 +20,7 @@ from commands import run
 from disk_machines import Table
 from mirror_machines import Bare
 from nodes import DEADLINE, book
-from paxos.group.life_cycle.state import GroupState
+from paxos.group.life_cycle.group_state import GroupState
 from paxos.kv.machine import KvStateMachine
 from paxos.kv.values import OP_GET, encode_key, encode_set
 from paxos.offline import Recovery, make_cluster, restore, verify

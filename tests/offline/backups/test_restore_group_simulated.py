@@ -16,7 +16,7 @@ from failing import knowing
 from marks import proofs
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, PaxosError
 from paxos.group.applying.fetcher import Fetcher
-from paxos.group.life_cycle.state import GroupState
+from paxos.group.life_cycle.group_state import GroupState
 from paxos.native.engine.engine_events import LeaderChanged
 from paxos.offline.backups.restore_group import GroupRestore, RestoredGroup
 from paxos.offline.rehearsal import rehearse

@@ -31,7 +31,7 @@ from marks import proofs
 from paxos import ConfigError, StorageError
 from paxos.cli import main
 from paxos.errors import DamagedLog, DirectoryInUse, RecoveryRefused
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.system.records import SYSTEM_ID, NewEpoch
 from paxos.native.log._data_dir import DataDir, damage
 from paxos.native.log._segments import LogStore

@@ -320,7 +320,7 @@ def test_open_applies_the_log_with_the_old_groups_and_needs_no_other_node(tmp_pa
         with Recovery([tmp_path / "old"], copies=True) as recovery:
             make_cluster(recovery, tmp_path / "new", [1, 2])
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("paxos.node.cluster.cluster.ClusterRuntime._has_old_groups", cancel)
+            patch.setattr("paxos.node.cluster.cluster_runtime.ClusterRuntime._has_old_groups", cancel)
             with pytest.raises(asyncio.CancelledError):
                 await asyncio.create_task(start("new/1", 2))
         async with await start("new/1", 2, Failing) as node:  # the cancelled call has freed the directory

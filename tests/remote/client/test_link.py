@@ -13,7 +13,7 @@ import pytest
 
 import paxos
 from paxos.errors import AccessDenied, Applied, NodeClosed, NotAvailable, OutcomeUnknown, PaxosError
-from paxos.group.tasks.callbacks import ENDED
+from paxos.group.tasks.subscriptions import ENDED
 from paxos.remote.client.backups import FetchedBackup
 from paxos.remote.client.link import Call, ClientLink, TargetGroup
 from paxos.remote.client.link_thread import LinkThread

@@ -12,7 +12,7 @@ import paxos
 from emitting import Board
 from paxos.errors import NodeClosed, NotAvailable
 from paxos.group.events.cursors import cursor_text, origin_of
-from paxos.group.events.feeds import FEED_BYTES, Feed
+from paxos.group.events.feed import FEED_BYTES, Feed
 from paxos.remote.client import events as subscribing
 from paxos.remote.client.link import TargetGroup
 from paxos.remote.rpc.events import Added, FeedNews, News, Request, read_request

@@ -21,7 +21,7 @@ from paxos.alarm import HELP
 from paxos.group.tasks.messages import AlarmFact, AskFacts, LinkFact
 from paxos.metrics import Collector
 from paxos.native.network.obstacles import OTHER_CLUSTER_CODE
-from paxos.node.runtime import NodeRuntime
+from paxos.node.node_runtime import NodeRuntime
 from paxos.node.status import overview
 from paxos.node.status.survey import FAILED, MAX_LAG_INSTANCES, NO_VOTE
 from paxos.sql import session

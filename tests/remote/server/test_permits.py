@@ -230,6 +230,6 @@ def test_a_group_beyond_the_share_is_refused_without_a_proposal(site: Site, monk
     for _ in range(2):
         tenant.create_group("acme-1", kind="dict")
     site.client("admin").create_group("acme-2", kind="dict")
-    monkeypatch.delattr("paxos.node.cluster.cluster.CreateGroup")
+    monkeypatch.delattr("paxos.node.cluster.cluster_runtime.CreateGroup")
     with pytest.raises(paxos.ChangeRefused, match="the user acme has its share of 1 groups"):
         tenant.create_group("acme-3", kind="dict")

@@ -42,7 +42,7 @@ from paxos.typed.codec._values import crowd_together
 from paxos.typed.codec.containers import CONTAINERS
 from paxos.typed.codec.leaves import LEAVES, leaf_of
 from paxos.typed.declarations import rules_of
-from paxos.typed.tables.applied import read_changes
+from paxos.typed.tables.applied_state import read_changes
 
 MODULUS = sys.hash_info.modulus
 Tree = TypeAliasType("Tree", "int | list[Tree] | Sequence[Tree]")

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from paxos.group.system.answers import Answer, AnswerCode, Step
-from paxos.group.system.callers import NODES, WINDOW_BATCHES, CallerTable
-from paxos.group.system.keys import KeyTable
+from paxos.group.system.caller_table import NODES, WINDOW_BATCHES, CallerTable
+from paxos.group.system.key_table import KeyTable
 from paxos.group.system.records import AbandonKey, Calls, KeyedCalls, Refusal
 from paxos.typed.commits.admission import Admission, Claims
 

@@ -9,7 +9,7 @@ import pytest
 
 import paxos
 from paxos.group.calls import large_values
-from paxos.group.system import parts
+from paxos.group.system import part_table as parts
 from paxos.testing import Link, SimCluster
 from paxos.typed import tentative
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos.node.calls.expiry import Proposing
+from paxos.node.calls.proposing import Proposing
 from paxos.testing import SimCluster
 from paxos.typed.declarations import rules_of
 from releases import named, roll

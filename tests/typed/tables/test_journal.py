@@ -26,7 +26,7 @@ from paxos.typed import tentative
 from paxos.typed.replicated import applied_state
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of
-from paxos.typed.tables.applied import AppliedState, read_changes
+from paxos.typed.tables.applied_state import AppliedState, read_changes
 from paxos.typed.tentative import Tentative
 
 ACTIONS: list[Callable[[Any], object]] = []

@@ -35,7 +35,7 @@ from lone_leader import LoneLeader
 from paxos.recipes import Outbox
 from paxos.typed.replicated import join_node
 from paxos.typed.tables._transaction import store_of
-from paxos.typed.tables.applied import read_changes
+from paxos.typed.tables.applied_state import read_changes
 
 
 class Color(enum.StrEnum):

@@ -20,29 +20,29 @@ from paxos.errors import (
     UnknownGroup,
     no_cluster_advice,
 )
-from paxos.group.group import GroupRuntime
-from paxos.group.members.change_requests import MembershipChanges, admit_nodes
-from paxos.group.members.current_members import keep_copy
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.group_members import staying_voters
+from paxos.group.members.known_members import keep_copy
+from paxos.group.members.membership_changes import MembershipChanges, admit_nodes
 from paxos.group.members.own_membership import OwnMembership
 from paxos.group.members.wait_reasons import group_waits_for
 from paxos.group.system.group_names import checked_name
 from paxos.group.system.group_table import GroupAnswer, GroupRow, Site
 from paxos.group.system.records import EMPTY, CreateGroup, KnownKinds, RestoreGroup, SetVoters
-from paxos.group.tasks.callbacks import Subscriptions
 from paxos.group.tasks.completion import Completion, nanoseconds
 from paxos.group.tasks.runner import Task, Tasks
+from paxos.group.tasks.subscriptions import Subscriptions
 from paxos.machine.context import epoch_at
 from paxos.node.cluster.drops import Drops
-from paxos.node.cluster.group_member_steps import MemberSteps
+from paxos.node.cluster.group_restorer import STRIDE_INSTANCES, GroupRestorer
 from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.cluster.locator import Locator
 from paxos.node.cluster.lost_majorities import LostMajorities
+from paxos.node.cluster.member_steps import MemberSteps
 from paxos.node.cluster.missing_voters import MissingVoters
-from paxos.node.cluster.placing import ASK_AGAIN_NS, Placer, check_survivors
+from paxos.node.cluster.placer import ASK_AGAIN_NS, Placer, check_survivors
 from paxos.node.cluster.readiness import Readiness
-from paxos.node.cluster.restore_group import STRIDE_INSTANCES, GroupRestorer
 from paxos.node.cluster.versions import Versions
 from paxos.status import GroupInfo
 

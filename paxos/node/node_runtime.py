@@ -17,10 +17,10 @@ from weakref import WeakKeyDictionary, ref
 
 from paxos.errors import IF_MAJORITY_LOST, NodeClosed, error_repr
 from paxos.group.applying.applier import LEFT_BEHIND, TURN_NS
-from paxos.group.calls.slow import SlowCalls
+from paxos.group.calls.slow_calls import SlowCalls
 from paxos.group.checkpoints.scrub import Scrub
-from paxos.group.group import REST, GroupRuntime
-from paxos.group.life_cycle.state import node_closed
+from paxos.group.group_runtime import REST, GroupRuntime
+from paxos.group.life_cycle.group_state import node_closed
 from paxos.group.tasks.runner import Tasks
 from paxos.native.engine.engine_events import EngineEvent, ReadAnswer
 from paxos.node.checkpoints.checkpoint_scheduler import CheckpointScheduler
@@ -28,13 +28,13 @@ from paxos.node.checkpoints.log_budget import LogBudget
 from paxos.node.checks.comparisons import Comparisons
 from paxos.node.checks.shutdown_checksums import ShutdownChecksums
 from paxos.node.closing import Closing
-from paxos.node.cluster.balancing import Balancer
-from paxos.node.cluster.cluster import ClusterRuntime
+from paxos.node.cluster.balancer import Balancer
+from paxos.node.cluster.cluster_runtime import ClusterRuntime
 from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.lookups import Lookups
 from paxos.node.hangs import Hangs
 from paxos.node.platform import Platform
-from paxos.node.status.limits import LimitWatcher
+from paxos.node.status.limit_watcher import LimitWatcher
 from paxos.node.status.state_machine_figures import Reports
 from paxos.node.status.survey import Survey
 from paxos.node.upkeep import Upkeep

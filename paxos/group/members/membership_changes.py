@@ -30,8 +30,8 @@ from paxos.errors import (
     Overloaded,
     PaxosError,
 )
-from paxos.group.members.current_members import KnownMembers
-from paxos.group.members.known_leader import Leader, Leadership
+from paxos.group.members.known_members import KnownMembers
+from paxos.group.members.leadership import Leader, Leadership
 from paxos.group.members.member_table import (
     ChangeKind,
     ClusterView,

@@ -11,22 +11,22 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, Self, cast
 
 from paxos.config import CATCH_UP_SECONDS
 from paxos.errors import ConfigError, NodeClosed, NotAvailable, PaxosError, UnknownGroup, no_cluster_advice
-from paxos.group.events.feeds import Feed
-from paxos.group.group import GroupRuntime
+from paxos.group.events.feed import Feed
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.leader_calls import hand_over, set_lease
-from paxos.group.members.known_leader import Leader, lease_not_chosen, not_taken_over
+from paxos.group.members.leadership import Leader, lease_not_chosen, not_taken_over
 from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.group.members.placement import GroupMove
 from paxos.group.system.records import EVENT_LOG_BYTES, EventLimit, KeyLimit, Lifetime, Quota, Record, ResetTime, Resume
 from paxos.group.system.skip_list import value_id
-from paxos.group.tasks.callbacks import ENDED, NextChange
 from paxos.group.tasks.completion import Completion, Then, ThenEach, complete, complete_with, nanoseconds
+from paxos.group.tasks.subscriptions import ENDED, NextChange
 from paxos.machine._calls import Query
 from paxos.machine.calls import Command, method_for, required_key, value_bytes
 from paxos.native.engine._receiver import raw_size
 from paxos.node.calls import execute, keyed
 from paxos.node.cluster.lookups import Absent, Reference
-from paxos.node.runtime import NodeRuntime
+from paxos.node.node_runtime import NodeRuntime
 
 if TYPE_CHECKING:
     from paxos.node.backups.backup_stream import BackupStream

@@ -16,19 +16,19 @@ from paxos.alarm import Alarms
 from paxos.errors import OutcomeUnknown, PaxosError
 from paxos.group.applying.applier import TURN_NS, Applier
 from paxos.group.applying.fetcher import Fetcher
-from paxos.group.applying.recovery import GroupRecovery
+from paxos.group.applying.group_recovery import GroupRecovery
 from paxos.group.calls.proposals import Proposals, give_back
 from paxos.group.calls.reads import Reads
-from paxos.group.checkpoints.manager import CheckpointManager
+from paxos.group.checkpoints.checkpoint_manager import CheckpointManager
 from paxos.group.checkpoints.manifest import Manifest
-from paxos.group.checks.checksum_vote import Checks
+from paxos.group.checks.checksum_vote import ChecksumVote
 from paxos.group.checks.divergence import Divergence
-from paxos.group.checks.skip_vote import Skipping
+from paxos.group.checks.skip_vote import SkipVote
 from paxos.group.events.publisher import Publisher
+from paxos.group.life_cycle.group_state import GroupState, StateChange, dropped, node_closed
 from paxos.group.life_cycle.last_resort import LastResort
-from paxos.group.life_cycle.state import GroupState, StateChange, dropped, node_closed
-from paxos.group.members.current_members import KnownMembers
-from paxos.group.members.known_leader import Leader, Leadership
+from paxos.group.members.known_members import KnownMembers
+from paxos.group.members.leadership import Leader, Leadership
 from paxos.group.members.relief import Relief
 from paxos.group.system.agreed import Agreed
 from paxos.group.system.answers import Runs
@@ -95,8 +95,8 @@ class GroupRuntime:
     members: KnownMembers
     checkpoints: CheckpointManager
     divergence: Divergence
-    checks: Checks
-    skip_vote: Skipping
+    checks: ChecksumVote
+    skip_vote: SkipVote
     last_resort: LastResort
     fetcher: Fetcher
     recovery: GroupRecovery

@@ -10,11 +10,11 @@ from typing import Final, NamedTuple, TypeVar
 from paxos.alarm import Alarms
 from paxos.errors import ConfigError
 from paxos.group.members.member_table import Member, Members, MembershipTable, called
-from paxos.group.tasks.callbacks import Subscriptions
 from paxos.group.tasks.completion import nanoseconds
 from paxos.group.tasks.messages import AskMembers, MemberTable
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Signal, Tasks
+from paxos.group.tasks.subscriptions import Subscriptions
 from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine.known_members import keep

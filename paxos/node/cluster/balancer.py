@@ -15,13 +15,13 @@ from collections.abc import Mapping
 from typing import Final
 
 from paxos.errors import ConfigError, NotAvailable, group_title
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.group_table import GroupTable
 from paxos.group.tasks.completion import Completion, nanoseconds
 from paxos.group.tasks.messages import Appointed, LeadsElsewhere, SpareMe
 from paxos.group.tasks.runner import Tasks
 from paxos.logger import logger
-from paxos.node.cluster.leader_scores import Scores, Voters, beats
+from paxos.node.cluster.leader_scores import LeaderScores, Voters, beats
 from paxos.status import Leader
 
 #: The back-off in ns before groups are offered again to a node that took none of the last offer.
@@ -39,7 +39,12 @@ class Balancer:
     """Spreads the ``groups`` of one node. Use it on the applying thread, except for ``appoint`` and ``transfer_all``."""
 
     def __init__(
-        self, first: GroupRuntime, table: GroupTable, groups: Mapping[int, GroupRuntime], tasks: Tasks, scores: Scores
+        self,
+        first: GroupRuntime,
+        table: GroupTable,
+        groups: Mapping[int, GroupRuntime],
+        tasks: Tasks,
+        scores: LeaderScores,
     ) -> None:
         self._engine = engine = first.engine
         self._tasks = tasks

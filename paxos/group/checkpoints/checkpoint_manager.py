@@ -17,13 +17,13 @@ from typing import Final
 
 from paxos.alarm import Alarms, ends_process
 from paxos.errors import CheckpointFailed, DamagedState, NodeClosed, StorageError, error_repr, error_text
-from paxos.group.checkpoints.checkpoint import CheckpointStore
+from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.maker import CLOSED, AppliedMachines, Made, Maker
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.mirror import MirrorDiffers, OtherCode
-from paxos.group.checkpoints.policy import CheckpointPolicy, Schedule, StoredSizes
 from paxos.group.checkpoints.progress import HANG_SECONDS, STALL_SECONDS, FailureAlarms, Progress
 from paxos.group.checkpoints.retention import Retention, is_oversized
+from paxos.group.checkpoints.schedule import CheckpointPolicy, Schedule, StoredSizes
 from paxos.group.checkpoints.snapshot import Cut, has_checkpoints, restore_machines
 from paxos.group.checkpoints.transfer import CheckpointSender
 from paxos.group.checkpoints.unapplied import Unapplied

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from typing_extensions import Buffer
 
 from paxos.errors import CheckpointFailed, DamagedCheckpoint, StorageError
-from paxos.group.checkpoints.download import CheckpointReceiver
+from paxos.group.checkpoints.checkpoint_receiver import CheckpointReceiver
 from paxos.group.checkpoints.files import (
     DATA,
     MANIFEST,

@@ -26,7 +26,7 @@ from paxos.native.protocol._codec import checksum
 
 class CheckpointReceiver:
     """Receives the pieces of one checkpoint, and writes them to the disk. To create a receiver, call
-    :meth:`paxos.group.checkpoints.checkpoint.CheckpointStore.incoming`. That method also continues an unfinished transfer.
+    :meth:`paxos.group.checkpoints.checkpoint_store.CheckpointStore.incoming`. That method also continues an unfinished transfer.
 
     The manifest is durable before the first piece is written. The progress is not recorded, because the checksums show
     which pieces have arrived. So the constructor reads all pieces that an earlier process has received. It calls

@@ -14,8 +14,8 @@ from msgspec import Struct
 
 from paxos.alarm import Alarms
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, no_cluster_advice
-from paxos.group.tasks.callbacks import Subscriptions
 from paxos.group.tasks.completion import Completion, complete, complete_with
+from paxos.group.tasks.subscriptions import Subscriptions
 from paxos.native.engine._node_engine import NodeEngine
 from paxos.status import Leader
 

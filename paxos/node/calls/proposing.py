@@ -6,18 +6,18 @@ from typing import Final, NamedTuple
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError
 from paxos.group.calls.caller_numbers import MARGIN_NS
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.answers import Answer
 from paxos.group.system.records import ASK_TIME
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future
-from paxos.node.runtime import NodeRuntime
+from paxos.node.node_runtime import NodeRuntime
 
 _NO_MAJORITY: Final = "this node has not reached a majority in time; the value was not executed"
 
 
 class Expiry(NamedTuple):
-    """The steady times in ns that all attempts of one call share; see :mod:`paxos.group.system.keys`."""
+    """The steady times in ns that all attempts of one call share; see :mod:`paxos.group.system.key_table`."""
 
     lifetime_start: int
     expiry: int

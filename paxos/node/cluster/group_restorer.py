@@ -19,8 +19,8 @@ from typing import Final
 import msgspec
 
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknown, StorageError
-from paxos.group.checkpoints.checkpoint import CheckpointReceiver, Manifest
-from paxos.group.group import GroupRuntime
+from paxos.group.checkpoints.checkpoint_store import CheckpointReceiver, Manifest
+from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.group_names import checked_name
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.kind_classes import NO_CLASSES, KindClasses

@@ -15,11 +15,11 @@ from paxos.errors import (
     error_repr,
     how_to_name,
 )
-from paxos.group.life_cycle.state import GroupState
+from paxos.group.life_cycle.group_state import GroupState
 from paxos.group.members.member_table import MembershipTable, node_names
 from paxos.group.system.folders import SET_ASIDE, is_full_disk, lacks_descriptors
 from paxos.group.system.machines import Machines, ValueHeld
-from paxos.group.system.marks import MarkedMachines
+from paxos.group.system.marked_machines import MarkedMachines
 from paxos.group.system.results import TYPED_CAUSE, OtherResults, ways_on
 from paxos.group.system.skip_list import ValueId
 from paxos.group.system.wrong_state import note_wrong

@@ -8,16 +8,16 @@ from contextlib import suppress
 from pathlib import Path
 
 from paxos.alarm import Limit
-from paxos.group.group import GroupRuntime
+from paxos.group.group_runtime import GroupRuntime
 from paxos.machine.statemachine import limits_of
 from paxos.node.cluster.groups import Groups
-from paxos.node.status.room_to_grow import Room
+from paxos.node.status.room_to_grow import RoomToGrow
 
 
 class LimitWatcher:
     """Watches the limits of a node. The first group also reports the node-wide limits. A simulated node has no ``volume``."""
 
-    def __init__(self, groups: Groups, room: Room, volume: Path | None) -> None:
+    def __init__(self, groups: Groups, room: RoomToGrow, volume: Path | None) -> None:
         self._groups, self._room, self._volume = groups, room, volume
 
     def _measure(self, group: GroupRuntime) -> Iterator[tuple[str, int, int]]:

@@ -21,11 +21,11 @@ from paxos.alarm import Alarms, ends_process
 from paxos.errors import ConfigError, DamagedCheckpoint, WrongDirectory
 from paxos.group.applying.applier import Applier
 from paxos.group.applying.repair import Repair
-from paxos.group.checkpoints.manager import CheckpointManager
+from paxos.group.checkpoints.checkpoint_manager import CheckpointManager
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.progress import FolderWatch
 from paxos.group.checkpoints.snapshot import bytes_below
-from paxos.group.life_cycle.state import StateChange
+from paxos.group.life_cycle.group_state import StateChange
 from paxos.group.system.answers import Runs
 from paxos.group.system.folders import STATE, Folders, is_full_disk
 from paxos.group.system.records import SYSTEM_ID
