@@ -204,7 +204,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-resends-an-unknown-outcome",
         "39: a client sends a proposal to the next node after an unknown outcome",
-        "remote/client/link.py:answered",
+        "remote/client/link.py:may_go_on",
         "NodeClosed | NotAvailable)",
         "NodeClosed | NotAvailable | OutcomeUnknown)",
         hunt="test remote/client/test_client.py::test_a_proposal_whose_outcome_the_node_does_not_know_is_not_repeated",

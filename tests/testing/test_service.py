@@ -76,7 +76,7 @@ def test_the_judge_of_the_logs_finds_a_group_that_holds_them_back(monkeypatch: p
 
 @pytest.mark.proof
 def test_the_model_of_the_tables_finds_lost_and_unfit_values(monkeypatch: pytest.MonkeyPatch) -> None:
-    plan, seed = Plan(seconds=1, rate=10, groups=1, workload="service"), 1637
+    plan, seed = Plan(seconds=1, rate=10, groups=1, workload="service"), 13
     outcome = run(plan, seed, schedule=[])
     assert outcome.violation is None
     needed = "declined calls undone", "failed calls undone", "three releases at once", "rows that refuse release 2"
