@@ -53,6 +53,8 @@ class Restarts:
         #: The release that all nodes have in the end.
         self.last = dice.choice([2, 3]) if self.varied else 2
         self._readers = {1, 2, 3}  # the releases that must find all their values in the end
+        self._spoiled: set[tuple[str, int]] = set()  # groups, each with a release that it has to refuse
+        self._newest = 1  # the last release that was introduced
         self._is_restored = False
         self.done = False
 
@@ -133,6 +135,7 @@ class Restarts:
     async def _introduce(self, release: int) -> None:
         """Gives a new release to one voter. Some groups may have rows that refuse it."""
         sim, before = self._sim, dict(self._sim.code)
+        self._newest = release
 
         async def start_canary() -> None:
             voters = self._service.hosts("")
@@ -146,7 +149,7 @@ class Restarts:
         await self._repeat(f"the record of release {release}", start_canary)
         await self._pause()
         if self._spoils:
-            await asyncio.sleep(self._dice.uniform(0, 1))
+            await self._repeat(f"the refusal of release {release}", partial(self._check_refused, release))
             canaries = [node for node in before if sim.code[node] != before[node]]
             if self._service.changing or len(before) < 3 or self._dice.random() < 0.3:  # it may be the only voter
                 for node in canaries:
@@ -186,11 +189,22 @@ class Restarts:
         groups = [each for each in await node.groups() if each.kind in ("", KIND, THREAD_KIND) and each.voters]
         hosts = {each.name: self._dice.choice(each.voters) for each in groups} | {"": node_id}
         hosts.pop(brought_back.NAME, None)
-        key = f"spoil {release}" if release else None  # so that a late attempt cannot undo the correction
+        key = f"spoil {release}" if release else f"correct {self._newest}"  # so that a late attempt undoes nothing
         for name, host in hosts.items():
             if not release or random.Random(f"{sim.seed} {key} {name}").random() < 0.6:
                 await sim.ledger(sim.node(host), name).execute(AnyTableLedger.spoil(release), key=key, timeout=1)
-                self._hits[f"rows that refuse release {release}" if release else "rows corrected"] += 1
+                self._spoiled.add((name, release))
+
+    async def _check_refused(self, release: int) -> None:
+        sim = self._sim
+        for group in [each for each in self._service.groups if (each, release) in self._spoiled]:
+            for node in [each for each in self._service.hosts(group) if sim.code[each].number == release]:
+                try:
+                    await sim.ledger(sim.node(node), group).wait_ready(timeout=1)
+                except SchemaDiffers:
+                    self._hits[f"rows that refuse release {release}"] += 1
+                else:
+                    raise NotAvailable(f"node {node} is ready in group {group!r}")
 
     async def _drop_data(self) -> None:
         """Withdraws release 3, and drops its values. Release 4 then has the same names again."""
