@@ -414,7 +414,7 @@ class _Delivery:
             pass
         try:
             counts: Counts = await result(tenant.group.read(Outbox.count_jobs(_NAME), timeout=_TIMEOUT_SECONDS))
-        except (TypeError, VersionRefused):  # the group has no outbox, but an upgrade may bring one
+        except (TypeError, VersionRefused):  # the group has no outbox, but a release may bring one
             return 0
         return counts.ready
 

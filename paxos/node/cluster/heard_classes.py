@@ -280,15 +280,13 @@ class HeardClasses:
         try:
             own.judge(kind, self.of(kind))
         except SchemaDiffers as error:
-            logger.warning(
-                "this lone node starts, and keeps all data. A cluster with the previous class would refuse it: %s",
-                error,
-            )
+            logger.warning("if you have deployed the previous class, that cluster would refuse this one: %s", error)
 
     async def _record(self) -> None:
         first = self._first
         for kind in filter(self.is_new, self._unrecorded()):
-            self._warn_of_missing_names(kind)
+            if self.of(kind).members:  # a drop may have forgotten the previous class
+                self._warn_of_missing_names(kind)
         if not (self.heard or first.leads()):  # all nodes of a new cluster begin at once, and one record suffices
             await self._tasks.sleep(first.peers.stretch(ATTEMPT_SECONDS))
         while kinds := self._unrecorded():

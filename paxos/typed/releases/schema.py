@@ -38,8 +38,6 @@ class Schema:
     def __init__(self, owners: Mapping[int, type]) -> None:
         self.owners = owners
         self.machines = tuple(owners)
-        #: The names of the classes, for messages.
-        self.title = " and ".join(owner.__name__ for owner in owners.values())
         self.description = encode_names({id_: names_of(owner) for id_, owner in owners.items()})
         text = msgspec.json.encode([self.description, *map(declarations_of, owners.values())], order="sorted")
         self.checksum = hashlib.blake2b(text, digest_size=16).hexdigest()
@@ -51,17 +49,17 @@ class Schema:
         if (refusal := other_machines(kind, known, self.machines)) is not None:
             raise refusal
         union, usual = decode_names(known.union), known.usual()
-        try:
-            for id_, owner in self.owners.items():
+        for id_, owner in self.owners.items():
+            try:
                 Changes(union[id_], owner).check_types()
                 if lone:
                     Changes(union[id_], owner).check_defaults()
                 elif usual is not None:
                     Changes(_still_retired(decode_names(usual.description)[id_], union[id_]), owner).check_release()
-        except TypeError as error:
-            raise SchemaDiffers(
-                f"{self.title} does not fit the earlier classes of {kind_title(kind)} (see {GUIDE}): {error}"
-            ) from None
+            except TypeError as error:
+                raise SchemaDiffers(
+                    f"{owner.__name__} does not fit the earlier classes of {kind_title(kind)} (see {GUIDE}): {error}"
+                ) from None
         return encode_names({id_: union_of(union[id_], names_of(owner)) for id_, owner in self.owners.items()})
 
     def names_in_the_way(self, kind: str, known: KindClasses) -> list[str]:

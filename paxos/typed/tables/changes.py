@@ -133,7 +133,7 @@ def _gone(old: StoredClass, new: StoredClass) -> list[str]:
 def _rename(old: StoredClass, new: StoredClass) -> str:
     """Returns the decorator for the names that are gone, if the class has also added names. Pairs only what is unambiguous."""
     in_all = [name for name, each in old.parts.items() if not each.may_lack]  # a union may already have the new names
-    added = [each for name, each in new.parts.items() if name not in (*in_all, ITEMS)]
+    added = [each for name, each in new.parts.items() if name not in (*in_all, ITEMS) and each.name == name]
     gone = {name: old.parts[name] for name in _gone(old, new)}
 
     def alike(one: StoredPart, others: list[StoredPart]) -> list[str]:

@@ -15,9 +15,11 @@ from typing import Any
 import pytest
 
 import paxos
+from commands import printed
 from failing import Failing, Sum, copied, fill
 from marks import proofs
 from nodes import DEADLINE, book
+from paxos.recipes import Counter
 from paxos.testing import SimCluster
 
 BANK = """
@@ -443,6 +445,25 @@ def test_a_developer_renames_a_draft_and_changes_the_branch(
     assert caplog.text.count("Article lacks the stored name words") == 1
     assert post(tmp_path, main, kind) == "[[], [], [], []]"
     assert post(tmp_path, words, kind, 9) == "[[0], [7], [0], [0], [9]]"
+
+
+def test_a_drop_brings_no_warning_about_an_earlier_draft(
+    release: Release, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    for field in "words: int = 0", "length: int = 0":
+        post(tmp_path, release(0, DRAFT.format(field=field)), "", 7)
+    printed(0, "admin", "drop-data", "Bank.Article.length", "--path", tmp_path / "node", "--yes")
+    caplog.clear()
+    assert post(tmp_path, release(0, DRAFT.format(field="length: str = ''")), "", "a") == "[[''], [''], ['a']]"
+    assert "would refuse" not in caplog.text
+
+
+def test_a_refusal_names_only_the_class_that_does_not_fit(release: Release, tmp_path: Path) -> None:
+    with opened(tmp_path / "node", {0: Counter, 1: release(0, LIMIT)}, "") as node:
+        node.wait_ready(timeout=DEADLINE)
+    retyped = {0: Counter, 1: release(0, "    limit: str = ''")}
+    with pytest.raises(paxos.SchemaDiffers, match=r"^Bank does not fit"), opened(tmp_path / "node", retyped, ""):
+        pass
 
 
 @both_kinds
