@@ -16,6 +16,7 @@ from typing_extensions import TypeVar
 
 from paxos import Table, command, query
 from paxos.recipes.base import Recipe, schedule
+from paxos.typed.tables._transaction import store_of
 from paxos.typed.tables.stored import copy_for
 
 T = TypeVar("T", default=Any)
@@ -145,10 +146,11 @@ class JobMachine(Recipe, Generic[T]):
         visibility: Visibility,
         attempts: Annotated[int, msgspec.Meta(ge=1)] | None,
         wait: bool,
-    ) -> Job[T] | None:
+    ) -> Job[T] | str | None:
         """Returns the next job of a queue, and hides it for ``visibility`` seconds. The job gets at most ``attempts`` attempts.
 
         Returns None if there is no job, or if the group is paused. With ``wait``, the ticket then joins the wait list.
+        If only another release can read the item, the ticket still takes the job, and the result is a text with the reason.
         """
         now = self.paxos.steady
         self._stop_waiting(ticket)
@@ -167,7 +169,8 @@ class JobMachine(Recipe, Generic[T]):
             self._job_holders[ticket] = id_
             self._plan_job_timer(_timer_of(id_), now + visibility)
             queue.taken += 1
-            found = Job(id_, self._item_of_job(id_), job.attempts, job.added, ticket)
+            why = store_of(self._job_items).why_unreadable(id_)
+            found = f"its item{why}" if why else Job(id_, self._item_of_job(id_), job.attempts, job.added, ticket)
         elif wait:
             self._job_waiters[ticket] = place = name, queue.next_place()
             self._job_wait_lists[place] = ticket
@@ -249,7 +252,9 @@ class JobMachine(Recipe, Generic[T]):
         letters: list[DeadLetter[Any]] = []
         size = 0.0
         for id_ in itertools.islice(self._dead_jobs.values(prefix=(name,)), limit):
-            job, item = self._jobs[id_], self._item_of_job(id_)
+            job, item = self._jobs[id_], None
+            if not store_of(self._job_items).why_unreadable(id_):
+                item = self._item_of_job(id_)
             letters.append(DeadLetter(id_, item if items else None, job.attempts, job.error))
             if (size := size + self._item_bytes(item)) > LETTER_BYTES:
                 break

@@ -139,7 +139,7 @@ class Worker(Jobs):
             except Applied as error:
                 outcomes = [error] * count
             for ticket, outcome in zip(tickets, outcomes, strict=True):
-                if type(outcome) is Applied:
+                if type(outcome) in (Applied, str):
                     await self._fail_unreadable(ticket, outcome)
                 elif isinstance(outcome, BaseException):
                     raise outcome
@@ -158,7 +158,7 @@ class Worker(Jobs):
         """Withdraws requests for jobs; see :meth:`JobMachine.void_ticket`."""
         await self._clean_up(*[self._kind.void_ticket(self._name, each, unsure) for each in reversed(tickets)])
 
-    def _request(self, ticket: str, wait: bool) -> Command[Job[Any] | None]:
+    def _request(self, ticket: str, wait: bool) -> Command[Job[Any] | str | None]:
         return self._kind.take_job(self._name, ticket, self.rules.visibility, self.rules.attempts, wait)
 
     async def _execute_all(self, calls: Sequence[Command[Any]], timeout: float) -> list[Any]:
@@ -167,22 +167,23 @@ class Worker(Jobs):
         return list(await self._runner.result(self._group.execute_many(calls, timeout=timeout, machine=self._machine)))
 
     async def _ask(self, ticket: str, wait: bool) -> Job[Any] | int | None:
-        """Returns the next job, or only its id if this process cannot read it."""
+        """Returns the next job, or only its id if this process or the leader cannot read it."""
         try:
-            return await self._execute(self._request(ticket, wait))
+            job = await self._execute(self._request(ticket, wait))
         except Applied as error:
             if type(error) is not Applied:
                 raise
-            return await self._fail_unreadable(ticket, error)
+            job = str(error)
+        return await self._fail_unreadable(ticket, job) if isinstance(job, str) else job
 
-    async def _fail_unreadable(self, ticket: str, error: Applied) -> int:
+    async def _fail_unreadable(self, ticket: str, error: Applied | str) -> int:
         """Fails the attempt at an unreadable job, so that it blocks no other. Returns its id, or 0 if the attempt was over."""
         if (held := await self._read(self._kind.ticket_holds(ticket))) is None:
             return 0
         id_, attempt = held
         logger.warning("attempt %d at job %d has failed: %s", attempt, id_, error)
         pause = replace(self.rules, pause=max(self.rules.pause, UNREADABLE_PAUSE_SECONDS)).pause_after(attempt)
-        # `spare` prevents a dead letter: during a deployment, the job may be unreadable for all workers until the upgrade.
+        # `spare` prevents a dead letter: during a deployment, the job may be unreadable for all workers for a while.
         await self._execute(self._kind.nack_job(ticket, pause, _short(str(error)), spare=True))
         return id_
 

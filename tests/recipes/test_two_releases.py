@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
 
 import paxos
 from next_release import TEST, next_counter
-from paxos.recipes import Counter
+from paxos.recipes import Counter, Outbox, Queue, run_outbox
 from paxos.testing import SimCluster
+from releases import named, roll
 
 Next = next_counter()
 
@@ -46,3 +48,48 @@ def test_a_recipe_rolls_in_and_out_like_any_class(group: str) -> None:
     with SimCluster(Counter, kinds={"counter": Counter}, on_alarm=alarms.append) as world:
         world.run(story())
     assert alarms == []
+
+
+@dataclass
+class Sms:
+    text: str
+
+
+class Sends(Queue[Any], Outbox[str]):
+    @paxos.command
+    def send(self, item: Any) -> None:
+        self.put("q", item)
+        self.add_effect(item)
+
+
+@named("Sends")
+class SendsSms(Sends):
+    emits = Sms
+
+
+def test_an_item_of_a_withdrawn_release_blocks_no_other_and_waits_for_its_class() -> None:
+    async def delivered(code: Any) -> list[object]:
+        effects, queue = asyncio.Queue[Any](), code.on(world.node(1), "q", attempts=1)
+        job = await queue.get(30)
+        await queue.ack(job)
+        outbox = asyncio.ensure_future(run_outbox(world.node(1), code, effects.put, attempts=1))
+        effect = await asyncio.wait_for(effects.get(), 30)
+        await asyncio.sleep(1)
+        outbox.cancel()
+        return [job.item, effect.item]
+
+    async def story() -> None:
+        await world.node(1).wait_ready(30)
+        await roll(world, SendsSms, nodes=[3])
+        queue = SendsSms.on(world.node(3), "q", attempts=1)
+        await queue.put(Sms("dead"))
+        await queue.nack(await queue.get())
+        await world.node(3).execute_many([SendsSms.send(Sms("new")), SendsSms.send("old")])
+        await roll(world, Sends, nodes=[3])
+        assert await delivered(Sends) == ["old"] * 2
+        assert [each.item for each in await Sends.on(world.node(1), "q").dead_letters()] == [None]
+        await roll(world, SendsSms)
+        assert await delivered(SendsSms) == [Sms("new")] * 2
+
+    with SimCluster(Sends) as world:
+        world.run(story())

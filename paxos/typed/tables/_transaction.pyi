@@ -45,6 +45,9 @@ class RowStore:
         Raises VersionRefused if it is not complete. An object that writes must get each index before its first transaction.
         """
 
+    def why_unreadable(self, key: object) -> str:
+        """Returns why the class cannot hold a row, or "". Unlike a read, this does not refuse the call."""
+
     def clear(self) -> None: ...
     def location(self, encoded: bytes) -> str: ...
     def encoded(self, key: object, is_bound: bool = False, is_prefix: bool = False) -> bytes: ...

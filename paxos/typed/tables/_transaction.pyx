@@ -352,6 +352,10 @@ cdef class RowStore:
                 raise self.transaction.refuse(self.location(key) + why)
         return self.codec.read_row(data)
 
+    def why_unreadable(self, key):
+        data = None if self.check is None else self.rows.get((<object>self).encoded(key))
+        return self.check.misfit(data) if data else ""
+
     def scan(self, bytes low, bytes high, bint reverse, bint keys, bint rows, RangeEnd stop):
         cdef Py_ssize_t additions = self.additions
         cdef bytes key, data
