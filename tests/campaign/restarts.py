@@ -126,10 +126,11 @@ class Restarts:
     async def _check_recorded(self, release: int) -> None:
         """A class may be refused if it first appears after its successor. So the operator waits for each record."""
         sim = self._sim
-        checksum = class_of({0: sim.releases[Release(release)].plain()}).checksum
+        own = class_of({0: sim.releases[Release(release)].plain()})
+        assert own is not None
         newest = sim.cluster.newest()
         kinds = {} if newest is None else newest.groups.first.agreed.versions.classes
-        if not all(kind in kinds and kinds[kind].number(checksum) for kind in ("", KIND, THREAD_KIND)):
+        if not all(kind in kinds and kinds[kind].number(own.checksum) for kind in ("", KIND, THREAD_KIND)):
             raise NotAvailable(f"release {release} is not recorded")
 
     async def _introduce(self, release: int) -> None:

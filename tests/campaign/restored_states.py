@@ -24,6 +24,7 @@ from paxos.machine.statemachine import StateMachine
 from paxos.offline.backups.archive_reader import ArchiveSource
 from paxos.offline.replay import replica
 from paxos.testing.cluster import Cluster, Violation
+from paxos.typed.commits.commit_applier import commits_of
 from paxos.typed.replicated import applied_state
 
 __all__ = ["RestoredRegisters", "entries_in", "judge_state", "length_of"]
@@ -68,7 +69,7 @@ def judge_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: boo
         return results
 
     def compare_commit(instance: int, commit: Commit, is_valid: bool) -> None:
-        states = copy.state.system.commits.states
+        states = commits_of(copy.state.system).states
         checksums = {id_: state.checksum() for id_, state in states.items()} if is_valid else None
         hits["commits compared"] += 1
         if (old := cluster.commits.get((source.id, instance, commit.id), checksums)) != checksums:
@@ -81,7 +82,7 @@ def judge_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: boo
             copy.restore(source.store, manifest)
         version = max(copy.state.agreed.in_force, 1)
         if copy.state.is_typed:
-            copy.state.system.commits.watchers.append(compare_commit)
+            commits_of(copy.state.system).watchers.append(compare_commit)
         else:
             copy.state._apply_one = apply_one  # type: ignore[method-assign]
         try:

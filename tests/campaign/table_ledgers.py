@@ -265,7 +265,7 @@ class WiderLedger(RenamedLedger):
     def model_of_points(self, givers: set[int]) -> dict[int | None, int]:
         accounts = _by_account(list(self.listed.values()))
         model = {number: number % 2 * sum(each.release in givers for each in own) for number, own in accounts.items()}
-        return {None: sum(model.values()), **model}
+        return model | {None: sum(model.values())}
 
     def check_points(self) -> None:
         expect("points", self.all_points(), self.model_of_points({3}))
