@@ -199,6 +199,14 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         hunt=DEADLY + "test_a_deadly_timer_pauses_until_it_is_resumed",
     ),
     Mutant(
+        "skip-in-copied-values-stops-the-group",
+        "33: a group fails again when it finds the record of its skip in the files of unapplied values",
+        "group/applying/applier.py:apply",
+        "self.intake not in _IN_ORDER",
+        "self.intake is Intake.REWINDING",
+        hunt="test group/applying/test_hanging_groups.py::test_a_replay_from_copied_values_may_be_ahead_of_the_state",
+    ),
+    Mutant(
         "deadly-timer-tries-again",
         "64: a deadly timer pauses only as long as one that has raised",
         "typed/commits/timers.py:_pause",

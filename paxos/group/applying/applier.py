@@ -245,8 +245,8 @@ class Applier(Receiver):
         if instance <= self.applied:
             self._end_without_results(settled)
             return
-        if instance > self.applied + 1 and self.intake is Intake.REWINDING:
-            self.pass_over(instance, settled)  # the engine delivers this instance again
+        if instance > self.applied + 1 and self.intake not in _IN_ORDER:
+            self.pass_over(instance, settled)  # it comes again, from the engine or from the files of unapplied values
             return
         self.applying = True
         try:

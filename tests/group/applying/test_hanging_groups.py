@@ -272,3 +272,18 @@ def test_callers_at_a_slow_node_get_the_results_of_all_values_but_the_skipped_on
         assert await sim.total(3, "shop") == 107 + sum(values) - POISON
 
     play(story, FussyHanging)
+
+
+def test_a_replay_from_copied_values_may_be_ahead_of_the_state() -> None:
+    """A group that waits for a skip reads on in its files. It resumes at the record of the skip, and must go back from there."""
+
+    async def story() -> None:
+        await sim.make("")
+        applier = sim.cluster.replicas[0].groups.first.applier
+        applier.suspend()
+        applier.apply(applier.applied + 3, 0, [(0, [b"5"])], ())
+        assert not applier.stopped
+        assert await sim.node(1).propose(b"1") == 101
+
+    with Failing() as sim:
+        sim.run(story())
