@@ -126,6 +126,7 @@ class Readiness:
         if not has_changed or len(self._first.members.present().members) > 1:
             return False
         if (obstacle := self.obstacle(self._first)) is not None and obstacle.refusal:
-            raise SchemaDiffers(obstacle.refusal)
+            command = "paxos admin drop-data TABLE --path DATA_DIRECTORY"
+            raise SchemaDiffers(f"{obstacle.refusal}.\nWhile you develop, you can DELETE all rows instead: {command}")
         limit = OPEN_NS if self._first.leadership.settled else ELECTION_NS
         return obstacle is not None and self._tasks.now() - self._opened_at < limit

@@ -458,6 +458,15 @@ def test_a_drop_brings_no_warning_about_an_earlier_draft(
     assert "would refuse" not in caplog.text
 
 
+def test_a_developer_may_delete_the_rows_that_refuse_a_draft(release: Release, tmp_path: Path) -> None:
+    old, new = (release(0, DRAFT.format(field=each)) for each in ("words: int", "length: int"))
+    post(tmp_path, old, "", 7)
+    with pytest.raises(paxos.SchemaDiffers, match="paxos admin drop-data TABLE --path DATA_DIRECTORY"):
+        post(tmp_path, new, "", 8)
+    printed(0, "admin", "drop-data", "articles", "--path", tmp_path / "node", "--yes")
+    assert post(tmp_path, new, "", 8) == "[[8]]"
+
+
 def test_a_refusal_names_only_the_class_that_does_not_fit(release: Release, tmp_path: Path) -> None:
     with opened(tmp_path / "node", {0: Counter, 1: release(0, LIMIT)}, "") as node:
         node.wait_ready(timeout=DEADLINE)
