@@ -62,8 +62,8 @@ Kind = Literal[
 ]
 
 _FEWER_CLIENTS: Final = "Use fewer clients and shorter timeouts. Later calls free the slots whose time is over"
-#: The effect of each limit, and the remedy; see :mod:`paxos.node.status.limit_watcher`. The name of a limit is also the cause of its
-#: alarm.
+#: The effect of each limit, and the remedy; see :mod:`paxos.node.status.limit_watcher`. The name of a limit is also the cause of
+#: its alarm.
 LIMITS: Final = {
     "callers": f"the group refuses new clients. {_FEWER_CLIENTS}",
     "database-bytes": f"this node has no room for larger databases, because {WHY_LITTLE_ROOM}. "

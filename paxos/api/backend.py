@@ -1,7 +1,7 @@
 """The backend interfaces. Through them, the public classes call a node, whether it is in this process or in another.
 
-:mod:`paxos.node.calls.local_group` and :mod:`paxos.remote.client.remote` implement these protocols. Each method begins a call, and
-never waits, unless the calling thread would wait for ``done`` anyway. ``done`` later gets the result or the error. A method
+:mod:`paxos.node.calls.local_group` and :mod:`paxos.remote.client.remote` implement these protocols. Each method begins a call,
+and never waits, unless the calling thread would wait for ``done`` anyway. ``done`` later gets the result or the error. A method
 may also raise an error directly, if the failure is already certain. Each method matches the public method of that name. Timeouts
 are in seconds.
 """

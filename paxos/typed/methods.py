@@ -261,12 +261,16 @@ def _misfit_text(names: Sequence[str], misfit: Misfit) -> str:
     return f"the argument {names[index]}{path_text(steps)} must be {misfit.expected}, but is {with_class(misfit.value)}"
 
 
+class NoCall(Malformed):
+    """The bytes are no call of any class, so no other release would accept them."""
+
+
 def parsed_head(head: bytes) -> tuple[str, list[str]]:
     """Returns the name of the method and the names of the parameters. Raises Malformed."""
     name, _, inner = head.decode("utf-8", "replace").removesuffix(")").partition("(")
     names = inner.split(",") if inner else []
     if not all(map(str.isidentifier, (name, *names))) or len(set(names)) < len(names) or b"(" not in head:
-        raise Malformed("it does not begin with the name of a method")
+        raise NoCall("it does not begin with the name of a method")
     return name, names
 
 

@@ -31,7 +31,7 @@ from paxos.typed.codec.texts import brief
 from paxos.typed.declarations import ClassRules, rules_of
 from paxos.typed.events import encoded, event_value
 from paxos.typed.hooks import check_hooks
-from paxos.typed.methods import Declaration
+from paxos.typed.methods import Declaration, NoCall
 from paxos.typed.state import StateSpec, state_of
 from paxos.typed.tables._transaction import TRANSACTIONS, TableTransaction
 from paxos.typed.tables.applied_state import AppliedState
@@ -324,7 +324,9 @@ def unknown_command(root: StateMachine, error: Malformed) -> bytes:
     )
 
 
-def _unknown_query(root: Replicated, error: Malformed) -> VersionRefused:
+def _unknown_query(root: Replicated, error: Malformed) -> Exception:
+    if isinstance(error, NoCall):
+        return InvalidValue(f"{type(root).__name__} refuses the query: {error}. Nothing was read")
     return VersionRefused(
         f"the query does not fit this node's class {type(root).__name__}: {error}. Deploy the caller's release on the nodes, "
         "or give the caller their release"

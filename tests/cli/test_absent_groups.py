@@ -37,6 +37,7 @@ archive = "archive"
 WORKING = [
     "status --all --json",
     "admin checkpoint",
+    "admin drop-data",
     "admin upgrade --group far",
     "backup create one --partial",
     "inspect verify --trial one two",

@@ -144,7 +144,8 @@ async def upgrade(sites: Sites) -> None:
     for node in 1, 2, 3:
         await sites.node(node).execute(Bank.deposit(10))
         await sites.deploy(node, FeeBank)
-    assert await sites.node(3).admin.upgrade() == 2
+    await sites.node(3).wait_ready()
+    assert await sites.node(3).admin.upgrade() == 1  # a typed class has no versions, but the call asks all members
 
 
 async def failed_call(sites: Sites) -> None:

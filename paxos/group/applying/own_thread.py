@@ -8,8 +8,8 @@ Calls still time out meanwhile. Only the applier notices that its state machine 
 tells the engine when to pause the delivery of values.
 
 After ``stuck_limit``, the method *hangs*. The group then behaves like a failed group until the method returns: it leads only as a
-last resort, follows changes of the members, and lets the log be trimmed. See :mod:`paxos.group.applying.group_recovery` for how it
-resumes. A restore counts as hung only after ``stuck_limit`` without progress.
+last resort, follows changes of the members, and lets the log be trimmed. See :mod:`paxos.group.applying.group_recovery` for how
+it resumes. A restore counts as hung only after ``stuck_limit`` without progress.
 
 A state on disk or in large tables may take minutes to restore. So its restores run on these threads even without ``own_thread``.
 """

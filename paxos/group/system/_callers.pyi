@@ -1,4 +1,4 @@
-"""Decides whether a batch is applied, and keeps its results (rule 39). :mod:`paxos.group.system.caller_table` explains the table."""
+"""Decides whether a batch is applied, and keeps its results (rule 39). See :mod:`paxos.group.system.caller_table`."""
 
 from collections.abc import Sequence
 from typing import Any, Final, final

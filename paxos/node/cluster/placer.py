@@ -107,6 +107,8 @@ class Placer:
                 f"a rebalancing needs all members, but node {self._first.node_id} does not reach {node_names(down)}. "
                 "`paxos status` says what to do. Then rebalance again"
             )
+        for reason in self._versions.classes.mixed():
+            raise ChangeRefused(f"{reason}. Finish it, and then rebalance again")
         for reason in self._versions.waits_for(self._versions.in_use(["", *self._versions.of_kinds()])):
             raise ChangeRefused(f"a deployment is open: {reason}. Finish it, and then rebalance again")
 

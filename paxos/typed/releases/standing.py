@@ -35,7 +35,7 @@ PAGE_PAUSE_SECONDS: Final = 0.001
 #: An able node is ready when its class leads, or after so many seconds. Its priority may be 0, for example.
 HAND_OVER_SECONDS: Final = 4.0
 #: A group remembers this many classes that have led it.
-KEPT_LEADERS: Final = 8
+KEPT_LEADING_CLASSES: Final = 8
 
 
 class Standing:
@@ -93,7 +93,7 @@ class Standing:
     def seen(self, *, as_leader: bool = False) -> ClassesSeen:
         """Returns what the group will have seen after a chore of this node."""
         agreed, own = self._group.agreed, (self._view.checksum,) if as_leader else ()
-        leaders = (agreed.classes_seen.leaders + own)[-KEPT_LEADERS:]
+        leaders = (agreed.classes_seen.leaders + own)[-KEPT_LEADING_CLASSES:]
         return ClassesSeen(leaders, agreed.epoch, max(self._classes.revision, self._seen_revision()))
 
     def _seen_revision(self) -> int:

@@ -259,8 +259,8 @@ def test_a_truncated_snapshot_is_refused_and_changes_nothing() -> None:
 
 def test_a_snapshot_of_an_unknown_format_is_refused() -> None:
     data = bytearray(state(filled()))
-    data[0] = 13
-    with pytest.raises(ValueError, match="has format 13; this release knows 14"):
+    data[0] = 14
+    with pytest.raises(ValueError, match="has format 14; this release knows 15"):
         system().restore(io.BytesIO(data))
 
 

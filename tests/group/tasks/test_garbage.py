@@ -26,7 +26,7 @@ class Cycle:
 def collector(monkeypatch: pytest.MonkeyPatch) -> Mock:
     """Takes the place of the module ``gc`` in the library."""
     fake = Mock(callbacks=[])
-    for module in ("group.tasks.garbage", "cli", "group.calls.slow"):
+    for module in ("group.tasks.garbage", "cli", "group.calls.slow_calls"):
         monkeypatch.setattr(f"paxos.{module}.gc", fake)
     return fake
 

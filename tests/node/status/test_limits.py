@@ -83,7 +83,11 @@ def test_a_fast_writer_does_not_outrun_the_alarm(monkeypatch: pytest.MonkeyPatch
 
 
 def test_callers_and_groups(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, value in {"callers.MOST_CALLERS": 5, "callers.MOST_BATCHES": 10, "group_table.MAX_GROUPS": 5}.items():
+    for name, value in {
+        "caller_table.MOST_CALLERS": 5,
+        "caller_table.MOST_BATCHES": 10,
+        "group_table.MAX_GROUPS": 5,
+    }.items():
         monkeypatch.setattr(f"paxos.group.system.{name}", value)
 
     async def story() -> None:

@@ -136,7 +136,7 @@ def test_typed_commands_and_queries_work_from_other_processes(tmp_path: Path) ->
                 TypeError, match="this call of Other has done nothing, because the state machine is a Bank"
             ):
                 await call()
-        assert (await node.status()).commits == 7  # one has the schema
+        assert await client.read(Bank.balance("a")) == 5
 
     with_node(tmp_path, body, Bank)
 

@@ -39,7 +39,7 @@ user blind on >pw ~* +@all -@read
 ARGUMENTS = {
     "known": [], "name": "rival", "kind": "dict", "voters": None, "force": False, "node_id": 1, "other": 0,
     "address": "", "give_up": [], "drop": [], "size": 1, "keys": 1, "seconds": 1, "instance": 1, "index": 0, "checksum": "",
-    "retry": False, "before": 0, "replicas": 0, "unpin": [], "moves": [],
+    "retry": False, "before": 0, "replicas": 0, "unpin": [], "moves": [], "tickets": [],
     "every_group": True, "ticket": "", "start": 0, "epoch": 0, "data": "", "entry": 0, "piece": 0, "group": 0,
 }  # fmt: skip
 

@@ -337,9 +337,9 @@ def test_a_dropped_state_needs_no_garbage_collector() -> None:
     rows = store_of(shop.rows).rows
     gc.disable()
     try:
-        before = sys.getrefcount(rows)
+        unshared = object()
         del shop
-        assert sys.getrefcount(rows) == before - 1
+        assert sys.getrefcount(rows) == sys.getrefcount(unshared)
     finally:
         gc.enable()
 
