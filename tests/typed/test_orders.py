@@ -56,10 +56,10 @@ class Replica:
         self.checkpoint()
 
     def start(self) -> None:
-        self.machine = Trail()
+        self.machine = OldTrail()
         self.version = 0
         self.machine._paxos_check()
-        self.leader = LoneLeader(self.machine, OldTrail)
+        self.leader = LoneLeader(self.machine)
 
     def add(self) -> None:
         self.leader.execute(Trail.add())
@@ -101,7 +101,7 @@ class Replica:
 
     def verify(self, story: object) -> None:
         query = Trail.seen()
-        assert query.method.result(self.machine.read(query.data)) == (self.steps, len(self.steps)), story
+        assert query.method.result(self.leader.view.read(query.data)) == (self.steps, len(self.steps)), story
         assert self.leader.events == [*self.steps], story
 
 
