@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable
 from functools import partial
 
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError
@@ -51,12 +50,12 @@ def hand_over(group: GroupRuntime, node_id: int, completion: Completion) -> Lead
     return leader
 
 
-def has_majority(group: GroupRuntime, without: Iterable[int] = ()) -> bool:
-    """Returns whether this node is connected to a majority of the voters, not counting the nodes in ``without``."""
+def has_majority(group: GroupRuntime) -> bool:
+    """Returns whether this node is connected to a majority of the voters."""
     if not group.engine.node.formed():
         return False
     voters, up = electorate(group.engine), group.engine.node.peers()
-    return sum(voters.votes(True, {**up, **dict.fromkeys(without, False)})) >= voters.majority
+    return sum(voters.votes(True, up)) >= voters.majority
 
 
 def propose_timestamp(group: GroupRuntime) -> None:

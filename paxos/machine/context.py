@@ -157,7 +157,7 @@ class CommitContext(_OfCommands):
     __slots__ = ("commit_id",)
 
     def __init__(self, applied: Context) -> None:
-        super().__init__(applied.version, applied.epoch)
+        super().__init__(epoch=applied.epoch)
         self.paused, self.quota = applied.paused, applied.quota
         self.begin(b"", applied.now, applied.steady)
 

@@ -112,7 +112,8 @@ class _Values:
                     batch, in_batch = record if isinstance(record := decode(data), BATCHES) else None, 0
                 elif id_ == SYSTEM_ID and (found := self._single(decode(data), instance, index)) is not None:
                     yield index, data, *found
-            index += bool(run)
+            if run:
+                index += 1
 
     def _single(self, record: Record | None, instance: int, index: int) -> tuple[int, bytes, list[str]] | None:
         if isinstance(record, ValuePart):

@@ -83,7 +83,7 @@ class Outbox(JobMachine[T]):
     """
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
-        # Declaring the effect classes as events puts them in the schema, so all nodes agree on what `add_effect` accepts.
+        # Declaring the effect classes as events puts them in the schema, which decides what `add_effect` accepts.
         cls.emits = (*choices_of(vars(cls).get("emits", ())), *named_classes(cls, JobMachine))
         super().__init_subclass__(**kwargs)
 

@@ -30,7 +30,7 @@ class ClassRules:
         check_state(owner)
         declarations = _declarations(owner)
 
-        #: The annotations of the state and of the commands. They are the schema.
+        #: The annotations of the state and of the commands, and the classes of the events.
         self.logged = Annotations()
         self.hints, self.attributes = self._state(self.logged)
         commands = {name: each for name, each in declarations.items() if not each.is_query}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final, TypeAlias
 
 from paxos.machine.statemachine import StateMachine
@@ -15,8 +15,6 @@ from paxos.typed.codec.errors import Unstorable
 from paxos.typed.codec.texts import path_to
 from paxos.typed.declarations import ClassRules, own_events, rules_of, subclasses
 
-#: ``record(topic, data)`` adds an event to the log of a group.
-Record: TypeAlias = Callable[[bytes, bytes], None]
 #: The (module, name) of a state machine class, followed by those of its bases.
 ClassNames: TypeAlias = Sequence[tuple[str, str]]
 

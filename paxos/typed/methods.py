@@ -1,7 +1,7 @@
 """The parameters of commands and queries, and their calls in bytes.
 
 A call is a head such as ``transfer(source,target,amount)``, followed by an encoded value for each name in the head. The bytes do
-not depend on the class that made the call. So another version of the class accepts the call if the names and the values fit.
+not depend on the class that made the call. So another release of the class accepts the call if the names and the values fit.
 """
 
 from __future__ import annotations

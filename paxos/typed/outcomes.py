@@ -31,6 +31,7 @@ _LARGEST_ERROR_BYTES: Final = 1 << 20  # the exception of a query may have the w
 _LARGEST_FAILURE_BYTES: Final = 4000  # small, because the outcome is stored for retries of the call
 _MAIN: Final = "__main__", "__mp_main__"
 _BUILT_IN: Final = {name: kind for name, kind in vars(builtins).items() if name.endswith("Error")}
+_USE_THEIR_CLASS: Final = ". Run the nodes' release in this process, and call the nodes' own class, not its base class"
 _ITERATOR: Final = b"i"
 _MOST_ITEMS: Final = 10_000_000  # items; a generator may be infinite
 #: Results that are views of other data, by their letter: the class, what the node sends, and how the caller rebuilds the view.
@@ -209,7 +210,7 @@ def for_people(data: bytes, codec: ClassCodec) -> tuple[object, str | None]:
     if not _are_parts(value, _GROUP_LEVELS, set()):
         return None, "raised an exception that this process cannot read"
     (_, name), text = value[0][0], value[1]
-    return None, f"raised {name}{text and ': '}{text}"
+    return None, f"raised {name}: {text}" if text else f"raised {name}"
 
 
 def of_event(data: bytes, codecs: Sequence[ClassCodec]) -> Any:
@@ -251,9 +252,7 @@ def _value(data: bytes, start: int, codecs: Sequence[ClassCodec], what: str = "i
             return codec.decode_result(data, start)
         except (Malformed, MissingResource) as error:
             if not isinstance(error, Unknown) or index == len(codecs) - 1:
-                advice = (
-                    ". Run the code of the cluster's version in this process, and call the nodes' own class, not its base class"
-                ) * isinstance(error, Unknown)
+                advice = _USE_THEIR_CLASS if isinstance(error, Unknown) else ""
                 raise _NoResult(f"this process cannot read {what}: {error}{advice}") from error
     raise AssertionError("there is no codec")
 
@@ -337,7 +336,8 @@ def _exception(
 def _failure(parts: Any, what: str, codecs: Sequence[ClassCodec]) -> CommandFailed:
     """Returns the error for an undeclared exception."""
     (module, name), text = parts[0][0], parts[1]
-    error = CommandFailed(f"{what} has raised {name}{text and ': '}{text}. Nothing was changed")
+    cause = f"{name}: {text}" if text else name
+    error = CommandFailed(f"{what} has raised {cause}. Nothing was changed")
     known = _BUILT_IN.get(name, Exception) if module == "builtins" else Exception  # a search of all classes is slow
     with contextlib.suppress(_NoResult):  # the cause is optional: the message already names the exception
         error.__cause__ = _exception(parts, codecs, [known])

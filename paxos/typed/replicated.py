@@ -103,7 +103,7 @@ class Replicated(StateMachine):
         has_numbers = isinstance(vars(cls).get("versions"), tuple | range)
         if has_numbers and "versions" not in annotated_names(cast("type", cls)):
             raise TypeError(
-                f"{cls.__name__} needs no `versions`, because the cluster notices changed code by itself. Remove the line; see "
+                f"{cls.__name__} needs no `versions`, because only the leader runs its commands. Remove the line; see "
                 "docs/how-to/change-your-code.md"
             )
 

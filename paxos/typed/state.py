@@ -11,12 +11,7 @@ from typing import Final
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 from paxos.typed.codec.annotations import MODEL_BASES
 from paxos.typed.codec.caching import cached
-from paxos.typed.codec.classes import (
-    describe,
-    is_foreign,
-    own_classes,
-    type_name,
-)
+from paxos.typed.codec.classes import describe, is_foreign, own_classes, type_name
 from paxos.typed.codec.leaves import LEAVES
 from paxos.typed.declarations import ClassRules, rules_of, subclasses, unnamed_subclasses
 from paxos.typed.tables.declared import class_attributes, is_constant
@@ -41,10 +36,8 @@ class StateSpec:
 
     def __init__(self, rules: ClassRules) -> None:
         self.rules, owner = rules, rules.owner
-        #: The annotations that belong to the schema, and those of all classes that may be stored.
-        self.logged, self.stored = rules.logged, rules.stored
         #: The attributes of classes that a command might assign by mistake, with their classes.
-        self._in_classes = [each for kind in (owner, *self.stored.in_state) for each in class_attributes(kind)]
+        self._in_classes = [each for kind in (owner, *rules.stored.in_state) for each in class_attributes(kind)]
         _check_caches(owner)
         for base, name in self._in_classes:
             if not is_constant(value := vars(base)[name]):
@@ -96,16 +89,16 @@ def state_of(owner: type, *, for_node: bool) -> StateSpec:
     """
     state = _state(rules := rules_of(owner))
     if for_node:
-        _check_abstract(state)
+        _check_abstract(rules)
         _check_subclasses(rules)
-        _check_nested(state)
+        _check_nested(rules)
     return state
 
 
-def _check_abstract(state: StateSpec) -> None:
+def _check_abstract(rules: ClassRules) -> None:
     """Raises TypeError if an annotation names a protocol or an abstract class, but none of the classes that implement it."""
-    for kind, site in sorted(state.rules.known.abstract, key=lambda each: not each[1].in_command):
-        known = state.rules.logged if site.in_command else state.stored if site.in_state else state.rules.known
+    for kind, site in sorted(rules.known.abstract, key=lambda each: not each[1].in_command):
+        known = rules.logged if site.in_command else rules.stored if site.in_state else rules.known
         if _implementing(kind, [*_PLAIN, *known.classes]):
             continue
         if type_name(kind) in MODEL_BASES:
@@ -113,7 +106,7 @@ def _check_abstract(state: StateSpec) -> None:
                 f"{site} could not hold any {type_name(kind)}: a node makes only classes that annotations name. Write your "
                 "own classes there, as in `Mail | Sms`"
             )
-        near = [*subclasses(kind), *_classes_beside(kind), *_classes_beside(state.rules.owner)]
+        near = [*subclasses(kind), *_classes_beside(kind), *_classes_beside(rules.owner)]
         if names := list(dict.fromkeys(each.__name__ for each in _implementing(kind, filter(_is_data, near)))):
             raise TypeError(
                 f"{site} could not hold any {kind.__name__}: a node makes only classes that annotations name. Write "
@@ -121,10 +114,10 @@ def _check_abstract(state: StateSpec) -> None:
             )
 
 
-def _check_nested(state: StateSpec) -> None:
+def _check_nested(rules: ClassRules) -> None:
     """Raises TypeError if the state may hold a state machine with events or a timer. Nodes ignore both when it is nested."""
-    owner = state.rules.owner
-    for kind in state.stored.in_state:
+    owner = rules.owner
+    for kind in rules.stored.in_state:
         if kind is not owner and issubclass(kind, StateMachine):
             has_events = any(vars(base).get("emits") for base in kind.__mro__)
             if has_events or kind.wake_at is not StateMachine.wake_at:

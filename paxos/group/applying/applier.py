@@ -261,10 +261,10 @@ class Applier(Receiver):
             self.applying = False
         self._applied(instance, chain, results, settled)
 
-    def _end_without_results(self, settled: Settled, code: int = UNKNOWN_CODE) -> None:
+    def _end_without_results(self, settled: Settled) -> None:
         """Ends the proposals in an instance whose results this node never learns, such as one in a restored checkpoint."""
         for seq, *_ in settled:
-            self._proposals.settle(seq, code)
+            self._proposals.settle(seq, UNKNOWN_CODE)
 
     def _applied(self, instance: int, chain: int, results: Sequence[Sequence[object]], settled: Settled) -> None:
         self.applied, self.chain = instance, chain

@@ -220,7 +220,7 @@ def table_in(store: CheckpointStore, manifest: Manifest) -> GroupTable:
 def position_of(store: CheckpointStore, manifest: Manifest) -> tuple[int, int]:
     """Returns the version in force in a checkpoint, and the wall time of its last timestamp in ns. Reads only a header.
 
-    The version is 0 if no typed code is in force yet. The time is 0 if the group has had no timestamp.
+    The version is 0 before the first instance. The time is 0 if the group has had no timestamp.
     """
     with store.open_stream(manifest, SYSTEM_ID) as stream:
         return position_in(stream)

@@ -62,7 +62,7 @@ class EventLog:
         self._drop_oldest()
 
     def add(self, machine: int, topic: bytes, data: bytes) -> None:
-        """Adds an event. With ``machine`` bound, this method is the :data:`paxos.typed.events.Record` of that state machine."""
+        """Adds an event of the state machine ``machine``."""
         self.end = number = self.end + 1
         entry = number, self._context.instance, machine, topic, data
         self._tally.add(max(entry[1], 0), machine, [topic, data], number)

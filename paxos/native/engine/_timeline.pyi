@@ -26,9 +26,6 @@ class Timeline:
     @property
     def wall(self) -> int:
         """The time that the wall clocks of a majority had reached at the last timestamp."""
-    @property
-    def stamped(self) -> int:
-        """All timestamps so far are in the instances below this one."""
     def take(self, instance: int, record: bytes) -> int:
         """Applies the timestamp of an instance. Returns the version that the timestamp names."""
     def last_stamp(self) -> bytes:

@@ -81,10 +81,6 @@ cdef class Timeline:
     def last_stamp(self):
         return b"%d %d" % (self.clock, self.last_reading)
 
-    @property
-    def stamped(self):
-        return self.end
-
     def reset_time(self):
         self.time = self.wall
         self.publish()

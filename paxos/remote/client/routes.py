@@ -117,7 +117,7 @@ class Routes:
         for node in sorted(route.place.nodes):
             address = self._learned.get(node, "")
             why = self._objection(node) or self._link.failures.reasons.get(address, "no answer for this group")
-            reasons.append(f"node {node}{address and ' at '}{address}: {why}")
+            reasons.append(f"node {node} at {address}: {why}" if address else f"node {node}: {why}")
         if not reasons:
             return f"no node has said in time where group {route.name!r} is ({self._link.all_reasons()})"
         return (

@@ -16,7 +16,3 @@ class Checksum:
     @property
     def value(self) -> int:
         """The checksum, in 64 bits."""
-
-    @property
-    def left(self) -> int:
-        """The steps that are left. If it is above 0, the checksum covers all values, down to 128 levels."""

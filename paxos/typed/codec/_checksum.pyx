@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""A checksum of a value that all correct nodes agree on. See the stub _checksum.pyi."""
+"""A checksum of a value that is the same in all processes. See the stub _checksum.pyi."""
 cimport cython
 from cpython.dict cimport PyDict_Next
 from cpython.long cimport PyLong_AsLongLongAndOverflow
@@ -26,7 +26,7 @@ cdef class Checksum:
     """See the stub _checksum.pyi."""
 
     cdef readonly uint64_t value
-    cdef readonly Py_ssize_t left
+    cdef Py_ssize_t left                # steps
     cdef PyObject *path[MOST_LEVELS]    # the containers and objects that lead to the present value
 
     def __init__(self, Py_ssize_t steps):

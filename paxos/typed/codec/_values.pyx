@@ -780,28 +780,7 @@ cdef class Reader:
         if self.byte() != DEFAULT:
             raise Unknown(f"there is no {what}")
         cdef Py_ssize_t size = self.length()
-        cdef const uint8_t *end = self.at + size
-        if self.mode == CALL:
-            self.check_default(size)
-        self.at = end
-        return 0
-
-    cdef int check_default(self, Py_ssize_t size) except -1:
-        """Makes sure that a skipped value is plain. Code of another version may read it at the leader, without limits."""
-        cdef const uint8_t *end = self.at + size
-        cdef Py_ssize_t left = 1
-        while left and self.at < end and size < 0x80 and self.at[0] != OBJECT:
-            tag = self.byte()
-            left -= 1
-            if tag == TUPLE or tag == LIST or tag == DICT:
-                left += self.length() * (2 if tag == DICT else 1)
-            elif tag == MEMBER:     # this code may lack the enum
-                self.sized()
-                self.sized()
-            elif tag >= NONE:
-                self.tagged(tag, -1, 0)
-        if left or self.at != end:
-            raise Malformed("a default is not a plain value")
+        self.at += size
         return 0
 
     @cython.boundscheck(True)

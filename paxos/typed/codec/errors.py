@@ -26,11 +26,11 @@ class Undeclared(Unstorable):
 
 
 class Malformed(ValueError):
-    """The bytes cannot be decoded. All processes with the same schema raise this error for the same bytes."""
+    """The bytes cannot be decoded."""
 
 
 class Unknown(Malformed):
-    """Bytes name a class, a field or a member that the schema does not have. Code of another version may know it."""
+    """Bytes name a class, a field or a member that the schema does not have. Another release may know it."""
 
 
 class MissingResource(RuntimeError):

@@ -87,7 +87,7 @@ class Standing:
 
     def update(self) -> None:
         """Call this right after a chore or a restore, because no command must run on a layout that lacks its class."""
-        self._decide()
+        self.may_run = self._is_able()
         self.review()
 
     def seen(self, *, as_leader: bool = False) -> ClassesSeen:
@@ -127,9 +127,6 @@ class Standing:
         """Whether a new class must wait, because it may have a dropped name."""
         return bool(self._due_drops()) or any(tables_to_sweep(each.present()) for each in self._view.states.values())
 
-    def _decide(self) -> None:
-        self.may_run = self._is_able()
-
     # -- the steps
 
     async def _work(self) -> None:
@@ -141,7 +138,7 @@ class Standing:
             if self._applier.suspended:
                 self._retry()
                 return
-            self._decide()
+            self.may_run = self._is_able()
             if self._has_caught_up():
                 self._tell_others()
                 await self._step()

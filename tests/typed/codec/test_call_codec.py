@@ -243,12 +243,10 @@ FORGED = {
     "field is not a str": b"put(value)" + unchecked(Model.model_construct({(1,)})),
     "shorter range": b"typed(counts)" + unchecked(range(10_000)),
     "less time": b"typed(runs)" + unchecked([ipaddress.ip_network("::/0")]),
-    # A newer version may have the parameter `other`.
-    "exponent": b"put(value,other)\0\x91" + sized(unchecked((1, {2: Decimal("1e999999999")}))),
-    "not a plain": b"put(value,other)\0\x91" + sized(unchecked(partial(list))),
-    "a default is not": b"put(value,other)\0\x91" + sized(b"\x88\2" + unchecked("a")),
-    "a plain value": b"put(value,other)\0\x91" + sized(b"\0\0"),
-    "is not a plain": b"put(value,other)\0\x91" + sized(forged_dict(colliding(99))),
+    # The mark of a default lifts no limit.
+    "exponent": b"put(value)\x91" + sized(unchecked((1, {2: Decimal("1e999999999")}))),
+    "has a partial": b"put(value)\x91" + sized(unchecked(partial(list))),
+    "end early": b"put(value,other)\0\x91\2\0",
 }
 
 
