@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cache
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from paxos.alarm import ends_process
 from paxos.errors import ConfigError, InvalidValue, error_text
@@ -22,6 +22,9 @@ R_co = TypeVar("R_co", covariant=True)
 
 #: The key of a call, and its value as it was before ``validate``.
 Request = tuple[str | bytes, bytes]
+#: An answer has this as the type of a field whose stored value its node cannot send. A client searches for the bytes.
+WITHHELD_MARK: Final = b"\x01omitted"
+WITHHELD_TYPE: Final = int.from_bytes(WITHHELD_MARK)
 
 
 class Command(EncodedCall, Generic[R_co]):

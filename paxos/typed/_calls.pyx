@@ -14,9 +14,11 @@ from paxos.typed.tables._journal cimport CALL, TIMER, Journal
 from paxos.typed.tables._transaction cimport TableTransaction
 
 import inspect
+from functools import partial
 
 from paxos.alarm import ends_process, is_from_signal
 from paxos.typed.codec.call_codec import LACKED
+from paxos.typed.codec.class_codec import withholding
 from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
 from paxos.errors import DamagedState, VersionRefused
 from paxos.typed import outcomes as _outcomes
@@ -205,10 +207,11 @@ cdef class CommandRunner:
             try:
                 limit.start()
                 result = PyObject_Vectorcall(plan.run, PySequence_Fast_ITEMS(values), <size_t>len(values), NULL)
+                codec = _codec_now(self.transaction, self.results)
                 try:
-                    outcome = self.encode(result)
+                    outcome = self.encode(result) if codec is self.results else codec.encode_result(result)
                 except Unstorable as unstorable:
-                    outcome = _outcomes.of_command(result, unstorable, self.results)
+                    outcome = _outcomes.of_command(result, unstorable, partial(_codec_now, self.transaction, self.results))
             finally:
                 limit.stop()
             if self.journal is not None:
@@ -237,7 +240,7 @@ cdef class CommandRunner:
 
     cdef bytes declared(self, CallPlan plan, error):
         try:
-            outcome = _outcomes.raised(error, self.results)
+            outcome = _outcomes.raised(error, _codec_now(self.transaction, self.results))
             if self.journal is not None:
                 self.journal.count(len(outcome))
         except Exception as unsendable:
@@ -286,6 +289,14 @@ cdef class CommandRunner:
             return call()
         finally:
             self.transaction.limit.stop()
+
+
+cdef _codec_now(TableTransaction transaction, results):
+    """Returns the codec for an outcome. It names the fields whose values the call has passed over so far (rule 85)."""
+    if not transaction.codec.hiding:
+        return results
+    fields = frozenset(transaction.unknown).union(*transaction.unknown_in_attributes.values())
+    return withholding(results, fields) if fields else results
 
 
 cdef _refusal(TableTransaction transaction, error):
@@ -369,10 +380,11 @@ cdef class Answerer:
                 self.transaction.check_query(machine, plan.label)
                 if method is not None and needs_no_copy(result):
                     return result
+                codec = _codec_now(self.transaction, self.results)
                 try:
-                    outcome = self.encode(result)
+                    outcome = self.encode(result) if codec is self.results else codec.encode_result(result)
                 except Unstorable as error:
-                    outcome = _outcomes.of_query(result, error, self.results)
+                    outcome = _outcomes.of_query(result, error, partial(_codec_now, self.transaction, self.results))
                     self.transaction.check_query(machine, plan.label)       # a generator has run only now
             finally:
                 if limit is not None:
@@ -385,7 +397,7 @@ cdef class Answerer:
                 raise refusal
             if method is not None and isinstance(machine, method.owner):    # a caller of another release has other classes
                 raise
-            outcome = _outcomes.raised_by_query(error, self.results)
+            outcome = _outcomes.raised_by_query(error, _codec_now(self.transaction, self.results))
         finally:
             del answering[number]
             self.transaction.end_query(machine)

@@ -63,15 +63,15 @@ def refusal_text(call: bytes, outcome: bytes) -> str:
     return f"the call of {name:.80} {outcome[_HEAD_BYTES:].decode()}"
 
 
-def _of_view(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
+def _of_view(result: object, error: Unstorable, codec: Callable[[], ClassCodec]) -> bytes:
     """Returns the outcome for a result that the codec has refused. A view, such as ``keys()``, is sent as its content."""
     for letter, (kind, content, _) in _VIEWS.items():
         if isinstance(result, kind):
-            return _of_content(letter, content(result), codec)
+            return _of_content(letter, content(result), codec())  # the codec depends on the rows that were read
     return _unsendable(result, error)
 
 
-def of_command(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
+def of_command(result: object, error: Unstorable, codec: Callable[[], ClassCodec]) -> bytes:
     """Like :func:`_of_view`, but raises TypeError for a result that cannot be sent. It runs before the transaction commits."""
     outcome = _of_view(result, error, codec)
     if outcome[_HEAD_BYTES - 1 : _HEAD_BYTES] == _UNSENDABLE:
@@ -79,14 +79,14 @@ def of_command(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
     return outcome
 
 
-def of_query(result: object, error: Unstorable, codec: ClassCodec) -> bytes:
+def of_query(result: object, error: Unstorable, codec: Callable[[], ClassCodec]) -> bytes:
     """Like :func:`_of_view`, but also exhausts an iterator now, before the state can change."""
     if not isinstance(result, Iterator):
         return _of_view(result, error, codec)
     items = list(itertools.islice(result, _MOST_ITEMS + 1))
     if len(items) > _MOST_ITEMS:
         return _unsendable(None, Unstorable(None, f"yields more than {_MOST_ITEMS:,} items. Return a part of them"))
-    return _of_content(_ITERATOR, items, codec)
+    return _of_content(_ITERATOR, items, codec())
 
 
 def _of_content(letter: bytes, content: object, codec: ClassCodec) -> bytes:

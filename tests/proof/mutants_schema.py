@@ -186,4 +186,20 @@ SCHEMA = (
         "if False:",
         hunt=_OLDER + "an_old_caller_resets_no_field",
     ),
+    Mutant(
+        "new-caller-gets-default",
+        "85: a caller takes its default for a hidden value",
+        "typed/codec/class_codec.py:_layout",
+        "if withheld := [each for each in own if theirs.get(each) == WITHHELD_TYPE]:",
+        "if False:",
+        hunt=_OLDER + "a_new_caller_gets_no_default_for_a_hidden_value",
+    ),
+    Mutant(
+        "old-leader-ignores-reset",
+        "85: a leader keeps a hidden value that the caller has reset",
+        "typed/tables/lacked_fields.py:refuse_reset",
+        "if kept := codec.unknown_in(before) & lacked:",
+        "if False:",
+        hunt=_OLDER + "an_old_leader_refuses_a_reset_that_it_cannot_make",
+    ),
 )

@@ -24,6 +24,7 @@ from paxos.errors import PaxosError
 from paxos.group.tasks.completion import NOBODY, Completion, Then, nanoseconds
 from paxos.kernel import keep_alive, show_in_top
 from paxos.logger import logger
+from paxos.machine.calls import WITHHELD_MARK
 from paxos.remote.client import writes
 from paxos.remote.client.link import GRACE_SECONDS, KEEPALIVE, Arg, Call, ClientLink, Sent, TargetGroup, Wire
 from paxos.remote.client.write_attempts import Attempts
@@ -229,7 +230,10 @@ class Direct:
         if type(call.timeout) not in (int, float) or (conn := self._take(call.group, len(query))) is None:
             return False
         begun = monotonic()
-        if isinstance(outcome := self._exchange(conn, call), Exception):
+        outcome = self._exchange(conn, call)
+        if type(outcome) is bytes and WITHHELD_MARK in outcome:
+            outcome = call.refusal_in([outcome]) or outcome
+        if isinstance(outcome, Exception):
             self._resume(call, self._link.resume, call, Sent(conn.wire, conn.moves, monotonic() - begun, outcome))
         else:
             call.completion.set_result(outcome)
@@ -243,7 +247,7 @@ class Direct:
         if monotonic() < self._shared_until:
             return False
         args = machine, type_name(owner), consistency, staleness, 1, query
-        return self.begin(Call(Then(done, form), group, "READ", timeout, args, False))
+        return self.begin(Call(Then(done, form), group, "READ", timeout, args, False, forms=(form,)))
 
     def execute(
         self, done: Completion, group: TargetGroup, value: bytes, key: bytes | None, form: _Form, owner: type | None,

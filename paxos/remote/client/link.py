@@ -42,6 +42,7 @@ from paxos.group.tasks.completion import Completion, complete, complete_raised, 
 from paxos.group.tasks.runner import Future
 from paxos.kernel import keep_alive
 from paxos.logger import logger
+from paxos.machine.calls import WITHHELD_MARK
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity, node_tag
 from paxos.remote.rpc.login import Login
@@ -186,6 +187,7 @@ class Call:
     stays: bool = False  # whether the call concerns one node, and so goes only to the given address
     follows: Call | None = None  # an earlier call; this call must use the same connection
     wire: Wire | None = None  # with `watches`: the connection on which the call was last sent
+    forms: Sequence[Callable[[Any], object] | None] = ()  # of a read: they decode the answers
 
     def packed(self, number: int, timeout: float) -> bytes:
         """Returns the request. Raises TypeError."""
@@ -195,6 +197,19 @@ class Call:
         args: Any = "CALL", number, self.group.wire_name, self.name, limit, *self.arguments
         data: bytes = hiredis.pack_command(args)
         return data
+
+    def refusal_in(self, answers: list[Any]) -> VersionRefused | None:
+        """Returns an error if an answer lacks a stored value that the caller's class has (rule 85)."""
+        has_cursor = answers and type(answers[0]) is list
+        for form, answer in zip(self.forms, answers[0] if has_cursor else answers, strict=False):
+            if form is not None and type(answer) is bytes and WITHHELD_MARK in answer:
+                try:
+                    form(answer)
+                except VersionRefused as error:
+                    return error
+                except Exception:  # the query has raised it, and its caller gets it later
+                    continue
+        return None
 
     def may_go_on(self, error: PaxosError) -> bool:
         """Whether the call was not executed, and another node may do better."""
@@ -541,6 +556,8 @@ class ClientLink:
         """Receives the result of a call, which may be an error."""
         if call.follows is not None and type(result) is bytes:
             wire.heard_at = self.loop.time()
+        if call.forms and type(result) is list:
+            result = call.refusal_in(result) or result
         if type(result) is not list and isinstance(result, PaxosError) and call.may_go_on(result):
             closed = isinstance(result, NodeClosed)
             if (elsewhere := isinstance(result, NotHere)) and self._new_routes and not self.routes:

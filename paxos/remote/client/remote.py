@@ -213,7 +213,7 @@ class RemoteGroup:
         else:
             done = Then(done, formed)
         args = *_receiver(machine, queries), consistency, staleness, 3 if with_cursor else int(single), *data
-        self._begin(Call(done, self._target, "READ", timeout, args, False))
+        self._begin(Call(done, self._target, "READ", timeout, args, False, forms=forms))
 
     def subscribe(self, done: Completion, feed: Feed) -> None:
         self._post(subscribe, done, self._target, feed)

@@ -425,7 +425,8 @@ async def _read(link: ClientLink, callers: _Callers, args: tuple[Arg, ...], move
     left = max(until - link.loop.time(), 0)
     if callers.name:
         callers.group = TargetGroup(callers.name)  # a read needs no cached limits, so let the node resolve the name
-    link.begin(Call(reply, callers.group, "READ", left, (*args, 2, *callers.values), False, moves=moves))
+    arguments = *args, 2, *callers.values
+    link.begin(Call(reply, callers.group, "READ", left, arguments, False, moves=moves, forms=callers.forms))
     try:
         answers = await reply
     except Exception as error:

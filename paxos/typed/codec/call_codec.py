@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import threading
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from itertools import groupby
 from operator import eq
@@ -18,6 +18,7 @@ from typing import Any, Final
 from paxos.typed.codec._shapes import first_misfit
 from paxos.typed.codec._values import Layout, crowd_together
 from paxos.typed.codec.class_codec import FACTORIES, ClassCodec, read_layout
+from paxos.typed.codec.classes import Description
 from paxos.typed.codec.errors import Unstorable
 from paxos.typed.codec.texts import parts_of
 
@@ -32,10 +33,11 @@ _PLAIN_FACTORIES: Final = (
 
 class _Lacked(threading.local):
     def __init__(self) -> None:
-        self.fields: set[tuple[type, str]] = set()
+        self.fields: set[tuple[type | str, str]] = set()
 
 
 #: Collects each field that got its default because the caller's class lacks it. The leader clears it before each call.
+#: It also collects the fields that only the caller has. These have the stored name of their class in the place of the class.
 LACKED: Final = _Lacked()
 
 
@@ -55,6 +57,10 @@ class CallCodec(ClassCodec):
         name, fields, names, _ = read_layout(text)
         _check_layout(None, self.class_named(name.encode()), fields if names is None else names)
         return super().layout_to_read(text)
+
+    def _adapt(self, description: Description, in_code: Mapping[str, str], *rest: Any, **named: Any) -> None:
+        LACKED.fields.update((self._names[description.kind], each) for each, own in in_code.items() if not own)
+        super()._adapt(description, in_code, *rest, **named)
 
     def _default_for(self, kind: type, name: str) -> object:
         LACKED.fields.add((kind, name))

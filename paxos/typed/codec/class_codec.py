@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from paxos.machine.calls import WITHHELD_TYPE
 from paxos.typed.codec._shapes import Shape
 from paxos.typed.codec._values import Codec, Layout, set_attribute
 from paxos.typed.codec.caching import cached
@@ -206,6 +207,8 @@ class ClassCodec(Codec):
         description, own = describe(kind), self._types(kind)
         if (base == "tuple") != issubclass(kind, tuple):
             raise Unknown(f"{kind.__name__} is a tuple in only one of the releases")
+        if withheld := [each for each in own if theirs.get(each) == WITHHELD_TYPE]:
+            raise Unknown(f"{kind.__name__}.{withheld[0]} has a stored value, but the node's class lacks that field")
         stored = tuple(theirs if names is None else names)
         if issubclass(kind, tuple):
             if [*theirs] != [*own]:
@@ -318,6 +321,23 @@ class TolerantCodec(ClassCodec):
             return self._codec._layout(text, is_tolerant=True, in_state=self._in_state)
         except Unknown as error:
             return _layout_of_stand_in(str(error), text)
+
+
+class _Withholding(ClassCodec):
+    """Writes results that name some ``withheld`` fields. A reader with such a field would take its default for the value."""
+
+    def __init__(self, codec: ClassCodec, withheld: frozenset[tuple[str, str]]) -> None:
+        super().__init__(codec._names, codec._fields)
+        self._withheld = sorted(withheld)
+
+    def _types(self, kind: type) -> dict[str, int]:
+        if issubclass(kind, tuple):  # a reader with more items refuses it anyway
+            return super()._types(kind)
+        withheld = {field: WITHHELD_TYPE for name, field in self._withheld if name == self._names[kind]}
+        return super()._types(kind) | withheld
+
+
+withholding: Final = functools.lru_cache(maxsize=64)(_Withholding)
 
 
 class BareResults(ClassCodec):

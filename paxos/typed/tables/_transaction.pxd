@@ -15,7 +15,7 @@ cdef class TableTransaction:
     cdef readonly Codec codec
     cdef bint has_changed
     cdef public object hidden
-    cdef public dict kept, unreadable, fallbacks
+    cdef public dict kept, unreadable, fallbacks, unknown_in_attributes
     cdef frozenset annotated
     cdef object refusal
     cdef list names, values     # the attributes at the last commit
@@ -31,7 +31,8 @@ cdef class TableTransaction:
     cdef uint64_t checksum_before
     cdef object half_done       # the name and the exception of a nested command that has raised after a change
     cdef str misread            # why the class could not hold a value that the command or the query has asked for
-    cdef frozenset lacked       # the fields that objects in the arguments of the call lack, with their classes; or None
+    cdef set unknown            # the unknown fields that have values in the rows of the command or the query
+    cdef frozenset lacked       # the fields of the arguments that the caller or this class lacks; or None
 
     cpdef bint is_open(self) noexcept
     cpdef uint64_t checksum(self) except? 0

@@ -96,6 +96,8 @@ class TableTransaction:
     """The bytes of each attribute whose objects may have hidden fields. A commit keeps them up to date."""
     unreadable: dict[str, str]
     """The reason for each attribute whose stored value the object does not get."""
+    unknown_in_attributes: dict[str, set[tuple[str, str]]]
+    """The result of :meth:`RowCodec.unknown_in` for each attribute. Any call may have read it."""
     fallbacks: dict[str, bytes]
     """The value that an attribute gets after ``del``, if the class body does not have the recorded default."""
     has_node: bool

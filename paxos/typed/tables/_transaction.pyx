@@ -35,7 +35,6 @@ from weakref import getweakrefcount
 from paxos.errors import VersionRefused
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
-from paxos.errors import VersionRefused
 from paxos.typed.tables.lacked_fields import refuse_reset
 from paxos.typed.tables.row_codec import comes_back_alike
 from paxos.typed.codec.texts import brief, path_text, path_to, with_class
@@ -99,7 +98,7 @@ cdef class HeldRow:
         cdef bytes data = self.encoded(shared) if self.is_mutable else self.stored
         if self.is_mutable and (self.store.codec.hiding or self.store.check is not None):
             data = self.with_hidden(data)
-        if self.is_mutable and self.store.transaction.lacked is not None and (first := self.first()) and first != data:
+        if self.is_mutable and self.store.transaction.lacked is not None and (first := self.first()):
             refuse_reset(self.store.codec, self.store.transaction.lacked, self.store.location(self.key), first, data)
         if data is not None and data != self.before and (why := self.store.misfit(self.key, self.row)):
             if self.store.original is None or data != self.store.original.get(self.key):
@@ -352,6 +351,11 @@ cdef class RowStore:
                 raise self.transaction.refuse(self.location(key) + why)
         return self.codec.read_row(data)
 
+    cdef inline int note_unknown(self, bytes data) except -1:
+        if self.codec.hiding and data and _has_mark(data, self.codec.hiding):
+            self.transaction.unknown.update((<object>self.codec).unknown_in(data, self.transaction.unknown))
+        return 0
+
     def why_unreadable(self, key):
         data = None if self.check is None else self.rows.get((<object>self).encoded(key))
         return self.check.misfit(data) if data else ""
@@ -405,6 +409,7 @@ cdef class RowStore:
             if not data:
                 return MISSING
             row = self.codec.read_row(data) if self.check is None else self.checked_row(key, data)
+            self.note_unknown(data)
             if not is_open:
                 return row
             held = self.hold(key, data)
@@ -426,6 +431,7 @@ cdef class RowStore:
             return self.assign_alone(key, row)
         if is_mutable:
             old = data = self.rows.get(key)
+            self.note_unknown(old)
             if old is None:
                 data = PENDING
                 self.rows.swap(key, data)
@@ -591,6 +597,9 @@ cdef class RowStore:
         cdef HeldRow held
         cdef bytes entry, key
         cdef tuple found = _next_row(index.rows, high if reverse else low, True, reverse, stop)
+        if self.check is not None and not index.is_unique and index.rows.count < self.rows.count:
+            if (self.transaction.is_open() or not self.transaction.thread) and not self.source.is_lookup(spec, low, high):
+                raise self.transaction.refuse(f"{spec.title} cannot sort a row of {self.name} that this code cannot hold")
         while found is not None:
             entry, key = found[0], row_key(found[0], found[1])
             if (entry < low) if reverse else (high is not None and entry >= high):
@@ -739,6 +748,7 @@ cdef class TableTransaction:
         self.codec, self.annotated, self.refusal, self.tables, self.names, self.values = codec, annotated, refusal, {}, [], []
         self.used, self.watches, self.least_room, self.limit = [], [], HELD_BYTES, CallLimit()
         self.kept, self.unreadable, self.fallbacks, self.deferred = {}, {}, {}, []
+        self.unknown, self.unknown_in_attributes = set(), {}
 
     def use(self, Codec codec not None, bint has_changed, dict checks not None):
         self.codec, self.has_changed = codec, has_changed
@@ -774,6 +784,8 @@ cdef class TableTransaction:
             raise RuntimeError(f"two commands of one {type(machine).__name__} object run at once. Use it on one thread")
         _start_from_attributes(self, machine)
         self.room, self.misread = self.least_room, None
+        if self.unknown:
+            self.unknown.clear()
         self.checksum_before, self.thread = self.checksum() if self.tables else 0, PyThread_get_thread_ident()
         return 0
 
@@ -884,6 +896,8 @@ cdef class TableTransaction:
         _start_from_attributes(self, machine)
         self.queries += 1
         self.misread = None
+        if self.unknown:
+            self.unknown.clear()
         return 0
 
     cdef int end_query(self, machine) except -1:

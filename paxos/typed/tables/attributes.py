@@ -90,6 +90,8 @@ class Attributes:
         else:
             self._own[name] = self._view.codec.decode_row(data)
         self._transaction.unreadable.pop(name, None)
+        if self._view.codec.hiding:
+            self._transaction.unknown_in_attributes[name] = self._view.codec.unknown_in(data or b"")
 
     def _withhold(self, name: str, why: str) -> None:
         _watch_reads(self._owner)

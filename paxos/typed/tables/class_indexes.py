@@ -12,6 +12,7 @@ from paxos.typed.codec.classes import describe, type_name
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables._entries import Entries
+from paxos.typed.tables._keys import decode_key, encode_key
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.declared import indexes_of, key_hint, key_type, row_classes
@@ -22,6 +23,7 @@ from paxos.typed.tables.key_values import key_values_of, may_hold
 from paxos.typed.tables.names import StoredPart, names_of
 from paxos.typed.tables.stored import Stored, StoredState, stores_in
 from paxos.typed.tables.stored_index import IndexDefinition
+from paxos.typed.tables.table import end_of
 
 
 @cached
@@ -110,6 +112,15 @@ class ClassIndexes:
         if not self._state.is_complete(index):
             raise VersionRefused(self._state.state_of(spec.title, index).text)
         return Entries(spec, self._state.stored_index(index).entries)
+
+    @staticmethod
+    def is_lookup(spec: IndexSpec, low: bytes, high: bytes | None) -> bool:
+        """Whether a range has one value for each field. No row with a field of another type belongs into it."""
+        try:
+            end = end_of(encode_key(spec.key_type, decode_key(spec.key_type, low)))
+        except ValueError:  # the bound has fewer fields
+            return False
+        return end is None or (high is not None and high <= end)
 
     def remove(self, indexes: list[Entries], key: bytes, data: bytes | None) -> None:
         """Removes the entries of a row that the class cannot read."""

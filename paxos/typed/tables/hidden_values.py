@@ -42,6 +42,12 @@ class HiddenValues:
             vars(each).update(values)
         return self._bare.encode_row(result)
 
+    def fields_in(self, row: bytes) -> set[tuple[str, str]]:
+        """Returns the stored names of class and field, for the values of each object that may have hidden ones."""
+        objects: list[object] = []
+        self._bare.decode_row(row, objects)
+        return {(stands_for(each), name) for each in objects if type(each) in self._hidden for name in vars(each)}
+
     def _rewritten(self, data: bytes) -> bytes:
         """The class may write an unchanged object with other bytes, for example with a filler."""
         try:

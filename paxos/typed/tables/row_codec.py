@@ -11,7 +11,7 @@ import enum
 import functools
 import inspect
 import zlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Set
 from typing import Any, Final
 
 import msgspec
@@ -113,6 +113,12 @@ class RowCodec(Codec):
             self._record(kind)
         self.forms = dict(sorted(self.forms.items()))
         self._hidden = {name: found for name, kind in classes.by_name.items() if (found := self._hidden_in(name, kind))}
+        self._unknown = {
+            (name, field)
+            for name, fields in self._hidden.items()
+            for field in fields - retired_of(classes.by_name[name])
+            if DROPPED_MARK not in field
+        }
         #: A row can have hidden values only if it contains one of these bytes.
         self.hiding = self.with_defaults(self._marks_of_hidden())
 
@@ -251,6 +257,12 @@ class RowCodec(Codec):
         return layout.renaming(dict.fromkeys(hidden) | own).for_row(tuple(map(_tags(form).get, order)), fillers)
 
     # -- hidden values
+
+    def unknown_in(self, row: bytes, found: Set[tuple[str, str]] = frozenset()) -> set[tuple[str, str]]:
+        """Returns the hidden fields that have a value in a row, and are not retired. It may omit those ``found`` earlier."""
+        if self._unknown <= found or not any(mark in row for mark in self.hiding):
+            return set()
+        return self._unknown & self._keeper.fields_in(row)
 
     def keep_hidden(self, before: bytes, row: bytes) -> bytes:
         """Returns a row with the hidden values of the row that it replaces. Raises Unstorable if such a value would be lost."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator
 from typing import Final
 
+from paxos.alarm import is_from_signal
 from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.declarations import rules_of
@@ -35,6 +36,10 @@ def check_rows(applied: AppliedState, owner: type) -> Iterator[None]:
             yield from StateCheck(owner, state).pages(earlier)
         except MissingResource as error:
             raise TypeError(f"this node cannot read a value of {owner.__name__}: {error}") from None
+        except (MemoryError, SystemExit) as error:  # the reader turns the other errors of user code into Malformed
+            if is_from_signal(error):
+                raise
+            raise TypeError(f"reading a value of {owner.__name__} has raised {type(error).__name__}") from error
         if applied.checksum() == checksum:
             return
         earlier = state

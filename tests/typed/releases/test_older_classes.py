@@ -209,6 +209,24 @@ def test_the_check_has_pages_and_sees_what_is_written_meanwhile() -> None:
         list(pages)
 
 
+@pytest.mark.parametrize("error", ["MemoryError", "SystemExit"])
+def test_the_check_survives_the_code_of_a_row(error: str) -> None:
+    classes = f"{VALUE}A:\n    def __hash__(self): «return 1→raise {error}»"
+    both = Both(classes, "t: paxos.Table[int, frozenset[A]« | None→»]")
+    both.do(OLD, "self.t[0] = frozenset([A()])")
+    with pytest.raises(TypeError, match=error):
+        list(check_rows(both.applied, both.kinds[NEW]))
+
+
+def test_a_scan_of_an_index_skips_no_row_that_it_cannot_sort() -> None:
+    both = Both(f"{VALUE}A: n: int; x: int«→ | None»", "t: paxos.Table[int, A]; by = paxos.Index('t', 'n', 'x')")
+    both.do(NEW, "self.t[0] = A(1, 1); self.t[1] = A(1, None)")
+    for bounds in "", "prefix=(1,)", "start=(0, 0), stop=(2, 0)":
+        both.refuses("cannot sort", OLD, f"list(self.by.values({bounds}))")
+    assert both.ask(OLD, "[*self.by.keys(prefix=(1, 1))], (1, 1, 0) in self.by") == "([(1, 1, 0)], True)"
+    both.do(OLD, "del self.t[1]; self.t[2] = A(2, 2); assert len([*self.by]) == 2")
+
+
 # -- old callers
 
 ORDER = "{}\n    total: int«→; net: int = 0»"
@@ -256,6 +274,66 @@ def test_an_old_client_of_a_dict_reads_a_newer_value_and_does_not_erase_it() -> 
                 await caller.execute(old["M"].set("a", order))
         assert (await cluster.node(1).read(new["M"].get("a"))).net == 4
         await client.close()
+
+    with SimCluster(old["M"], seed=1) as cluster:
+        cluster.run(story())
+
+
+# -- new callers
+
+RETURNS = """t: paxos.Table[int, Order]; a: Order | None = None
+    @paxos.query
+    def get(self, code: str) -> Any: return eval(code)
+    @paxos.command
+    def take(self, code: str) -> Any: return eval(code)"""
+
+
+@pytest.mark.parametrize("place", ["self.t[0]", "self.a", "self.t.values()"])
+@pytest.mark.parametrize("style", FROZEN[:-1])
+def test_a_new_caller_gets_no_default_for_a_hidden_value(style: str, place: str) -> None:
+    def get(caller: int, code: str) -> Any:
+        query = both.kinds[caller].get(code)
+        return query.method.result(both.roots[OLD].read(query.data))
+
+    both, stored = Both(ORDER.format(style), RETURNS), place.replace(".values()", "[0]")
+    both.do(NEW, f"{stored} = Order(total=1, net=4)")
+    with pytest.raises(paxos.VersionRefused, match=r"Order\.net"):
+        get(NEW, place)
+    call = both.kinds[NEW].take(stored)
+    with pytest.raises(paxos.Applied, match=r"Order\.net"):
+        call.method.result(*both.lead(OLD).run([call.data]))
+    assert get(OLD, stored) == both.code[OLD]["Order"](total=1)
+    assert get(NEW, f"{stored}.total") == 1
+    both.do(NEW, f"{stored} = Order(total=1)")
+    assert get(NEW, stored).net == 0
+
+
+@pytest.mark.parametrize("place", ["self.t[0]", "self.a"])
+@pytest.mark.parametrize("style", FROZEN[:-1])
+def test_an_old_leader_refuses_a_reset_that_it_cannot_make(style: str, place: str) -> None:
+    (both := Both(ORDER.format(style), RETURNS)).do(NEW, f"{place} = Order(total=1, net=4)")
+    for given in "Order(total=1)", "Order(total=2)":
+        both.refuses(r"Order\.net", OLD, f"{place} = given", given, NEW)
+        both.do(OLD, "self.t[1] = given", given, NEW)
+
+
+def test_a_new_client_finds_the_node_that_has_its_field() -> None:
+    old, new = modules(ORDER.format(MUTABLE[0]) + "\nclass M(Dict[Order]): ...")
+    order, query = new["Order"](1, 4), new["M"].get("a")
+
+    async def story() -> None:
+        await cluster.node(1).wait_ready(30)
+        await roll(cluster, new["M"], nodes=[3])
+        await cluster.node(3).execute(new["M"].set("a", order))
+        assert await (await cluster.connect(1, 2, 3)).read(query) == order
+        assert await (await cluster.connect(1, 2, 3)).read_many([query]) == [order]
+        assert (await (await cluster.connect(1, 2, 3)).read(query, with_cursor=True))[0] == order
+        await roll(cluster, old["M"], nodes=[3])
+        for caller in cluster.node(1), await cluster.connect(1, 2, 3):
+            with pytest.raises(paxos.VersionRefused, match=r"Order\.net"):
+                await caller.read(query)
+            with pytest.raises(paxos.VersionRefused, match=r"Order\.net"):
+                await caller.execute(new["M"].set("a", new["Order"](1)))
 
     with SimCluster(old["M"], seed=1) as cluster:
         cluster.run(story())

@@ -2,6 +2,7 @@
 
 A caller writes all the time, and keeps the same facts in plain dicts. It is a client, or it runs in the nodes with their classes.
 Each release is rolled in, out and in again. No call may fail, and after each restart the shop must report what the dicts have.
+Only a caller that is newer than the leader may get no result, because that would lack a stored value.
 """
 
 from __future__ import annotations
@@ -278,6 +279,7 @@ class Caller:
         self.people: Facts = {}
         self.orders: Facts = {}
         self.calls = 0
+        self.withdrawn: dict[str, Any] | None = None  # the release that is being taken back
         self._turn = asyncio.Lock()  # no write is on its way during a comparison
 
     def places(self) -> list[tuple[Any, dict[str, Any]]]:
@@ -291,7 +293,12 @@ class Caller:
         if command == "place":
             arguments = *arguments[:3], code["Status"](arguments[3]), *arguments[4:]
         key = self.cluster.random.choice([None, str(self.calls)])
-        return await group.execute(getattr(code["Store"], command)(*arguments), key=key, timeout=60)
+        try:
+            return await group.execute(getattr(code["Store"], command)(*arguments), key=key, timeout=60)
+        except paxos.Applied as error:
+            if code is not self.withdrawn or "the node's class lacks that field" not in str(error):
+                raise
+            return None
 
     async def register(self, email: str, tel: str | None) -> None:
         who = len(self.people)
@@ -360,9 +367,11 @@ async def deploy(caller: Caller, release: Release, code: dict[str, Any], title: 
 
 
 async def take_back(caller: Caller, previous: dict[str, Any], title: str) -> None:
+    caller.withdrawn = caller.code
     await caller.restart_nodes(previous, f"{title}: back")
     caller.code = previous
     await caller.compare(f"{title}: old caller, with the previous release")
+    caller.withdrawn = None
 
 
 async def deploy_all(caller: Caller) -> None:

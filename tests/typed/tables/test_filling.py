@@ -373,7 +373,7 @@ def test_a_later_default_gives_an_entry_to_a_row_without_the_field() -> None:
     group.record(lacking := module(source("b: int = 0", ""))["M"])
     group.lead(lacking)
     group.do("rows[1] = Row(); rows[2] = Row()")
-    assert [*group.view(first).by_a] == [(1, 1)]
+    assert (len(group.view(first).by_a), (1, 1) in group.view(first).by_a) == (1, True)
     group.fill(last)
     assert [*group.view(first).by_a] == [*group.view(last).by_a] == [(1, 1), (7, 2)]
 
@@ -387,7 +387,7 @@ def test_a_drop_of_its_field_in_one_class_of_rows_makes_an_index_begin_again() -
         group.lay_out(layout_after(group.applied.pinned(), [Drop(name.encode(), 0, name, 0, (old.__module__,))]))
         assert group.state_of(old).is_complete == stays_complete
         group.fill(old)
-    assert [*group.view(old).by_a] == [(1, 1)]
+    assert (len(group.view(old).by_a), (1, 1) in group.view(old).by_a) == (1, True)
 
 
 def test_a_class_replaces_and_deletes_rows_that_it_cannot_read() -> None:
