@@ -19,7 +19,7 @@ from campaign.restored_states import judge_state, length_of
 from paxos.errors import RecoveryRefused
 from paxos.group.system.agreed import wall_of
 from paxos.node.archive import archive_format, archiver, checkpoint_uploads
-from paxos.node.archive.archive_format import GONE, Archive, ClusterArchive
+from paxos.node.archive.archive_format import GONE, Archive, ClusterArchive, Notice
 from paxos.offline.backups.archive_catalog import ArchivedGroup, Catalog, list_archive
 from paxos.offline.backups.archive_reader import ArchiveSource, group_in_archive
 from paxos.offline.moments import Moment, wall_at
@@ -202,8 +202,22 @@ class Archives:
         lengths, rows = next(each[1:] for each in self._past if each[0] >= begin)
         for notice in ClusterArchive(copy.archive, id_).notices([]).values():
             for group, floor in notice.floors.items():
-                if group in rows if floor == GONE else floor > lengths.get(group, floor):
+                is_early = group in rows if floor == GONE else floor > lengths.get(group, floor)
+                if is_early and not self._have_both_clocks_jumped(id_, notice, group):
                     raise Violation(f"at {copy.at / SECOND:.3f} s, group {group} has expired too early: {notice}")
+
+    def _have_both_clocks_jumped(self, id_: str, notice: Notice, group: int) -> bool:
+        """An age needs one right kind of clock (rule 76). But the fault "jump" moves both, and the wall clock by an hour."""
+        ever = ClusterArchive(Archive(SimStore(self._ever | self._cluster.archived), 0), id_)
+        dates = [
+            each.date for each in ever.checkpoints() if (each.group, each.instance) == (group, notice.floors[group])
+        ]
+        if notice.floors[group] == GONE:
+            dates = [notice.dropped[group]]
+        return any(
+            notice.date.wall - each.wall > 3_600_000 and notice.date.steady - each.steady > 1000 * self._window
+            for each in dates
+        )
 
     def moment_in(self, group: ArchivedGroup) -> Moment | None:
         """Draws a moment. Most lie in one of the periods."""
