@@ -203,6 +203,7 @@ async def test_reads_are_fresh_after_a_group_has_returned(sim: Sim) -> None:
     (id_,) = sim.cluster.rows()
     for _ in range(3):
         await group.read(None)
+    token = replica.side(id_).reads._token
     await sim.node(2).admin.set_voters("a", [2, 3])
     with pytest.raises(paxos.NotAvailable):
         await group.read(None, timeout=0.2)
@@ -211,6 +212,7 @@ async def test_reads_are_fresh_after_a_group_has_returned(sim: Sim) -> None:
     await sim.sleep(2)
     assert await sim.node(2).group("a").execute(b"1") == 8
     assert await sim.node(1).group("a").read(None) == 8
+    assert replica.side(id_).reads._token > token  # only some schedules bring the old question to the leader
 
 
 class Notebook(Account):
