@@ -32,6 +32,7 @@ class Call:
     #: The attempts that the caller has sent, without those that were refused.
     attempts: int = 0
     is_open: bool = True
+    is_chore: bool = False
 
 
 @dataclass
@@ -94,7 +95,8 @@ class Truth:
         require(len(commit.requests) == len(calls), "a commit lacks the receipts of its requests")
         self.paxos.steady, self.time = commit.steady / 1e9, commit.time
         kinds = [change.kind for change in read_changes(commit.changes.get(0, b""))]
-        if commit.seen is None or "timer" in kinds or "call" in kinds:  # a leader that is not able does only chores
+        has_chore = commit.seen is not None or any(call.is_chore for call in calls)  # an outdated one changes nothing
+        if not has_chore or "timer" in kinds or "call" in kinds:  # a leader that is not able does only chores
             self._take_timer(kinds.count("timer"))
         for call, request, answer in zip(calls, commit.requests, answers, strict=True):
             if ran := [each for each in request.outcomes if isinstance(each, bytes)]:

@@ -227,6 +227,7 @@ class World:
         chore = r.Chore() if layout is None else r.Chore(machines.system.commits.view.basis(seen), {0: layout}, seen)
         self.do_ask()
         self.chores[self.calls[-1]] = chore.encode()
+        self.calls[-1].is_chore = True
 
     def do_enter(self, release: str) -> None:
         """Asks to record a class. If it is there, asks for a page of its index."""
