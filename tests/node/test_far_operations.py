@@ -16,7 +16,7 @@ from paxos.config import DEFAULTS, NodeOptions
 from paxos.node.status.overview import take_overview
 from paxos.recipes import Effect, Lock, Outbox, run_on_leader, run_outbox
 from paxos.testing import Link, SimCluster
-from support.failing import POISON, Fussy
+from support.failing import POISON, Fussy, knowing
 
 FAR, THIN = Link(round_trip=0.6, rate=250_000), Link(round_trip=0.04, rate=250_000)
 
@@ -140,12 +140,18 @@ async def new_node(sites: Sites) -> None:
     assert size < sum(sites.cluster.carried()[node, 4] for node in (1, 2, 3)) < 1.2 * size
 
 
-async def upgrade(sites: Sites) -> None:
+async def release(sites: Sites) -> None:
     for node in 1, 2, 3:
         await sites.node(node).execute(Bank.deposit(10))
         await sites.deploy(node, FeeBank)
     await sites.node(3).wait_ready()
-    assert await sites.node(3).admin.upgrade() == 1  # a typed class has no versions, but the call asks all members
+
+
+async def upgrade(sites: Sites) -> None:
+    for node in 1, 2, 3:
+        await sites.node(node).execute(b"1")
+        await sites.deploy(node, knowing(1, 2))
+    assert await sites.node(3).admin.upgrade() == 2
 
 
 async def failed_call(sites: Sites) -> None:
@@ -201,8 +207,8 @@ async def jobs(sites: Sites) -> None:
 
 Story = Callable[[Sites], Awaitable[None]]
 STORIES: dict[Story, type[paxos.StateMachine]] = {
-    settings: Shop, groups: Shop, members: Shop, replacement: Shop, new_node: Shop, upgrade: Bank, failed_call: Shop,
-    skip: Fussy, large_value: Depot, lock: Lock, jobs: Shop, usual_calls: Shop,
+    settings: Shop, groups: Shop, members: Shop, replacement: Shop, new_node: Shop, release: Bank, failed_call: Shop,
+    skip: Fussy, large_value: Depot, lock: Lock, jobs: Shop, usual_calls: Shop, upgrade: knowing(1),
 }  # fmt: skip
 LONG = (groups, members, new_node)
 

@@ -181,7 +181,6 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
     waiting += runtime.cluster.versions.waits_for({"", *kinds})
     waiting += classes.mixed()
     waiting += _paused(runtime.groups.table.rows.copy(), facts)
-    classes = runtime.cluster.versions.classes
     return Overview(
         "down" if outages else "degraded" if degraded else "healthy", own, leader, members.version, members.pending,
         views, problems, alarms, [*map(printable, waiting)],

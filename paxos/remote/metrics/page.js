@@ -122,6 +122,7 @@ function draw(facts) {
     "Used": (l) => [l.used, l.allowed].map(l.name.endsWith("-bytes") ? size : number).join(" of "),
   }));
   fill("waiting", facts.waiting.map((text) => make("li", {}, sentence(text))));
+  fill("unused", facts.unused.map((name) => make("li", {}, name)));
   fill("plots", [
     plot("Writes", facts.points, 1, 10, (n) => `${number(n)}/s`),
     plot("Mean latency", facts.points, 2, 0.001, duration),
