@@ -19,10 +19,12 @@ from fake_node import Fake, told
 from kv_certificates import certificate
 from nodes import DEADLINE, book
 from paxos.group.tasks.loop_thread import LoopThread
+from paxos.machine.calls import WITHHELD_MARK
 from paxos.recipes import Counter
 from paxos.remote.client import direct, write_attempts
 from paxos.remote.rpc.replies import NAME, encode
 from ports import free_port
+from tests.support.two_releases import modules
 
 CLOSED = encode(paxos.NodeClosed("closed"))
 
@@ -208,3 +210,31 @@ def test_only_an_equal_read_keeps_its_request(pair: Pair) -> None:
     other.read(b"r")
     other.read(b"r", timeout=9)
     assert len(set(map(tuple, pair.seen))) == 4
+
+
+def test_a_read_leaves_a_node_whose_class_hides_a_value(tmp_path: Path) -> None:
+    old, new = modules("@dataclass\nclass Order: text: str«→; net: int = 0»\nclass M(Dict[Order]): ...")
+    orders = {"hidden": new["Order"]("", 4), "marked": new["Order"](WITHHELD_MARK.decode())}
+    cluster, places, get = book(2), {1: f"unix:{tmp_path}/s1", 2: f"unix:{tmp_path}/s2"}, new["M"].get
+
+    def start(me: int, code: Any) -> paxos.SyncNode:
+        return paxos.SyncNode.open(
+            tmp_path / str(me), node_id=me, cluster=cluster, state_machine=code, serve=places[me]
+        )
+
+    with start(1, old["M"]) as older:
+        with start(2, old["M"]):
+            older.wait_ready(DEADLINE)
+        with start(2, new["M"]) as newer:
+            newer.wait_ready(DEADLINE)
+            newer.execute_many([new["M"].set(*each) for each in orders.items()], timeout=DEADLINE)
+            with paxos.connect_sync([*places.values()], timeout=DEADLINE) as client:
+                line = with_line(client, lambda: client.read(get("absent")))
+                before = line._number
+                assert [client.read(get("marked")), client.read(get("hidden"))] == [orders["marked"], orders["hidden"]]
+                assert (line.wire.node_id, line._number) == (1, before + 2)
+            with paxos.connect_sync(places[1], timeout=DEADLINE) as client:
+                with_line(client, lambda: client.read(get("absent")))
+                with pytest.raises(paxos.VersionRefused, match=r"Order\.net"):
+                    client.read(get("hidden"))
+                assert client.read(get("marked")) == orders["marked"]
