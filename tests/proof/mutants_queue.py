@@ -8,6 +8,10 @@ from proof.mutant import Mutant
 
 __all__ = ["QUEUE"]
 
+_WITHDRAWN = (
+    "test recipes/test_two_releases.py::test_an_item_of_a_withdrawn_release_blocks_no_other_and_waits_for_its_class"
+)
+
 
 def _mutant(name: str, fault: str, place: str, old: str, new: str, test: str) -> Mutant:
     return Mutant(name, f"53: {fault}", place, old, new, hunt=f"test recipes/test_{name.partition('-')[0]}.py::{test}")
@@ -149,5 +153,21 @@ QUEUE: Final[tuple[Mutant, ...]] = (
         "copy_for(self._job_items, item)",
         "item",
         "test_pauses_grow_and_the_id_stays_until_the_dead_letter",
+    ),
+    Mutant(
+        "queue-stops-at-a-newer-item",
+        "53: after a rollback, an item of the withdrawn release blocks its queue",
+        "recipes/jobs.py:take_job",
+        "store_of(self._job_items).why_unreadable(id_)",
+        "None",
+        hunt=_WITHDRAWN,
+    ),
+    Mutant(
+        "queue-gives-up-a-newer-item",
+        "53: an item becomes a dead letter while no worker can read it",
+        "recipes/workers.py:_fail_unreadable",
+        "spare=True",
+        "spare=False",
+        hunt=_WITHDRAWN,
     ),
 )
