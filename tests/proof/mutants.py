@@ -597,7 +597,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "group/group_runtime.py:is_up_to",
         " and not has_requests",
         "",
-        hunt="test typed/commits/test_wake_ups.py",
+        hunt="test typed/commits/test_committer.py",
     ),
     Mutant(
         "chain-forgets-the-instance",

@@ -265,8 +265,8 @@ class Committer:
             text = f"{what}: {error}. Commands go on. {how_to_resume(self._applier.state.name)}"
         else:
             text = (
-                f"{what} at instance {instance}. The nodes go on. The call has changed nothing. Deploy a correction, or declare "
-                "the exception with raises="
+                f"{what} at instance {instance}. The nodes go on. The call has changed nothing. Deploy a correction. A command "
+                "may also declare the exception with raises="
             )
         self._alarms.sound(
             "command-failed", "%s; see docs/how-to/repair.md. This alarm comes at most once in a minute", text,
