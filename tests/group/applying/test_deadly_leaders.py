@@ -67,7 +67,7 @@ class Supervised(Failing):
         if place != self.deadly or len(self.deaths) >= self.most_deaths:
             return
         for replica in self.cluster.replicas:
-            if replica.up and replica.runtime.hangs.slots.calls() and not self._is_dead(replica):
+            if replica.up and self._runs_group(replica) and not self._is_dead(replica):
                 self.deaths.append(self.now)
                 replica.runtime.hangs.slots.close()
                 groups: Any = replica.groups.running.values()
@@ -76,6 +76,10 @@ class Supervised(Failing):
                     if (inquiry := group.applier.running.inquiry) is not None:
                         inquiry.deaths = Mock()
                 self._restarts.append(self.loop.create_task(self.restart(replica.id)))
+
+    def _runs_group(self, replica: Any) -> bool:
+        """The first group has the same class, and each of its new leaders asks its timer, too."""
+        return any(replica.groups.running[id_].name == self.name for _, id_, _ in replica.runtime.hangs.slots.calls())
 
     @staticmethod
     def _is_dead(replica: Any) -> bool:

@@ -50,22 +50,27 @@ def test_a_request_that_arrives_with_a_read_index_runs_at_once(nodes: int) -> No
         cluster.run(story())
 
 
-def test_the_leader_waits_for_its_state_and_leaves_the_thread_when_its_turn_ends() -> None:
+def test_the_leader_waits_for_its_state_leaves_the_thread_in_time_and_joins_requests() -> None:
     async def story() -> None:
         await cluster.execute(Tally.add())
-        group: Any = cluster.node((await cluster.node(1).leader()).node_id)._runtime.first
-        with mock.patch.object(group.committer._sender, "is_busy", True):
-            calls = asyncio.gather(*[node.execute(Tally.add()) for node in cluster.nodes])
-            while len(group.committer.inbox) < 3:
-                await asyncio.sleep(0.001)
+        node = cluster.node((await cluster.node(1).leader()).node_id)
+        group: Any = node._runtime.first
+        leader, calls = group.committer, []
+        with mock.patch.object(leader._sender, "is_busy", True):
+            for each in cluster.nodes:
+                calls.append(asyncio.ensure_future(each.propose(Tally.add())))
+                await asyncio.sleep(0.01)
         with mock.patch.object(group.applier, "intake", Intake.SUSPENDED):
-            group.committer.run(until=0)
-        assert len(group.committer.inbox) == 3
+            leader.run(until=0)
+        assert len(leader.inbox) == 3
         with mock.patch.object(committer, "COMMIT_BYTES", 0):
-            group.committer.run(until=0)
-        assert len(group.committer.inbox) == 2
-        await calls
-        assert await cluster.node(1).read(Tally.total()) == 4
+            leader.run(until=0)
+        assert len(leader.inbox) == 2
+        leader.run(until=0)
+        assert not leader.inbox, "one commit takes both, and does not wait for the pending one"
+        assert len(leader._branch.pending) == 2
+        await asyncio.gather(*calls)
+        assert await node.read(Tally.total()) == 4
 
     with SimCluster(Tally) as cluster:
         cluster.run(story())
@@ -84,7 +89,7 @@ def test_later_commits_do_not_report_a_failure_again() -> None:
         cluster.run(story())
 
 
-def test_a_request_that_no_node_could_apply_gets_into_no_commit() -> None:
+def test_an_invalid_request_or_commit_is_refused() -> None:
     async def story() -> None:
         with mock.patch.object(Branch, "run", autospec=True, side_effect=Branch.run) as run:
             await cluster.node(1).execute(Tally.add(), key="a")
@@ -93,6 +98,8 @@ def test_a_request_that_no_node_could_apply_gets_into_no_commit() -> None:
             branch.run(CALLS_ID, [head, *[Tally.add().data] * 100])
         with pytest.raises(ValueError, match="state machine 7"):
             branch.run(7, [Tally.add().data])
+        with pytest.raises(ValueError, match="instance 9 has a commit that cannot be read"):
+            branch._system.commits.apply_batch(9, [head])
 
     with SimCluster(Tally, nodes=1) as cluster:
         cluster.run(story())
