@@ -37,7 +37,7 @@ def calls(node):
         "group_changes": admin.group_changes,
         "skip": lambda: admin.skip(0, 0, "00000000"), "upgrade": admin.upgrade,
         "reset_time": admin.reset_time,
-        "resume": admin.resume,
+        "resume": admin.resume, "unused_data": admin.unused_data, "drop_data": lambda: admin.drop_data([]),
         "set_key_limit": lambda: admin.set_key_limit(5), "set_key_lifetime": lambda: admin.set_key_lifetime(5),
         "set_quota": lambda: admin.set_quota(0),
         "set_event_limit": lambda: admin.set_event_limit(1 << 20), "events": lambda: node.events().get(),

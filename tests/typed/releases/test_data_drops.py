@@ -14,6 +14,7 @@ import pytest
 import paxos
 from dropped_names import NAMES, Retired, Retyped, Shop, SmallOrder
 from paxos.testing import SimCluster
+from paxos.typed.releases import data_drops
 from paxos.typed.releases.data_drops import DropTicket
 from paxos.typed.releases.standing import Standing
 from paxos.typed.tables import chores, dropping
@@ -94,6 +95,18 @@ def test_all_groups_are_counted_and_swept_and_the_names_are_free(remote: bool) -
         await sim.roll(Tidy)
         await sim.roll(Retyped)
         assert [await each.read(Retyped.seen(5)) for each in sim.groups()] == [(5, 7, 0, 8)] * 3
+
+    Shops().play(story)
+
+
+def test_a_count_may_take_longer_than_the_timeout_and_a_drop_does_not_repeat_it() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.roll(Retired)
+        with mock.patch.object(data_drops, "count_group", wraps=data_drops.count_group) as count:
+            with mock.patch.object(data_drops, "PAGE_PAUSE_SECONDS", 4 / ROWS):
+                found = await sim.node(1).admin.unused_data(timeout=1)
+            await sim.node(1).admin.drop_data(found)
+        assert count.call_count == len(sim.groups())
 
     Shops().play(story)
 

@@ -15,7 +15,8 @@ from msgspec.structs import replace
 
 import paxos
 from nodes import DEADLINE, book
-from paxos.group.system.records import NewEpoch
+from paxos.group.calls.proposals import Proposals
+from paxos.group.system.records import ASK_TIME, Chore, NewEpoch
 from paxos.node.cluster.versions import Versions
 from paxos.node.status.figures import take_snapshot
 from paxos.remote.metrics.health import Health, health_in
@@ -318,6 +319,25 @@ def test_a_node_shows_the_index_that_it_waits_for_and_the_next_leader_fills_it()
         assert await node.read(Old.count()) == 2
 
     Shops(on_alarm=bool).play(story)
+
+
+@pytest.mark.parametrize("record", [Chore.PREFIX, ASK_TIME], ids=["chore", "time"])
+def test_a_failed_request_is_repeated_without_any_news(record: bytes) -> None:
+    request = Proposals.request_commit
+
+    def refuse(self: Proposals, answered: Any, timeout: float, data: bytes) -> None:
+        if data.startswith(record):
+            raise paxos.Overloaded("too many proposals wait")
+        request(self, answered, timeout, data)
+
+    async def story(sim: Shops) -> None:
+        with mock.patch.object(Proposals, "request_commit", refuse):
+            await sim.install(1, with_timer(0) if record == ASK_TIME else Larger)
+            await sim.sleep(10)
+        await sim.sleep(1)
+        assert await sim.node(1).read(Old.count()) == (0 if record == ASK_TIME else 1)
+
+    Shops(with_timer(None), nodes=1).play(story)
 
 
 def test_a_sleeping_group_learns_that_a_long_check_has_passed() -> None:
