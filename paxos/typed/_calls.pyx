@@ -161,9 +161,16 @@ cdef class CommandRunner:
         self.refused, self.failed = refused, failed
 
     def run(self, calls):
+        cdef set lacked = set()
+        outer, LACKED.fields = LACKED.fields, lacked
+        try:
+            return self.outcomes(calls, lacked)
+        finally:
+            LACKED.fields = outer
+
+    cdef list outcomes(self, calls, set lacked):
         cdef list outcomes = [], values
         cdef CallPlan plan, timed = None
-        cdef set lacked = LACKED.fields
         cdef CommandTimer command_timer = command_timer_used()
         cdef int64_t begun = 0 if command_timer is None else command_timer.now(command_timer.context), count = 0
         if command_timer is not None:

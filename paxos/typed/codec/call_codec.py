@@ -19,12 +19,13 @@ from paxos.typed.codec._shapes import first_misfit
 from paxos.typed.codec._values import Layout, crowd_together
 from paxos.typed.codec.class_codec import FACTORIES, ClassCodec, read_layout
 from paxos.typed.codec.classes import Description
-from paxos.typed.codec.errors import Unstorable
+from paxos.typed.codec.errors import Unknown, Unstorable
 from paxos.typed.codec.texts import parts_of
 
 #: Characters. A call has the name of an attribute once, but a row and a fingerprint repeat it for each object.
 MAX_NAME_CHARS: Final = 128
 _MOST_RIVALS: Final = 64  # keys with one hash
+_MOST_LACKED_FIELDS: Final = 1024  # the leader looks at them for each row of the call
 #: Each lookup calls the factory of a defaultdict. These only make an empty value.
 _PLAIN_FACTORIES: Final = (
     None, *FACTORIES, bytearray, set, frozenset, Counter, OrderedDict, defaultdict, deque,
@@ -32,12 +33,26 @@ _PLAIN_FACTORIES: Final = (
 
 
 class _Lacked(threading.local):
+    """Collects the fields that only the caller's class has, or only the leader's."""
+
     def __init__(self) -> None:
-        self.fields: set[tuple[type | str, str]] = set()
+        #: A set only while the leader runs calls. A field of the caller has the stored name of its class, and not the class.
+        self.fields: set[tuple[type | str, str]] | None = None
+        self._layouts: dict[int, Mapping[str, str]] = {}
+
+    def add_unknown(self, class_name: str, in_code: Mapping[str, str]) -> None:
+        """Reads each layout only once, because a call may have many objects with a long one. Raises Unknown."""
+        if self.fields is None:
+            return
+        if not self.fields:  # the leader clears them before each call
+            self._layouts.clear()
+        if id(in_code) not in self._layouts:
+            self._layouts[id(in_code)] = in_code
+            self.fields.update((class_name, each) for each, own in in_code.items() if not own)
+        if len(self.fields) > _MOST_LACKED_FIELDS:
+            raise Unknown(f"the classes of the caller differ in more than {_MOST_LACKED_FIELDS} fields")
 
 
-#: Collects each field that got its default because the caller's class lacks it. The leader clears it before each call.
-#: It also collects the fields that only the caller has. These have the stored name of their class in the place of the class.
 LACKED: Final = _Lacked()
 
 
@@ -59,11 +74,12 @@ class CallCodec(ClassCodec):
         return super().layout_to_read(text)
 
     def _adapt(self, description: Description, in_code: Mapping[str, str], *rest: Any, **named: Any) -> None:
-        LACKED.fields.update((self._names[description.kind], each) for each, own in in_code.items() if not own)
+        LACKED.add_unknown(self._names[description.kind], in_code)
         super()._adapt(description, in_code, *rest, **named)
 
     def _default_for(self, kind: type, name: str) -> object:
-        LACKED.fields.add((kind, name))
+        if LACKED.fields is not None:
+            LACKED.fields.add((kind, name))
         return super()._default_for(kind, name)
 
     def _fits(self, kind: type, name: str, value: object) -> bool:

@@ -38,10 +38,12 @@ from marks import nightly, proofs
 from paxos.machine.calls import fingerprints
 from paxos.recipes import Dict
 from paxos.testing import SimCluster
+from paxos.typed.codec import call_codec
 from paxos.typed.codec._values import crowd_together
 from paxos.typed.codec.containers import CONTAINERS
 from paxos.typed.codec.leaves import LEAVES, leaf_of
 from paxos.typed.declarations import rules_of
+from paxos.typed.outcomes import is_refusal
 from paxos.typed.tables.applied_state import read_changes
 
 MODULUS = sys.hash_info.modulus
@@ -398,6 +400,14 @@ def receive(box: Box, data: bytes) -> None:
         box.apply_batch(0, [data])
         box.snapshot(io.BytesIO())
         box.rows.clear()
+
+
+def test_unknown_fields_have_a_limit_and_no_node_keeps_their_names() -> None:
+    paxos.Command.decode(Box, call := CALLS["unknown fields"](1025))
+    assert not call_codec.LACKED.fields
+    refused, taken = Box().apply_batch(0, [call, CALLS["unknown fields"](1000)])
+    assert (is_refusal(refused), is_refusal(taken)) == (True, False)
+    assert not call_codec.LACKED.fields
 
 
 def seconds_for(box: Box, data: bytes) -> float:

@@ -11,6 +11,7 @@ import paxos
 from lone_leader import record_class
 from paxos.machine.context import Context
 from paxos.testing import SimCluster
+from paxos.typed.outcomes import is_refusal
 from paxos.typed.replicated import applied_state, join_node
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.loading import extended_layout
@@ -259,6 +260,12 @@ def test_an_old_caller_may_add_and_remove_objects(place: str) -> None:
     both.do(NEW, f"{place} = {place}[:2]", "Order(2)")
 
 
+def test_an_old_caller_may_reset_the_same_name_in_another_class() -> None:
+    classes = ORDER.format(FROZEN[0]) + f"\n{VALUE}Fee: net: int = 0"
+    (both := Both(classes, "t: paxos.Table[int, tuple[Order, Fee]]")).do(NEW, "self.t[0] = Order(1), Fee(4)")
+    both.do(NEW, "self.t[0] = given, Fee(0)", "Order(2)")
+
+
 def test_an_old_client_of_a_dict_reads_a_newer_value_and_does_not_erase_it() -> None:
     old, new = modules(ORDER.format(MUTABLE[0]) + "\nclass M(Dict[Order]): ...")
 
@@ -315,6 +322,12 @@ def test_an_old_leader_refuses_a_reset_that_it_cannot_make(style: str, place: st
     for given in "Order(total=1)", "Order(total=2)":
         both.refuses(r"Order\.net", OLD, f"{place} = given", given, NEW)
         both.do(OLD, "self.t[1] = given", given, NEW)
+
+
+def test_an_old_leader_judges_each_call_of_a_batch() -> None:
+    (both := Both(ORDER.format(FROZEN[0]), RETURNS)).do(NEW, "self.t[0] = Order(total=1, net=4)")
+    calls = [both.call("self.t[0] = given", "Order(total=2)", caller).data for caller in (NEW, NEW, OLD, NEW)]
+    assert [*map(is_refusal, both.lead(OLD).run(calls))] == [True, True, False, True]
 
 
 def test_a_new_client_finds_the_node_that_has_its_field() -> None:
