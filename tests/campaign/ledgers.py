@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import secrets
-import struct
+import random
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
-from uuid import UUID, uuid4
+from uuid import UUID
 from zlib import crc32
 
 from campaign.poisoned_values import POISON
@@ -20,6 +18,7 @@ from paxos.typed.replicated import Replicated
 
 __all__ = [
     "EMITS",
+    "HOST_DICE",
     "KIND",
     "LUCKY",
     "SIMPLE",
@@ -43,6 +42,8 @@ EMITS: Final = "e"
 TOPIC: Final = "entries"
 #: A ledger draws a ticket for each request whose name ends so.
 LUCKY: Final = "~"
+#: Chance outside the replicated state. Real chance would change the sizes of compressed checkpoints, so no seed would repeat.
+HOST_DICE: Final = random.Random()
 #: Seconds from a command until its timer is due.
 TIMER_SECONDS: Final = 0.3
 
@@ -53,13 +54,13 @@ class Stumble(Exception):
 
 @dataclass(frozen=True)
 class Seal:
-    id: UUID = field(default_factory=uuid4)
-    secret: bytes = field(default_factory=lambda: secrets.token_bytes(4))
+    id: UUID = field(default_factory=lambda: UUID(bytes=HOST_DICE.randbytes(16)))
+    secret: bytes = field(default_factory=lambda: HOST_DICE.randbytes(4))
 
 
 @dataclass(frozen=True)
 class Ticket:
-    """Differs in each run of a command. Its size is fixed, so a seed still decides the order of all events."""
+    """Differs in each run of a command."""
 
     drawn_at: bytes
     seal: Seal = field(default_factory=Seal)
@@ -103,7 +104,7 @@ class AnyLedger(Replicated):
     def note(self, request: str, payload: bytes) -> Entry:
         """Adds an entry."""
         self.payload = payload
-        self.ticket = Ticket(struct.pack("d", datetime.now(UTC).timestamp())) if request.endswith(LUCKY) else None
+        self.ticket = Ticket(HOST_DICE.randbytes(8)) if request.endswith(LUCKY) else None
         place, times = len(self.listed), (self.paxos.now, self.paxos.steady)
         entry = self.listed[place] = Entry(place, request, crc32(payload), self.RELEASE, *times, self.mark())
         return entry

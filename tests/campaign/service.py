@@ -28,7 +28,19 @@ from campaign.as_bytes import as_bytes
 from campaign.brought_back import bring_back
 from campaign.disk_ledgers import ON_DISK, damage_ledger, with_companion
 from campaign.ledger_readers import LedgerReader
-from campaign.ledgers import EMITS, KIND, LUCKY, SIMPLE, THREAD_KIND, AnyLedger, AnyNewLedger, Entry, Release, Stumble
+from campaign.ledgers import (
+    EMITS,
+    HOST_DICE,
+    KIND,
+    LUCKY,
+    SIMPLE,
+    THREAD_KIND,
+    AnyLedger,
+    AnyNewLedger,
+    Entry,
+    Release,
+    Stumble,
+)
 from campaign.long_logs import TALLY, THREAD_TALLY, Tally, ThreadTally, TroubledTenant, Troubles, judge_logs
 from campaign.many_groups import Majorities
 from campaign.member_changes import REQUEST_SECONDS
@@ -185,8 +197,9 @@ class ServiceCluster(SimCluster):
         self.tables = not on_disk and seed % 11 in (2, 3, 6, 9)
         #: Whether some calls meet errors of the hosts, or the time limit.
         self.strained = not on_disk and random.Random(f"strained {seed}").random() < 0.5
-        #: Whether commands use the real clock and chance. The hash of a run then differs each time, but its events do not.
+        #: Whether each run of a command has another outcome.
         self.lucky = seed % 4 != 1
+        HOST_DICE.seed(f"hosts {seed}")
         self.releases = ON_DISK if on_disk else WITH_TABLES if self.tables else SIMPLE
         self._companions = on_disk and random.Random(f"companions {seed}").random() < 0.3
         plain, with_thread = self._machines_of(code)
@@ -401,7 +414,7 @@ class Service:
         answers.answered.setdefault(entry.place, self.real_time())
         answers.saw(entry.place + 1)
         self.hits["answered"] += 1
-        self.hits["answered with real chance"] += bool(entry.mark)
+        self.hits["answered with a ticket"] += bool(entry.mark)
         self.hits[f"answered by release {entry.release}"] += 1
 
     # -- the clients

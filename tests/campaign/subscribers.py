@@ -337,7 +337,13 @@ class Subscribers(Scene):
         def silent() -> str:
             return self._lagging({e: p for e, p in wanted.items() if e in movable or e.errors == errors[e]})
 
-        await self.until(silent, NOTICED_WITHIN_SECONDS)
+        # A client with one address looks at its timeout only after an attempt, which the node may hold.
+        await asyncio.gather(
+            self.until(
+                partial(self._lagging, {e: p for e, p in wanted.items() if e in movable}), NOTICED_WITHIN_SECONDS
+            ),
+            self.until(silent, NOTICED_WITHIN_SECONDS + HOLD_SECONDS),
+        )
 
     async def _judge_cursors(self) -> None:
         """Checks that the cursors advance while only another topic gets events. Else a quiet topic would become too late."""

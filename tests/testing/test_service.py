@@ -32,7 +32,7 @@ RARE_FEATURES = (
     "ways back", "three releases at once", "restarts of all nodes at once", "leads of the newest class", "drops of data",
     "rows that refuse release 2", "rows that refuse release 3", "rows too wide for the leader", "rows sent back",
     "rows sent back and refused", "declined calls undone", "failed calls undone",
-    "calls of an older release", "calls of a newer release", "answered with real chance", "bases changed",
+    "calls of an older release", "calls of a newer release", "answered with a ticket", "bases changed",
     "leaders blocked", "calls that have run again", "calls failed while a node is down", "undone calls failed with MemoryError",
     "undone calls failed with TimeoutError", "tills with other arguments",
 )  # fmt: skip
@@ -124,8 +124,8 @@ def test_a_seed_of_the_service_gives_the_same_run_twice() -> None:
     plan = Plan(seconds=2, groups=2, workload="service")
     assert run(plan, 1).hash == run(plan, 1).hash != run(plan, 2).hash
     first, second = run(plan, 3), run(plan, 3)
-    assert first.operations["answered with real chance"]
-    assert (first.world, first.operations, first.seconds) == (second.world, second.operations, second.seconds)
+    assert first.operations["answered with a ticket"]
+    assert (first.hash, first.operations) == (second.hash, second.operations)
 
 
 def test_the_judge_of_an_archive_finds_the_entries_among_the_results() -> None:
