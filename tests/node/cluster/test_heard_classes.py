@@ -460,6 +460,16 @@ def test_members_that_have_left_or_lack_the_kind_have_no_class() -> None:
     play(story, kinds={"shop": Shop})
 
 
+def test_a_damaged_file_is_ignored_although_it_can_be_decoded(tmp_path: Path) -> None:
+    with opened(tmp_path, Shop) as node:
+        node.execute(Shop.add(1), timeout=DEADLINE)
+    file = tmp_path / "checkpoints" / FILE
+    before, after = file.read_bytes().split(b'"machines":[0]')
+    file.write_bytes(before + b'"machines":[1]' + after)
+    with opened(tmp_path, Shop) as node:
+        assert node.execute(Shop.add(1), timeout=DEADLINE) == 2
+
+
 def test_the_file_is_written_again_after_an_error() -> None:
     async def story(world: SimCluster) -> None:
         with mock.patch("paxos.node.cluster.heard_classes.write_classes", side_effect=OSError("no space")):
