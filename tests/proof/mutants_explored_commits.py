@@ -51,7 +51,7 @@ EXPLORED_COMMITS: Final = (
         "86: a repeated record brings an old base back",
         "group/system/system_machine.py:_dispatch",
         "self.commit_base + record.encode()",
-        "record",
+        "record.encode()",
     ),
     _explored(
         "base-not-restored",
