@@ -219,11 +219,14 @@ def test_the_replay_of_a_call_that_has_succeeded_may_take_long(make_cluster: Mak
     site = Supervised(make_cluster, 1, "Bytes", exit_after=0)
     assert site.until(lambda: site.write("a", "6", "slow")) == 1
     (node,) = site.nodes
-    time.sleep(3)
+    # A record with checksums proves the success. The next write tells the log that this record is chosen.
+    site.until(lambda: any(Check.BEGINNING in each.read_bytes() for each in node.output.parent.rglob("*.seg")))
+    for key in "beside the record", "after the record":
+        site.until(lambda key=key: site.write("a", "", key))
     node.kill()
     node.cluster.arguments[-1] = "--set=exit_after_stuck=1"
     node.start()
-    assert site.until(lambda: site.write("a", "", "after")) == 2
+    assert site.until(lambda: site.write("a", "", "after")) == 4
     assert not site.ends
 
 
