@@ -22,6 +22,7 @@ import paxos
 from commands import printed, run
 from deadly import Risky
 from nodes import book
+from paxos.group.system.records import Check
 from paxos.native.engine._running import CallSlots
 from process_cluster import DEADLINE, MakeCluster, Node, wait_until
 

@@ -25,7 +25,7 @@ from paxos.typed.codec.texts import parts_of
 #: Characters. A call has the name of an attribute once, but a row and a fingerprint repeat it for each object.
 MAX_NAME_CHARS: Final = 128
 _MOST_RIVALS: Final = 64  # keys with one hash
-_MOST_LACKED_FIELDS: Final = 1024  # the leader looks at them for each row of the call
+_MOST_LACKED_NAMES: Final = 1024  # the leader looks at them for each row of the call
 #: Each lookup calls the factory of a defaultdict. These only make an empty value.
 _PLAIN_FACTORIES: Final = (
     None, *FACTORIES, bytearray, set, frozenset, Counter, OrderedDict, defaultdict, deque,
@@ -49,8 +49,8 @@ class _Lacked(threading.local):
         if id(in_code) not in self._layouts:
             self._layouts[id(in_code)] = in_code
             self.fields.update((class_name, each) for each, own in in_code.items() if not own)
-        if len(self.fields) > _MOST_LACKED_FIELDS:
-            raise Unknown(f"the classes of the caller differ in more than {_MOST_LACKED_FIELDS} fields")
+        if len(self.fields) > _MOST_LACKED_NAMES:
+            raise Unknown(f"the classes of the caller differ in more than {_MOST_LACKED_NAMES} fields")
 
 
 LACKED: Final = _Lacked()
