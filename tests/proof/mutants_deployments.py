@@ -101,7 +101,7 @@ DEPLOYMENTS = (
         "node/cluster/versions.py:_admit_learner",
         "agreed.versions.has_classes(learner, self.in_use(agreed.versions.classes))",
         "True",
-        hunt=_TEST + "a_learner_with_another_schema_gets_no_vote",
+        hunt=_TEST + "a_refused_learner_never_gets_its_turn",
     ),
     Mutant(
         "url-loses-its-class",

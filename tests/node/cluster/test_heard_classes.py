@@ -710,6 +710,24 @@ def test_a_learner_with_another_schema_gets_no_vote(tmp_path: Path, kind: str) -
     run(tmp_path, story, count=1, **({"machine": Shop} | code(Shop)))
 
 
+def test_a_refused_learner_never_gets_its_turn() -> None:
+    """Learners take turns. So with real nodes, the vote of another learner does not show that this one was passed over."""
+
+    async def story() -> None:
+        await sim.node(1).execute(Shop.add(1))
+        await sim.install(3, Unfit)
+        await sim.node(1).admin.add(3, "node3:7101")
+        await sim.until(lambda: STOPS & {*causes(sim.node(3))})
+        await sim.sleep(30)
+        assert 3 not in (await sim.node(1).members()).voters
+        await sim.install(3, Second)
+        await sim.until(lambda: 3 in sim.node(1).members().result().voters)
+
+    with Failing(Shop, first=2) as sim:
+        sim.cluster.may_raise += (paxos.SchemaDiffers,)
+        sim.run(story())
+
+
 @pytest.mark.parametrize("why", ["learner", "moved"])
 def test_a_node_outside_of_a_group_does_not_hold_up_a_new_class(why: str) -> None:
     async def story() -> None:
