@@ -26,7 +26,8 @@ def refuse_reset(codec: RowCodec, lacked: Set[tuple[type | str, str]], where: st
             f"{where} has a value of {'.'.join(min(kept))}, and the caller has sent the default. The leader's class lacks "
             "that field. Deploy a release that has it"
         )
-    at_caller = [(kind, name) for kind, name in lacked if isinstance(kind, type)]
+    # A caller chooses the size of `lacked`, and this runs for each row. An intersection walks only the smaller set.
+    at_caller = codec.fields_with_defaults & lacked
     if before == after or not at_caller:
         return
     old, new = list[object](), list[object]()

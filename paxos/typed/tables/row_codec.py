@@ -264,6 +264,12 @@ class RowCodec(Codec):
             return set()
         return self._unknown & self._keeper.fields_in(row)
 
+    @functools.cached_property
+    def fields_with_defaults(self) -> frozenset[tuple[type, str]]:
+        """The fields that the class of a caller may lack, with their names in the code."""
+        kinds = filter(self.classes.has_layout, self.classes.by_name.values())
+        return frozenset((kind, name) for kind in kinds for name in describe(kind).defaults)
+
     def keep_hidden(self, before: bytes, row: bytes) -> bytes:
         """Returns a row with the hidden values of the row that it replaces. Raises Unstorable if such a value would be lost."""
         return self._keeper.merged(before, row)

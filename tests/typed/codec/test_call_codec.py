@@ -45,6 +45,8 @@ from paxos.typed.codec.leaves import LEAVES, leaf_of
 from paxos.typed.declarations import rules_of
 from paxos.typed.outcomes import is_refusal
 from paxos.typed.tables.applied_state import read_changes
+from paxos.typed.tables.lacked_fields import refuse_reset
+from paxos.typed.tables.row_codec import RowCodec
 
 MODULUS = sys.hash_info.modulus
 Tree = TypeAliasType("Tree", "int | list[Tree] | Sequence[Tree]")
@@ -408,6 +410,17 @@ def test_unknown_fields_have_a_limit_and_no_node_keeps_their_names() -> None:
     refused, taken = Box().apply_batch(0, [call, CALLS["unknown fields"](1000)])
     assert (is_refusal(refused), is_refusal(taken)) == (True, False)
     assert not call_codec.LACKED.fields
+
+
+def test_a_row_does_not_walk_the_unknown_fields_of_its_call() -> None:
+    class Unwalked(frozenset[tuple[type | str, str]]):
+        def __iter__(self) -> Any:
+            raise AssertionError("this would cost each row the time for all names")
+
+    codec = RowCodec(rules_of(Box).rows)
+    lacked = Unwalked([(Key, "inner"), *(("Key", f"a{at}") for at in range(1000))])
+    with pytest.raises(paxos.VersionRefused, match=r"would lose a value of Key\.inner"):
+        refuse_reset(codec, lacked, "the row", codec.encode_row(Key(1)), codec.encode_row(Key()))
 
 
 def seconds_for(box: Box, data: bytes) -> float:
