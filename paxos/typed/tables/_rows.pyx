@@ -127,7 +127,8 @@ cdef class Rows:
         self.blocks, self.zones = [], ()
         for piece in pieces:
             waiting += piece
-            start = at = entry.end = waiting
+            start = waiting
+            at = entry.end = start
             while _parse(&entry, entry.end, start + len(waiting)):
                 if entry.row == entry.end or (last is not None and _compare(&entry, _start(last), _end(last)) <= 0):
                     raise ValueError(f"row {self.count} is empty, or its key is out of order")      # a loop might never end
