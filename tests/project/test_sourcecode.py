@@ -97,6 +97,18 @@ def test_no_source_names_a_path_of_one_machine() -> None:
     assert not found, found
 
 
+def test_no_enum_computes_a_value() -> None:
+    """With checks of overflow, Cython crashes at such a line, and does not name it. Only `make nightly` has that build."""
+    computed = [
+        f"{name_of(path)}: {line.strip()}"
+        for path in files(".pyx", ".pxd")
+        for members in re.findall(r"^c\w*def enum.*\n((?: .*\n|\n)+)", path.read_text(), re.MULTILINE)
+        for line in members.splitlines()
+        if re.search(r"= .* ([-+*]|<<) ", line.partition("#")[0])
+    ]
+    assert not computed
+
+
 def test_the_package_unpickles_nothing() -> None:
     wrong = [
         f"{name_of(path)}:{line}: {module}"

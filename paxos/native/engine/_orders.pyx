@@ -29,7 +29,7 @@ from paxos.native.protocol._types cimport FRAME_PEER_MESSAGE, NO_ROW, PIECE_MIN_
 
 cdef enum:
     PRIORITY_BITS = 10              # the option is at most 1000. The higher bits have the rank
-    HIGHEST_RANK = 1 << 21
+    HIGHEST_RANK = 0x200000
 
 
 cdef uint32_t ranked(uint32_t priority, uint32_t rank) noexcept nogil:
