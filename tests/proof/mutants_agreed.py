@@ -88,7 +88,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "node/cluster/timestamps.py:_left",
         "group.leads() and group.leadership.now != seen.leader",
         "False",
-        hunt="test group/system/test_time.py::test_a_new_leader_writes_down_how_long_a_timer_has_waited",
+        hunt="test group/system/test_time.py::test_a_new_leader_writes_down_how_long_a_timer_of_bytes_has_waited",
     ),
     Mutant(
         "fast-path-does-not-wake",
@@ -96,7 +96,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "group/applying/applier.py:open_fast_path",
         "agreed.pass_time",
         "None",
-        hunt="test group/system/test_time.py::test_a_timer_keeps_the_fast_path_and_fires_in_time",
+        hunt="test group/system/test_time.py::test_the_fast_path_wakes_a_state_machine_of_bytes",
     ),
     Mutant(
         "fast-path-hides-a-timer",

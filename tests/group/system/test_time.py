@@ -49,6 +49,27 @@ class Timer(paxos.Replicated):
         self.at = None
 
 
+class TimerOfBytes(paxos.StateMachine):
+    """Each node wakes it, whereas only the leader wakes a typed class. A value has the seconds until it rings, or is "-"."""
+
+    at: float | None = None
+    rings = 0
+
+    def apply(self, instance: int, value: bytes) -> tuple[float, int]:
+        if value != b"-":
+            self.at = self.paxos.steady + float(value)
+        return self.read(None)
+
+    def read(self, query: object) -> tuple[float, int]:
+        return self.paxos.now, self.rings
+
+    def wake_at(self) -> float | None:
+        return self.at
+
+    def wake(self) -> None:
+        self.at, self.rings = None, self.rings + 1
+
+
 class Now(paxos.StateMachine):
     """Takes the fast path. No inspection of its code could show that it reads the time."""
 
@@ -98,6 +119,16 @@ def test_a_timer_keeps_the_fast_path_and_fires_in_time(sim_cluster: Any, named: 
         assert 0 <= late[1] < 0.05
 
     world.run(story())
+
+
+@simulate(TimerOfBytes, seeds=1, faults="none", check_results=False)
+async def test_the_fast_path_wakes_a_state_machine_of_bytes(world: SimCluster) -> None:
+    await world.node(1).propose(b"3000")
+    await world.sleep(1)
+    with patch.object(Machines, "apply", side_effect=AssertionError("the general path")):
+        await world.node(1).propose(b"0")
+        _, rings = await world.node(1).propose(b"-")
+    assert rings == 1
 
 
 @pytest.mark.proof
@@ -260,6 +291,17 @@ async def test_a_new_leader_writes_down_how_long_a_timer_has_waited(world: SimCl
     await world.crash(1)
     await world.sleep(1.5)
     now, _, _ = await world.node(2).read(Timer.state())
+    assert now - begun > 29
+
+
+@simulate(TimerOfBytes, seeds=1, faults="none")
+async def test_a_new_leader_writes_down_how_long_a_timer_of_bytes_has_waited(world: SimCluster) -> None:
+    await lead(world, 1)
+    begun, _ = await world.node(1).propose(b"1000")
+    await world.sleep(30)
+    await world.crash(1)
+    await world.sleep(1.5)
+    now, _ = await world.node(2).read(None)
     assert now - begun > 29
 
 
