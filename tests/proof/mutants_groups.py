@@ -280,7 +280,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "offline/recovery/new_cluster.py:renewed_groups",
         "first_epoch=row.first_epoch",
         "first_epoch=None",
-        hunt="test offline/backups/test_epochs.py::test_numbers_do_not_repeat_in_a_new_cluster",
+        hunt="test offline/backups/test_epochs.py::test_a_recovered_group_replays_its_values_under_their_old_epoch",
     ),
     Mutant(
         "mirror-without-an-epoch",

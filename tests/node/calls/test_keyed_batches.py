@@ -153,15 +153,15 @@ async def test_a_first_attempt_expires_within_a_lifetime_after_the_present_time(
     assert kept + 30 * 10**9 <= expiry <= seen + 60 * 10**9
 
 
-@simulate(Bank, seeds=1, faults="none", check_results=False)
+@simulate(Journal, seeds=1, faults="none", check_results=False)
 async def test_other_values_keep_their_fast_path_and_let_keys_expire(world: SimCluster) -> None:
     node = world.node(1)
     await node.admin.set_key_lifetime(60)
-    await node.execute(Bank.deposit(1), key="a", timeout=1)
+    await node.execute(b"value", key="a", timeout=1)
     for wait, keys in ((50, 1), (20, 0)):
         await world.sleep(wait)
         with patch.object(Machines, "apply", side_effect=AssertionError("the general path")):
-            await node.propose(Bank.deposit(1))
+            await node.propose(b"value")
             await world.sleep(0.1)
         assert [(await each.status()).keys for each in world.nodes] == [keys] * 3
 

@@ -32,6 +32,17 @@ class Epochs(paxos.Replicated):
         return list(self.seen)
 
 
+class EpochsOfBytes(paxos.StateMachine):
+    """Remembers the epoch of each value. Unlike a command, ``apply`` runs again in a replay."""
+
+    def __init__(self) -> None:
+        self.seen: list[int] = []
+
+    def apply(self, instance: int, value: bytes) -> list[int]:
+        self.seen.append(self.paxos.epoch)
+        return list(self.seen)
+
+
 MACHINES: dict[int, Any] = {0: Epochs, 1: Lock, 2: Queue, 3: Dict}
 
 
@@ -85,6 +96,20 @@ def test_numbers_do_not_repeat_in_a_new_cluster(how: str, tmp_path: Path, monkey
         lost = new
     with opened(tmp_path / to / "1") as node:  # the checkpoint has the epoch
         assert [epochs[-1] for epochs, _ in use(node)] == [epochs[-1] for epochs, _ in new]
+
+
+def test_a_recovered_group_replays_its_values_under_their_old_epoch(tmp_path: Path) -> None:
+    def journal(path: Path) -> paxos.SyncNode:
+        cluster = {1: f"127.0.0.1:{free_port()}"}
+        return paxos.SyncNode.open(path, node_id=1, cluster=cluster, kinds={"epochs": EpochsOfBytes}, **SMALL)
+
+    with journal(tmp_path / "old") as node:
+        [old] = node.create_group("a", kind="epochs", timeout=LIMIT).execute(b"", timeout=LIMIT)
+    with Recovery([tmp_path / "old"], copies=True) as recovery:
+        make_cluster(recovery, tmp_path / "new", [1])
+    with journal(tmp_path / "new" / "1") as node:
+        replayed, new = node.group("a").execute(b"", timeout=LIMIT)
+    assert replayed == old < new
 
 
 def test_numbers_do_not_repeat_in_a_new_group_although_clocks_are_wrong() -> None:
