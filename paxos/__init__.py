@@ -25,7 +25,9 @@ if TYPE_CHECKING:
     from paxos.api.events import Event, Subscription, SyncSubscription
     from paxos.api.group import Group, SyncGroup
     from paxos.api.node import Node
+    from paxos.api.row import Change, Row
     from paxos.api.sync import SyncNode
+    from paxos.api.tables import SyncTables, Tables
     from paxos.config import Access, Options, Tuning
     from paxos.errors import *
     from paxos.group.members.member_table import Member, Members
@@ -73,6 +75,7 @@ __all__ = [
     "Alarm",
     "Applied",
     "BackupInfo",
+    "Change",
     "ChangeRefused",
     "Client",
     "Command",
@@ -109,6 +112,8 @@ __all__ = [
     "Refused",
     "Replicated",
     "ResultNotKept",
+    "Row",
+    "RowChanged",
     "SchemaDiffers",
     "SnapshotReader",
     "SnapshotWriter",
@@ -121,7 +126,9 @@ __all__ = [
     "SyncGroup",
     "SyncNode",
     "SyncSubscription",
+    "SyncTables",
     "Table",
+    "Tables",
     "Tuning",
     "UnknownGroup",
     "UnknownVersion",
@@ -145,6 +152,8 @@ _MODULES = {
     "api.node": ("Node",),
     "api.events": ("Event", "Subscription", "SyncSubscription"),
     "api.sync": ("SyncNode",),
+    "api.row": ("Change", "Row"),
+    "api.tables": ("SyncTables", "Tables"),
     "config": ("Access", "Options", "Tuning"),
     "machine._calls": ("Query",),
     "machine.calls": ("Command", "Outcome"),

@@ -36,6 +36,7 @@ __all__ = [
     "PaxosError",
     "Refused",
     "ResultNotKept",
+    "RowChanged",
     "SchemaDiffers",
     "StateMachineFailed",
     "StorageError",
@@ -113,6 +114,10 @@ class DuplicateKey(InvalidValue):
         self.index = index
         #: The key in that index.
         self.key = key
+
+
+class RowChanged(Refused):
+    """:meth:`Tables.change` has changed nothing, because a row is not as the change expects it. Read the row again."""
 
 
 class NodeClosed(Refused):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import Any, Concatenate, Literal, ParamSpec, Protocol, TypeAlias, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, Protocol, TypeAlias, TypeVar, cast, overload
 
 from paxos.api.admin import Admin, SyncAdmin
 from paxos.api.backend import GroupCalls, NodeCalls
@@ -18,6 +18,10 @@ from paxos.machine._calls import Query
 from paxos.machine.calls import Command, Outcome
 from paxos.machine.statemachine import Consistency, StateMachine
 from paxos.status import GroupInfo, Leader, NodeStatus
+
+if TYPE_CHECKING:
+    from paxos.api.tables import SyncTables, Tables
+    from paxos.typed.replicated import Replicated
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -340,6 +344,17 @@ class Group:
         self._calls.read(done, queries, False, consistency, max_staleness, timeout, machine, with_cursor)
         return pending(done)
 
+    def tables(self, kind: type[Replicated], *, timeout: float = 30.0, machine: int | None = None) -> Tables:
+        """Returns a handle that reads and changes the rows of a typed class, without a query or a command of that class.
+
+        :param kind: the class of the state machine.
+        :param timeout: the limit for each call of the handle, and for each page of a scan.
+        :param machine: the id of the state machine; see :meth:`execute`.
+        """
+        from paxos.api.tables import Tables  # lazy: a node of bytes loads no typed code
+
+        return Tables(self, kind, machine, timeout)
+
     # -- events
 
     def events(
@@ -646,6 +661,12 @@ class SyncGroup:
     def in_process(self) -> bool:
         """True if the node runs in this process. False at a client."""
         return self._calls.in_process
+
+    def tables(self, kind: type[Replicated], *, timeout: float = 30.0, machine: int | None = None) -> SyncTables:
+        """Returns a handle that reads and changes the rows of a typed class; see :meth:`Group.tables`."""
+        from paxos.api.tables import SyncTables
+
+        return SyncTables(Group(self._calls, self._waiter), kind, machine, timeout)
 
     execute = _write(Group.execute)
     execute_many = _write_many(Group.execute_many)

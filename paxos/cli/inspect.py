@@ -228,8 +228,11 @@ def _lines_of_commits(source: GroupSource, since: Moment, before: Moment, *, who
         first = call.changes if whole else call.changes[:CHARS_SHOWN]
         changes = [each._replace(key=shown(each.key), row=shown(each.row)) for each in first]
         outcome = call.error or f"-> {_json_text(result)}"
-        text = _printable("; ".join([f"{call.command} {outcome}", *map(_change_text, changes)]).replace("\n", " "))
+        title = call.command if call.user is None else f"{call.command} by {call.user}"
+        text = _printable("; ".join([f"{title} {outcome}", *map(_change_text, changes)]).replace("\n", " "))
         fields = {"result": result, "error": call.error, "changes": [each._asdict() for each in changes]}
+        if call.user is not None:
+            fields["user"] = call.user
         yield _Line(instance, index, time, call.machine, call.command, text, fields, size, [])
 
 

@@ -6,10 +6,12 @@ facts about the class from :class:`TypedCalls`.
 
 from __future__ import annotations
 
+import re
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import cache
+from operator import itemgetter
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from paxos.alarm import ends_process
@@ -25,6 +27,14 @@ Request = tuple[str | bytes, bytes]
 #: An answer has this as the type of a field whose stored value its node cannot send. A client searches for the bytes.
 WITHHELD_MARK: Final = b"\x01omitted"
 WITHHELD_TYPE: Final = int.from_bytes(WITHHELD_MARK)
+#: The built-in calls of a typed class begin with this byte. They reach all rows, so they are never accepted as plain bytes.
+BUILT_IN_MARK: Final = b"@"
+NOT_AS_BYTES: Final = "the call does not begin with the name of a method. Make it with the class, or with tables()"
+_FIRST_BYTE: Final = itemgetter(slice(1))
+
+
+class Permitted(bytes):
+    """The query of a client that may make built-in queries."""
 
 
 class Command(EncodedCall, Generic[R_co]):
@@ -120,6 +130,24 @@ def name_in(call: bytes) -> str:
     return call[: call.index(b"(")].decode()
 
 
+def has_built_in(machine: StateMachine | None, calls: Iterable[bytes]) -> bool:
+    """Whether one of the calls for a state machine is built in. It runs no Python code for each call."""
+    return machine is not None and machine.commands_of is not None and BUILT_IN_MARK in map(_FIRST_BYTE, calls)
+
+
+def with_user(call: bytes, user: bytes) -> bytes:
+    """Adds a user to the name of a built-in command, which the log keeps. It replaces a user that the caller has written."""
+    name, bracket, rest = call.partition(b"(")
+    return name.partition(b" ")[0] + b" " + user.hex().encode() + bracket + rest  # a user's name may have brackets
+
+
+def split_user(name: str) -> tuple[str, str | None]:
+    """Returns the name of a command without the user of :func:`with_user`, and that user."""
+    if found := re.fullmatch(r"(@\w+) ((?:[0-9a-f]{2})+)", name):
+        return found[1], bytes.fromhex(found[2]).decode(errors="replace")
+    return name, None
+
+
 def label_of(owner: type | None, query: object) -> str | None:
     """Returns a name such as ``Bank.balance`` for a query of this class. The name never has arbitrary text from the caller."""
     data = query.data if isinstance(query, Query) else query
@@ -169,11 +197,11 @@ def validated(machine: StateMachine, values: Sequence[bytes]) -> list[bytes]:
 
 
 def _validated(machine: StateMachine, values: Sequence[bytes]) -> list[bytes]:
-    found = []
+    found, is_typed = [], machine.commands_of is not None
     for i, value in enumerate(values):
         value = value if type(value) is bytes else memoryview(value).tobytes()
         try:
-            other = machine.validate(value)
+            other = None if is_typed and value[:1] == BUILT_IN_MARK else machine.validate(value)
         except BaseException as error:  # an escaping CancelledError would end the caller's task or connection
             if ends_process(error):
                 raise

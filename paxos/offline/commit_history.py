@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from paxos.group.system.agreed import wall_of
 from paxos.group.system.answers import Runs
 from paxos.group.system.records import Commit
+from paxos.machine.calls import split_user
 from paxos.offline.moments import Gap, Moment, between, has_reached
 from paxos.offline.replay import GroupSource, OfflineReplica, replica
 from paxos.typed.codec.class_codec import BareResults
@@ -49,6 +50,8 @@ class CommittedCall:
     error: str | None = None
     """Why the command has changed nothing, as in "raised KeyError: 7". None: it has a result."""
     changes: list[RowChange] = field(default_factory=list)
+    user: str | None = None
+    """Who has sent a built-in command. None for other calls, and for those from the process of a node."""
 
 
 def committed_calls(
@@ -132,7 +135,8 @@ class _Reader:
         for change in read_changes(commit.changes[machine]):
             if change.kind == "call":
                 result, error = for_people(next(outcomes, b""), self._results)
-                calls.append(CommittedCall(machine, change.key.decode(errors="replace"), result, error))
+                name, user = split_user(change.key.decode(errors="replace"))
+                calls.append(CommittedCall(machine, name, result, error, user=user))
             elif change.kind == "timer":
                 calls.append(CommittedCall(machine, change.key.decode(errors="replace")))
             elif not calls:

@@ -4,7 +4,6 @@ from typing import Any, TypeVar, final
 from typing_extensions import disjoint_base
 
 from paxos.typed.codec._shapes import Shape
-from paxos.typed.codec._values import Codec
 from paxos.typed.codec.class_codec import ClassCodec
 from paxos.typed.codec.errors import Malformed
 from paxos.typed.declarations import ClassRules
@@ -57,7 +56,7 @@ class CallPlan:
 class Decoder:
     """Decodes calls. Any thread may use it. A subclass defines ``new_plan(head)`` and ``refusal(plan, misfit)``."""
 
-    def __init__(self, codec: Codec, limited: Codec) -> None: ...
+    def __init__(self) -> None: ...
     def decode(self, call: bytes, logged: bool = False) -> tuple[CallPlan, list[Any]]:
         """Returns the plan and the arguments. Raises Malformed if the call does not fit. Only new calls have limits."""
 

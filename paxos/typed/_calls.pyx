@@ -20,7 +20,8 @@ from paxos.alarm import ends_process, is_from_signal
 from paxos.typed.codec.call_codec import LACKED
 from paxos.typed.codec.class_codec import withholding
 from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
-from paxos.errors import DamagedState, VersionRefused
+from paxos.errors import DamagedState, InvalidValue, VersionRefused
+from paxos.machine.calls import BUILT_IN_MARK, NOT_AS_BYTES, Permitted
 from paxos.typed import outcomes as _outcomes
 
 cdef extern from "Python.h":
@@ -90,23 +91,23 @@ cdef class CallPlan:
     cdef bytes head, name
     cdef str label
     cdef tuple wanted, shapes
+    cdef object decode_arguments, decode_call
     cdef readonly object method, names, run
 
     def __init__(self, bytes head not None, method, tuple wanted not None, names, tuple shapes not None, run):
         self.head, self.method, self.wanted, self.names, self.shapes, self.run = head, method, wanted, names, shapes, run
         self.label = f"{method.owner.__name__}.{method.name}"
-        self.name = method.name.encode()
+        self.name = head.partition(b"(")[0]     # for the log; a built-in command has its user there
+        self.decode_arguments, self.decode_call = method.codec.logged.decode_arguments, method.codec.decode_call
 
 
 cdef class Decoder:
     """See the stub _calls.pyi."""
 
-    cdef object decode_arguments, decode_call
     cdef dict plans
     cdef CallPlan last
 
-    def __init__(self, codec, limited):
-        self.decode_arguments, self.decode_call = codec.decode_arguments, limited.decode_call
+    def __init__(self):
         self.plans = {}
 
     cdef CallPlan plan_for(self, bytes call):
@@ -129,9 +130,9 @@ cdef class Decoder:
     cdef list arguments(self, CallPlan plan, bytes call, bint is_new):
         cdef list values
         if is_new:
-            values = self.decode_call(call, len(plan.head), plan.wanted, plan.names, plan.shapes)
+            values = plan.decode_call(call, len(plan.head), plan.wanted, plan.names, plan.shapes)
         else:
-            values = self.decode_arguments(call, len(plan.head), plan.wanted)
+            values = plan.decode_arguments(call, len(plan.head), plan.wanted)
         misfit = first_misfit(plan.shapes, values, len(call) if is_new else -1)
         if misfit is not None:
             raise self.refusal(plan, misfit)
@@ -356,6 +357,10 @@ cdef class Answerer:
         cdef list answers = []
         for query in queries:
             if isinstance(query, bytes):        # from another process
+                if type(query) is Permitted:
+                    query = bytes(memoryview(query))
+                elif (<bytes?>query).startswith(BUILT_IN_MARK):
+                    raise InvalidValue(NOT_AS_BYTES)
                 answers.append(self.run(machine, query, None))
                 continue
             if type(query) is not Query or (<Query>query).method.owner is not type(machine):

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Generic, ParamSpec
 
 from paxos.errors import InvalidValue
 from paxos.machine._calls import Query
-from paxos.machine.calls import Command
+from paxos.machine.calls import BUILT_IN_MARK, Command
 from paxos.machine.statemachine import StateMachine
 from paxos.typed._calls import ANSWERING, MethodOrMaker
 from paxos.typed.codec.errors import Malformed, MissingResource
@@ -27,6 +27,8 @@ R = TypeVar("R")
 def command_in(kind: type[StateMachine], data: bytes) -> Command[Any]:
     """Like :meth:`Command.decode`."""
     try:
+        if data.startswith(BUILT_IN_MARK):
+            raise Malformed("it does not begin with the name of a method")
         return Command(rules_of(kind).commands.decode(data)[0].method, data)
     except (Malformed, MissingResource) as error:
         raise InvalidValue(f"{data[:40]!r} is not a command of {kind.__name__}: {error}") from None

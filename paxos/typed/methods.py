@@ -16,6 +16,7 @@ from typing import Any, ClassVar, Final, NamedTuple, get_args, get_origin
 from msgspec import Struct
 
 from paxos.errors import Applied, DuplicateKey, InvalidValue
+from paxos.machine.calls import BUILT_IN_MARK, split_user
 from paxos.machine.inspection import signature_of
 from paxos.typed import outcomes
 from paxos.typed._calls import CallPlan, Decoder, usual_maker, usual_reader
@@ -269,7 +270,9 @@ def parsed_head(head: bytes) -> tuple[str, list[str]]:
     """Returns the name of the method and the names of the parameters. Raises Malformed."""
     name, _, inner = head.decode("utf-8", "replace").removesuffix(")").partition("(")
     names = inner.split(",") if inner else []
-    if not all(map(str.isidentifier, (name, *names))) or len(set(names)) < len(names) or b"(" not in head:
+    name, _ = split_user(name)
+    plain = name.removeprefix(BUILT_IN_MARK.decode())
+    if not all(map(str.isidentifier, (plain, *names))) or len(set(names)) < len(names) or b"(" not in head:
         raise NoCall("it does not begin with the name of a method")
     return name, names
 
@@ -278,8 +281,10 @@ class CallDecoder(Decoder):
     """Decodes the calls of the commands of a class, or of its queries. ``noun`` says which."""
 
     def __init__(self, noun: str, methods: Mapping[str, Method], codec: CallCodec) -> None:
-        super().__init__(codec.logged, codec)
+        super().__init__()
         self.methods = methods
+        #: The methods of :mod:`paxos.typed.table_calls`.
+        self.built_in: dict[str, Method] = {}
         self._noun = noun
         self.codec = codec.logged
 
@@ -289,9 +294,8 @@ class CallDecoder(Decoder):
 
     def new_plan(self, head: bytes) -> CallPlan:
         name, given = parsed_head(head)
-        if name not in self.methods:
+        if (method := self.methods.get(name) or self.built_in.get(name)) is None:
             raise Unknown(f"there is no {self._noun} {name:.80}")
-        method = self.methods[name]
         parameters = method.signature.parameters
         if missing := [each.name for each in parameters.values() if each.required and each.name not in given]:
             raise Unknown(f"the argument {missing[0]} is missing")

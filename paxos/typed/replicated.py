@@ -33,6 +33,7 @@ from paxos.typed.events import encoded, event_value
 from paxos.typed.hooks import check_hooks
 from paxos.typed.methods import Declaration, NoCall
 from paxos.typed.state import StateSpec, state_of
+from paxos.typed.table_calls import add_table_calls
 from paxos.typed.tables._transaction import TRANSACTIONS, TableTransaction
 from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.binding import bind
@@ -227,6 +228,7 @@ def _start(machine: Replicated, *, for_node: bool) -> _Running:
     state = state_of(kind, for_node=for_node)
     if not state.rules.commands.methods:
         raise TypeError(f"{kind.__name__} has no commands: mark the methods that change its state with @paxos.command")
+    add_table_calls(kind)
     running = _running[id(machine)] = _Running(state, TRANSACTIONS[id(machine)])
     weakref.finalize(machine, _running.pop, id(machine), None).atexit = False
     return running

@@ -36,6 +36,8 @@ from paxos.node.node_runtime import NodeRuntime
 
 #: The bytes that the record adds to a batch with a single value.
 HEAD_BYTES: Final = KeyedCalls.LAYOUT.size + KeyedCalls.CALL_BYTES
+#: Returns the bytes to propose for the value of a client, or raises its refusal.
+Admit = Callable[[bytes], bytes]
 
 _ERRORS: Final[dict[AnswerCode, tuple[type[PaxosError], str]]] = {
     AnswerCode.OTHER_VALUE: (
@@ -198,7 +200,13 @@ def execute(
 
 
 async def send_keyed(
-    call: Proposing, keys: Sequence[bytes], values: Sequence[bytes], machine: int, expiry: Expiry, user: int
+    call: Proposing,
+    keys: Sequence[bytes],
+    values: Sequence[bytes],
+    machine: int,
+    expiry: Expiry,
+    user: int,
+    admit: Admit,
 ) -> list[object]:
     """Like ``send_batch``, for a client's calls with keys. If a value is refused, only its own call fails."""
     group, proposals = call.group, call.group.proposals
@@ -209,8 +217,7 @@ async def send_keyed(
     if not proposals.takes_all(values, machine, HEAD_BYTES):
         for index, value in enumerate(values):
             try:
-                proposals.check_commands((value,), machine)
-                (values[index],) = checked(group, (value,), machine, HEAD_BYTES)
+                (values[index],) = checked(group, (admit(value),), machine, HEAD_BYTES)
             except PaxosError as error:
                 batch.fail(index, error)
     return await batch.send(expiry)

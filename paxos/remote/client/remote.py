@@ -8,14 +8,14 @@ from functools import partial
 from typing import Any, ClassVar, Final, Protocol
 
 from paxos.config import CATCH_UP_SECONDS, voter_ids
-from paxos.errors import PartialOutcome, ValueTooLarge
+from paxos.errors import InvalidValue, PartialOutcome, ValueTooLarge
 from paxos.group.events.feed import Feed
 from paxos.group.members.member_table import Members
 from paxos.group.system.group_names import checked_name
 from paxos.group.tasks.completion import Completion, Then, ThenEach, nanoseconds
 from paxos.group.tasks.subscriptions import NextChange
 from paxos.machine._calls import Query
-from paxos.machine.calls import Command, method_for, required_key, value_bytes
+from paxos.machine.calls import BUILT_IN_MARK, NOT_AS_BYTES, Command, method_for, required_key, value_bytes
 from paxos.machine.choice import class_names, machine_id
 from paxos.machine.statemachine import check_consistency
 from paxos.remote.client import writes
@@ -90,7 +90,12 @@ def _machine(machine: int | None) -> int | str:
 
 def _receiver(machine: int | None, values: Sequence[object]) -> tuple[int | str, str]:
     """The arguments by which the node finds and checks the state machine: its id if it is known, and the classes of the calls."""
-    return _machine(machine), " ".join(sorted(class_names(values)))
+    names = class_names(values)
+    if names and {*map(type, values)} - {Command, Query}:  # beside typed calls, the node cannot tell plain bytes
+        plain = [value_bytes(each) for each in values if not isinstance(each, Command | Query)]
+        if any(each.startswith(BUILT_IN_MARK) for each in plain):
+            raise InvalidValue(NOT_AS_BYTES)
+    return _machine(machine), " ".join(sorted(names))
 
 
 def _sized(values: Sequence[bytes]) -> Sequence[bytes]:

@@ -9,14 +9,14 @@ import zlib
 from collections.abc import Sequence
 from typing import Final
 
-from paxos.errors import InvalidValue, NotAvailable, PartialOutcome, PaxosError
+from paxos.errors import AccessDenied, InvalidValue, NotAvailable, PartialOutcome, PaxosError
 from paxos.group.calls.caller_numbers import MAX_EXPIRY_NS, MOST_BYTES, MOST_VALUES
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.caller_table import client_name
 from paxos.group.system.records import KeyedCalls
 from paxos.group.tasks.completion import FOREVER_NS
 from paxos.node.calls.execute import HEAD_BYTES, checked, send_batch
-from paxos.node.calls.keyed import send_abandon, send_keyed
+from paxos.node.calls.keyed import Admit, send_abandon, send_keyed
 from paxos.node.calls.proposing import Expiry, Proposing
 from paxos.remote.rpc.replies import NAME, Limits, Outcomes
 from paxos.remote.server.users import User
@@ -33,12 +33,12 @@ async def limits(call: Proposing) -> Outcomes:
 
 
 async def batch(
-    call: Proposing, user: User, expires: int, machine: int, name: bytes, values: Sequence[bytes]
+    call: Proposing, user: User, expires: int, machine: int, name: bytes, values: Sequence[bytes], admit: Admit
 ) -> Outcomes:
     """Executes values without keys. If one of them is bad, none is proposed, and the reply has the error of each."""
     if len(name) != NAME.size or not 0 < len(values) <= MOST_VALUES:
         raise PaxosError(f"a batch needs a name of {NAME.size} bytes, and 1 to {MOST_VALUES} values")
-    accepted, refusals = _checked(call.group, list(values), machine)
+    accepted, refusals = _checked(call.group, list(values), machine, admit)
     latest = await call.choose_expiry(FOREVER_NS)
     expiry = _allowed(expires, latest)
     if refusals:
@@ -52,14 +52,18 @@ async def batch(
     return _reply(call.group, latest, Outcomes.of_results(results))
 
 
-async def keyed(call: Proposing, user: User, expires: int, machine: int, args: Sequence[bytes]) -> Outcomes:
+async def keyed(
+    call: Proposing, user: User, expires: int, machine: int, args: Sequence[bytes], admit: Admit
+) -> Outcomes:
     """Executes values with keys. ``args`` are all keys, and then all values."""
     count, odd = divmod(len(args), 2)
     if odd or not 0 < count <= MOST_VALUES:
         raise PaxosError(f"a batch needs 1 to {MOST_VALUES} keys, and as many values")
     latest = await call.choose_expiry(FOREVER_NS)
     try:
-        results = await send_keyed(call, args[:count], args[count:], machine, _allowed(expires, latest), _share(user))
+        results = await send_keyed(
+            call, args[:count], args[count:], machine, _allowed(expires, latest), _share(user), admit
+        )
     except PartialOutcome as error:
         return _reply(call.group, latest, Outcomes.of_partial(error))
     return _reply(call.group, latest, Outcomes.of_results(results))
@@ -85,7 +89,9 @@ def _allowed(expires: int, latest: Expiry) -> Expiry:
     return Expiry(latest.lifetime_start, expires)
 
 
-def _checked(group: GroupRuntime, values: list[bytes], machine: int) -> tuple[list[bytes], dict[int, PaxosError]]:
+def _checked(
+    group: GroupRuntime, values: list[bytes], machine: int, admit: Admit
+) -> tuple[list[bytes], dict[int, PaxosError]]:
     """Returns the values to propose, and the errors of the bad ones by their indexes."""
     proposals = group.proposals
     if (refusal := group.state.refusal(machine)) is not None:
@@ -96,9 +102,8 @@ def _checked(group: GroupRuntime, values: list[bytes], machine: int) -> tuple[li
     refusals: dict[int, PaxosError] = {}
     for index, value in enumerate(values):
         try:
-            proposals.check_commands((value,), machine)
-            accepted += checked(group, (value,), machine)
-        except InvalidValue as error:
+            accepted += checked(group, (admit(value),), machine)
+        except (InvalidValue, AccessDenied) as error:
             refusals[index] = error
     return accepted, refusals
 

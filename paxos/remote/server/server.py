@@ -41,6 +41,7 @@ from paxos.errors import (
     AccessDenied,
     Applied,
     ConfigError,
+    InvalidValue,
     NodeClosed,
     NotAvailable,
     NotHere,
@@ -54,13 +55,14 @@ from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.completion import Completion, Then, nanoseconds
 from paxos.group.tasks.runner import run_call
 from paxos.logger import logger
+from paxos.machine.calls import NOT_AS_BYTES, Permitted, has_built_in, with_user
 from paxos.node.calls.local_group import LocalNode
 from paxos.node.calls.proposing import Proposing
 from paxos.node.cluster.lookups import Reference
 from paxos.remote.rpc.addresses import give_up
 from paxos.remote.rpc.cluster_identity import Identity, node_tag
 from paxos.remote.rpc.replies import MAX_VALUE_BYTES, VERSION, Outcomes, Raised, encode, final, size_of, unsent
-from paxos.remote.rpc.rights import ANY_USER, CREATE, EVERYBODY, FOR_PROGRAMS, READ, WRITE
+from paxos.remote.rpc.rights import ANY_USER, BACKUP, CHANGE, CREATE, EVERYBODY, FOR_PROGRAMS, READ, WRITE
 from paxos.remote.rpc.verbs import VERBS, Scope, Verb
 from paxos.remote.server import repeated_writes
 from paxos.remote.server._resp_parser import ProtocolError
@@ -270,6 +272,24 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             # Re-encode the arguments, because the log line is truncated and padding could hide one.
             told = [msgspec.json.encode(arguments)] if name in VERBS else args[5:]
             self._log(args[3], *([b"GROUP", group] if group else []), *told)
+
+    def authorize_built_in(self, right: bytes, group: GroupRuntime, classes: bytes) -> None:
+        """Raises an error unless the user may make a call of ``tables`` (rule 65). Plain bytes come without ``classes``."""
+        if not classes:  # a program with all rights may pass on the bytes of a stranger
+            raise InvalidValue(NOT_AS_BYTES)
+        if (why := self._denial(right)) is not None:
+            raise AccessDenied(why)
+        if what := lacking_group(self.user, "READ", group.name, {}):  # the user may have changed since the call began
+            raise AccessDenied(self._lacks(what))
+
+    def admit(self, group: GroupRuntime, machine: int, classes: bytes, value: bytes) -> bytes:
+        """Returns the bytes to propose for a value of this client, or raises its refusal."""
+        if not has_built_in(group.proposals.machines.get(machine), (value,)):
+            group.proposals.check_commands((value,), machine)
+            return value
+        self.authorize_built_in(CHANGE, group, classes)
+        self._log(CHANGE, *([b"GROUP", group.name.encode()] if group.id else []))
+        return with_user(value, self.user.name)
 
     def shown(self, error: BaseException) -> BaseException:
         """Returns the error without any data that the user may not read. May be called on any thread."""
@@ -733,7 +753,8 @@ def _batch(
 ) -> None:
     into = _machine(group, machine, classes, values)
     call = _proposing(client, group, reply, timeout)
-    run_call(repeated_writes.batch(call, client.user, int(expiry), into, name, values), reply)
+    admit = partial(client.admit, group, into, classes)
+    run_call(repeated_writes.batch(call, client.user, int(expiry), into, name, values, admit), reply)
 
 
 def _keyed(
@@ -747,9 +768,9 @@ def _keyed(
     *args: bytes,
 ) -> None:
     into = _machine(group, machine, classes, args[len(args) // 2 :])  # the keys come first
-    run_call(
-        repeated_writes.keyed(_proposing(client, group, reply, timeout), client.user, int(expiry), into, args), reply
-    )
+    call = _proposing(client, group, reply, timeout)
+    admit = partial(client.admit, group, into, classes)
+    run_call(repeated_writes.keyed(call, client.user, int(expiry), into, args, admit), reply)
 
 
 def _abandon(
@@ -771,6 +792,9 @@ def _read(
     *queries: bytes,
 ) -> None:
     into = _machine(group, machine, classes, queries)
+    if has_built_in(group.proposals.machines.get(into), queries):
+        client.authorize_built_in(BACKUP, group, classes)
+        queries = tuple(map(Permitted, queries))
     if group.state.waits_for is not None and group.agreed.has_begun and group.applier.readable() < 0:
         raise group.state.explain(NotAvailable("this node answers no queries now, so ask another one"))
     # `shape` is 1 for one query, 0 for `read_many`, 3 for `read_many` plus a cursor, and 2 for a batch of separate calls. If a
@@ -860,6 +884,6 @@ _CALLS: Final[dict[bytes, _Call]] = {
     b"BATCH": _Call(WRITE, _batch),
     b"READ": _Call(READ, _read),
     b"EVENTS": _Call(READ, _events),
-    b"BACKUP": _Call(b"BACKUP", _backup),
+    b"BACKUP": _Call(BACKUP, _backup),
     **{name.encode(): _verb(verb) for name, verb in VERBS.items()},
 }

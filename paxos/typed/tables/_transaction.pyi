@@ -91,7 +91,7 @@ class TableTransaction:
 
     codec: Final[RowCodec]
     hidden: StoredState
-    """The state with the very rows of all tables. Of its attributes, only those count that the class lacks."""
+    """The state with the very rows of all tables. Commands do not update its attributes, but a view does."""
     kept: dict[str, bytes]
     """The bytes of each attribute whose objects may have hidden fields. A commit keeps them up to date."""
     unreadable: dict[str, str]

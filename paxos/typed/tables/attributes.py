@@ -58,6 +58,7 @@ class Attributes:
         """Gives an attribute its assigned value, or else its recorded default. It raises nothing, so commits still apply."""
         if (name := self._names.get(stored)) is None:
             return
+        self._transaction.hidden.assigned[stored] = assigned or b""
         try:
             self._set(stored, name, assigned or self._defaults.get(stored))
         except Exception as error:  # for example, this host lacks a time zone

@@ -1,0 +1,70 @@
+"""A row that :class:`paxos.Tables` has read, and the changes that can be made from it."""
+
+from __future__ import annotations
+
+import copy
+from dataclasses import dataclass, field
+from typing import Any
+
+from paxos.errors import InvalidValue
+from paxos.typed.codec._values import set_attribute
+from paxos.typed.codec.class_codec import ClassCodec, setter_of
+from paxos.typed.codec.classes import describe, model_slots
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Change:
+    """A planned change of one row. It has no effect until you give it to :meth:`Tables.change`."""
+
+    _table: str
+    _key: Any
+    _expected: bytes | None
+    _deletes: bool
+    _value: Any
+
+    def __repr__(self) -> str:
+        where = self._table if self._key is None else f"{self._table}[{self._key!r}]"
+        what = f"del {where}" if self._deletes else f"{where} = {self._value!r}"
+        return f"<a plan for tables.change(...), which applies it: {what}>"
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """A copy of a row or of an attribute. It remembers what was stored, so its changes overwrite no newer write."""
+
+    table: str
+    """The name of the table, also if an index has found the row. For an attribute, the name of the attribute."""
+    key: Any
+    """The key in that table. None for an attribute."""
+    value: Any
+    """The object of your class."""
+    _checksum: bytes = field(repr=False)
+    index_key: Any = field(default=None, repr=False, compare=False)
+    """The key in the index that has found the row, or None."""
+
+    def to_update(self, /, **fields: Any) -> Change:
+        """Plans to set some fields, even of a frozen object. Raises InvalidValue if the row lacks one of them."""
+        value, kind = self.value, type(self.value)
+        if kind is dict:
+            return self.to_put(value | fields)
+        names = describe(kind).fields if value is not None and ClassCodec.has_layout(kind) else ()
+        names = getattr(kind, "_fields", ()) if isinstance(value, tuple) else names
+        if unknown := [name for name in fields if name not in names]:
+            advice = f"It has {', '.join(names)}" if names else "Replace the whole value with to_put()"
+            raise InvalidValue(f"the {kind.__name__} in {self.table} has no field {unknown[0]!r}. {advice}")
+        if hasattr(value, "_replace") and isinstance(value, tuple):
+            return self.to_put(value._replace(**fields))
+        if model_slots(kind):
+            return self.to_put(value.model_copy(update=fields))
+        value = copy.copy(value)
+        for name, each in fields.items():
+            set_attribute(value, name, setter_of(describe(kind), name), each)
+        return self.to_put(value)
+
+    def to_put(self, value: Any) -> Change:
+        """Plans to replace the whole value. That may be :attr:`value` itself, after you have changed it in place."""
+        return Change(self.table, self.key, self._checksum, False, value)
+
+    def to_delete(self) -> Change:
+        """Plans to delete the row."""
+        return Change(self.table, self.key, self._checksum, True, None)

@@ -1,0 +1,162 @@
+"""Reads and changes the rows of a typed class without its methods. :mod:`paxos.typed.table_calls` is the node's side."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from paxos.api.row import Change, Row
+from paxos.api.waiting import blocking, blocking_iterator
+from paxos.errors import ConfigError, InvalidValue
+from paxos.typed.codec.stored_names import stored_name
+from paxos.typed.declarations import rules_of
+from paxos.typed.replicated import Replicated
+from paxos.typed.table_calls import MOST_PAGE_ROWS, add_table_calls
+from paxos.typed.tables.declared import indexes_of
+
+if TYPE_CHECKING:
+    from paxos.api.group import Group
+
+
+class Loaded(NamedTuple):
+    """The numbers of rows in a page of an import. With a ``problem`` (a position and a text), the page has written nothing."""
+
+    new: int
+    replaced: int
+    equal: int
+    problem: tuple[int, str] | None
+
+
+class _Common:
+    def __init__(self, group: Group, kind: type[Replicated], machine: int | None, timeout: float) -> None:
+        if not (isinstance(kind, type) and issubclass(kind, Replicated)):
+            raise TypeError(f"tables() takes a class that is derived from paxos.Replicated, not {kind!r:.80}")
+        self._group, self._kind, self._machine, self._timeout = group, kind, machine, timeout
+        self._makers = add_table_calls(kind)
+        #: The table for each name. An attribute is its own table.
+        self._tables = {name: name for name in rules_of(kind).hints}
+        self._tables |= {index.name: index.table for index in indexes_of(kind)}
+
+    def __repr__(self) -> str:
+        return f"<tables of {self._kind.__name__}: {', '.join(self._tables)}>"
+
+    def to_insert(self, table: str, key: Any, value: Any) -> Change:
+        """Plans a new row for :meth:`change`, which expects that the table has no row with this key."""
+        return Change(table, key, None, False, value)
+
+    def _table_of(self, name: str) -> str:
+        if name not in self._tables:
+            raise InvalidValue(
+                f"{self._kind.__name__} has no table, index or attribute {name!r:.80}. It has {', '.join(self._tables)}"
+            )
+        return self._tables[name]
+
+    def _stored_name(self, name: str) -> str:
+        if (table := self._table_of(name)) != name:
+            raise InvalidValue(f"{name} is an index, which follows its table. Change {table}")
+        return stored_name(self._kind, name)
+
+    async def _read(self, call: str, name: str, *arguments: object) -> Any:
+        table = self._table_of(name)
+        query = self._makers[call](self._stored_name(table), "" if name == table else name, *arguments)
+        # With read(), other queries of a client would share the request, and its refusal for a missing right.
+        (answer,) = await self._group.read_many([query], timeout=self._timeout, machine=self._machine)
+        return answer
+
+    async def _page(self, name: str, after: Any, limit: int, **bounds: Any) -> list[Row]:
+        if isinstance(after, Row):
+            if after.table != self._table_of(name) or (after.table != name and after.index_key is None):
+                raise InvalidValue(f"after= needs a row that was read from {name}, or a key")
+            bounds["after"] = after.key if after.table == name else after.index_key
+        elif after is not None:
+            bounds["after"] = after
+        return [Row(self._tables[name], *found) for found in await self._read("page", name, bounds, limit)]
+
+
+class Tables(_Common):
+    """The tables, indexes and attributes of a typed class in one group, for asyncio. :meth:`Group.tables` returns it.
+
+    Reads are linearizable, and have the errors of :meth:`Group.read`. A name that the class lacks raises :exc:`InvalidValue`.
+    A read with a key of a wrong type raises TypeError. A client needs the rights ``+read +backup`` to read, and
+    ``+write +paxos.change`` to change. Otherwise it gets :exc:`AccessDenied`.
+    """
+
+    async def get(self, name: str, key: Any = None) -> Row | None:
+        """Returns the row with this key in a table or an index, or None. An attribute needs no key."""
+        found = await self._read("get", name, key)
+        return None if found is None else Row(self._tables[name], *found)
+
+    async def page(
+        self,
+        name: str,
+        *,
+        start: Any = None,
+        stop: Any = None,
+        after: Any = None,
+        prefix: Any = None,
+        reverse: bool = False,
+        limit: int = 100,
+    ) -> list[Row]:
+        """Returns the first rows of a range of a table or an index, all from one moment. :meth:`Table.keys` explains the ranges.
+
+        :param after: the last :class:`Row` of the previous page, or its key in ``name``.
+        :param limit: the most rows, from 1 to 1,000. A page also ends at about 256 KiB, so only an empty page marks the end.
+        """
+        if not 1 <= limit <= MOST_PAGE_ROWS:
+            raise ConfigError(f"limit={limit!r} must be from 1 to {MOST_PAGE_ROWS}. For more rows, use scan()")
+        return await self._page(name, after, limit, start=start, stop=stop, prefix=prefix, reverse=reverse)
+
+    async def scan(
+        self,
+        name: str,
+        *,
+        start: Any = None,
+        stop: Any = None,
+        after: Any = None,
+        prefix: Any = None,
+        reverse: bool = False,
+    ) -> AsyncIterator[Row]:
+        """Yields all rows of a range, page by page. Each page has its own moment, so a row that moves may come twice or never."""
+        bounds = {"start": start, "stop": stop, "prefix": prefix, "reverse": reverse}
+        while rows := await self._page(name, after, MOST_PAGE_ROWS, **bounds):
+            for row in rows:
+                yield row
+            after = rows[-1]
+
+    async def count(self, name: str) -> int:
+        """Returns the number of rows in a table or an index. The node reads no row for this."""
+        return int(await self._read("count", name))
+
+    async def change(self, *changes: Change, key: str | bytes | None = None) -> None:
+        """Applies changes in one transaction, exactly once. :meth:`Group.execute` explains ``key`` and the other errors.
+
+        No command and no ``validate`` of your class runs, and no event is emitted. Timers see the changes.
+
+        :raises RowChanged: a row is not as it was read, or a new row exists already.
+        :raises DuplicateKey: two rows would have the same key in a unique index.
+        :raises InvalidValue: a key or a value does not fit its annotation, a row has two changes, or a recipe owns the table.
+        """
+        planned = []
+        for each in changes:
+            if not isinstance(each, Change):
+                raise TypeError(f"change() takes plans such as row.to_update(...) or *plans, not {each!r:.80}")
+            planned.append((self._stored_name(each._table), each._key, each._expected, each._deletes, each._value))
+        await self._group.execute(
+            self._makers["change"](planned), key=key, timeout=self._timeout, machine=self._machine
+        )
+
+    async def _load(self, name: str, rows: Iterable[tuple[Any, Any]], *, overwrite: bool, dry: bool) -> Loaded:
+        """Stores a page of an import in one transaction. An attribute has the key None. ``dry`` only checks and counts."""
+        command = self._makers["load"](self._stored_name(name), list(rows), overwrite, dry)
+        return Loaded(*await self._group.execute(command, timeout=self._timeout, machine=self._machine))
+
+
+class SyncTables(_Common):
+    """Like :class:`Tables`, for programs with threads. Any thread may use it, except those of the library."""
+
+    get = blocking(Tables.get)
+    page = blocking(Tables.page)
+    scan = blocking_iterator(Tables.scan)
+    count = blocking(Tables.count)
+    change = blocking(Tables.change)
+    _load = blocking(Tables._load)

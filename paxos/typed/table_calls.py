@@ -1,0 +1,268 @@
+"""The built-in calls of each typed class, which read and change its rows for :class:`paxos.Tables`.
+
+They take the paths of ordinary queries and commands, but belong to no schema. Their names begin with ``@``, as no method's can.
+A call has the stored name of its table, because the node may run another release. An attribute counts as a table with one row.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from functools import partial
+from hashlib import blake2b
+from itertools import islice
+from typing import Any, Final
+
+from paxos.errors import InvalidValue, PaxosError, RowChanged, VersionRefused
+from paxos.machine._calls import Query
+from paxos.machine.calls import BUILT_IN_MARK, Command
+from paxos.machine.inspection import annotated_names
+from paxos.typed.codec._shapes import row_misfit
+from paxos.typed.codec.annotations import Annotations
+from paxos.typed.codec.caching import cached
+from paxos.typed.codec.call_codec import CallCodec
+from paxos.typed.codec.stored_names import stored_name
+from paxos.typed.codec.texts import path_text, with_class
+from paxos.typed.commands import CommandMethod, QueryMethod
+from paxos.typed.declarations import rules_of
+from paxos.typed.methods import Method, Signature
+from paxos.typed.tables._keys import decode_key
+from paxos.typed.tables._transaction import TRANSACTIONS, store_of
+from paxos.typed.tables.index import IndexView
+
+#: A page ends with the row that reaches one of these limits. A longer query would hold up the node.
+PAGE_BYTES: Final = 1 << 18
+MOST_PAGE_ROWS: Final = 1000
+#: A transaction raises these for a bad key or row. That is a mistake of the operator, so it raises no alarm.
+_MISTAKES: Final = TypeError, ValueError, OverflowError
+
+#: A key, its row, the checksum of the stored row, and its key in the index that has found it.
+Found = tuple[Any, Any, bytes, Any]
+
+
+def recipe_of(owner: type, name: str) -> type | None:
+    """Returns the recipe to which a table or an attribute belongs, if any."""
+    recipes = [base for base in owner.__mro__ if base.__module__.startswith("paxos.recipes.")]
+    return next((base for base in recipes if name in annotated_names(base)), None)
+
+
+def _checksum(data: bytes) -> bytes:
+    return blake2b(data, digest_size=16).digest()
+
+
+class _Table:
+    def __init__(self, machine: object, name: str) -> None:
+        self.rows = getattr(machine, name)
+        self.store = store_of(self.rows)
+        self.encoded = self.store.encoded
+        self.get, self.put, self.delete = self.rows.get, self.rows.__setitem__, self.rows.__delitem__
+
+    def location(self, key: object) -> str:
+        return self.store.location(self.encoded(key))
+
+    def stored(self, key: object) -> bytes | None:
+        return self.store.rows.get(self.encoded(key))
+
+    def is_vacant(self, key: object) -> bool:
+        return key not in self.rows
+
+    def sorted_by(self, index: str) -> Any:
+        """Returns an index of the table, or for "" the table itself."""
+        if index and index not in self.store.specs:
+            raise VersionRefused(f"{self.store.name} has no index {index:.80} at this node. Deploy your release first")
+        return IndexView(self.store, index) if index else self.rows
+
+    def key_for(self, index: str, key: Any) -> Any:
+        """Returns the key in the table for a key that :meth:`sorted_by` has."""
+        if not index:
+            return key
+        if not (spec := self.store.specs[index]).unique:
+            return key[-1]
+        return decode_key(self.store.key_type, self._holders(index, (key,) if spec.has_bare_keys else key)[0])
+
+    def collision(self, key: object, row: object) -> str:
+        """Says which other row has the same values in a unique index, or returns ""."""
+        for spec in [each for each in self.store.specs.values() if each.unique]:
+            values = tuple(row.get(name) if type(row) is dict else getattr(row, name, None) for name in spec.fields)
+            for other in self._holders(spec.name, values):
+                if other != self.encoded(key):
+                    return f"{spec.title} is unique, and {self.store.location(other)} has {spec.key_of(values)!r:.100}"
+        return ""
+
+    def _holders(self, index: str, values: tuple[object, ...]) -> list[bytes]:
+        entries = self.store.entries(self.store.specs[index])
+        head = entries.head(values)
+        return [] if head is None else entries.keys_at(head)
+
+
+class _Attribute:
+    def __init__(self, machine: object, name: str) -> None:
+        self._machine, self._name, self._owner = machine, name, type(machine)
+        self._transaction = TRANSACTIONS[id(machine)]
+
+    def location(self, key: object) -> str:
+        return f"{self._owner.__name__}.{self._name}"
+
+    def encoded(self, key: object) -> bytes:
+        if key is not None:
+            raise TypeError(f"{self.location(key)} is an attribute, so it takes no key")
+        return b""
+
+    def stored(self, key: object) -> bytes | None:
+        """Returns the same bytes in each release. They are empty while the attribute has its recorded default."""
+        self.encoded(key)
+        if not hasattr(self._machine, self._name):
+            return None
+        journal = self._transaction.journal
+        assigned = self._transaction.hidden.assigned if journal is None else journal.assigned_attributes()
+        return assigned.get(stored_name(self._owner, self._name), b"")
+
+    def is_vacant(self, key: object) -> bool:
+        """Whether the attribute has its first value, from the class body or from ``__init__``."""
+        if not self.stored(key):
+            return True
+        new: object = self._owner
+        with contextlib.suppress(TypeError):  # __init__ needs arguments, so only the class body is known
+            new = self._owner()
+        return hasattr(new, self._name) and _are_equal(self._machine, getattr(new, self._name), self.get(key))
+
+    def get(self, key: object) -> object:
+        return getattr(self._machine, self._name)
+
+    def put(self, key: object, value: object) -> None:
+        if (misfit := row_misfit(rules_of(self._owner).attributes[self._name], value)) is not None:
+            where = self.location(key) + path_text(misfit.path)
+            raise TypeError(f"{where} is {with_class(misfit.value)}, but must be {misfit.expected or 'a field'}")
+        setattr(self._machine, self._name, value)
+
+    def delete(self, key: object) -> None:
+        raise TypeError(f"{self.location(key)} is an attribute, so it cannot be deleted. Put another value")
+
+    def collision(self, key: object, row: object) -> str:
+        return ""
+
+
+def _are_equal(machine: object, one: object, other: object) -> bool:
+    encode = TRANSACTIONS[id(machine)].codec.encode_row  # a row may lack __eq__, or have a NaN
+    return encode(one) == encode(other)
+
+
+def _part(machine: object, stored: str, *, to_change: bool = False) -> _Table | _Attribute:
+    owner = type(machine)
+    name = next((each for each in rules_of(owner).hints if stored_name(owner, each) == stored), None)
+    if name is None:
+        raise VersionRefused(f"{owner.__name__} has no {stored:.80} at this node. Deploy your release first")
+    if to_change and (recipe := recipe_of(owner, name)):
+        raise TypeError(
+            f"{owner.__name__}.{name} belongs to the recipe {recipe.__name__}. Use the calls of that recipe"
+        )
+    return _Table(machine, name) if name in TRANSACTIONS[id(machine)].tables else _Attribute(machine, name)
+
+
+def _table(machine: object, stored: str) -> _Table:
+    if isinstance(part := _part(machine, stored), _Attribute):
+        raise TypeError(f"{part.location(None)} is an attribute, and no table. Read it with get()")
+    return part
+
+
+# -- the calls
+
+
+def get(machine: object, table: str, index: str, key: Any) -> Found | None:
+    index_key = None
+    if index:
+        indexed = _table(machine, table)
+        if key not in indexed.sorted_by(index):
+            return None
+        key, index_key = indexed.key_for(index, key), key
+    part = _part(machine, table)
+    data = part.stored(key)
+    return None if data is None else (key, part.get(key), _checksum(data), index_key)
+
+
+def page(machine: object, table: str, index: str, bounds: dict[str, Any], limit: int) -> list[Found]:
+    """``bounds`` are arguments of :meth:`Table.items`. But here ``after=None`` means the key None, which sorts first."""
+    part, found, size = _table(machine, table), list[Found](), 0
+    items = part.sorted_by(index).items(**bounds)
+    if "after" in bounds and bounds["after"] is None:
+        items = () if bounds["reverse"] else (item for item in items if item[0] is not None)
+    for position, row in islice(items, min(limit, MOST_PAGE_ROWS)):
+        key = part.key_for(index, position)
+        encoded = part.encoded(key)
+        data = part.store.rows.get(encoded) or b""
+        found.append((key, row, _checksum(data), position if index else None))
+        size += len(encoded) + len(data)
+        if size >= PAGE_BYTES:
+            break
+    return found
+
+
+def count(machine: object, table: str, index: str) -> int:
+    return len(_table(machine, table).sorted_by(index))
+
+
+def change(machine: object, changes: list[tuple[str, Any, bytes | None, bool, Any]]) -> None:
+    """A change has a table, a key, the checksum of the expected row or None, whether it deletes, and the new row."""
+    parts: dict[str, _Table | _Attribute] = {}
+    seen = set()
+    for table, key, expected, deletes, value in changes:
+        part = parts[table] = parts.get(table) or _part(machine, table, to_change=True)
+        if (place := (table, part.encoded(key))) in seen:
+            raise ValueError(f"{part.location(key)} has two changes. Combine them into one")
+        seen.add(place)
+        data = part.stored(key)
+        if expected != (None if data is None else _checksum(data)):
+            what = "exists already" if expected is None else "was deleted" if data is None else "has another value now"
+            raise RowChanged(f"{part.location(key)} {what}. Nothing was changed. Read it again, and make a new change")
+        if deletes:
+            part.delete(key)
+        else:
+            part.put(key, value)
+
+
+def load(
+    machine: object, table: str, rows: list[tuple[Any, Any]], overwrite: bool, dry: bool
+) -> tuple[int, int, int, tuple[int, str] | None]:
+    """Stores a page of an import. :class:`paxos.api.tables.Loaded` describes the result."""
+    part, new, replaced = _part(machine, table, to_change=True), list[Any](), list[Any]()
+    for position, (key, value) in enumerate(rows):
+        try:
+            if part.stored(key) is not None and _are_equal(machine, part.get(key), value):
+                continue
+            is_new, problem = part.is_vacant(key), part.collision(key, value)
+        except _MISTAKES as error:
+            return 0, 0, 0, (position, str(error))
+        if problem or not (is_new or overwrite):
+            return 0, 0, 0, (position, problem or f"{part.location(key)} exists with another value")
+        (new if is_new else replaced).append((key, value))
+    for key, value in () if dry else new + replaced:
+        part.put(key, value)
+    return len(new), len(replaced), len(rows) - len(new) - len(replaced), None
+
+
+@cached
+def add_table_calls(owner: type) -> dict[str, Callable[..., Any]]:
+    """Lets a class accept the calls above. Returns the function that makes each of them, by its name."""
+    rules, makers = rules_of(owner), {}
+    codec = CallCodec(rules.results)  # unlike the arguments of commands, a row may have subclasses
+    raises = RowChanged, *_MISTAKES
+    queries = QueryMethod(get), QueryMethod(page), QueryMethod(count)
+    for each in (*queries, CommandMethod(change, raises), CommandMethod(load, raises)):
+        name = BUILT_IN_MARK.decode() + each.function.__name__
+        method = Method(owner, name, each, Signature(owner, name, each, Annotations()), codec, rules.readers)
+        if each.is_query:
+            rules.queries.built_in[name] = method
+        else:
+            rules.commands.built_in[name] = method
+            method.result = partial(_result_of_change, method.result)
+        makers[each.function.__name__] = method.maker(Query if each.is_query else Command)
+    return makers
+
+
+def _result_of_change(decode: Callable[[object], object], outcome: object) -> object:
+    try:
+        return decode(outcome)
+    except PaxosError:
+        raise
+    except _MISTAKES as error:
+        raise InvalidValue(f"{error}. Nothing was changed") from None
