@@ -14,7 +14,7 @@ from paxos.cli.output import complain
 
 #: Each subcommand is the object ``command`` in the module with its name.
 SUBCOMMANDS: Final = (
-    "admin", "backup", "bench", "certs", "demo", "doctor", "init", "inspect", "member", "recover", "run",
+    "admin", "backup", "bench", "certs", "demo", "doctor", "export", "init", "inspect", "member", "recover", "run",
     "sim", "sql", "status",
 )  # fmt: skip
 

@@ -157,7 +157,7 @@ class _Digest:
 def _replay(
     source: GroupSource,
     factory: StateMachineFactory,
-    revision: int,
+    revision: int | None,
     start: Manifest | None,
     end: int | None,
     report: Rehearsal,
@@ -191,11 +191,11 @@ def _replay(
 
 
 def replayed(
-    source: GroupSource, factory: StateMachineFactory, revision: int, end: int | None, report: Rehearsal
+    source: GroupSource, factory: StateMachineFactory, revision: int | None, end: int | None, report: Rehearsal
 ) -> AbstractContextManager[OfflineReplica]:
     """Yields the state after the instances below ``end`` (None: all instances). Records the comparisons in ``report``.
 
-    ``revision`` is the option results_revision. Raises OtherResults, and the errors of :func:`replica`.
+    ``revision`` is the option results_revision; None compares nothing. Raises OtherResults, and the errors of :func:`replica`.
     """
     start = next((each for each in source.checkpoints if end is None or each.instance <= end), None)
     return _replay(source, factory, revision, start, end, report)

@@ -146,7 +146,7 @@ class OfflineReplica:
 
     def _blaming(self, what: str) -> AbstractContextManager[None]:
         names = " and ".join(type(machine).__name__ for machine in self.machines.values())
-        who = "this process" if AppliedState in map(type, self.machines.values()) else names
+        who = "this process" if any(isinstance(each, AppliedState) for each in self.machines.values()) else names
         return _users_code(StateMachineFailed, f"{who} cannot {what}")
 
 

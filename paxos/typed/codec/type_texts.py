@@ -89,6 +89,11 @@ def _class_of(choice: _Choice) -> _Choice:
     return arguments[0].rpartition(".")[0], []  # a member of an enum
 
 
+def classes_in(text: str) -> list[_Choice]:
+    """Returns the name and the type arguments of each class in a union. A literal counts as its class."""
+    return [*map(_class_of, _choices(text))]
+
+
 class TypeOrder:
     """Compares an old type with a new one. The new code has these ``classes``."""
 
@@ -102,7 +107,7 @@ class TypeOrder:
 
     def overlaps(self, old: str, new: str) -> bool:
         """Whether both types have values in common. None and empty containers do not count, since they say nothing."""
-        was, now = [*map(_class_of, _choices(old))], [*map(_class_of, _choices(new))]
+        was, now = classes_in(old), classes_in(new)
         pairs = ((each, other) for each in was for other in now if each[0] != "None" or "None" in (old, new))
         return any(self._meets(each, other) or self._meets(other, each) for each, other in pairs)
 

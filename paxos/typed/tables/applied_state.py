@@ -95,7 +95,10 @@ class AppliedState(Sections, StateMachine):
         (number,) = _HEAD.unpack(read_exactly(reader, _HEAD.size, f"the values of {_TITLE}"))
         if number != _FORMAT:
             raise ValueError(f"the state in the checkpoint has format {number}; this release knows {_FORMAT}")
-        self._hold(read_state(partial(next_piece, reader, _TITLE)))
+        self._read(partial(next_piece, reader, _TITLE))
+
+    def _read(self, more: Callable[[], bytes]) -> None:
+        self._hold(read_state(more))
 
     def _free_rows(self) -> None:
         self.show_in(None)

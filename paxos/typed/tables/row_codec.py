@@ -230,7 +230,7 @@ class RowCodec(Codec):
             found = self.classes.member_named(name.encode(), member)
             if self.classes.member_name(found) == member:  # an alias would give the row another member
                 return found
-        return _stand_in_member(name, member)
+        return stand_in_member(name, member)
 
     def layout_to_read(self, text: bytes) -> Layout:
         form, kind = self.forms[name := self._name(text)], self.class_named(text)
@@ -312,7 +312,7 @@ def _in_order(form: Form) -> list[str]:
 
 
 @functools.lru_cache(maxsize=4096)
-def _stand_in_member(name: str, member: bytes) -> enum.Enum:
+def stand_in_member(name: str, member: bytes) -> enum.Enum:
     class StandIn(enum.Enum):
         __stands_for__ = f"{name}.{member.decode()}"
         MEMBER = member

@@ -285,8 +285,8 @@ def _verified(name: str, rows: Rows) -> Iterator[bytes]:
         ) from None
 
 
-def read_state(more: Callable[[], bytes]) -> StoredState:
-    """Reverses :func:`write_state`. ``more`` returns no bytes at the end of each stream. Raises ValueError."""
+def read_head(more: Callable[[], bytes]) -> tuple[StoredState, list[tuple[int, tuple[int, ...]]]]:
+    """Reads the first stream. Returns a state without rows, and the checksum and the zones of each section."""
     try:
         head = msgspec.msgpack.decode(b"".join(iter(more, b"")), type=_Head)
     except (msgspec.DecodeError, RecursionError) as error:
@@ -294,7 +294,13 @@ def read_state(more: Callable[[], bytes]) -> StoredState:
     state = NO_STATE._replace(assigned=head.assigned).laid_out(head.layout)
     if [len(rows.zones) for _, _, rows in state.all_rows()] != [len(zones) for _, zones in head.sums]:
         raise ValueError("the list of the tables in the checkpoint is not valid: it does not match their checksums")
-    for (name, _, rows), (checksum, zones) in zip(state.all_rows(), head.sums, strict=True):
+    return state, head.sums
+
+
+def read_state(more: Callable[[], bytes]) -> StoredState:
+    """Reverses :func:`write_state`. ``more`` returns no bytes at the end of each stream. Raises ValueError."""
+    state, sums = read_head(more)
+    for (name, _, rows), (checksum, zones) in zip(state.all_rows(), sums, strict=True):
         rows.become(Rows(iter(more, b"")))
         rows.zones = zones
         if rows.checksum != checksum:

@@ -1,0 +1,217 @@
+"""Turns JSON data into the keys and rows of a class.
+
+It builds stand-ins, and the codec of rows makes the objects from their bytes. So no constructor and no validator runs.
+"""
+
+from __future__ import annotations
+
+import enum
+import json
+import sys
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
+from decimal import Decimal
+from typing import Any
+
+from paxos.offline.exports.header import MachineHeader
+from paxos.offline.exports.json_writer import toggled_fields
+from paxos.offline.exports.leaf_texts import STORED, has_text, parse_leaf, stored_leaf
+from paxos.offline.exports.stored_types import (
+    FIELDS_GIVEN,
+    MAXLEN,
+    MOST_LEVELS,
+    NO_HINT,
+    TYPE,
+    VALUE,
+    Hint,
+    StoredTypes,
+)
+from paxos.typed.codec._shapes import row_misfit
+from paxos.typed.codec._values import set_attribute
+from paxos.typed.codec.call_codec import CallCodec
+from paxos.typed.codec.class_codec import setter_of, stands_for
+from paxos.typed.codec.classes import FIELDS_SET, describe, is_foreign
+from paxos.typed.codec.containers import Container
+from paxos.typed.codec.errors import MissingResource
+from paxos.typed.codec.stored_names import retired_of, stored_name
+from paxos.typed.codec.texts import brief, path_text, with_class
+from paxos.typed.codec.type_texts import ANY
+from paxos.typed.declarations import rules_of
+from paxos.typed.tables._keys import encode_key
+from paxos.typed.tables.declared import key_hint, key_type, row_hint
+from paxos.typed.tables.names import ROOT, shapes_of
+from paxos.typed.tables.row_codec import BareCodec, class_id, stand_in_member
+from paxos.typed.tables.view import view_of
+
+
+class JsonReader:
+    """Reads values for the state machine ``owner``. Its methods take stored names, and raise ValueError. Not thread-safe.
+
+    An export has a ``header`` and stored names. Any other file names fields and members as the code does.
+    """
+
+    def __init__(self, owner: type, header: MachineHeader | None = None) -> None:
+        view = view_of(owner, b"")
+        self._codec, self._bare, self._classes = view.codec, BareCodec(view.codec.forms), view.codec.classes
+        self._is_export = header is not None
+        self._key_types, self._shapes = {}, {}
+        for name, hint in rules_of(owner).hints.items():
+            is_table, stored = name in describe(owner).tables, stored_name(owner, name)
+            self._shapes[stored] = shapes_of(owner).shape(row_hint(hint) if is_table else hint)
+            if is_table:
+                self._key_types[stored] = key_type(key_hint(hint))
+        self.types = StoredTypes(view.names, self._key_types, header)
+        for name in self.types.fields.keys() - {ROOT} if header is None else ():
+            self.types.fields[name] = {part.name: part.type for part in view.names[name].parts.values()}
+        self._path: list[Any] = []  # the steps to the part that is being read
+
+    def key(self, table: str, data: object) -> Any:
+        with self._naming("key"):
+            key = self._object(data, self.types.keys[table])
+            encode_key(self._key_types[table], key)
+            return key
+
+    def value(self, name: str, data: object) -> Any:
+        """Returns an attribute, or a row of a table."""
+        with self._naming("value"):
+            value = self._object(data, self.types.fields[ROOT][name])
+            if (misfit := row_misfit(self._shapes[name], value)) is None:
+                return value
+            self._path = misfit.path
+            if misfit.expected is None:
+                raise ValueError(f"{type(misfit.value).__name__} has no such field")
+            raise ValueError(f"it is {with_class(misfit.value)}, but must be {misfit.expected}")
+
+    @contextmanager
+    def _naming(self, root: str) -> Iterator[None]:
+        self._path = []
+        try:
+            yield
+        except (ValueError, TypeError, LookupError, ArithmeticError, MissingResource) as error:
+            raise ValueError(f"{root}{path_text(self._path):.300}: {error}") from None
+
+    def _object(self, data: object, text: str) -> Any:
+        return self._codec.decode_row(self._bare.encode_row(self._read(data, self.types.hint(text))))
+
+    def _part(self, step: object, data: object, text: str) -> Any:
+        self._path.append(step)
+        if len(self._path) > MOST_LEVELS:
+            raise ValueError(f"it has more than {MOST_LEVELS} levels")
+        value = self._read(data, self.types.hint(text))
+        self._path.pop()
+        return value
+
+    def _read(self, data: Any, hint: Hint) -> Any:
+        """Returns a value with stand-ins. Plain data of a wrong class may pass, because the whole value is checked later."""
+        if isinstance(data, dict) and TYPE in data:
+            entries = dict(data)
+            name = _expect(entries.pop(TYPE), str)
+            return self._from_entries(name, entries, hint if hint.name == name else NO_HINT)
+        if data is None or hint.name in (ANY, "bool", "int", "float", "str"):
+            is_nested = isinstance(data, list | dict)
+            return self._from_entries(type(data).__name__, {VALUE: data}, NO_HINT) if is_nested else data
+        form = self._bare.forms.get(hint.name)
+        has_fields = isinstance(data, dict) and hint.name != "dict" and not (form and form.base)
+        return self._from_entries(hint.name, dict(data) if has_fields else {VALUE: data}, hint)
+
+    def _from_entries(self, name: str, entries: dict[str, Any], hint: Hint) -> Any:
+        if STORED in entries:
+            return stored_leaf(name, entries)
+        if name in ("bool", "type") or has_text(name) or issubclass(self._class(name), enum.Enum):
+            if entries.keys() != {VALUE}:
+                raise ValueError(f"it is an object with other entries than a {name:.80} has")
+            return self._single(name, entries[VALUE])
+        kind: Any = self._bare.class_named(class_id(name))
+        if container := describe(kind).container:
+            value = self._container(kind, container, entries, hint)
+        elif VALUE in entries:
+            raise ValueError(f"it is {with_class(entries[VALUE])}, but must be an object with the fields of {name}")
+        else:
+            value = kind()
+        self._set_fields(value, name, entries)
+        return value
+
+    def _class(self, name: str) -> type:
+        if name not in self._classes.by_name:
+            raise ValueError(f"the state cannot hold the class {name!r:.80}. Name one of its classes in {TYPE}")
+        return self._classes.by_name[name]
+
+    def _single(self, name: str, data: Any) -> object:
+        if name == type(data).__name__:
+            return data
+        if name == "type":
+            self._class(_expect(data, str))
+            return self._bare.class_named(class_id(data))
+        if name == "decimal.Decimal" and type(data) in (int, float):
+            if type(data) is float and float(f"{data:.{sys.float_info.dig}g}") != data:
+                raise ValueError(f"the number {data} may have been rounded. Write it as a text")
+            return Decimal(str(data))
+        if has_text(name):
+            return parse_leaf(name, _expect(data, str))
+        member = self._member(name, self._class(name), data)
+        return stand_in_member(name, self._classes.member_name(member))
+
+    def _member(self, name: str, kind: Any, data: Any) -> Any:
+        if issubclass(kind, enum.Flag) and not is_foreign(kind):
+            bits = int(data) if type(data) is str else _expect(data, int)
+            return self._classes.member_named(name.encode(), b"%x" % bits)
+        if self._is_export or not issubclass(kind, enum.Enum):
+            return self._classes.member_named(name.encode(), _expect(data, str).encode())
+        members = {str(each.value): each for each in kind} | dict(kind.__members__)
+        if type(data) not in (str, int, float) or str(data) not in members:
+            raise ValueError(f"{brief(data)} is no member of {name}, which has {', '.join(kind.__members__):.200}")
+        return members[str(data)]
+
+    def _container(self, kind: Any, container: Container, entries: dict[str, Any], hint: Hint) -> Any:
+        """Removes the entries that it has used."""
+        data = entries.pop(VALUE, None)
+        if issubclass(kind, bytes | bytearray):
+            items = [parse_leaf("bytes", _expect(data, str))]
+        elif issubclass(kind, str | int | float) and not isinstance(data, list):
+            items = [container.kind(data) if type(data) is str else data]
+        elif issubclass(kind, dict):
+            items = [*self._pairs(data, hint)]
+        else:
+            items = [self._part([at], each, hint.item(at)) for at, each in enumerate(_expect(data, list))]
+        if container.keys:
+            CallCodec.check_keys(items[:: container.keys], container.keys == 1)
+        if issubclass(kind, tuple):
+            return kind(items)
+        if issubclass(kind, deque):
+            if (maxlen := entries.pop(MAXLEN, None)) is not None and maxlen < len(items):
+                raise ValueError(f"it has more items than its {MAXLEN}")
+            items.insert(0, maxlen)
+        value = container.make(kind, items) if container.make else kind.__new__(kind)
+        if container.fill:
+            container.fill(value, items)
+        return value
+
+    def _pairs(self, data: Any, hint: Hint) -> Iterator[object]:
+        for pair in map(list, data.items()) if isinstance(data, dict) else _expect(data, list):
+            key, item = _expect(pair, list)
+            if type(key) is str and hint.argument(0) == "int":  # other programs write such keys as texts
+                key = parse_leaf("int", key)
+            yield self._part("keys()", key, hint.argument(0))
+            yield self._part([key], item, hint.entry(key))
+
+    def _set_fields(self, value: object, name: str, entries: dict[str, Any]) -> None:
+        kind, types = self._class(name), self.types.fields.get(name, {})
+        given, retired = entries.pop(FIELDS_GIVEN, None), retired_of(kind)
+        for field, data in entries.items():
+            stored = field if self._is_export else stored_name(kind, field)
+            if stored in retired and self._is_export:
+                continue
+            if stored in retired or field.startswith("$") or field == FIELDS_SET:
+                raise ValueError(f"{kind.__name__} has no field {field!r:.80}")
+            setter = True if stands_for(value) else setter_of(describe(type(value)), stored)
+            set_attribute(value, stored, setter, self._part(field, data, types.get(field, ANY)))
+        if given is not None:
+            names = toggled_fields(self._bare, value, [_expect(each, str) for each in _expect(given, list)])
+            vars(value)[FIELDS_SET] = json.dumps(names).encode()
+
+
+def _expect(data: Any, kind: type) -> Any:
+    if type(data) is not kind:
+        raise ValueError(f"it is {with_class(data)}, but must be written as a JSON {kind.__name__}")
+    return data

@@ -1,0 +1,80 @@
+"""A typed state whose rows are in a temporary file, so that a tool needs little memory for any checkpoint and any log."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Iterable, Iterator
+
+from paxos.typed.tables._journal import ATTRIBUTES
+from paxos.typed.tables.applied_state import AppliedState, read_changes
+from paxos.typed.tables.stored import INDEX_MARK, read_head
+
+
+class SpooledState(AppliedState):
+    """Keeps the rows of tables in the empty database ``spool``. It leaves out the indexes, so its checksum means nothing."""
+
+    def __init__(self, spool: sqlite3.Connection) -> None:
+        super().__init__()
+        self._spool = spool
+        spool.execute("create table rows (name, key, row, primary key (name, key)) without rowid")
+
+    def count(self, table: str) -> int:
+        return int(self._spool.execute("select count(*) from rows where name = ?", [table]).fetchone()[0])
+
+    def rows(self, table: str) -> Iterator[tuple[bytes, bytes]]:
+        """Yields the stored keys in their order, each with its row."""
+        return self._spool.execute("select key, row from rows where name = ? order by key", [table])
+
+    def _read(self, more: Callable[[], bytes]) -> None:
+        state, _ = read_head(more)
+        for table, section, _ in state.all_rows():
+            pieces = iter(more, b"")
+            if INDEX_MARK not in section:
+                self._spool.executemany("insert into rows values (?, ?, ?)", _entries(table, pieces))
+            for _ in pieces:
+                pass
+        self._hold(state)
+
+    def apply_changes(self, changes: bytes, emit: Callable[[bytes, bytes], object]) -> None:
+        for kind, key, value, table, in_index in read_changes(changes):
+            if kind == "layout":
+                before = self.present().tables
+                self._lay_out(value)
+                for dropped in before.keys() - self.present().tables.keys():
+                    self._spool.execute("delete from rows where name = ?", [dropped])
+            elif table is None or in_index or (kind == "put" and not value):  # a later change has the row
+                continue
+            elif not table:
+                self.sections[ATTRIBUTES].swap(key, value or None)
+            elif kind == "put":
+                self._spool.execute("replace into rows values (?, ?, ?)", [table, key, value])
+            elif kind == "delete":
+                self._spool.execute("delete from rows where name = ? and key = ?", [table, key])
+            elif kind == "clear":
+                self._spool.execute("delete from rows where name = ?", [table])
+
+
+def _entries(table: str, pieces: Iterable[bytes]) -> Iterator[tuple[str, bytearray, bytearray]]:
+    """Yields each key and row in the bytes of ``Rows.pieces``, which may be cut anywhere."""
+    waiting = bytearray()
+    for piece in pieces:
+        waiting += piece
+        while True:
+            key_size, at = _length(waiting, 0)
+            row_size, at = _length(waiting, at)
+            if (end := at + key_size + row_size) > len(waiting):
+                break
+            yield table, waiting[at : at + key_size], waiting[at + key_size : end]
+            del waiting[:end]
+    if waiting:
+        raise ValueError(f"the last row of the table {table} ends early")
+
+
+def _length(data: bytearray, start: int) -> tuple[int, int]:
+    """Returns a length and the offset after it. That offset is beyond the data if the length is not complete."""
+    length = 0
+    for at, byte in enumerate(data[start : start + 6]):
+        length |= (byte & 0x7F) << 7 * at
+        if byte < 0x80:
+            return length, start + at + 1
+    return 0, len(data) + 1
