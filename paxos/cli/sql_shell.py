@@ -8,12 +8,10 @@ import csv
 import io
 import json
 import math
-import os
 import signal
 import sqlite3
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from pathlib import Path
 from typing import Any, Final
 
 import click
@@ -23,13 +21,13 @@ from rich.table import Column, Table
 from rich.text import Text
 
 import paxos.sql
+from paxos.cli.line_history import line_history
 from paxos.cli.target import RequestFailed, Target, at_option
 
 #: A table is printed in parts of this many rows, so that a large result needs little memory.
 _TABLE_ROWS: Final = 1000
 #: Number of SQLite virtual machine steps between two checks for Ctrl-C.
 _STEPS_PER_CHECK: Final = 10_000
-_HISTORY_LINES: Final = 1000
 _HELP: Final = """\
 .tables          the names of the tables and views
 .indexes [NAME]  the names of all indexes, or of those of one table
@@ -216,25 +214,6 @@ class Shell:
             click.echo(line)
 
 
-@contextlib.contextmanager
-def _history() -> Iterator[None]:
-    """Enables line editing for ``input``, and saves the history in a file that only this user can read."""
-    path = Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"), "paxos", "sql_history")
-    with contextlib.ExitStack() as stack:
-        try:
-            import readline  # some builds of Python lack it
-
-            path.parent.mkdir(parents=True, exist_ok=True)
-            path.touch(0o600)
-            if path.stat().st_size:
-                readline.read_history_file(path)
-            readline.set_history_length(_HISTORY_LINES)
-            stack.callback(readline.write_history_file, path)
-        except (ImportError, OSError) as error:
-            click.echo(f"This shell keeps no history: {error}", err=True)
-        yield
-
-
 @click.command(
     "shell",
     epilog="""\b
@@ -268,7 +247,7 @@ def command(database: str, statements: Sequence[str], at: Target, format_: str, 
     with connected(at, database, reads=reads, timeout=timeout) as db:
         shell = Shell(db, format_)
         if not statements and sys.stdin.isatty():
-            with _history():
+            with line_history("sql_history"):
                 shell.interact(database)
         else:
             try:

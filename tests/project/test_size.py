@@ -17,7 +17,7 @@ COUNTS = {
     "public errors": 27,
     "public names": 67,
     "methods of StateMachine": 18,
-    "top-level commands": 14,
+    "top-level commands": 15,
 }
 
 

@@ -1,0 +1,32 @@
+"""The history of the lines that a user types into a shell."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import click
+
+_HISTORY_LINES: Final = 1000
+
+
+@contextlib.contextmanager
+def line_history(name: str) -> Iterator[None]:
+    """Enables line editing for ``input``, and saves the history in a file that only this user can read."""
+    path = Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"), "paxos", name)
+    with contextlib.ExitStack() as stack:
+        try:
+            import readline  # some builds of Python lack it
+
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.touch(0o600)
+            if path.stat().st_size:
+                readline.read_history_file(path)
+            readline.set_history_length(_HISTORY_LINES)
+            stack.callback(readline.write_history_file, path)
+        except (ImportError, OSError) as error:
+            click.echo(f"This shell keeps no history: {error}", err=True)
+        yield
