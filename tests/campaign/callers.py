@@ -1,6 +1,6 @@
 """The processes that call a simulated cluster: its nodes, and clients that are killed or closed from time to time.
 
-The workloads ``clients`` and ``events`` use them.
+The workloads ``clients``, ``events`` and ``rows`` use them.
 """
 
 from __future__ import annotations

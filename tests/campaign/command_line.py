@@ -334,7 +334,7 @@ Examples:
               show_default=True,
               help="Number of groups besides the first one, at most 20. mixed: a part of the seeds has groups.")  # fmt: skip
 @click.option("--workload", type=click.Choice(["registers", "service", "clients", "events", "files", "sql", "traffic",
-                                               "archives", "zones", "mixed"]),
+                                               "archives", "zones", "rows", "mixed"]),
               default="mixed", show_default=True,
               help="registers: clients propose bytes. service: clients execute typed commands in groups, with keys, timers, "
               "large values and a rolling upgrade. clients: every call that writes, over connections that break. "
@@ -343,6 +343,7 @@ Examples:
               "traffic: large values and a burst in one group, on thin and long links. "
               "archives: short runs of registers with an archive. "
               "zones: the service on nine nodes in three zones, with groups that move. "
+              "rows: operators change rows, while releases differ. "
               "mixed: one of them, depending on the seed.")  # fmt: skip
 @click.option("--links", type=click.Choice(["all", "none", "mixed"]), default="mixed", show_default=True,
               help="Which seeds have links with a rate and a delay, which behave like TCP. mixed: a fifth.")  # fmt: skip

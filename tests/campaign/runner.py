@@ -7,10 +7,11 @@
 last fault, each node must get a value chosen and all nodes must catch up, both within a limited time. At the end,
 ``Workload.judge`` checks all answers to clients.
 
-There are nine workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
+There are ten workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
 ``service`` uses the features above the protocol together, through the public API: see :mod:`campaign.service`.
 ``clients`` makes every call that writes over connections that break: see :mod:`campaign.client_calls`.
 ``events`` runs subscriptions and the recipes over such connections: see :mod:`campaign.events`.
+``rows`` has operators who change rows with ``tables``, while releases differ: see :mod:`campaign.row_changes`.
 ``files`` is the service with its state on disk: see :mod:`campaign.disk_ledgers`.
 ``sql`` has writers of a replicated database: see :mod:`campaign.sql_writers`.
 ``traffic`` is ``registers`` with large values on thin and long links, and ends with a burst: see :mod:`campaign.traffic`.
@@ -48,6 +49,7 @@ from campaign.poisoned_values import poisoning_commits
 from campaign.restarts import small_pages
 from campaign.restored_states import RestoredRegisters
 from campaign.restores import restore_archive, run_with_restore
+from campaign.row_changes import RowChanges, RowsCluster
 from campaign.service import Service, ServiceCluster
 from campaign.sites import has_links, links_of, round_trips
 from campaign.sql_writers import SqlCluster, SqlWriters
@@ -282,6 +284,8 @@ def workload_of(plan: Plan, seed: int) -> str:
         return plan.workload
     if seed % 50 == 47 and plan.nodes in (0, 3, len(ZONES)) and plan.groups != 0 and not plan.spares:
         return "zones"
+    if seed % 25 == 21:
+        return "rows"
     dice = random.Random(f"workload {seed}")
     workload = dice.choice(["registers", "service"])
     workload = "clients" if dice.random() < 0.2 else workload
@@ -378,6 +382,7 @@ def run(
                 "clients": _run_clients,
                 "events": _run_clients,
                 "sql": _run_clients,
+                "rows": _run_clients,
             }
             runs[workload_of(plan, seed)](plan, outcome, inspect, archives)
             if archives is not None:
@@ -458,8 +463,9 @@ def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
         _count_changes(outcome, moves, leases)
 
 
-_WITH_CLIENTS: Final[dict[str, tuple[Any, type[ClientCalls | Events | SqlWriters]]]] = {
+_WITH_CLIENTS: Final[dict[str, tuple[Any, type[ClientCalls | Events | SqlWriters | RowChanges]]]] = {
     "clients": (ClientsCluster, ClientCalls), "events": (EventsCluster, Events), "sql": (SqlCluster, SqlWriters),
+    "rows": (RowsCluster, RowChanges),
 }  # fmt: skip
 
 
