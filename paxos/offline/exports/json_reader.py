@@ -92,7 +92,10 @@ class JsonReader:
             raise ValueError(f"{root}{path_text(self._path):.300}: {error}") from None
 
     def _object(self, data: object, text: str) -> Any:
-        return self._codec.decode_row(self._bare.encode_row(self._read(data, self.types.hint(text))))
+        return self._with_classes(self._read(data, self.types.hint(text)))
+
+    def _with_classes(self, value: object) -> Any:
+        return self._codec.decode_row(self._bare.encode_row(value))
 
     def _part(self, step: object, data: object, text: str) -> Any:
         self._path.append(step)
@@ -175,7 +178,7 @@ class JsonReader:
         else:
             items = [self._part([at], each, hint.item(at)) for at, each in enumerate(_expect(data, list))]
         if container.keys:
-            CallCodec.check_keys(items[:: container.keys], container.keys == 1)
+            CallCodec.check_keys(self._with_classes(items[:: container.keys]), container.keys == 1)
         if issubclass(kind, tuple):
             return kind(items)
         if issubclass(kind, deque):

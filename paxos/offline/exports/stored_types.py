@@ -84,7 +84,9 @@ class StoredTypes:
         choices = self.choices(text)
         allows_none = any(each.name in ("None", ANY) for each in choices)
         first, *others = [each for each in choices if each.name != "None"] or [NO_HINT]
-        if any(each.name != first.name for each in others):
+        if {each.name for each in (first, *others)} == {"int", "float"}:
+            first = Hint("float")
+        elif any(each.name != first.name for each in others):
             first = NO_HINT
         elif any(each != first for each in others):
             first = Hint(first.name)

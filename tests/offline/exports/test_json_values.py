@@ -87,6 +87,7 @@ FORMS: list[tuple[Any, object, object]] = [
     (Fraction, Fraction(1, 3), "1/3"),
     (bytes, b"\xff", "/w=="),
     (float, 1, 1),
+    (int | float, 1, 1),
     (float, float("nan"), tagged("float", "nan")),
     (int, 1 << 63, tagged("int", str(1 << 63))),
     (int, True, tagged("bool", True)),
@@ -230,7 +231,7 @@ BAD: list[tuple[Any, object, str]] = [
     (Fraction, "1e999999999", "no valid"),
     (Any, tagged("os.system", "true"), "cannot hold the class"),
     (Any, tagged("dict", [[1, 1], [1, 2]]), "two equal keys"),
-    (set[int], [each * (2**61 - 1) for each in range(200)], "collide"),
+    (set[Point], [{"x": each * (2**61 - 1)} for each in range(200)], "collide"),
     (Any, msgspec.json.decode("[" * 200 + "]" * 200), "more than 100 levels"),
 ]
 
