@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from paxos.api.events import Event, Subscription, SyncSubscription
     from paxos.api.group import Group, SyncGroup
     from paxos.api.node import Node
-    from paxos.api.row import Change, Row
+    from paxos.api.row import PlannedChange, Row
     from paxos.api.sync import SyncNode
     from paxos.api.tables import SyncTables, Tables
     from paxos.config import Access, Options, Tuning
@@ -75,7 +75,6 @@ __all__ = [
     "Alarm",
     "Applied",
     "BackupInfo",
-    "Change",
     "ChangeRefused",
     "Client",
     "Command",
@@ -108,6 +107,7 @@ __all__ = [
     "Overloaded",
     "PartialOutcome",
     "PaxosError",
+    "PlannedChange",
     "Query",
     "Refused",
     "Replicated",
@@ -152,7 +152,7 @@ _MODULES = {
     "api.node": ("Node",),
     "api.events": ("Event", "Subscription", "SyncSubscription"),
     "api.sync": ("SyncNode",),
-    "api.row": ("Change", "Row"),
+    "api.row": ("PlannedChange", "Row"),
     "api.tables": ("SyncTables", "Tables"),
     "config": ("Access", "Options", "Tuning"),
     "machine._calls": ("Query",),

@@ -351,9 +351,10 @@ class Group:
         :param timeout: the limit for each call of the handle, and for each page of a scan.
         :param machine: the id of the state machine; see :meth:`execute`.
         """
-        from paxos.api.tables import Tables  # lazy: a node of bytes loads no typed code
+        from paxos.api.tables import SyncTables, Tables  # lazy: a node of bytes loads no typed code
 
-        return Tables(self, kind, machine, timeout)
+        handle = SyncTables if isinstance(self._waiter, ThreadWaiter) else Tables
+        return cast("Tables", handle(self._calls, self._waiter, kind, machine, timeout))
 
     # -- events
 
@@ -634,6 +635,10 @@ def _subscribe(method: Callable[Concatenate[Any, P], Subscription]) -> Callable[
     return cast("Callable[Concatenate[Any, P], SyncSubscription]", then_blocking(method, Subscription.__aenter__))
 
 
+def _tables(method: Callable[Concatenate[Any, P], Tables]) -> Callable[Concatenate[Any, P], SyncTables]:
+    return cast("Callable[Concatenate[Any, P], SyncTables]", method)
+
+
 def _of_threads(method: Callable[Concatenate[Any, P], Group]) -> Callable[Concatenate[Any, P], SyncGroup]:
     return cast("Callable[Concatenate[Any, P], SyncGroup]", method)
 
@@ -662,12 +667,6 @@ class SyncGroup:
         """True if the node runs in this process. False at a client."""
         return self._calls.in_process
 
-    def tables(self, kind: type[Replicated], *, timeout: float = 30.0, machine: int | None = None) -> SyncTables:
-        """Returns a handle that reads and changes the rows of a typed class; see :meth:`Group.tables`."""
-        from paxos.api.tables import SyncTables
-
-        return SyncTables(Group(self._calls, self._waiter), kind, machine, timeout)
-
     execute = _write(Group.execute)
     execute_many = _write_many(Group.execute_many)
     abandon = blocking(Group.abandon)
@@ -675,6 +674,7 @@ class SyncGroup:
     propose_many = _write_many(Group.propose_many)
     read = _read(Group.read)
     read_many = _read_many(Group.read_many)
+    tables = _tables(Group.tables)
     events = _subscribe(Group.events)
     wait_ready = blocking(Group.wait_ready)
     status = blocking(Group.status)

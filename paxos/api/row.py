@@ -13,19 +13,24 @@ from paxos.typed.codec.classes import describe, model_slots
 
 
 @dataclass(frozen=True, slots=True, repr=False)
-class Change:
+class PlannedChange:
     """A planned change of one row. It has no effect until you give it to :meth:`Tables.change`."""
 
-    _table: str
-    _key: Any
+    table: str
+    key: Any
     _expected: bytes | None
     _deletes: bool
     _value: Any
 
     def __repr__(self) -> str:
-        where = self._table if self._key is None else f"{self._table}[{self._key!r}]"
+        where = self.table if self.key is None else f"{self.table}[{self.key!r}]"
         what = f"del {where}" if self._deletes else f"{where} = {self._value!r}"
         return f"<a plan for tables.change(...), which applies it: {what}>"
+
+
+def effect_of(change: PlannedChange) -> tuple[bytes | None, bool, Any]:
+    """Returns the checksum of the expected row, whether the change deletes it, and the new row."""
+    return change._expected, change._deletes, change._value
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +47,7 @@ class Row:
     index_key: Any = field(default=None, repr=False, compare=False)
     """The key in the index that has found the row, or None."""
 
-    def to_update(self, /, **fields: Any) -> Change:
+    def to_update(self, /, **fields: Any) -> PlannedChange:
         """Plans to set some fields, even of a frozen object. Raises InvalidValue if the row lacks one of them."""
         value, kind = self.value, type(self.value)
         if kind is dict:
@@ -61,10 +66,10 @@ class Row:
             set_attribute(value, name, setter_of(describe(kind), name), each)
         return self.to_put(value)
 
-    def to_put(self, value: Any) -> Change:
+    def to_put(self, value: Any) -> PlannedChange:
         """Plans to replace the whole value. That may be :attr:`value` itself, after you have changed it in place."""
-        return Change(self.table, self.key, self._checksum, False, value)
+        return PlannedChange(self.table, self.key, self._checksum, False, value)
 
-    def to_delete(self) -> Change:
+    def to_delete(self) -> PlannedChange:
         """Plans to delete the row."""
-        return Change(self.table, self.key, self._checksum, True, None)
+        return PlannedChange(self.table, self.key, self._checksum, True, None)

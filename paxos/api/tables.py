@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
-from paxos.api.row import Change, Row
-from paxos.api.waiting import blocking, blocking_iterator
-from paxos.errors import ConfigError, InvalidValue
+from paxos.api.backend import GroupCalls
+from paxos.api.row import PlannedChange, Row, effect_of
+from paxos.api.waiting import Waiter, blocking, blocking_iterator
+from paxos.errors import ConfigError, InvalidValue, NotAvailable
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.declarations import rules_of
 from paxos.typed.replicated import Replicated
 from paxos.typed.table_calls import MOST_PAGE_ROWS, add_table_calls
 from paxos.typed.tables.declared import indexes_of
-
-if TYPE_CHECKING:
-    from paxos.api.group import Group
 
 
 class Loaded(NamedTuple):
@@ -28,10 +26,13 @@ class Loaded(NamedTuple):
 
 
 class _Common:
-    def __init__(self, group: Group, kind: type[Replicated], machine: int | None, timeout: float) -> None:
+    def __init__(
+        self, calls: GroupCalls, waiter: Waiter, kind: type[Replicated], machine: int | None, timeout: float
+    ) -> None:
         if not (isinstance(kind, type) and issubclass(kind, Replicated)):
             raise TypeError(f"tables() takes a class that is derived from paxos.Replicated, not {kind!r:.80}")
-        self._group, self._kind, self._machine, self._timeout = group, kind, machine, timeout
+        self._calls, self._expect = calls, waiter.expect
+        self._kind, self._machine, self._timeout = kind, machine, timeout
         self._makers = add_table_calls(kind)
         #: The table for each name. An attribute is its own table.
         self._tables = {name: name for name in rules_of(kind).hints}
@@ -40,9 +41,9 @@ class _Common:
     def __repr__(self) -> str:
         return f"<tables of {self._kind.__name__}: {', '.join(self._tables)}>"
 
-    def to_insert(self, table: str, key: Any, value: Any) -> Change:
+    def to_insert(self, table: str, key: Any, value: Any) -> PlannedChange:
         """Plans a new row for :meth:`change`, which expects that the table has no row with this key."""
-        return Change(table, key, None, False, value)
+        return PlannedChange(table, key, None, False, value)
 
     def _table_of(self, name: str) -> str:
         if name not in self._tables:
@@ -59,9 +60,15 @@ class _Common:
     async def _read(self, call: str, name: str, *arguments: object) -> Any:
         table = self._table_of(name)
         query = self._makers[call](self._stored_name(table), "" if name == table else name, *arguments)
-        # With read(), other queries of a client would share the request, and its refusal for a missing right.
-        (answer,) = await self._group.read_many([query], timeout=self._timeout, machine=self._machine)
-        return answer
+        done = self._expect(self._timeout, NotAvailable)
+        # A single query would share its request with others of the client, and so its refusal for a missing right.
+        self._calls.read(done, [query], False, "linearizable", None, self._timeout, self._machine, False)
+        return (await done)[0]
+
+    async def _execute(self, call: str, *arguments: object, key: str | bytes | None = None) -> Any:
+        command, done = self._makers[call](*arguments), self._expect(self._timeout)
+        self._calls.execute(done, command, key, self._timeout, self._machine)
+        return await done
 
     async def _page(self, name: str, after: Any, limit: int, **bounds: Any) -> list[Row]:
         if isinstance(after, Row):
@@ -127,7 +134,7 @@ class Tables(_Common):
         """Returns the number of rows in a table or an index. The node reads no row for this."""
         return int(await self._read("count", name))
 
-    async def change(self, *changes: Change, key: str | bytes | None = None) -> None:
+    async def change(self, *changes: PlannedChange, key: str | bytes | None = None) -> None:
         """Applies changes in one transaction, exactly once. :meth:`Group.execute` explains ``key`` and the other errors.
 
         No command and no ``validate`` of your class runs, and no event is emitted. Timers see the changes.
@@ -138,17 +145,14 @@ class Tables(_Common):
         """
         planned = []
         for each in changes:
-            if not isinstance(each, Change):
+            if not isinstance(each, PlannedChange):
                 raise TypeError(f"change() takes plans such as row.to_update(...) or *plans, not {each!r:.80}")
-            planned.append((self._stored_name(each._table), each._key, each._expected, each._deletes, each._value))
-        await self._group.execute(
-            self._makers["change"](planned), key=key, timeout=self._timeout, machine=self._machine
-        )
+            planned.append((self._stored_name(each.table), each.key, *effect_of(each)))
+        await self._execute("change", planned, key=key)
 
     async def _load(self, name: str, rows: Iterable[tuple[Any, Any]], *, overwrite: bool, dry: bool) -> Loaded:
         """Stores a page of an import in one transaction. An attribute has the key None. ``dry`` only checks and counts."""
-        command = self._makers["load"](self._stored_name(name), list(rows), overwrite, dry)
-        return Loaded(*await self._group.execute(command, timeout=self._timeout, machine=self._machine))
+        return Loaded(*await self._execute("load", self._stored_name(name), list(rows), overwrite, dry))
 
 
 class SyncTables(_Common):
@@ -159,4 +163,7 @@ class SyncTables(_Common):
     scan = blocking_iterator(Tables.scan)
     count = blocking(Tables.count)
     change = blocking(Tables.change)
-    _load = blocking(Tables._load)
+
+
+#: For ``paxos import``. The first argument is a :class:`SyncTables`.
+load_page = blocking(Tables._load)

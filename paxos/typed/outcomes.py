@@ -15,6 +15,7 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from paxos.errors import Applied, CommandFailed, VersionRefused, error_text
+from paxos.machine.calls import split_user
 from paxos.typed.codec._values import hashable
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.class_codec import ClassCodec
@@ -59,7 +60,7 @@ is_refusal: Final[Callable[[object], bool]] = methodcaller("startswith", _MARK +
 
 def refusal_text(call: bytes, outcome: bytes) -> str:
     """Returns the message for the caller of a refused call."""
-    name = call.partition(b"(")[0].decode(errors="replace")
+    name, _ = split_user(call.partition(b"(")[0].decode(errors="replace"))
     return f"the call of {name:.80} {outcome[_HEAD_BYTES:].decode()}"
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
-from functools import partial
 from hashlib import blake2b
 from itertools import islice
 from typing import Any, Final
@@ -249,20 +248,19 @@ def add_table_calls(owner: type) -> dict[str, Callable[..., Any]]:
     queries = QueryMethod(get), QueryMethod(page), QueryMethod(count)
     for each in (*queries, CommandMethod(change, raises), CommandMethod(load, raises)):
         name = BUILT_IN_MARK.decode() + each.function.__name__
-        method = Method(owner, name, each, Signature(owner, name, each, Annotations()), codec, rules.readers)
-        if each.is_query:
-            rules.queries.built_in[name] = method
-        else:
-            rules.commands.built_in[name] = method
-            method.result = partial(_result_of_change, method.result)
-        makers[each.function.__name__] = method.maker(Query if each.is_query else Command)
+        kind, calls, makes = (Method, rules.queries, Query) if each.is_query else (_Changing, rules.commands, Command)
+        method = kind(owner, name, each, Signature(owner, name, each, Annotations()), codec, rules.readers)
+        calls.built_in[name], makers[each.function.__name__] = method, method.maker(makes)
     return makers
 
 
-def _result_of_change(decode: Callable[[object], object], outcome: object) -> object:
-    try:
-        return decode(outcome)
-    except PaxosError:
-        raise
-    except _MISTAKES as error:
-        raise InvalidValue(f"{error}. Nothing was changed") from None
+class _Changing(Method):
+    """A built-in command. Its caller gets InvalidValue for each bad key or row."""
+
+    def _outcome(self, data: object) -> Any:
+        try:
+            return super()._outcome(data)
+        except PaxosError:
+            raise
+        except _MISTAKES as error:
+            raise InvalidValue(f"{error}. Nothing was changed") from None

@@ -12,7 +12,7 @@ from nodes import book
 
 PROGRAM = """
 import asyncio, os, sys, threading, time
-import paxos
+import paxos, paxos.recipes
 
 class Machine(paxos.StateMachine):
     def apply(self, instance, value):
@@ -28,6 +28,7 @@ def calls(node):
         "propose": lambda: node.propose(b"x"), "propose_many": lambda: node.propose_many([b"x"]),
         "execute": lambda: node.execute(b"x"), "execute_many": lambda: node.execute_many([b"x"]),
         "abandon": lambda: node.abandon("k"), "read": lambda: node.read(1), "read_many": lambda: node.read_many([1]),
+        "tables": lambda: node.tables(paxos.recipes.Counter).change(),
         "groups": node.groups, "group": lambda: node.group("a"),
         "create_group": lambda: node.create_group("a", kind="b"), "drop_group": lambda: node.drop_group("a"),
         "add": lambda: admin.add(2, "127.0.0.1:1"), "move": lambda: admin.move(1, "127.0.0.1:1"),

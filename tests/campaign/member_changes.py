@@ -31,7 +31,7 @@ from paxos.group.members.member_table import (
     ChangeKind,
     MembershipChange,
     MembershipTable,
-    Row,
+    MemberRow,
 )
 from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica, Violation
 from paxos.testing.faults import Faults
@@ -124,7 +124,7 @@ class Moves:
 
     # -- the changes
 
-    def _here(self, row: Row) -> bool:
+    def _here(self, row: MemberRow) -> bool:
         """Whether the incarnation in the row is the present incarnation of the node."""
         incarnation = (row.inc_hi, row.inc_lo)
         return incarnation != (0, 0) and self.cluster.world.incarnation(row.node - 1) == incarnation
@@ -144,13 +144,13 @@ class Moves:
         sets = [{row.node for i, row in enumerate(newest.rows) if before >> i & 1}, *(table.voters for table in tables)]
         return all(2 * len(voters & lost) < len(voters) for voters in sets if voters)
 
-    def _sound(self, rows: Sequence[Row]) -> bool:
+    def _sound(self, rows: Sequence[MemberRow]) -> bool:
         """Whether a majority of the proposed voters are present and still have their logs."""
         voters = [row for row in rows if row.node and row.role == VOTER]
         well = [row for row in voters if self._here(row) and row.node not in self.faults.rotten]
         return 2 * len(well) > len(voters)
 
-    def _draw(self, table: MembershipTable) -> list[Row] | None:
+    def _draw(self, table: MembershipTable) -> list[MemberRow] | None:
         dice = self.dice
         rows = list(table.rows)
         kind = dice.choice(["add", "add", "remove", "set", "set", "role", "replace", "address"])
@@ -163,7 +163,7 @@ class Moves:
             new = dice.choice(fresh)
             instead = dice.choice(voters) if kind == "replace" else 0
             role = LEARNER if kind == "replace" else dice.choice([LEARNER, LEARNER, OBSERVER])
-            row = Row(new.id, role, instead=instead, address=f"node{new.id}:7101")
+            row = MemberRow(new.id, role, instead=instead, address=f"node{new.id}:7101")
             vacant = next((i for i, place in enumerate(rows) if not place.node), None)
             if vacant is None:
                 rows.append(row)
@@ -189,10 +189,10 @@ class Moves:
         return rows
 
     @staticmethod
-    def _remove(rows: list[Row], i: int) -> None:
+    def _remove(rows: list[MemberRow], i: int) -> None:
         rows[i] = replace(rows[i], role=LEAVING, instead=0) if rows[i].role == VOTER else NOBODY
 
-    def _set(self, rows: list[Row], i: int, votes: bool) -> None:
+    def _set(self, rows: list[MemberRow], i: int, votes: bool) -> None:
         """Makes a member a voter, or takes its vote away.
 
         A member that loses its vote is removed, or becomes an observer or a learner.
@@ -223,7 +223,7 @@ class Moves:
         """The number of membership changes that were chosen."""
         return self._newest().version if any(replica.up for replica in self.cluster.replicas) else 0
 
-    def _comes(self, row: Row) -> bool:
+    def _comes(self, row: MemberRow) -> bool:
         """Whether the row contains the present incarnation of the node, or will soon contain it."""
         replica = self.cluster.replicas[row.node - 1]
         if replica.damaged is not None:

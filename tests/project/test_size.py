@@ -14,8 +14,8 @@ from paxos.cli.app import SUBCOMMANDS
 COUNTS = {
     "options": 30,
     "options for tuning": 12,
-    "public errors": 27,
-    "public names": 67,
+    "public errors": 28,
+    "public names": 72,
     "methods of StateMachine": 18,
     "top-level commands": 15,
 }

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from paxos.group.members.member_table import HEAD, ROW, VOTER, MembershipTable, Row
+from paxos.group.members.member_table import HEAD, ROW, VOTER, MemberRow, MembershipTable
 from paxos.native.engine.engine_events import Chosen
 from paxos.testing._sim import SimEngine, World
 
@@ -90,7 +90,7 @@ class Nodes:
         self.submit(node, group, value)
         self.until(lambda: value in self.values[node, group])
 
-    def change(self, group: int, change: Callable[[MembershipTable], tuple[Row, ...]]) -> None:
+    def change(self, group: int, change: Callable[[MembershipTable], tuple[MemberRow, ...]]) -> None:
         """Changes the members of one group, and waits until the change is chosen."""
         leader = self.handles[self.leader(group)].group(group)
         table = MembershipTable.decode(leader.membership())

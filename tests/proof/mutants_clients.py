@@ -242,6 +242,22 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         hunt="test remote/server/test_permits.py::test_a_subscription_ends_with_its_right",
     ),
     Mutant(
+        "reader-reads-all-rows",
+        "65: each reader can read the tables",
+        "remote/server/server.py:_read",
+        "authorize_built_in(BACKUP,",
+        "authorize_built_in(READ,",
+        hunt="test remote/server/test_table_rights.py::test_tables_need_the_rights_of_an_operator",
+    ),
+    Mutant(
+        "writer-changes-any-row",
+        "65: each writer can change the tables",
+        "remote/server/server.py:admit",
+        "authorize_built_in(CHANGE,",
+        "authorize_built_in(WRITE,",
+        hunt="test remote/server/test_table_rights.py::test_tables_need_the_rights_of_an_operator",
+    ),
+    Mutant(
         "connections-without-a-budget",
         "liveness: one user can take all connections of a node",
         "remote/server/budgets.py:enter",

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from paxos.group.members.member_table import LEARNER, OBSERVER, VOTER, Members, MembershipTable, Row
+from paxos.group.members.member_table import LEARNER, OBSERVER, VOTER, MemberRow, Members, MembershipTable
 
 #: The smallest number of voters with which a group survives the loss of one of them.
 ENOUGH_VOTERS: Final = 3
@@ -97,7 +97,7 @@ def next_members(
     between the steps (rule 81).
     """
 
-    def fullest_first(rows: list[Row], *new: int) -> list[Row]:
+    def fullest_first(rows: list[MemberRow], *new: int) -> list[MemberRow]:
         count = Counter(zones.get(node, node) for node in (*group.voters, *new))
         return sorted(rows, key=lambda row: -count[zones.get(row.node, row.node)])
 
@@ -116,7 +116,7 @@ def next_members(
         if (there is None or there.role == OBSERVER) and known is not None and known.incarnation:
             free = [row for row in unwanted if row.role == VOTER and row.node not in replaced]
             instead = fullest_first(free, node)[0].node if free else 0
-            return group.put(Row(node, LEARNER, known.inc_hi, known.inc_lo, instead=instead))
+            return group.put(MemberRow(node, LEARNER, known.inc_hi, known.inc_lo, instead=instead))
     if needless := group.learners.difference(wanted):  # remove unwanted learners even if a wanted one is down
         return group.without(min(needless))
     if group.learners:
@@ -130,5 +130,5 @@ def next_members(
             return group.without(row.node)
     for node in sorted(set(following or ()) - {row.node for row in group.rows}):
         if (known := cluster.find(node)) is not None:
-            return group.put(Row(node, OBSERVER, known.inc_hi, known.inc_lo))
+            return group.put(MemberRow(node, OBSERVER, known.inc_hi, known.inc_lo))
     return None

@@ -113,7 +113,7 @@ class Members:
         return self._of("leaving")
 
 
-class Row(Struct, frozen=True):
+class MemberRow(Struct, frozen=True):
     """A row of the table, with its member. If ``node`` is 0, the row is free."""
 
     node: int = 0
@@ -140,7 +140,7 @@ class Row(Struct, frozen=True):
         return "leaving" if self.departing else ROLES[self.role]
 
 
-NOBODY: Final = Row()
+NOBODY: Final = MemberRow()
 
 
 class MembershipTable(Struct, frozen=True):
@@ -148,7 +148,7 @@ class MembershipTable(Struct, frozen=True):
 
     version: int = 0
     in_force: int = 0
-    rows: tuple[Row, ...] = ()
+    rows: tuple[MemberRow, ...] = ()
 
     @classmethod
     @functools.lru_cache(maxsize=64)  # periodic work reads the same few tables again and again
@@ -166,7 +166,7 @@ class MembershipTable(Struct, frozen=True):
                 address = data[at : at + size].decode("ascii")
                 if not address.isprintable():
                     raise ValueError(f"the address {address!r} has control characters")
-                rows.append(Row(node, role, inc_hi, inc_lo, since, instead, address))
+                rows.append(MemberRow(node, role, inc_hi, inc_lo, since, instead, address))
                 at += size
         except (struct.error, ValueError) as error:
             raise ValueError(f"not a table of members: {error}") from error
@@ -192,7 +192,7 @@ class MembershipTable(Struct, frozen=True):
             data += address
         return bytes(data)
 
-    def find(self, node: int) -> Row | None:
+    def find(self, node: int) -> MemberRow | None:
         """Returns the row of the node with this id, or None if the node is not in the table."""
         return next((row for row in self.rows if row.node == node), None)
 
@@ -229,7 +229,7 @@ class MembershipTable(Struct, frozen=True):
         ]
         return Members(self.version, tuple(sorted(found, key=lambda m: m.node_id)), self.pending(chosen))
 
-    def put(self, row: Row) -> MembershipTable:
+    def put(self, row: MemberRow) -> MembershipTable:
         """Returns a copy of the table with this row.
 
         If the table already has a row for this node, the new row replaces the old one. Otherwise it replaces a free
@@ -257,7 +257,7 @@ class MembershipTable(Struct, frozen=True):
             rows.append(row)
         return replace(self, rows=tuple(rows))
 
-    def with_departing(self, row: Row) -> MembershipTable:
+    def with_departing(self, row: MemberRow) -> MembershipTable:
         """Returns the table in which a member has no vote, but stays connected, because other groups still need it.
 
         For the engine, the member is an observer. Setting ``instead`` to the member's own id marks it for removal.
@@ -378,7 +378,7 @@ class ClusterView(Struct, frozen=True):
     removed: Collection[int] = ()
     """The ids that were removed at any time."""
 
-    def address(self, row: Row) -> str:
+    def address(self, row: MemberRow) -> str:
         """Returns the address that the leader uses to connect to a member, or ""."""
         return row.address or self.addresses.get(row.node, "")
 
@@ -438,7 +438,7 @@ def _reach(address: str) -> str:
     return reachable_from(address.rpartition(":")[0].strip("[]"))
 
 
-def _at_the_address(row: Row, address: str, situation: ClusterView) -> None:
+def _at_the_address(row: MemberRow, address: str, situation: ClusterView) -> None:
     there = situation.address(row)
     if there != address:
         at = f"at {there}" if there else "at an address that the leader does not know"
@@ -458,7 +458,7 @@ def _add(table: MembershipTable, change: MembershipChange, situation: ClusterVie
     row = table.find(change.node_id)
     if row is None:
         _room(table)
-        return table.put(Row(change.node_id, OBSERVER if observer else LEARNER, address=change.address))
+        return table.put(MemberRow(change.node_id, OBSERVER if observer else LEARNER, address=change.address))
     if row.departing:
         raise ChangeRefused(
             f"node {row.node} is leaving, but still votes in other groups: keep its data directory, and use promote to "
@@ -537,7 +537,7 @@ def _replace(table: MembershipTable, change: MembershipChange, situation: Cluste
         )
     if new is None:
         _room(table)
-        return table.put(Row(change.node_id, LEARNER, instead=old.node, address=change.address))
+        return table.put(MemberRow(change.node_id, LEARNER, instead=old.node, address=change.address))
     if new.role == LEAVING:
         return table
     if new.departing:

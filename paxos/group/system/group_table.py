@@ -19,7 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from paxos.errors import ConfigError
-from paxos.group.members.member_table import VOTER, MembershipTable, Row
+from paxos.group.members.member_table import VOTER, MemberRow, MembershipTable
 from paxos.group.members.placement import Placement
 from paxos.group.system import records as r
 from paxos.group.system.group_names import checked_name
@@ -89,7 +89,7 @@ class GroupRow(msgspec.Struct, frozen=True):
 
     def first_members(self, start: int = 0) -> bytes:
         """Returns the first table of members of the group, as the engine encodes it. Only a restored group has a ``start``."""
-        rows = [Row(node, VOTER, int(inc[:16], 16), int(inc[16:], 16)) for node, inc in self.members]
+        rows = [MemberRow(node, VOTER, int(inc[:16], 16), int(inc[16:], 16)) for node, inc in self.members]
         return MembershipTable(1, 0, tuple(rows)).first(start)
 
 

@@ -31,7 +31,7 @@ from paxos.errors import ConfigError, DirectoryInUse, RecoveryRefused, StorageEr
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import PIECE_BYTES, UNCOMPRESSED, Manifest, ManifestEntry
 from paxos.group.checkpoints.snapshot import TABLE_FILE
-from paxos.group.members.member_table import ALPHA, VOTER, MembershipTable, Row
+from paxos.group.members.member_table import ALPHA, VOTER, MemberRow, MembershipTable
 from paxos.group.system.group_table import GroupRow, GroupTable, Site, files_of_group
 from paxos.group.system.records import (
     SKIPS_ID,
@@ -350,7 +350,7 @@ def renewed_groups(
         add(NodeLeaving(node, None))
     for node in incarnations if old else ():
         add(KnownKinds(node, kinds, *table.sites.get(node, Site())))  # each node reports its own after its start
-    cluster = MembershipTable(rows=tuple(Row(node, VOTER) for node in sorted(incarnations)))
+    cluster = MembershipTable(rows=tuple(MemberRow(node, VOTER) for node in sorted(incarnations)))
     placement = table.placement()
     # The old zones may be out of date, and only the new nodes know theirs. But nodes on one machine always fail together.
     machines = replace(placement, zones={node: at.rpartition(":")[0].lower() for node, at in addresses.items()})

@@ -58,7 +58,10 @@ class Attributes:
         """Gives an attribute its assigned value, or else its recorded default. It raises nothing, so commits still apply."""
         if (name := self._names.get(stored)) is None:
             return
-        self._transaction.hidden.assigned[stored] = assigned or b""
+        if assigned:  # the checksum of a paxos.Row needs the stored bytes
+            self._transaction.hidden.assigned[stored] = assigned
+        else:
+            self._transaction.hidden.assigned.pop(stored, None)
         try:
             self._set(stored, name, assigned or self._defaults.get(stored))
         except Exception as error:  # for example, this host lacks a time zone

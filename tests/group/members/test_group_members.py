@@ -8,13 +8,15 @@ import pytest
 
 from paxos.config import MAX_MEMBERS
 from paxos.group.members.group_members import next_members, observers, staying_voters, wanted_voters
-from paxos.group.members.member_table import LEARNER, LEAVING, OBSERVER, VOTER, MembershipTable, Row
+from paxos.group.members.member_table import LEARNER, LEAVING, OBSERVER, VOTER, MemberRow, MembershipTable
 from paxos.group.members.placement import Placement
 
 
 def table(**roles: int) -> MembershipTable:
     """A table such as table(n1=VOTER, n2=LEARNER). Node n has the incarnation n."""
-    return MembershipTable(1, 0, tuple(Row(int(name[1:]), role, inc_lo=int(name[1:])) for name, role in roles.items()))
+    return MembershipTable(
+        1, 0, tuple(MemberRow(int(name[1:]), role, inc_lo=int(name[1:])) for name, role in roles.items())
+    )
 
 
 THREE = table(n1=VOTER, n2=VOTER, n3=VOTER)
@@ -27,10 +29,10 @@ def steps(group: MembershipTable, cluster: MembershipTable, wanted: set[int]) ->
         seen.append({row.node: row.role for row in after.rows if row.node})
         for row in after.rows:
             if row.node and row.role == LEARNER:
-                after = after.put(Row(row.node, VOTER, inc_lo=row.inc_lo))
+                after = after.put(MemberRow(row.node, VOTER, inc_lo=row.inc_lo))
                 if row.instead:
                     after = after.without(row.instead)
-        group = MembershipTable(1, 0, tuple(Row() if row.role == LEAVING else row for row in after.rows))
+        group = MembershipTable(1, 0, tuple(MemberRow() if row.role == LEAVING else row for row in after.rows))
         assert len(seen) < 10
     return seen
 
@@ -43,7 +45,7 @@ def test_a_new_voter_takes_the_place_of_one_that_must_go() -> None:
     cluster = table(n1=VOTER, n2=VOTER, n3=VOTER, n4=VOTER)
     after = next_members(THREE, cluster, {1, 2, 4})
     assert after is not None
-    assert after.find(4) == Row(4, LEARNER, inc_lo=4, instead=3)
+    assert after.find(4) == MemberRow(4, LEARNER, inc_lo=4, instead=3)
     assert len(steps(THREE, cluster, {1, 2, 4})) == 1
 
 
@@ -59,14 +61,14 @@ def test_a_group_waits_until_its_learner_votes() -> None:
 
 def test_a_group_gets_the_observers_of_the_cluster() -> None:
     cluster = table(n1=VOTER, n2=VOTER, n3=VOTER, n4=OBSERVER)
-    joining = MembershipTable(1, 0, (*THREE.rows, Row(4, OBSERVER)))
+    joining = MembershipTable(1, 0, (*THREE.rows, MemberRow(4, OBSERVER)))
     assert (observers(cluster), observers(joining)) == ({4}, frozenset())
     after = next_members(THREE, cluster, {1, 2, 3}, {4})
     assert after == cluster
     assert next_members(cluster, cluster, {1, 2, 3}, {4}) is None
     promoted = next_members(cluster, table(n1=VOTER, n2=VOTER, n3=VOTER, n4=VOTER), {1, 2, 3, 4})
     assert promoted is not None
-    assert promoted.find(4) == Row(4, LEARNER, inc_lo=4)
+    assert promoted.find(4) == MemberRow(4, LEARNER, inc_lo=4)
     removed = next_members(cluster, THREE, {1, 2, 3})
     assert removed is not None
     assert removed.find(4) is None
@@ -94,7 +96,7 @@ def test_a_full_group_loses_a_member_before_it_gets_another(old: int, new: int) 
 
 
 def test_a_node_that_has_not_joined_the_cluster_joins_no_group() -> None:
-    cluster = MembershipTable(1, 0, (*THREE.rows, Row(4, VOTER)))
+    cluster = MembershipTable(1, 0, (*THREE.rows, MemberRow(4, VOTER)))
     assert next_members(THREE, cluster, {1, 2, 3, 4}) is None
 
 
@@ -114,7 +116,7 @@ def test_a_replaced_node_votes_until_the_new_one_does() -> None:
 
 def test_a_voter_stays_while_the_group_needs_it_for_one_that_lost_its_log() -> None:
     """Node 3 has a new incarnation, which the group has not taken in yet. Without node 1, node 2 would be no majority."""
-    cluster = MembershipTable(1, 0, (*table(n1=VOTER, n2=VOTER).rows, Row(3, VOTER, inc_lo=33)))
+    cluster = MembershipTable(1, 0, (*table(n1=VOTER, n2=VOTER).rows, MemberRow(3, VOTER, inc_lo=33)))
     assert next_members(THREE, cluster, {2, 3}) is None
     after = next_members(THREE, table(n1=VOTER, n2=VOTER, n3=VOTER), {2, 3})
     assert after is not None
@@ -130,4 +132,4 @@ def test_a_replaced_voter_does_not_wait_for_a_dead_learner_that_is_not_its_succe
     group = table(n1=VOTER, n2=VOTER, n3=VOTER, n4=LEARNER, n5=VOTER)
     assert next_members(group, group, {1, 2, 4, 5}, down={4}) == group.without(3)
     assert next_members(group, group, {1, 2, 4, 5}) is None
-    assert next_members(group.put(Row(4, LEARNER, inc_lo=4, instead=3)), group, {1, 2, 4, 5}, down={4}) is None
+    assert next_members(group.put(MemberRow(4, LEARNER, inc_lo=4, instead=3)), group, {1, 2, 4, 5}, down={4}) is None

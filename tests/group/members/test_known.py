@@ -5,7 +5,7 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 from paxos.group.members.known_members import KnownMembers
-from paxos.group.members.member_table import LEARNER, LEAVING, VOTER, MembershipTable, Row
+from paxos.group.members.member_table import LEARNER, LEAVING, VOTER, MemberRow, MembershipTable
 
 
 def test_each_step_of_a_member_is_logged() -> None:
@@ -19,12 +19,12 @@ def test_each_step_of_a_member_is_logged() -> None:
     known = Scripted(Mock(), Mock(), Mock(log=lambda _, text, *values: lines.append(text % values)), (1, ""))
     steps = [
         [],
-        [Row(4, LEARNER, address="h:4")],
-        *([Row(4, role, 7, address="h:4")] for role in (LEARNER, VOTER, LEAVING)),
+        [MemberRow(4, LEARNER, address="h:4")],
+        *([MemberRow(4, role, 7, address="h:4")] for role in (LEARNER, VOTER, LEAVING)),
         [],
     ]
     for version, rows in enumerate(steps):
-        table = MembershipTable(version=version, rows=(Row(1, VOTER, 1), *rows))
+        table = MembershipTable(version=version, rows=(MemberRow(1, VOTER, 1), *rows))
         known.mark_changed()
         known.refresh()
     assert lines == [

@@ -12,18 +12,18 @@ from paxos.group.members.member_table import (
     Member,
     MembershipChange,
     MembershipTable,
-    Row,
+    MemberRow,
     judge,
     member_address,
 )
 
 ROWS = (
-    Row(1, 0, 1, 1, 7, 0, "h:1"),
-    Row(),
-    Row(2, 0, 2, 2, 7, 0, "h:2"),
-    Row(3, 1, 0, 0, 0, 2, "h:3"),
-    Row(4, 2, 4, 4, 0, 0, "h:4"),
-    Row(5, 3, 5, 5, 7, 0, "h:5"),
+    MemberRow(1, 0, 1, 1, 7, 0, "h:1"),
+    MemberRow(),
+    MemberRow(2, 0, 2, 2, 7, 0, "h:2"),
+    MemberRow(3, 1, 0, 0, 0, 2, "h:3"),
+    MemberRow(4, 2, 4, 4, 0, 0, "h:4"),
+    MemberRow(5, 3, 5, 5, 7, 0, "h:5"),
 )
 TABLE = MembershipTable(9, 100, ROWS)
 HERE = ClusterView({1: "c:1", 4: "c:4"}, {1, 2, 5})
@@ -54,31 +54,31 @@ def test_a_membership_table_decodes_to_members_with_roles() -> None:
 @pytest.mark.parametrize(
     ("change", "changed"),
     [
-        (MembershipChange(ChangeKind.ADD, 6, address="h:6"), {1: Row(6, 1, address="h:6")}),
-        (MembershipChange(ChangeKind.ADD_OBSERVER, 6, address="h:6"), {1: Row(6, 2, address="h:6")}),
+        (MembershipChange(ChangeKind.ADD, 6, address="h:6"), {1: MemberRow(6, 1, address="h:6")}),
+        (MembershipChange(ChangeKind.ADD_OBSERVER, 6, address="h:6"), {1: MemberRow(6, 2, address="h:6")}),
         (MembershipChange(ChangeKind.ADD, 3, address="h:3"), None),
         (MembershipChange(ChangeKind.ADD, 1, address="h:1"), None),
         (MembershipChange(ChangeKind.ADD_OBSERVER, 4, address="h:4"), None),
-        (MembershipChange(ChangeKind.REMOVE, 1), {0: Row(1, 3, 1, 1, 7, 0, "h:1")}),
+        (MembershipChange(ChangeKind.REMOVE, 1), {0: MemberRow(1, 3, 1, 1, 7, 0, "h:1")}),
         # Node 3, which was to replace node 2, becomes an ordinary learner.
-        (MembershipChange(ChangeKind.REMOVE_FORCED, 2), {2: Row(2, 3, 2, 2, 7, 0, "h:2"), 3: Row(3, 1, address="h:3")}),
-        (MembershipChange(ChangeKind.REMOVE, 3), {3: Row()}),
-        (MembershipChange(ChangeKind.REMOVE, 4), {4: Row()}),
+        (MembershipChange(ChangeKind.REMOVE_FORCED, 2), {2: MemberRow(2, 3, 2, 2, 7, 0, "h:2"), 3: MemberRow(3, 1, address="h:3")}),
+        (MembershipChange(ChangeKind.REMOVE, 3), {3: MemberRow()}),
+        (MembershipChange(ChangeKind.REMOVE, 4), {4: MemberRow()}),
         (MembershipChange(ChangeKind.REMOVE, 5), None),
-        (MembershipChange(ChangeKind.REPLACE, 6, 1, "h:6"), {1: Row(6, 1, instead=1, address="h:6")}),
+        (MembershipChange(ChangeKind.REPLACE, 6, 1, "h:6"), {1: MemberRow(6, 1, instead=1, address="h:6")}),
         (MembershipChange(ChangeKind.REPLACE, 3, 2, "h:3"), None),
-        (MembershipChange(ChangeKind.REPLACE, 4, 1, "h:4"), {4: Row(4, 1, 4, 4, 0, 1, "h:4")}),
+        (MembershipChange(ChangeKind.REPLACE, 4, 1, "h:4"), {4: MemberRow(4, 1, 4, 4, 0, 1, "h:4")}),
         (MembershipChange(ChangeKind.REPLACE, 1, 5, "h:1"), None),
         (MembershipChange(ChangeKind.REPLACE, 3, 5, "h:3"), None),
-        (MembershipChange(ChangeKind.PROMOTE, 4), {4: Row(4, 1, 4, 4, 0, 0, "h:4")}),
+        (MembershipChange(ChangeKind.PROMOTE, 4), {4: MemberRow(4, 1, 4, 4, 0, 0, "h:4")}),
         (MembershipChange(ChangeKind.PROMOTE, 3), None),
         (MembershipChange(ChangeKind.PROMOTE, 1), None),
-        (MembershipChange(ChangeKind.MOVE, 1, address="h:9"), {0: Row(1, 0, 1, 1, 7, 0, "h:9")}),
+        (MembershipChange(ChangeKind.MOVE, 1, address="h:9"), {0: MemberRow(1, 0, 1, 1, 7, 0, "h:9")}),
         (MembershipChange(ChangeKind.MOVE, 1, address="h:1"), None),
     ],
     ids=str,
 )
-def test_each_operation_gives_the_expected_next_table(change: MembershipChange, changed: dict[int, Row] | None) -> None:
+def test_each_operation_gives_the_expected_next_table(change: MembershipChange, changed: dict[int, MemberRow] | None) -> None:
     found = judge(TABLE, change, HERE)
     if changed is None:
         assert found is None
@@ -114,7 +114,7 @@ def test_each_operation_gives_the_expected_next_table(change: MembershipChange, 
 def test_impossible_operations_are_refused_with_a_reason(change: MembershipChange, why: str) -> None:
     table, here = TABLE, HERE
     if change.kind is ChangeKind.REMOVE:
-        table = MembershipTable(9, 100, (*ROWS, Row(9, 0, 9, 9, 0, 0, "h:99")))
+        table = MembershipTable(9, 100, (*ROWS, MemberRow(9, 0, 9, 9, 0, 0, "h:99")))
     with pytest.raises(paxos.ChangeRefused, match=why):
         judge(table, change, here)
 
@@ -139,12 +139,12 @@ def test_a_repeated_removal_succeeds_after_the_member_is_gone() -> None:
 
 
 def test_a_cluster_has_at_most_31_members() -> None:
-    full = MembershipTable(1, 0, tuple(Row(i, 0, i, i, address=f"h:{i}") for i in range(1, 32)))
+    full = MembershipTable(1, 0, tuple(MemberRow(i, 0, i, i, address=f"h:{i}") for i in range(1, 32)))
     with pytest.raises(paxos.ChangeRefused, match="31 members"):
         judge(full, MembershipChange(ChangeKind.ADD, 40, address="h:40"), HERE)
     with pytest.raises(paxos.ChangeRefused, match="31 members"):
         judge(full, MembershipChange(ChangeKind.REPLACE, 40, 1, "h:40"), HERE)
-    place = MembershipTable(1, 0, (*full.rows[:5], Row(), *full.rows[6:]))
+    place = MembershipTable(1, 0, (*full.rows[:5], MemberRow(), *full.rows[6:]))
     found = judge(place, MembershipChange(ChangeKind.ADD, 40, address="h:40"), HERE)
     assert found is not None
     assert found.rows[5].node == 40
@@ -152,7 +152,7 @@ def test_a_cluster_has_at_most_31_members() -> None:
 
 def test_a_change_stores_only_the_address_that_it_names() -> None:
     """The leader's own cluster= may be wrong, so its addresses must not become those of the whole cluster."""
-    table = MembershipTable(0, 0, (Row(1), Row(2), Row()))
+    table = MembershipTable(0, 0, (MemberRow(1), MemberRow(2), MemberRow()))
     here = ClusterView({1: "0.0.0.0:1", 2: "c:2", 3: "c:3"}, {1, 2})
     found = judge(table, MembershipChange(ChangeKind.ADD, 6, address="h:6"), here)
     assert found is not None
@@ -166,7 +166,7 @@ def test_a_change_stores_only_the_address_that_it_names() -> None:
 
 @pytest.mark.parametrize("address", ["127.0.0.1:7", "[::1]:7", "localhost:7", "127.1:7", "[::ffff:127.0.0.1]:7"])
 def test_a_loopback_address_is_refused_if_members_have_other_machines(address: str) -> None:
-    table = MembershipTable(0, 0, (Row(1), Row(2)))
+    table = MembershipTable(0, 0, (MemberRow(1), MemberRow(2)))
     add = MembershipChange.checked(ChangeKind.ADD, 6, 0, address)
     with pytest.raises(paxos.ChangeRefused, match=r"leads each machine to itself, and node 2 is at 10\.0\.0\.2:7"):
         judge(table, add, ClusterView({1: "0.0.0.0:7", 2: "10.0.0.2:7"}, {1, 2}))

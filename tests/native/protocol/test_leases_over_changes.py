@@ -18,7 +18,7 @@ from campaign.leases import DRIFT_PPM
 from campaign.workload import Registers
 from paxos.errors import PaxosError
 from paxos.group.leader_calls import hand_over, set_lease
-from paxos.group.members.member_table import LEARNER, LEAVING, OBSERVER, VOTER, MembershipTable, Row
+from paxos.group.members.member_table import LEARNER, LEAVING, OBSERVER, VOTER, MemberRow, MembershipTable
 from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica
 
 LEASE = 2.0
@@ -85,7 +85,7 @@ class Reign:
                 return
         raise AssertionError("no hand-over")
 
-    def changes(self, alter: Callable[[list[Row]], None]) -> None:
+    def changes(self, alter: Callable[[list[MemberRow]], None]) -> None:
         """Asks for another table of members, and waits until the change is complete."""
         handle = leader_of(self.cluster).handle
         assert handle is not None
@@ -105,7 +105,7 @@ class Reign:
         return sum(handle.group(0).status().chosen > in_force for handle in handles) > 1
 
     def role(self, replica: SimReplica, role: int) -> None:
-        def alter(rows: list[Row]) -> None:
+        def alter(rows: list[MemberRow]) -> None:
             rows[replica.index] = replace(rows[replica.index], role=role)
 
         self.changes(alter)
@@ -116,7 +116,7 @@ class Reign:
         self.until(self.complete)
 
     def joins(self, instead: int = 0) -> None:
-        self.changes(lambda rows: rows.append(Row(self.spare.id, LEARNER, instead=instead, address="node4:7101")))
+        self.changes(lambda rows: rows.append(MemberRow(self.spare.id, LEARNER, instead=instead, address="node4:7101")))
         self.votes(self.spare)
 
 

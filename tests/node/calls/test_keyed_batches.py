@@ -173,7 +173,12 @@ async def as_a_client(node: paxos.Node, values: list[bytes]) -> list[object]:
     keys = [b"%d" % number for number in range(len(values))]
 
     async def send() -> list[object]:
-        return await send_keyed(call, keys, values, 0, await call.choose_expiry(5 * 10**9), 0)
+
+        def admit(value: bytes) -> bytes:
+            call.group.proposals.check_commands((value,), 0)
+            return value
+
+        return await send_keyed(call, keys, values, 0, await call.choose_expiry(5 * 10**9), 0, admit)
 
     reply: asyncio.Future[list[object]] = asyncio.get_running_loop().create_future()
     run_call(send(), reply)

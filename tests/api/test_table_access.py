@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -11,6 +12,7 @@ import pytest
 from typing_extensions import override
 
 import paxos
+from drawn_values import module_of
 from paxos.recipes import Counter
 from paxos.testing import SimCluster
 from paxos.typed.table_calls import PAGE_BYTES, add_table_calls
@@ -200,6 +202,7 @@ async def test_plain_bytes_are_no_built_in_call(group: Any, tables: Any) -> None
         lambda: paxos.Command.decode(Blog, change),
         lambda: group.execute(change),
         lambda: group.execute(change, key="k"),
+        lambda: group.execute(b"no call", key="k"),
         lambda: group.execute_many([change]),
         lambda: group.propose(change),
         lambda: group.propose_many([change]),
@@ -211,3 +214,104 @@ async def test_plain_bytes_are_no_built_in_call(group: Any, tables: Any) -> None
         with pytest.raises(paxos.InvalidValue, match="name of a method"):
             await call()  # type: ignore[no-untyped-call]
     assert await tables.count("users") == 3
+
+
+@at_node_and_client
+async def test_only_one_of_two_changes_in_a_commit_wins(group: Any, tables: Any) -> None:
+    row, last_id = await tables.get("users", 1), await tables.get("last_id")
+    for rivals in [row.to_update(town="Oslo"), row.to_delete()], [last_id.to_put(8), last_id.to_put(9)]:
+        outcomes = await asyncio.gather(*map(tables.change, rivals), return_exceptions=True)
+        assert {*map(type, outcomes)} == {type(None), paxos.RowChanged}
+
+
+def test_each_state_machine_of_a_placed_group_has_its_own_tables() -> None:
+    async def main() -> None:
+        group = await (await cluster.connect(1, 2, 3)).create_group("blogs", kind="two", voters=[3])
+        first, second = group.tables(Blog, machine=0), group.tables(Blog, machine=1)
+        await second.change(second.to_insert("users", 1, User("a")))
+        assert (await first.count("users"), await second.count("users")) == (0, 1)
+
+    with SimCluster(Counter, kinds={"two": {0: Blog, 1: Blog}}, seed=1) as cluster:
+        cluster.run(main())
+
+
+SOURCE = """
+import attrs, msgspec, pydantic, paxos
+from dataclasses import dataclass
+from typing import *
+
+{style}
+    total: int
+    {field}
+
+class Shop(paxos.Replicated):
+    orders: paxos.Table[int, Order]
+    {body}
+    @paxos.command
+    def nothing(self) -> None: ...
+"""
+FROZEN = "@dataclass(frozen=True, slots=True)\nclass Order:"
+
+
+@pytest.mark.parametrize(
+    "style",
+    [
+        FROZEN,
+        "@attrs.frozen\nclass Order:",
+        "class Order(msgspec.Struct, frozen=True):",
+        "class Order(pydantic.BaseModel, frozen=True):",
+        "class Order(NamedTuple):",
+        "class Order(TypedDict):",
+    ],
+)
+def test_each_style_of_row_is_updated_and_checked(style: str) -> None:
+    code = module_of(SOURCE.format(style=style, field="note: str", body=""))
+
+    async def main(tables: Any) -> None:
+        await tables.change(tables.to_insert("orders", 1, code.Order(total=1, note="kept")))
+        row = await tables.get("orders", 1)
+        for name, text in ("total", "must be int"), ("totl", "totl"):
+            with pytest.raises(paxos.InvalidValue, match=text):
+                await tables.change(row.to_update(**{name: "2"}))
+        await tables.change(row.to_update(total=2))
+        assert (await tables.get("orders", 1)).value == code.Order(total=2, note="kept") != row.value
+
+    with SimCluster(code.Shop, seed=1) as cluster:
+        cluster.run(main(cluster.node(1).tables(code.Shop)))
+
+
+@pytest.mark.parametrize("value", [None, 1, "a", (1,), [1], {1}, 1j])
+def test_a_value_without_fields_is_not_updated(value: object) -> None:
+    with pytest.raises(paxos.InvalidValue, match="to_put"):
+        paxos.Row("things", 1, value, b"").to_update(value=2)
+
+
+def test_an_older_release_erases_no_field() -> None:
+    body = "best: Order | None = None"
+    old = module_of(SOURCE.format(style=FROZEN, field="", body=body))
+    new = module_of(SOURCE.format(style=FROZEN, field="net: int = 0", body=f"{body}; more: paxos.Table[int, int]"))
+
+    async def both(tables: Any) -> list[Any]:
+        return [await tables.get("orders", 1), await tables.get("best")]
+
+    async def deploy(code: Any) -> Any:
+        for node in 1, 2, 3:
+            await (await cluster.deploy(node, code.Shop)).wait_ready()
+        return cluster.node(1).tables(code.Shop)
+
+    async def main() -> None:
+        tables: Any = cluster.node(1).tables(new.Shop)
+        with pytest.raises(paxos.VersionRefused, match="has no more"):
+            await tables.change(tables.to_insert("more", 1, 1))
+        tables, order = await deploy(new), new.Order(1, 4)
+        await tables.change(tables.to_insert("orders", 1, order), (await tables.get("best")).to_put(order))
+        tables = cluster.node(1).tables(old.Shop)
+        changes = [row.to_update(total=2) for row in await both(tables)]
+        for change in changes:
+            with pytest.raises(paxos.VersionRefused, match=r"would lose a value of Order\.net"):
+                await tables.change(change)
+        await (await deploy(old)).change(*changes)  # the checksums hold in each release
+        assert [row.value for row in await both(await deploy(new))] == [new.Order(2, 4)] * 2
+
+    with SimCluster(old.Shop, seed=1) as cluster:
+        cluster.run(main())
