@@ -14,8 +14,8 @@ from paxos.cli.output import complain
 
 #: Each subcommand is the object ``command`` in the module with its name.
 SUBCOMMANDS: Final = (
-    "admin", "backup", "bench", "certs", "demo", "doctor", "export", "init", "inspect", "member", "recover", "run",
-    "shell", "sim", "sql", "status",
+    "admin", "backup", "bench", "certs", "demo", "doctor", "export", "import", "init", "inspect", "member", "recover",
+    "run", "shell", "sim", "sql", "status",
 )  # fmt: skip
 
 EXAMPLES = """\b

@@ -82,7 +82,7 @@ class _Table:
     def collision(self, key: object, row: object) -> str:
         """Says which other row has the same values in a unique index, or returns ""."""
         for spec in [each for each in self.store.specs.values() if each.unique]:
-            values = tuple(row.get(name) if type(row) is dict else getattr(row, name, None) for name in spec.fields)
+            values = spec.values_in(row)
             for other in self._holders(spec.name, values):
                 if other != self.encoded(key):
                     return f"{spec.title} is unique, and {self.store.location(other)} has {spec.key_of(values)!r:.100}"

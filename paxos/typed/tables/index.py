@@ -87,6 +87,9 @@ class IndexSpec(NamedTuple):
     def has_bare_keys(self) -> bool:
         return self.unique and len(self.fields) == 1
 
+    def values_in(self, row: object) -> tuple[object, ...]:
+        return tuple(row.get(name) if type(row) is dict else getattr(row, name, None) for name in self.fields)
+
     def key_of(self, values: tuple[object, ...]) -> object:
         """Returns the key of a unique index for the values of its fields."""
         return values[0] if self.has_bare_keys else values

@@ -1,0 +1,191 @@
+"""``paxos import``: reads and checks a whole file, compares it with the cluster, and only then writes it in pages."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import Counter
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import click
+
+from paxos import InvalidValue, PaxosError, Replicated, Tables
+from paxos.cli.app_option import app_option
+from paxos.cli.files import exit_on_sigterm, showing_progress
+from paxos.cli.group_classes import group_classes
+from paxos.cli.import_file import FILE_ERRORS, ImportFile
+from paxos.cli.import_table import ImportTable, Page, open_spool
+from paxos.cli.output import columns, complain
+from paxos.cli.target import Operator, RequestFailed, Target, at_option
+from paxos.errors import listed
+from paxos.offline.exports.header import title
+from paxos.offline.exports.json_reader import JsonReader
+from paxos.typed.codec.classes import describe
+from paxos.typed.codec.stored_names import retired_of, stored_name
+from paxos.typed.declarations import rules_of
+from paxos.typed.table_calls import recipe_of
+
+_Classes = dict[int, type[Replicated]]
+
+
+@click.command(
+    "import",
+    epilog="""\b
+Examples:
+  paxos import monday.jsonl -c node.toml                     # a whole export
+  paxos import monday.sqlite3 users --overwrite -c node.toml # one table of an export
+  paxos import users.csv users --key id --dry-run -c node.toml
+  paxos import db.sqlite3 users --from-table auth_user --key id -c node.toml
+""",
+)
+@click.argument("path", metavar="FILE", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("names", metavar="[NAME]...", nargs=-1)
+@click.option("--key", metavar="COLUMN", multiple=True, help="The key, if FILE is no export. Repeat this for a tuple.")
+@click.option("--from-table", metavar="TABLE", help="With --key: the table in a SQLite FILE.  [default: NAME]")
+@click.option("--overwrite", is_flag=True, help="REPLACE the rows and attributes that have other values.")
+@click.option("--dry-run", is_flag=True, help="Only check and count.")
+@click.option("--group", metavar="NAME", default="", help="A named group.  [default: the main state machine]")
+@app_option
+@at_option
+def command(
+    path: Path, names: Sequence[str], key: Sequence[str], from_table: str | None, overwrite: bool, dry_run: bool,
+    group: str, app: Any, at: Target,
+) -> None:  # fmt: skip
+    """Load JSON Lines, CSV (*.csv) or SQLite into the tables of a running cluster.
+
+    A file of `paxos export` brings all its tables and attributes, or those that you NAME. Any other FILE goes into the one table
+    NAME, and needs --key.
+
+    All rows are checked before the first one is written. An equal row counts as imported, so you can repeat an interrupted import.
+    The command needs room for the rows in $SQLITE_TMPDIR, $TMPDIR or /var/tmp. See docs/how-to/your-data.md.
+    """
+    if (key or from_table) and not (key and len(names) == 1):
+        raise click.UsageError("a file of another program needs the NAME of one table, and --key")
+    if not path.is_file():
+        raise click.UsageError(f"{path} is no regular file. Save the data in one first")
+    classes = group_classes(at, group, app)
+    with exit_on_sigterm(), closing(open_spool()) as spool, showing_progress() as progress:
+        file = ImportFile(path, progress)
+        try:
+            if key:
+                tables = [_table_named(names[0], classes, spool)]
+                for record in file.foreign(from_table or tables[0].name):
+                    tables[0].add_foreign(file, record, key)
+                if not tables[0].count:
+                    raise ValueError("the file has no rows")
+            else:
+                tables = _read_export(file, names, classes, spool)
+        except FILE_ERRORS as error:
+            raise RequestFailed(f"{path}{file.place and ', '}{file.place}: {error}. Nothing was imported") from error
+        counts = _send(at, partial(_Pass, group, tables, overwrite, progress), dry_run)
+    rows = [(name, *(f"{each[what]:,}" for what in ("new", "replaced", "equal"))) for name, each in counts.items()]
+    click.echo("\n".join(columns([("name", "new", "replaced", "equal"), *rows])))
+    if dry_run:
+        click.echo("this was a dry run, so nothing was imported")
+    elif key and int in rules_of(tables[0].owner).hints.values():
+        click.echo("no attribute has changed. If one of them counts the keys, raise it in `paxos shell`")
+
+
+def _table_named(wanted: str, classes: _Classes, spool: sqlite3.Connection) -> ImportTable:
+    known = {title(id_, name): (id_, name) for id_, owner in classes.items() for name in describe(owner).tables}
+    if wanted not in known:
+        raise ValueError(f"your code has no table {wanted!r}. Its tables: {listed(sorted(known)) or 'none'}")
+    id_, name = known[wanted]
+    return ImportTable(id_, classes[id_], name, JsonReader(classes[id_]), spool)
+
+
+def _read_export(
+    file: ImportFile, names: Sequence[str], classes: _Classes, spool: sqlite3.Connection
+) -> list[ImportTable]:
+    offered, chosen = list[str](), dict[str, ImportTable]()
+    for id_, header in file.header().machines.items():
+        owner = classes.get(id_)
+        in_code = {stored_name(owner, name): name for name in rules_of(owner).hints} if owner else {}
+        for stored in [*header.attributes, *header.tables]:
+            offered.append(exported := title(id_, stored))
+            name = in_code.get(stored)
+            if names and exported not in names:
+                continue
+            if owner and not names and stored in retired_of(owner):
+                complain(f"{exported} is left out, because {owner.__name__} has retired it")
+            elif owner is None or name is None or (name in describe(owner).tables) != (stored in header.tables):
+                raise ValueError(f"your code lacks {exported:.100}. Check --app and --group, or name what to import")
+            elif not names and (recipe := recipe_of(owner, name)):
+                complain(f"{exported} is left out, because it belongs to the recipe {recipe.__name__}")
+            else:
+                chosen[exported] = ImportTable(id_, owner, name, JsonReader(owner, header), spool)
+    if missing := [name for name in names if name not in offered]:
+        raise ValueError(f"the export lacks {listed(missing)}. It has {listed(offered)}")
+    for exported, record in file.exported([name for name, each in chosen.items() if not each.is_attribute]):
+        if exported in chosen:
+            chosen[exported].add_exported(file, record)
+        elif exported not in offered:
+            raise ValueError(f"the header of the export does not name {exported!r:.100}")
+    # Attributes go first. Otherwise a counter could hand out the key of an imported row to a running program.
+    return sorted(chosen.values(), key=lambda each: not each.is_attribute)
+
+
+def _send(at: Target, new_pass: Callable[[bool], _Pass], dry_run: bool) -> dict[str, Counter[str]]:
+    checking, writing = new_pass(True), new_pass(False)
+    try:
+        at.run(checking.run)
+    except PaxosError as error:
+        raise RequestFailed(f"{error}. Nothing was imported") from error
+    if dry_run:
+        return checking.counts
+    try:
+        at.run(writing.run)
+    except BaseException:
+        complain(
+            f"the import has stopped after {writing.done:,} of {writing.total:,} rows and attributes, and perhaps one "
+            "more page. They stay. Repeat the command to import the rest"
+        )
+        raise
+    return writing.counts
+
+
+class _Pass:
+    """Sends all rows to the leader once. In a dry pass, the leader only compares them with its own."""
+
+    def __init__(
+        self,
+        group: str,
+        tables: list[ImportTable],
+        overwrite: bool,
+        progress: Callable[[str, int, int], None],
+        dry: bool,
+    ) -> None:
+        self._group, self._tables, self._progress = group, tables, progress
+        self._overwrite, self._dry = overwrite, dry
+        self.counts = {each.title: Counter[str]() for each in tables}
+        self.done, self.total = 0, sum(each.count for each in tables)
+
+    async def run(self, client: Operator) -> None:
+        group = client.group(self._group) if self._group else client
+        for table in self._tables:
+            remote = group.tables(table.owner, machine=table.machine)
+            for page in table.pages():
+                await self._load(remote, table, page)
+                self._progress("comparing" if self._dry else "writing", self.done, self.total)
+
+    async def _load(self, remote: Tables, table: ImportTable, page: Page) -> None:
+        rows = [(key, value) for _, key, value in page]
+        try:
+            loaded = await remote._load(table.name, rows, overwrite=self._overwrite, dry=self._dry)
+        except InvalidValue as error:
+            if len(page) == 1:
+                raise RequestFailed(f"{page[0][0]}: {str(error).removesuffix('. Nothing was changed')}") from error
+            # Either the page is beyond the limits of a call, or one of its rows is. Halving it finds that row.
+            await self._load(remote, table, page[: len(page) // 2])
+            await self._load(remote, table, page[len(page) // 2 :])
+            return
+        if loaded.problem:
+            position, text = loaded.problem
+            if text.endswith("another value"):
+                text += ". Add --overwrite to replace it, or leave it out"
+            raise RequestFailed(f"{page[position][0]}: {text}")
+        self.counts[table.title].update(new=loaded.new, replaced=loaded.replaced, equal=loaded.equal)
+        self.done += len(page)

@@ -1,0 +1,131 @@
+"""Checks the rows of ``paxos import`` against each other, and keeps them until they are sent."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+from functools import cached_property
+from typing import Any
+
+from paxos import Replicated
+from paxos.cli.import_file import ImportFile, Record
+from paxos.errors import listed
+from paxos.offline.exports.columns import Columns
+from paxos.offline.exports.header import title
+from paxos.offline.exports.json_reader import JsonReader
+from paxos.typed.codec.classes import describe
+from paxos.typed.codec.stored_names import stored_name
+from paxos.typed.declarations import rules_of
+from paxos.typed.table_calls import MOST_PAGE_ROWS, PAGE_BYTES
+from paxos.typed.tables._entries import Entries
+from paxos.typed.tables._keys import check_zones, decode_key, encode_key, has_datetimes
+from paxos.typed.tables._rows import Rows
+from paxos.typed.tables.declared import indexes_of, key_hint, key_type
+from paxos.typed.tables.view import view_of
+
+#: The rows of one call: the place in the file, the key and the value.
+Page = list[tuple[str, Any, Any]]
+
+
+def open_spool() -> sqlite3.Connection:
+    """Returns a temporary file for checked rows. So they take no memory, and a change of their file does not matter."""
+    spool = sqlite3.connect("")
+    spool.execute("create table rows (name, key, place, value, primary key (name, key))")
+    return spool
+
+
+class ImportTable:
+    """The rows for one table. An attribute is a table with one row, whose key is None. Bad rows raise ValueError."""
+
+    def __init__(
+        self, machine: int, owner: type[Replicated], name: str, reader: JsonReader, spool: sqlite3.Connection
+    ) -> None:
+        self.machine, self.owner, self.name, self.title = machine, owner, name, title(machine, name)
+        self.is_attribute = name not in describe(owner).tables
+        self.count = 0
+        self._stored, self._reader, self._spool = stored_name(owner, name), reader, spool
+        self._codec = view_of(owner, b"").codec
+        self._key_type = None if self.is_attribute else key_type(key_hint(rules_of(owner).hints[name]))
+        self._indexes = [Entries(each, Rows()) for each in indexes_of(owner) if each.table == name]
+        self._has_zone: dict[str, bool] = {}  # by the name of an indexed field
+        self._dated_keys = Rows() if not self.is_attribute and has_datetimes(self._key_type) else None
+
+    @cached_property
+    def _columns(self) -> Columns:
+        return Columns(self._reader.types, self._stored)
+
+    def add_exported(self, file: ImportFile, record: Record) -> None:
+        if file.is_sqlite and not self.is_attribute:
+            self._add(file.place, *self._columns.read(record))
+        else:
+            self._add(file.place, record.get("key"), record.get("value"))
+
+    def add_foreign(self, file: ImportFile, record: Record, key_names: Sequence[str]) -> None:
+        if missing := [name for name in key_names if name not in record]:
+            raise ValueError(f"--key names {listed(missing)}, but the row has only {listed([*record]):.300}")
+        columns = self._columns
+        key = columns.key_data([record[name] for name in key_names], is_csv=file.is_csv)
+        row: Any = {name: each for name, each in record.items() if name in columns.fields or name not in key_names}
+        if file.is_csv or file.is_sqlite:
+            row = columns.row_data(row, is_csv=file.is_csv)
+        elif not columns.fields:
+            if len(row) > 1:
+                raise ValueError(f"the rows have no fields, so they take one value, but not {listed([*row]):.300}")
+            row = next(iter(row.values()), None)
+        self._add(file.place, key, row)
+
+    def _add(self, place: str, key_data: object, data: object) -> None:
+        key = None if self.is_attribute else self._reader.key(self._stored, key_data)
+        encoded = b"" if self.is_attribute else encode_key(self._key_type, key)
+        value = self._reader.value(self._stored, data)
+        try:
+            if self._dated_keys is not None:
+                check_zones(self._key_type, key, encoded, self._dated_keys)
+                self._dated_keys.swap(encoded, b"")
+            if other := self._claim(self.title, encoded, place, self._codec.encode_row(value)):
+                what = self.title if self.is_attribute else f"the key {key!r:.100}"
+                raise ValueError(f"{other} has {what}, too. Remove one of them")
+            for index in self._indexes:
+                self._check_entry(index, place, value)
+        except TypeError as error:
+            raise ValueError(str(error)) from None
+        self.count += 1
+
+    def _check_entry(self, index: Entries, place: str, row: object) -> None:
+        spec = index.spec
+        values = spec.values_in(row)
+        try:
+            head = index.head(values)
+        except (TypeError, ValueError) as error:
+            raise ValueError(f"{spec.title} cannot sort by {listed(spec.fields)}: {error}") from None
+        if head is None:
+            return
+        for name, value in zip(spec.fields, values, strict=True):
+            if isinstance(value, datetime):
+                has_zone = value.tzinfo is not None
+                if self._has_zone.setdefault(name, has_zone) != has_zone:
+                    raise ValueError(f"{spec.title} sorts by {name}. Give it a time zone in all rows, or in none")
+        if spec.unique and (other := self._claim(title(self.machine, spec.name), head, place)):
+            raise ValueError(f"{spec.title} is unique, and {other} has {spec.key_of(values)!r:.100}, too")
+
+    def _claim(self, name: str, key: bytes, place: str, value: bytes = b"") -> str:
+        """Stores a key of a table or an index. If it is taken, returns the place of the earlier row."""
+        if self._spool.execute("insert or ignore into rows values (?, ?, ?, ?)", (name, key, place, value)).rowcount:
+            return ""
+        return str(self._spool.execute("select place from rows where name = ? and key = ?", (name, key)).fetchone()[0])
+
+    def pages(self) -> Iterator[Page]:
+        """Yields all rows in the order of their keys."""
+        page: Page = []
+        size = 0
+        rows = self._spool.execute("select place, key, value from rows where name = ? order by key", (self.title,))
+        for place, encoded, data in rows:
+            key = None if self.is_attribute else decode_key(self._key_type, encoded)
+            page.append((place, key, self._codec.decode_row(data)))
+            size += len(encoded) + len(data)
+            if size >= PAGE_BYTES or len(page) == MOST_PAGE_ROWS:
+                yield page
+                page, size = [], 0
+        if page:
+            yield page
