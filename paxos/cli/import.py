@@ -6,20 +6,20 @@ import sqlite3
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import click
 
-from paxos import InvalidValue, PaxosError, Replicated, Tables
+from paxos import InvalidValue, PaxosError, Replicated, SyncGroup, connect_sync
+from paxos.api.tables import load_page
 from paxos.cli.app_option import app_option
 from paxos.cli.files import exit_on_sigterm, showing_progress
 from paxos.cli.group_classes import group_classes
 from paxos.cli.import_file import FILE_ERRORS, ImportFile
 from paxos.cli.import_table import ImportTable, Page, open_spool
 from paxos.cli.output import columns, complain
-from paxos.cli.target import Operator, RequestFailed, Target, at_option
+from paxos.cli.target import RequestFailed, Target, at_option
 from paxos.errors import listed
 from paxos.offline.exports.header import title
 from paxos.offline.exports.json_reader import JsonReader
@@ -59,7 +59,7 @@ def command(
     A file of `paxos export` brings all its tables and attributes, or those that you NAME. Any other FILE goes into the one table
     NAME, and needs --key.
 
-    All rows are checked before the first one is written. An equal row counts as imported, so you can repeat an interrupted import.
+    All rows are checked before any is written. An equal row counts as imported, so you can repeat an interrupted import.
     The command needs room for the rows in $SQLITE_TMPDIR, $TMPDIR or /var/tmp. See docs/how-to/your-data.md.
     """
     if (key or from_table) and not (key and len(names) == 1):
@@ -80,9 +80,14 @@ def command(
                 tables = _read_export(file, names, classes, spool)
         except FILE_ERRORS as error:
             raise RequestFailed(f"{path}{file.place and ', '}{file.place}: {error}. Nothing was imported") from error
-        counts = _send(at, partial(_Pass, group, tables, overwrite, progress), dry_run)
-    rows = [(name, *(f"{each[what]:,}" for what in ("new", "replaced", "equal"))) for name, each in counts.items()]
-    click.echo("\n".join(columns([("name", "new", "replaced", "equal"), *rows])))
+        with connect_sync(at.address, **at.keywords()) as client:
+            sender = _Sender(client.group(group) if group else client, tables, overwrite, progress)
+            sender.compare()
+            if not dry_run:
+                sender.write()
+    outcomes = "new", "replaced", "equal"
+    rows = [(name, *(f"{each[what]:,}" for what in outcomes)) for name, each in sender.counts.items()]
+    click.echo("\n".join(columns([("name", *outcomes), *rows])))
     if dry_run:
         click.echo("this was a dry run, so nothing was imported")
     elif key and int in rules_of(tables[0].owner).hints.values():
@@ -128,59 +133,51 @@ def _read_export(
     return sorted(chosen.values(), key=lambda each: not each.is_attribute)
 
 
-def _send(at: Target, new_pass: Callable[[bool], _Pass], dry_run: bool) -> dict[str, Counter[str]]:
-    checking, writing = new_pass(True), new_pass(False)
-    try:
-        at.run(checking.run)
-    except PaxosError as error:
-        raise RequestFailed(f"{error}. Nothing was imported") from error
-    if dry_run:
-        return checking.counts
-    try:
-        at.run(writing.run)
-    except BaseException:
-        complain(
-            f"the import has stopped after {writing.done:,} of {writing.total:,} rows and attributes, and perhaps one "
-            "more page. They stay. Repeat the command to import the rest"
-        )
-        raise
-    return writing.counts
-
-
-class _Pass:
-    """Sends all rows to the leader once. In a dry pass, the leader only compares them with its own."""
+class _Sender:
+    """Sends checked rows to the leader. ``counts`` are those of the last pass."""
 
     def __init__(
-        self,
-        group: str,
-        tables: list[ImportTable],
-        overwrite: bool,
-        progress: Callable[[str, int, int], None],
-        dry: bool,
+        self, group: SyncGroup, tables: list[ImportTable], overwrite: bool, progress: Callable[[str, int, int], None]
     ) -> None:
-        self._group, self._tables, self._progress = group, tables, progress
-        self._overwrite, self._dry = overwrite, dry
-        self.counts = {each.title: Counter[str]() for each in tables}
-        self.done, self.total = 0, sum(each.count for each in tables)
+        self._group, self._tables, self._overwrite, self._progress = group, tables, overwrite, progress
+        self._done, self._total = 0, sum(each.count for each in tables)
+        self.counts: dict[str, Counter[str]] = {}
 
-    async def run(self, client: Operator) -> None:
-        group = client.group(self._group) if self._group else client
+    def compare(self) -> None:
+        try:
+            self._send_all(dry=True)
+        except PaxosError as error:
+            raise RequestFailed(f"{error}. Nothing was imported") from error
+
+    def write(self) -> None:
+        try:
+            self._send_all(dry=False)
+        except BaseException:
+            complain(
+                f"the import has stopped after {self._done:,} of {self._total:,} rows and attributes, and perhaps one "
+                "more page. They stay. Repeat the command to import the rest"
+            )
+            raise
+
+    def _send_all(self, dry: bool) -> None:
+        self._done = 0
         for table in self._tables:
-            remote = group.tables(table.owner, machine=table.machine)
+            self.counts[table.title] = Counter()
             for page in table.pages():
-                await self._load(remote, table, page)
-                self._progress("comparing" if self._dry else "writing", self.done, self.total)
+                self._send(table, page, dry)
+                self._progress("comparing" if dry else "writing", self._done, self._total)
 
-    async def _load(self, remote: Tables, table: ImportTable, page: Page) -> None:
+    def _send(self, table: ImportTable, page: Page, dry: bool) -> None:
+        remote = self._group.tables(table.owner, machine=table.machine)
         rows = [(key, value) for _, key, value in page]
         try:
-            loaded = await remote._load(table.name, rows, overwrite=self._overwrite, dry=self._dry)
+            loaded = load_page(remote, table.name, rows, overwrite=self._overwrite, dry=dry, assign=table.is_assigned)
         except InvalidValue as error:
             if len(page) == 1:
                 raise RequestFailed(f"{page[0][0]}: {str(error).removesuffix('. Nothing was changed')}") from error
             # Either the page is beyond the limits of a call, or one of its rows is. Halving it finds that row.
-            await self._load(remote, table, page[: len(page) // 2])
-            await self._load(remote, table, page[len(page) // 2 :])
+            self._send(table, page[: len(page) // 2], dry)
+            self._send(table, page[len(page) // 2 :], dry)
             return
         if loaded.problem:
             position, text = loaded.problem
@@ -188,4 +185,4 @@ class _Pass:
                 text += ". Add --overwrite to replace it, or leave it out"
             raise RequestFailed(f"{page[position][0]}: {text}")
         self.counts[table.title].update(new=loaded.new, replaced=loaded.replaced, equal=loaded.equal)
-        self.done += len(page)
+        self._done += len(page)

@@ -12,6 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from paxos.errors import listed
+from paxos.offline.exports.export import quoted
 from paxos.offline.exports.header import FORMAT, Header
 
 #: No command may change more.
@@ -55,7 +56,7 @@ class ImportFile:
         """Yields the attributes of an export, and at least the rows of ``tables``, each with its name."""
         if self.is_sqlite:
             for record in self._sqlite_records(_ATTRIBUTES):
-                yield str(record.get("name")), {"value": _json(record.get("value"))}
+                yield str(record.get("name")), record | {"value": _json(record.get("value"))}
             for name in tables:
                 yield from ((name, record) for record in self._sqlite_records(name))
             return
@@ -133,9 +134,8 @@ class ImportFile:
         with self._database() as (db, tables):
             if table not in tables:
                 raise ValueError(f"the file has no table {table!r}. Its tables: {listed(tables) or 'none'}")
-            quoted = table.replace('"', '""')
-            (count,) = db.execute(f'select count(*) from "{quoted}"').fetchone()
-            rows = db.execute(f'select * from "{quoted}"')
+            (count,) = db.execute(f'select count(*) from {quoted(table)}').fetchone()
+            rows = db.execute(f'select * from {quoted(table)}')
             names = [each[0] for each in rows.description]
             for number, cells in enumerate(rows, 1):
                 self.place = f"row {number} of {table}"

@@ -43,7 +43,7 @@ class ImportTable:
     ) -> None:
         self.machine, self.owner, self.name, self.title = machine, owner, name, title(machine, name)
         self.is_attribute = name not in describe(owner).tables
-        self.count = 0
+        self.count, self.is_assigned = 0, False
         self._stored, self._reader, self._spool = stored_name(owner, name), reader, spool
         self._codec = view_of(owner, b"").codec
         self._key_type = None if self.is_attribute else key_type(key_hint(rules_of(owner).hints[name]))
@@ -60,6 +60,7 @@ class ImportTable:
             self._add(file.place, *self._columns.read(record))
         else:
             self._add(file.place, record.get("key"), record.get("value"))
+            self.is_assigned = bool(record.get("assigned"))
 
     def add_foreign(self, file: ImportFile, record: Record, key_names: Sequence[str]) -> None:
         if missing := [name for name in key_names if name not in record]:
