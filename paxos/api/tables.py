@@ -150,9 +150,14 @@ class Tables(_Common):
             planned.append((self._stored_name(each.table), each.key, *effect_of(each)))
         await self._execute("change", planned, key=key)
 
-    async def _load(self, name: str, rows: Iterable[tuple[Any, Any]], *, overwrite: bool, dry: bool) -> Loaded:
-        """Stores a page of an import in one transaction. An attribute has the key None. ``dry`` only checks and counts."""
-        return Loaded(*await self._execute("load", self._stored_name(name), list(rows), overwrite, dry))
+    async def _load(
+        self, name: str, rows: Iterable[tuple[Any, Any]], *, overwrite: bool, dry: bool, assign: bool = False
+    ) -> Loaded:
+        """Stores a page of an import in one transaction. An attribute has the key None. ``dry`` only checks and counts.
+
+        ``assign`` also stores an equal value. The checksum of a state tells an assigned attribute from its default.
+        """
+        return Loaded(*await self._execute("load", self._stored_name(name), list(rows), overwrite, dry, assign))
 
 
 class SyncTables(_Common):

@@ -134,8 +134,8 @@ class ImportFile:
         with self._database() as (db, tables):
             if table not in tables:
                 raise ValueError(f"the file has no table {table!r}. Its tables: {listed(tables) or 'none'}")
-            (count,) = db.execute(f'select count(*) from {quoted(table)}').fetchone()
-            rows = db.execute(f'select * from {quoted(table)}')
+            (count,) = db.execute(f"select count(*) from {quoted(table)}").fetchone()
+            rows = db.execute(f"select * from {quoted(table)}")
             names = [each[0] for each in rows.description]
             for number, cells in enumerate(rows, 1):
                 self.place = f"row {number} of {table}"

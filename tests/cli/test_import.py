@@ -110,7 +110,19 @@ ROWS: list[tuple[Any, Any]] = [
     (Counter[str], Counter("aab")), (set[str], {*"abc"}), (frozenset[date], frozenset([DAY])), (Span, {"start": DAY}),
     (Plain, Slotted()), (User | Point, Point(1)), (list[str], ["same text"] * 2),
 ]  # fmt: skip
-KEYS = "a", b"\0", -(10**30), True, 0.5, Decimal("1.5"), DAY, datetime(2026, 1, 1, tzinfo=UTC), time(1), UUID(int=1), Color.RED
+KEYS = (
+    "a",
+    b"\0",
+    -(10**30),
+    True,
+    0.5,
+    Decimal("1.5"),
+    DAY,
+    datetime(2026, 1, 1, tzinfo=UTC),
+    time(1),
+    UUID(int=1),
+    Color.RED,
+)
 TABLE: Any = paxos.Table
 HINTS = [*dict.fromkeys(hint for hint, _ in ROWS)]
 TABLES = {f"rows_{at}": TABLE[int, hint] for at, hint in enumerate(HINTS)}
@@ -253,7 +265,9 @@ def test_damaged_and_hostile_files_change_nothing(node: paxos.SyncNode) -> None:
     lines, pages = Path("a.jsonl").read_bytes(), Path("a.sqlite").read_bytes()
     with closing(sqlite3.connect("a.sqlite")) as db:
         db.execute("drop table users")
-        db.execute("create view users as with recursive r(_key) as (select 1 union all select 1 from r) select * from r")
+        db.execute(
+            "create view users as with recursive r(_key) as (select 1 union all select 1 from r) select * from r"
+        )
     for data, message in [
         (b"", "no file of `paxos export`"),
         (lines[:-20], "cut off"),
