@@ -41,7 +41,7 @@ Examples:
   paxos import db.sqlite3 users --from-table auth_user --key id -c node.toml
 """,
 )
-@click.argument("path", metavar="FILE", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("source", metavar="FILE", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 @click.argument("names", metavar="[NAME]...", nargs=-1)
 @click.option("--key", metavar="COLUMN", multiple=True, help="The key, if FILE is no export. Repeat this for a tuple.")
 @click.option("--from-table", metavar="TABLE", help="With --key: the table in a SQLite FILE.  [default: NAME]")
@@ -51,7 +51,7 @@ Examples:
 @app_option
 @at_option
 def command(
-    path: Path, names: Sequence[str], key: Sequence[str], from_table: str | None, overwrite: bool, dry_run: bool,
+    source: Path, names: Sequence[str], key: Sequence[str], from_table: str | None, overwrite: bool, dry_run: bool,
     group: str, app: Any, at: Target,
 ) -> None:  # fmt: skip
     """Load JSON Lines, CSV (*.csv) or SQLite into the tables of a running cluster.
@@ -64,11 +64,11 @@ def command(
     """
     if (key or from_table) and not (key and len(names) == 1):
         raise click.UsageError("a file of another program needs the NAME of one table, and --key")
-    if not path.is_file():
-        raise click.UsageError(f"{path} is no regular file. Save the data in one first")
+    if not source.is_file():
+        raise click.UsageError(f"{source} is no regular file. Save the data in one first")
     classes = group_classes(at, group, app)
     with exit_on_sigterm(), closing(open_spool()) as spool, showing_progress() as progress:
-        file = ImportFile(path, progress)
+        file = ImportFile(source, progress)
         try:
             if key:
                 tables = [_table_named(names[0], classes, spool)]
@@ -79,7 +79,7 @@ def command(
             else:
                 tables = _read_export(file, names, classes, spool)
         except FILE_ERRORS as error:
-            raise RequestFailed(f"{path}{file.place and ', '}{file.place}: {error}. Nothing was imported") from error
+            raise RequestFailed(f"{source}{file.place and ', '}{file.place}: {error}. Nothing was imported") from error
         with connect_sync(at.address, **at.keywords()) as client:
             sender = _Sender(client.group(group) if group else client, tables, overwrite, progress)
             sender.compare()
@@ -182,7 +182,8 @@ class _Sender:
         if loaded.problem:
             position, text = loaded.problem
             if text.endswith("another value"):
-                text += ". Add --overwrite to replace it, or leave it out"
+                keep = "name only the tables after FILE" if table.is_attribute else "remove it from the file"
+                text += f". To replace it, add --overwrite. To keep it, {keep}"
             raise RequestFailed(f"{page[position][0]}: {text}")
         self.counts[table.title].update(new=loaded.new, replaced=loaded.replaced, equal=loaded.equal)
         self._done += len(page)

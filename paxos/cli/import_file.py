@@ -50,7 +50,7 @@ class ImportFile:
             raise ValueError("this is no file of `paxos export`. For another file, name one table, and give --key")
         if data["paxos_export"] != FORMAT:
             raise ValueError(f"the export has the format {data['paxos_export']!r:.20}. Use the release that wrote it")
-        return msgspec.convert(data, Header)
+        return msgspec.convert(data, Header, str_keys=True)
 
     def exported(self, tables: Collection[str]) -> Iterator[tuple[str, Record]]:
         """Yields the attributes of an export, and at least the rows of ``tables``, each with its name."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
+from datetime import datetime
 from hashlib import blake2b
 from itertools import islice
 from typing import Any, Final
@@ -80,10 +81,16 @@ class _Table:
         return decode_key(self.store.key_type, self._holders(index, (key,) if spec.has_bare_keys else key)[0])
 
     def collision(self, key: object, row: object) -> str:
-        """Says which other row has the same values in a unique index, or returns ""."""
-        for spec in [each for each in self.store.specs.values() if each.unique]:
+        """Says why an index cannot have this row beside the others, or returns ""."""
+        for spec in self.store.specs.values():
             values = spec.values_in(row)
-            for other in self._holders(spec.name, values):
+            if spec.unique and None in values:
+                continue
+            zones = self.store.entries(spec).rows.zones
+            for at, value in enumerate(values):
+                if isinstance(value, datetime) and zones[2 * at + (value.tzinfo is None)]:
+                    return f"{spec.title} sorts by {spec.fields[at]}. Give it a time zone exactly if the stored rows have one"
+            for other in self._holders(spec.name, values) if spec.unique else ():
                 if other != self.encoded(key):
                     return f"{spec.title} is unique, and {self.store.location(other)} has {spec.key_of(values)!r:.100}"
         return ""
@@ -220,7 +227,7 @@ def change(machine: object, changes: list[tuple[str, Any, bytes | None, bool, An
 
 
 def load(
-    machine: object, table: str, rows: list[tuple[Any, Any]], overwrite: bool, dry: bool
+    machine: object, table: str, rows: list[tuple[Any, Any]], overwrite: bool, dry: bool, assign: bool
 ) -> tuple[int, int, int, tuple[int, str] | None]:
     """Stores a page of an import. :class:`paxos.api.tables.Loaded` describes the result."""
     part, new, replaced = _part(machine, table, to_change=True), list[Any](), list[Any]()
@@ -234,8 +241,9 @@ def load(
         if problem or not (is_new or overwrite):
             return 0, 0, 0, (position, problem or f"{part.location(key)} exists with another value")
         (new if is_new else replaced).append((key, value))
-    for key, value in () if dry else new + replaced:
-        part.put(key, value)
+    if not dry:
+        for key, value in rows if assign else new + replaced:
+            part.put(key, value)
     return len(new), len(replaced), len(rows) - len(new) - len(replaced), None
 
 

@@ -260,4 +260,28 @@ TABLES = (
         "False",
         hunt=_JOURNAL + "the_applied_state_equals_a_plain_object",
     ),
+    Mutant(
+        "import-writes-unchecked",
+        "repair: a bad row in a later page leaves half an import",
+        "cli/import.py:compare",
+        "dry=True",
+        "dry=False",
+        hunt="test cli/test_import.py::test_a_bad_row_in_a_later_page_changes_nothing",
+    ),
+    Mutant(
+        "import-overwrites-after-the-check",
+        "repair: an import overwrites a write that came after its check",
+        "cli/import.py:_send",
+        "overwrite=self._overwrite",
+        "overwrite=self._overwrite or not dry",
+        hunt="test cli/test_import.py::test_a_write_after_the_check_is_not_overwritten",
+    ),
+    Mutant(
+        "import-with-attributes-last",
+        "repair: a counter hands out the key of an imported row",
+        "cli/import.py:_read_export",
+        "lambda each: not each.is_attribute",
+        "lambda each: each.is_attribute",
+        hunt="test cli/test_import.py::test_an_interrupted_import_can_be_repeated",
+    ),
 )
