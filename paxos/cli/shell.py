@@ -56,6 +56,19 @@ def _users_names(classes: Iterable[type]) -> dict[str, Any]:
     return {name: value for name, value in names.items() if not name.startswith("_")}
 
 
+def _print_error() -> None:
+    """Prints the present exception without the frames of the library, which would bury its message."""
+    report = traceback.TracebackException(*sys.exc_info())  # type: ignore[arg-type]
+    hidden = os.path.dirname(os.path.dirname(__file__)) + os.sep, "paxos/", code.__file__  # Cython's paths are relative
+    report.stack[:] = [frame for frame in report.stack if not frame.filename.startswith(hidden)]
+    report.print()
+
+
+class _Console(code.InteractiveConsole):
+    def showtraceback(self) -> None:
+        _print_error()
+
+
 def _run(source: str | bytes, file: str, names: dict[str, Any], *, prints_values: bool) -> int:
     """Runs code until its first error, and returns the exit status."""
     try:
@@ -63,9 +76,8 @@ def _run(source: str | bytes, file: str, names: dict[str, Any], *, prints_values
         if prints_values:
             tree = ast.Interactive(tree.body)
         exec(compile(tree, file, "single" if prints_values else "exec", dont_inherit=True), names)
-    except Exception as error:
-        users_frames = error.__traceback__ and error.__traceback__.tb_next
-        traceback.print_exception(type(error), error, users_frames)
+    except Exception:
+        _print_error()
         return 1
     return 0
 
@@ -80,9 +92,10 @@ def _interact_with_ipython(names: dict[str, Any]) -> None:
             printer.text(text_of(value))
 
     app = TerminalIPythonApp.instance(user_ns=names)
-    app.initialize(["--no-banner", "--no-confirm-exit"])
+    app.initialize(["--no-banner", "--no-confirm-exit", "--InteractiveShell.xmode=Minimal"])
     formatter = app.shell.display_formatter.formatters["text/plain"]
-    formatter.for_type(paxos.Row, draw)
+    for kind in paxos.Row, paxos.Command, paxos.Query:
+        formatter.for_type(kind, draw)
     draw_list = formatter.for_type(list, draw)
     app.start()
 
@@ -95,7 +108,7 @@ def _interact(names: dict[str, Any]) -> None:
         readline.set_completer(rlcompleter.Completer(names).complete)
         readline.parse_and_bind("bind ^I rl_complete" if "libedit" in str(readline.__doc__) else "tab: complete")
     with line_history("shell_history"):
-        code.InteractiveConsole(names).interact(banner="", exitmsg="")
+        _Console(names).interact(banner="", exitmsg="")
 
 
 @click.command(

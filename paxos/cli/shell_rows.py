@@ -11,7 +11,7 @@ from rich.console import Console
 from rich.table import Column, Table
 from rich.text import Text
 
-from paxos import Row
+from paxos import Command, Query, Row
 from paxos.cli.output import printable
 from paxos.offline.json_data import to_json
 
@@ -23,6 +23,8 @@ _LEAST_CHARS: Final = 10
 
 def text_of(value: object) -> str:
     """Returns a table for a row or a list of rows, and the ``repr`` of any other value."""
+    if isinstance(value, Command | Query):  # its repr alone looks as if it had run
+        return f"<a call for client.{'read' if isinstance(value, Query) else 'execute'}(...), which runs it: {value!r}>"
     rows = value if isinstance(value, list) else [value]
     if not rows or not all(isinstance(row, Row) for row in rows):
         return repr(value)

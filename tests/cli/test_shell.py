@@ -125,7 +125,7 @@ def test_scripts_and_stdin(monkeypatch: pytest.MonkeyPatch, capsys: pytest.Captu
     said = "('__main__', 2, {'return': <class 'int'>})\n"
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(code.encode())))
     assert printed(0, "shell", "--app", "shell_blog:Blog", "--at", "unix:node.sock") == "7\n" + said
-    Path("job.py").write_text(code + "1 / 0\nprint('too far')\n")
+    Path("job.py").write_text(code + "tables.count('none')\nprint('too far')\n")
     hook = sys.displayhook
     assert (main([*SHELL, "job.py"]), sys.displayhook) == (1, hook)
     out, err = capsys.readouterr()
@@ -170,6 +170,7 @@ def test_at_a_terminal(tmp_path: Path, has_ipython: bool) -> None:
         answers("tables.change(row.to_update(name='Ada')); tables.page('users')\n", "│ Ada ")
         answers("tables.change(row.to_delete())\n", "RowChanged")
         answers("[tables.count(name) for name in ['users']]\n", r"\[2\]")
+        answers("Blog.sign_up('a', 'b')\n", "a call for client.execute")
         os.write(ours, b"exit()\n")
         assert shell.wait(DEADLINE) == 0
     if not has_ipython:

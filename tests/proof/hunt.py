@@ -4,8 +4,9 @@
     python -m proof.hunt explore SCOPE 0 0       # explores a scope
     python -m proof.hunt test FILE::NAME 0 0     # runs one test of the project
 
-KIND is cluster, groups, leases, moves, service, files, sql, clients, "events SCENE", idle or log; see ``Mutant.hunt``. One line
-on stdout has the result. The exit status is CAUGHT if something was found. The variable PAXOS_LIKELY_SEED names a seed of the
+KIND is cluster, groups, leases, moves, service, files, sql, rows, clients, "events SCENE", idle or log; see ``Mutant.hunt``.
+One line on stdout has the result.
+The exit status is CAUGHT if something was found. The variable PAXOS_LIKELY_SEED names a seed of the
 range that is played first. PAXOS_MUTANT_CODE has the code that the mutant has put in.
 
 The simulator ignores the invariants of the core here, unless PAXOS_HUNT_INVARIANTS is set. Otherwise they would stop many mutants
@@ -82,7 +83,7 @@ def _clients(seed: int) -> str | None:
     return run(Plan(seconds=3, groups=None, workload="clients"), seed).violation
 
 
-def _on_disk(workload: str, seed: int) -> str | None:
+def _in_one_group(workload: str, seed: int) -> str | None:
     from campaign.runner import Plan, run
 
     return run(Plan(seconds=3, groups=1, workload=workload), seed).violation
@@ -147,7 +148,7 @@ def main(arguments: Sequence[str]) -> int:
     plays = {
         "cluster": _cluster, "groups": _groups, "idle": _idle, "leases": _leases, "log": _log, "moves": _moves,
         "service": _service, "clients": _clients, "events": lambda seed: _events(scope[0], seed),
-        "files": partial(_on_disk, "files"), "sql": partial(_on_disk, "sql"),
+        "files": partial(_in_one_group, "files"), "sql": partial(_in_one_group, "sql"), "rows": partial(_in_one_group, "rows"),
     }  # fmt: skip
     play = plays[kind]
     likely = int(os.environ.get("PAXOS_LIKELY_SEED", first))
