@@ -30,7 +30,7 @@ from paxos.offline.exports.stored_types import (
 from paxos.typed.codec._shapes import row_misfit
 from paxos.typed.codec._values import set_attribute
 from paxos.typed.codec.call_codec import CallCodec
-from paxos.typed.codec.class_codec import setter_of, stands_for
+from paxos.typed.codec.class_codec import setter_of
 from paxos.typed.codec.classes import FIELDS_SET, describe, is_foreign
 from paxos.typed.codec.containers import Container
 from paxos.typed.codec.errors import MissingResource
@@ -207,7 +207,7 @@ class JsonReader:
                 continue
             if stored in retired or field.startswith("$") or field == FIELDS_SET:
                 raise ValueError(f"{kind.__name__} has no field {field!r:.80}")
-            setter = True if stands_for(value) else setter_of(describe(type(value)), stored)
+            setter = setter_of(describe(type(value)), stored)
             set_attribute(value, stored, setter, self._part(field, data, types.get(field, ANY)))
         if given is not None:
             names = toggled_fields(self._bare, value, [_expect(each, str) for each in _expect(given, list)])
