@@ -57,7 +57,7 @@ def command(file: str, only: tuple[str, ...], group: str, before: Moment | None,
         export_of(source, only) as export,
     ):
         if file.endswith(_SQLITE_SUFFIXES):
-            export.write_sqlite(output.name)
+            export.write_sqlite(output)
         else:
             export.write_lines(output)
         output.flush()

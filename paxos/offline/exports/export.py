@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
@@ -11,6 +12,8 @@ from typing import Any, BinaryIO, Final
 import msgspec
 
 from paxos.errors import ConfigError, PaxosError, StorageError, group_title, listed
+from paxos.group.checkpoints.files import SYNC_BYTES
+from paxos.kernel import sync_data
 from paxos.offline.exports.columns import Columns
 from paxos.offline.exports.header import FORMAT, Header, MachineHeader, title
 from paxos.offline.exports.json_writer import JsonWriter
@@ -21,7 +24,7 @@ from paxos.offline.replay import GroupSource, OfflineReplica
 from paxos.typed.codec.errors import MissingResource
 from paxos.typed.tables.names import ROOT
 
-_PROGRESS_ROWS: Final = 1024
+_PROGRESS_BYTES: Final = 1 << 16
 _encode: Final = msgspec.json.encode
 
 
@@ -52,7 +55,7 @@ class Export:
     """A state that is ready to be written. :func:`export_of` makes it."""
 
     def __init__(self, source: GroupSource, copy: OfflineReplica, only: Collection[str]) -> None:
-        self._progress = source.progress
+        self._progress, self._synced_bytes = source.progress, 0
         self._states = {id_: each for id_, each in copy.machines.items() if isinstance(each, SpooledState)}
         if not all(each.has_layout for each in self._states.values()):
             raise ConfigError(f"{group_title(source.name)} has no state before its first write. Use a later moment")
@@ -92,33 +95,43 @@ class Export:
                 stored = state.assigned.get(name) or state.defaults[name]
                 yield title(id_, name), self._value(id_, name, stored, []), name in state.assigned
 
-    def _rows(self, machine: int, table: str) -> Iterator[tuple[Any, Any]]:
+    def _rows(self, machine: int, table: str, file: BinaryIO) -> Iterator[tuple[Any, Any]]:
         count = self.header.machines[machine].tables[table]
+        size = 0
         for done, (stored_key, stored) in enumerate(self._states[machine].rows(table), 1):
-            if done % _PROGRESS_ROWS == 0 or done == count:
+            size += len(stored_key) + len(stored)
+            if size >= _PROGRESS_BYTES or done == count:
+                size = 0
+                self._sync_if_due(file)
                 self._progress(f"writing {title(machine, table)}", done, count)
             key = self._writers[machine].key(table, stored_key)
             yield key, self._value(machine, table, stored, [key])
+
+    def _sync_if_due(self, file: BinaryIO) -> None:
+        """One large sync at the end would delay the log writes of a node on the same disk."""
+        if (size := os.fstat(file.fileno()).st_size) >= self._synced_bytes + SYNC_BYTES:
+            sync_data(file.fileno())
+            self._synced_bytes = size
 
     def write_lines(self, file: BinaryIO) -> None:
         file.write(_encode(self.header) + b"\n")
         for name, value, assigned in self._attributes():
             file.write(_encode({"attribute": name, "value": value, "assigned": assigned}) + b"\n")
         for machine, table in self._tables():
-            for key, value in self._rows(machine, table):
+            for key, value in self._rows(machine, table, file):
                 file.write(_encode({"table": title(machine, table), "key": key, "value": value}) + b"\n")
         file.write(_encode({"end": True}) + b"\n")
 
-    def write_sqlite(self, path: str) -> None:
+    def write_sqlite(self, file: BinaryIO) -> None:
         """Fills an empty file. The caller makes it durable, or removes it."""
-        with closing(sqlite3.connect(path)) as database:
+        with closing(sqlite3.connect(file.name)) as database:
             database.executescript("pragma journal_mode = off; pragma synchronous = off")
             _fill(database, "_paxos_export", {"header": "TEXT"}, [[_encode(self.header).decode()]])
             attributes = [(name, _encode(value).decode(), assigned) for name, value, assigned in self._attributes()]
             _fill(database, "_paxos_attributes", {"name": "TEXT", "value": "TEXT", "assigned": "INTEGER"}, attributes)
             for machine, table in self._tables():
                 columns = Columns(self._writers[machine].types, table)
-                rows = (columns.cells(key, value) for key, value in self._rows(machine, table))
+                rows = (columns.cells(key, value) for key, value in self._rows(machine, table, file))
                 _fill(database, title(machine, table), columns.sql_types(), rows)
             database.commit()
 
