@@ -72,6 +72,15 @@ CASES = [case(mutant) for mutant in sorted(MUTANTS, key=lambda mutant: -mutant.s
 
 @pytest.mark.mutants
 @pytest.mark.nightly
+@pytest.mark.parametrize("name", ["write-erases-hidden-fields", "old-caller-erases-field", "new-caller-gets-default"])
+def test_mutant_is_caught_by_changes_of_rows(name: str, tmp_path: Path) -> None:
+    mutant = replace(find(name), hunt="rows", seeds=300)
+    status, words = hunt(mutant, build(mutant, tmp_path))
+    assert status == CAUGHT, words
+
+
+@pytest.mark.mutants
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", FOUND_BY_THE_SERVICE)
 def test_mutant_is_caught_by_the_service(name: str, tmp_path: Path) -> None:
     needs_bytes = name == "failed-node-takes-no-checkpoint"  # a typed group does not fail for lack of old code
