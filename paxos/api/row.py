@@ -57,7 +57,7 @@ class Row:
         if unknown := [name for name in fields if name not in names]:
             advice = f"It has {', '.join(names)}" if names else "Replace the whole value with to_put()"
             raise InvalidValue(f"the {kind.__name__} in {self.table} has no field {unknown[0]!r}. {advice}")
-        if hasattr(value, "_replace") and isinstance(value, tuple):
+        if issubclass(kind, tuple) and names:
             return self.to_put(value._replace(**fields))
         if model_slots(kind):
             return self.to_put(value.model_copy(update=fields))

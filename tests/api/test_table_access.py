@@ -198,6 +198,7 @@ async def test_a_page_of_an_import_overwrites_only_if_told(group: Any, tables: A
 async def test_plain_bytes_are_no_built_in_call(group: Any, tables: Any) -> None:
     change = add_table_calls(Blog)["change"]([("users", 9, None, False, User("z"))]).data
     query = add_table_calls(Blog)["count"]("users", "").data
+    call: Any
     for call in [
         lambda: paxos.Command.decode(Blog, change),
         lambda: group.execute(change),
@@ -212,7 +213,7 @@ async def test_plain_bytes_are_no_built_in_call(group: Any, tables: Any) -> None
         lambda: group.read_many([Blog._carry(1), query]),
     ]:
         with pytest.raises(paxos.InvalidValue, match="name of a method"):
-            await call()  # type: ignore[no-untyped-call]
+            await call()
     assert await tables.count("users") == 3
 
 

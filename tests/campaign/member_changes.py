@@ -29,9 +29,9 @@ from paxos.group.members.member_table import (
     OBSERVER,
     VOTER,
     ChangeKind,
+    MemberRow,
     MembershipChange,
     MembershipTable,
-    MemberRow,
 )
 from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica, Violation
 from paxos.testing.faults import Faults

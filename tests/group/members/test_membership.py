@@ -10,9 +10,9 @@ from paxos.group.members.member_table import (
     ChangeKind,
     ClusterView,
     Member,
+    MemberRow,
     MembershipChange,
     MembershipTable,
-    MemberRow,
     judge,
     member_address,
 )
@@ -61,7 +61,10 @@ def test_a_membership_table_decodes_to_members_with_roles() -> None:
         (MembershipChange(ChangeKind.ADD_OBSERVER, 4, address="h:4"), None),
         (MembershipChange(ChangeKind.REMOVE, 1), {0: MemberRow(1, 3, 1, 1, 7, 0, "h:1")}),
         # Node 3, which was to replace node 2, becomes an ordinary learner.
-        (MembershipChange(ChangeKind.REMOVE_FORCED, 2), {2: MemberRow(2, 3, 2, 2, 7, 0, "h:2"), 3: MemberRow(3, 1, address="h:3")}),
+        (
+            MembershipChange(ChangeKind.REMOVE_FORCED, 2),
+            {2: MemberRow(2, 3, 2, 2, 7, 0, "h:2"), 3: MemberRow(3, 1, address="h:3")},
+        ),
         (MembershipChange(ChangeKind.REMOVE, 3), {3: MemberRow()}),
         (MembershipChange(ChangeKind.REMOVE, 4), {4: MemberRow()}),
         (MembershipChange(ChangeKind.REMOVE, 5), None),
@@ -78,7 +81,9 @@ def test_a_membership_table_decodes_to_members_with_roles() -> None:
     ],
     ids=str,
 )
-def test_each_operation_gives_the_expected_next_table(change: MembershipChange, changed: dict[int, MemberRow] | None) -> None:
+def test_each_operation_gives_the_expected_next_table(
+    change: MembershipChange, changed: dict[int, MemberRow] | None
+) -> None:
     found = judge(TABLE, change, HERE)
     if changed is None:
         assert found is None
