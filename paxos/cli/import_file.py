@@ -20,7 +20,8 @@ MOST_RECORD_BYTES: Final = 64 << 20
 #: Reading raises these for a bad file.
 FILE_ERRORS: Final = ValueError, RecursionError, msgspec.DecodeError, csv.Error, sqlite3.Error
 _SQLITE_MAGIC: Final = b"SQLite format 3\0"
-_ATTRIBUTES: Final = "_paxos_attributes"
+#: The progress bar moves after this many rows.
+_PROGRESS_ROWS: Final = 100
 
 Record = dict[str, Any]
 
@@ -55,7 +56,7 @@ class ImportFile:
     def exported(self, tables: Collection[str]) -> Iterator[tuple[str, Record]]:
         """Yields the attributes of an export, and at least the rows of ``tables``, each with its name."""
         if self.is_sqlite:
-            for record in self._sqlite_records(_ATTRIBUTES):
+            for record in self._sqlite_records("_paxos_attributes"):
                 yield str(record.get("name")), record | {"value": _json(record.get("value"))}
             for name in tables:
                 yield from ((name, record) for record in self._sqlite_records(name))
@@ -90,7 +91,8 @@ class ImportFile:
                     raise ValueError(f"a row may have at most {MOST_RECORD_BYTES:,} bytes")
                 if self.is_csv and not line.endswith(b"\n"):  # the rest of a number would be a valid number
                     raise ValueError("the file may be cut off. If it is complete, end it with a line break")
-                self._progress("reading", file.tell(), self._size)
+                if number % _PROGRESS_ROWS == 1:
+                    self._progress("reading", file.tell(), self._size)
                 try:
                     yield line.decode("utf-8-sig" if number == 1 else "utf-8")
                 except UnicodeDecodeError as error:
@@ -139,7 +141,8 @@ class ImportFile:
             names = [each[0] for each in rows.description]
             for number, cells in enumerate(rows, 1):
                 self.place = f"row {number} of {table}"
-                self._progress("reading", number, count)
+                if number % _PROGRESS_ROWS == 1:
+                    self._progress("reading", number, count)
                 yield dict(zip(names, cells, strict=True))
 
 

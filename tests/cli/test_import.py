@@ -158,6 +158,17 @@ class Everything(ManyTables):
         return self.digest()
 
 
+@paxos.retired("last_id")
+@paxos.stored_as("Blog", people="users")
+class Later(paxos.Replicated):
+    people: paxos.Table[int, User]
+    points: paxos.Table[tuple[str, datetime], float]
+
+    @paxos.command
+    def leave(self, key: int) -> None:
+        del self.people[key]
+
+
 SEVERAL = {0: recipes.Counter, 3: Blog}
 
 
@@ -354,6 +365,16 @@ def test_a_group_with_a_recipe_and_a_class(node: paxos.SyncNode, capsys: pytest.
     assert main(["import", "a.sqlite", "--group", "new", *into("SEVERAL")]) == 0
     assert "_totals is left out" in capsys.readouterr().err
     assert (users_in(new), users_in(node)) == ({1: User("ada")}, {})
+
+
+def test_an_export_fits_a_later_release(
+    node: paxos.SyncNode, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    export_users(node, "a.jsonl")
+    with opened(tmp_path / "later", Later) as later:
+        assert main(["import", "a.jsonl", *into("Later"), "--at", "unix:later.sock"]) == 0
+        assert "last_id is left out" in capsys.readouterr().err
+        assert later.tables(Later).count("people") == 5
 
 
 def test_the_user_needs_the_right_to_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
