@@ -58,7 +58,7 @@ def _users_names(classes: Iterable[type]) -> dict[str, Any]:
 
 def _print_error() -> None:
     """Prints the present exception without the frames of the library, which would bury its message."""
-    report = traceback.TracebackException(*sys.exc_info())  # type: ignore[arg-type]
+    report = traceback.TracebackException(*sys.exc_info())
     hidden = os.path.dirname(os.path.dirname(__file__)) + os.sep, "paxos/", code.__file__  # Cython's paths are relative
     report.stack[:] = [frame for frame in report.stack if not frame.filename.startswith(hidden)]
     report.print()
@@ -72,9 +72,7 @@ class _Console(code.InteractiveConsole):
 def _run(source: str | bytes, file: str, names: dict[str, Any], *, prints_values: bool) -> int:
     """Runs code until its first error, and returns the exit status."""
     try:
-        tree = compile(source, file, "exec", ast.PyCF_ONLY_AST, dont_inherit=True)
-        if prints_values:
-            tree = ast.Interactive(tree.body)
+        tree = ast.Interactive(ast.parse(source, file).body) if prints_values else ast.parse(source, file)
         exec(compile(tree, file, "single" if prints_values else "exec", dont_inherit=True), names)
     except Exception:
         _print_error()

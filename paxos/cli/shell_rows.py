@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Any, Final
 
 from rich import box
 from rich.console import Console
@@ -25,7 +25,7 @@ def text_of(value: object) -> str:
     """Returns a table for a row or a list of rows, and the ``repr`` of any other value."""
     if isinstance(value, Command | Query):  # its repr alone looks as if it had run
         return f"<a call for client.{'read' if isinstance(value, Query) else 'execute'}(...), which runs it: {value!r}>"
-    rows = value if isinstance(value, list) else [value]
+    rows: list[Any] = value if isinstance(value, list) else [value]
     if not rows or not all(isinstance(row, Row) for row in rows):
         return repr(value)
     console = Console(width=None if sys.stdout.isatty() else 1 << 30)

@@ -11,7 +11,7 @@ import random
 from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from campaign.callers import FIRST, Caller, Callers, CallersCluster
 from campaign.member_changes import REQUEST_SECONDS
@@ -260,7 +260,6 @@ class RowChanges:
     async def _read(self, tables: Tables) -> list[Row]:
         """Returns all cards and the attribute, and checks that they have each write that was answered before."""
         answered = [write for write in self._writes if write.is_applied]
-        rows: list[Any]
         if self._dice.random() < 0.7:
             rows = await tables.page("by_badge")
             badges = [row.value.badge for row in rows]
@@ -271,7 +270,9 @@ class RowChanges:
             rows += await tables.page("cards", after=rows[-1], reverse=True)
         if sorted(row.key for row in rows) != list(CARDS):
             raise Violation(f"a read of all cards has returned {rows}")
-        rows.append(await tables.get("sheet"))
+        if (sheet := await tables.get("sheet")) is None:
+            raise Violation("the attribute is gone")
+        rows.append(sheet)
         marks = {row.key: _marks_of(row) for row in rows}
         judge(answered, [], marks)
         self._seen += marks.items()
