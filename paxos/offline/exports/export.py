@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
@@ -12,9 +11,8 @@ from typing import Any, BinaryIO, Final
 import msgspec
 
 from paxos.errors import ConfigError, PaxosError, StorageError, group_title, listed
-from paxos.group.checkpoints.files import SYNC_BYTES
-from paxos.kernel import sync_data
 from paxos.offline.exports.columns import Columns
+from paxos.offline.exports.growing_file import GrowingFile
 from paxos.offline.exports.header import FORMAT, Header, MachineHeader, title
 from paxos.offline.exports.json_writer import JsonWriter
 from paxos.offline.exports.spooled_state import SpooledState
@@ -37,11 +35,7 @@ def export_of(source: GroupSource, only: Collection[str] = ()) -> Iterator[Expor
             "`paxos sql export` for a database"
         )
     with ExitStack() as stack:
-        # SQLite keeps a database without a name in a temporary file, which disappears even if the process is killed.
-        spools = {
-            id_: stack.enter_context(closing(sqlite3.connect(""))) for id_ in source.classes[source.kind].machines
-        }
-        factory = {id_: partial(SpooledState, spool) for id_, spool in spools.items()}
+        factory = dict.fromkeys(source.classes[source.kind].machines, partial(SpooledState, stack))
         copy = stack.enter_context(replayed(source, factory, None, source.end, Rehearsal(source.name)))
         try:
             yield Export(source, copy, only)
@@ -55,7 +49,7 @@ class Export:
     """A state that is ready to be written. :func:`export_of` makes it."""
 
     def __init__(self, source: GroupSource, copy: OfflineReplica, only: Collection[str]) -> None:
-        self._progress, self._synced_bytes = source.progress, 0
+        self._progress = source.progress
         self._states = {id_: each for id_, each in copy.machines.items() if isinstance(each, SpooledState)}
         if not all(each.has_layout for each in self._states.values()):
             raise ConfigError(f"{group_title(source.name)} has no state before its first write. Use a later moment")
@@ -95,43 +89,38 @@ class Export:
                 stored = state.assigned.get(name) or state.defaults[name]
                 yield title(id_, name), self._value(id_, name, stored, []), name in state.assigned
 
-    def _rows(self, machine: int, table: str, file: BinaryIO) -> Iterator[tuple[Any, Any]]:
+    def _rows(self, machine: int, table: str, file: GrowingFile) -> Iterator[tuple[Any, Any]]:
         count = self.header.machines[machine].tables[table]
         size = 0
         for done, (stored_key, stored) in enumerate(self._states[machine].rows(table), 1):
             size += len(stored_key) + len(stored)
             if size >= _PROGRESS_BYTES or done == count:
                 size = 0
-                self._sync_if_due(file)
+                file.sync_if_due()
                 self._progress(f"writing {title(machine, table)}", done, count)
             key = self._writers[machine].key(table, stored_key)
             yield key, self._value(machine, table, stored, [key])
 
-    def _sync_if_due(self, file: BinaryIO) -> None:
-        """One large sync at the end would delay the log writes of a node on the same disk."""
-        if (size := os.fstat(file.fileno()).st_size) >= self._synced_bytes + SYNC_BYTES:
-            sync_data(file.fileno())
-            self._synced_bytes = size
-
     def write_lines(self, file: BinaryIO) -> None:
+        growing = GrowingFile(file)
         file.write(_encode(self.header) + b"\n")
         for name, value, assigned in self._attributes():
             file.write(_encode({"attribute": name, "value": value, "assigned": assigned}) + b"\n")
         for machine, table in self._tables():
-            for key, value in self._rows(machine, table, file):
+            for key, value in self._rows(machine, table, growing):
                 file.write(_encode({"table": title(machine, table), "key": key, "value": value}) + b"\n")
         file.write(_encode({"end": True}) + b"\n")
 
     def write_sqlite(self, file: BinaryIO) -> None:
         """Fills an empty file. The caller makes it durable, or removes it."""
-        with closing(sqlite3.connect(file.name)) as database:
-            database.executescript("pragma journal_mode = off; pragma synchronous = off")
+        growing = GrowingFile(file)
+        with closing(growing.as_database()) as database:
             _fill(database, "_paxos_export", {"header": "TEXT"}, [[_encode(self.header).decode()]])
             attributes = [(name, _encode(value).decode(), assigned) for name, value, assigned in self._attributes()]
             _fill(database, "_paxos_attributes", {"name": "TEXT", "value": "TEXT", "assigned": "INTEGER"}, attributes)
             for machine, table in self._tables():
                 columns = Columns(self._writers[machine].types, table)
-                rows = (columns.cells(key, value) for key, value in self._rows(machine, table, file))
+                rows = (columns.cells(key, value) for key, value in self._rows(machine, table, growing))
                 _fill(database, title(machine, table), columns.sql_types(), rows)
             database.commit()
 

@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-import sqlite3
+import tempfile
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, closing
 
+from paxos.offline.exports.growing_file import GrowingFile
 from paxos.typed.tables._journal import ATTRIBUTES
 from paxos.typed.tables.applied_state import AppliedState, read_changes
 from paxos.typed.tables.stored import INDEX_MARK, read_head
 
 
 class SpooledState(AppliedState):
-    """Keeps the rows of tables in the empty database ``spool``. It leaves out the indexes, so its checksum means nothing."""
+    """The file ends with ``stack``. This state leaves out the indexes, so its checksum means nothing."""
 
-    def __init__(self, spool: sqlite3.Connection) -> None:
+    def __init__(self, stack: ExitStack) -> None:
         super().__init__()
-        self._spool = spool
-        spool.execute("create table rows (name, key, row, primary key (name, key)) without rowid")
+        file = stack.enter_context(tempfile.NamedTemporaryFile(prefix="paxos-export-"))  # noqa: SIM115
+        self._file = GrowingFile(file)
+        self._spool = stack.enter_context(closing(self._file.as_database()))
+        self._spool.execute("create table rows (name, key, row, primary key (name, key)) without rowid")
 
     def count(self, table: str) -> int:
         return int(self._spool.execute("select count(*) from rows where name = ?", [table]).fetchone()[0])
@@ -28,14 +32,20 @@ class SpooledState(AppliedState):
     def _read(self, more: Callable[[], bytes]) -> None:
         state, _ = read_head(more)
         for table, section, _ in state.all_rows():
-            pieces = iter(more, b"")
+            pieces = self._pieces(more)
             if INDEX_MARK not in section:
                 self._spool.executemany("insert into rows values (?, ?, ?)", _entries(table, pieces))
             for _ in pieces:
                 pass
         self._hold(state)
 
+    def _pieces(self, more: Callable[[], bytes]) -> Iterator[bytes]:
+        while piece := more():
+            self._file.sync_if_due()
+            yield piece
+
     def apply_changes(self, changes: bytes, emit: Callable[[bytes, bytes], object]) -> None:
+        self._file.sync_if_due()
         for kind, key, value, table, in_index in read_changes(changes):
             if kind == "layout":
                 before = self.present().tables
