@@ -10,6 +10,7 @@ joins a block with the one before it.
 from __future__ import annotations
 
 import doctest
+import fcntl
 import importlib
 import inspect
 import os
@@ -106,7 +107,9 @@ def test_the_readme_has_python_examples() -> None:
     "block", [block if block.file in FIRST_PAGES else proofs(block)[0] for block in examples()], ids=str
 )
 def test_each_documented_example_works(block: Block, tmp_path: Path) -> None:
-    run = execute(shorter(block), tmp_path)
+    with (TOP / block.file).open() as page:
+        fcntl.flock(page, fcntl.LOCK_EX)  # the blocks of a page share their ports, so two workers must take turns
+        run = execute(shorter(block), tmp_path)
     assert run.returncode == 0, f"{block}\n{run.stdout}\n{run.stderr}"
 
 
