@@ -26,6 +26,7 @@ PORTABLE: Final = sys.platform != "linux" or os.environ.get("PAXOS_PORTABLE", ""
 DATA_SYNC: Final = "F_FULLFSYNC" if sys.platform == "darwin" else "fdatasync"
 #: The maximum length of a Unix socket path, in bytes.
 SOCKET_PATH_BYTES: Final = 107 if sys.platform == "linux" else 103
+_MONOTONIC_CLOCK: Final = getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC)  # macOS uses the first
 
 _T = TypeVar("_T", bound=threading.Thread)
 _TIME_ERROR_CODE: Final = 5  # the result of adjtimex() if the clock is not synchronized
@@ -124,6 +125,16 @@ def _stat(process: int | str) -> list[bytes]:
     return Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()
 
 
+def wall_clock() -> int:
+    """Like ``time.time_ns``, which freezegun replaces in a user's tests."""
+    return time.clock_gettime_ns(time.CLOCK_REALTIME)
+
+
+def monotonic() -> float:
+    """Like ``time.monotonic``. With freezegun, that function gives some threads the frozen time and others the real one."""
+    return time.clock_gettime(_MONOTONIC_CLOCK)
+
+
 def process_start() -> int:
     """Returns the start time of this process, in ns since the epoch. Raises OSError if it is unavailable."""
     if PORTABLE:
@@ -135,7 +146,7 @@ def process_start() -> int:
     else:
         ticks = int(_stat("self")[19])
     since_boot: int = (ticks + 1) * 10**9 // os.sysconf("SC_CLK_TCK")
-    return time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME) + since_boot
+    return wall_clock() - time.clock_gettime_ns(time.CLOCK_BOOTTIME) + since_boot
 
 
 def process_work(pid: int) -> tuple[int, int]:

@@ -16,7 +16,6 @@ import os
 import queue
 import re
 import threading
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
 from typing import Any, BinaryIO, Concatenate, Final, ParamSpec, Protocol, TypeVar
 
@@ -24,6 +23,7 @@ from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.tasks._pending import FutureMaker
 from paxos.group.tasks.completion import complete, nanoseconds
 from paxos.group.tasks.subscriptions import ENDED, NextChange
+from paxos.kernel import monotonic
 from paxos.machine._calls import is_in_call
 from paxos.status import BackupInfo
 
@@ -184,7 +184,7 @@ class ThreadWaiter:
             )
         self._refuse_own_thread()
 
-    now = staticmethod(time.monotonic)
+    now = staticmethod(monotonic)
 
     async def save(self, open_: Callable[[], io.RawIOBase], to: str | os.PathLike[str] | BinaryIO) -> BackupInfo:
         from paxos.group.backups.backup_file import save_backup  # lazy: most clients never need the backup formats

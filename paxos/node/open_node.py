@@ -6,7 +6,6 @@ import logging
 import os
 import resource
 import shutil
-import time
 from collections.abc import Callable, Mapping
 from functools import cache
 from pathlib import Path
@@ -36,6 +35,7 @@ from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.system.shared_folders import prepare_shared, shared_folders
 from paxos.group.tasks.background import Background, Threads
 from paxos.group.tasks.children import open_standard_streams
+from paxos.kernel import wall_clock
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.network._engine import Engine
@@ -137,7 +137,7 @@ def open_node(
 
     shared_call_clock: Callable[..., object] = cache(lambda extension: extension.new_call_clock(threads.tick))
     platform = Platform(
-        engine=engine, background=threads, workers=workers, wall_clock=time.time_ns,
+        engine=engine, background=threads, workers=workers, wall_clock=wall_clock,
         call_clock=shared_call_clock,
         new_maker=new_maker, policy=CheckpointPolicy.of(options), directory=directory,
         addresses={node: address_text(*address) for node, address in book.items()},

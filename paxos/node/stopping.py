@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from typing import Final
 from weakref import WeakKeyDictionary
 
+from paxos.kernel import monotonic
 from paxos.node.node_runtime import RUNTIMES, NodeRuntime
 
 #: The timeout in seconds for draining the calls in flight after ``stop_delay``.
@@ -27,10 +27,10 @@ class Stop:
     def begin(self) -> float:
         """Marks the node as not ready. Returns the rest of the delay in seconds."""
         if not self.begun:
-            self._serves_until = time.monotonic() + self._delay
+            self._serves_until = monotonic() + self._delay
             self.begun = True
             return self._delay
-        return max(self._serves_until - time.monotonic(), 0.0)
+        return max(self._serves_until - monotonic(), 0.0)
 
     def cut_short(self) -> None:
         """Ends the delay. The calls in flight still get their grace period."""
@@ -43,13 +43,13 @@ class Stop:
         if not self._delay:
             return False
         if self._answers_until is None:
-            self._answers_until = time.monotonic() + runtime.first.peers.stretch(GRACE_SECONDS)
+            self._answers_until = monotonic() + runtime.first.peers.stretch(GRACE_SECONDS)
         idle = not runtime.tasks.awaited() and not any(
             group.proposals.under_way() or group.reads.waiting for group in runtime.groups.snapshot().values()
         )
         # Require two idle checks in a row. One check could miss a call between two steps, for example in an unsent batch.
         done, self._was_idle = idle and self._was_idle, idle
-        return not done and time.monotonic() < self._answers_until
+        return not done and monotonic() < self._answers_until
 
 
 #: Each real node has an entry here once its ``open`` has ended.

@@ -18,7 +18,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, cast
 
 from paxos import Group, SyncGroup
-from paxos.kernel import show_in_top
+from paxos.kernel import monotonic, show_in_top
 
 P = ParamSpec("P")
 S = TypeVar("S")
@@ -104,7 +104,7 @@ class _ThreadFlag:
 
 class _OnThreads:
     def now(self) -> float:
-        return time.monotonic()
+        return monotonic()
 
     async def result(self, called: Any) -> Any:
         return called

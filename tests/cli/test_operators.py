@@ -354,7 +354,7 @@ def test_the_advice_of_the_alarm_and_clients_reset_the_time_of_one_group(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     year, real, wrong = 365 * 86400, time.time_ns, [0]
-    monkeypatch.setattr(time, "time_ns", lambda: real() + wrong[0] * 10**9)
+    monkeypatch.setattr("paxos.node.open_node.wall_clock", lambda: real() + wrong[0] * 10**9)
 
     async def ahead(groups: dict[str, paxos.Group]) -> list[str]:
         """Writes to all groups. Returns the names of those whose time is far ahead."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 import concurrent.futures  # loads ThreadPoolExecutor lazily: that import fails after the main thread ends
 import heapq
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
@@ -16,7 +15,7 @@ from functools import partial
 from typing import Final, Protocol, TypeVar
 
 from paxos.alarm import Alarms, ends_process
-from paxos.kernel import name_thread, show_in_top
+from paxos.kernel import monotonic, name_thread, show_in_top
 from paxos.logger import logger
 
 T = TypeVar("T")
@@ -168,7 +167,7 @@ class Threads:
             if self._closed:
                 return
             self._number += 1
-            heapq.heappush(self._timers, (time.monotonic() + seconds, self._number, call))
+            heapq.heappush(self._timers, (monotonic() + seconds, self._number, call))
             if self._clock is None:
                 self._clock = show_in_top(
                     threading.Thread(
@@ -184,7 +183,7 @@ class Threads:
             with self._changed:
                 if self._closed:
                     return
-                now = time.monotonic()
+                now = monotonic()
                 if not self._timers or self._timers[0][0] > now:
                     left = min(self._timers[0][0] - now, threading.TIMEOUT_MAX) if self._timers else None
                     self._changed.wait(left)

@@ -9,7 +9,7 @@ from collections.abc import Coroutine
 from typing import Any, TypeVar
 
 from paxos.group.tasks.greenlets import greenlet_loop
-from paxos.kernel import has_greenlets, show_in_top
+from paxos.kernel import has_greenlets, monotonic, show_in_top
 
 T = TypeVar("T")
 
@@ -19,6 +19,7 @@ class LoopThread:
 
     def __init__(self, name: str) -> None:
         self.loop = greenlet_loop() if has_greenlets() else asyncio.new_event_loop()
+        self.loop.time = monotonic  # type: ignore[method-assign]  # freezegun would stop the timers
         self._running: set[concurrent.futures.Future[Any]] = set()
         self.thread = show_in_top(threading.Thread(target=self._run, name=name, daemon=True))
         self.thread.start()

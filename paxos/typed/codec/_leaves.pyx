@@ -1,11 +1,11 @@
 # cython: language_level=3, boundscheck=True
 """Encodes and decodes leaves. Those that many rows have are compiled here, and the others are in leaves.py."""
-from cpython cimport datetime as dt
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.long cimport PyLong_AsUnsignedLongLongMask
 from cpython.object cimport PyObject_GenericSetAttr, PyTypeObject
 from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memcpy
+from paxos.typed.codec cimport _dates as dt
 from paxos.typed.codec._cache cimport Cache
 
 import decimal
@@ -51,15 +51,16 @@ cpdef bytes encode_leaf(int code, object value):
         return PyBytes_FromStringAndSize(<char *>head, sizeof(head))
     if code > DATE:
         return LEAVES[code].encode(value)
-    day = <dt.date?>value
-    head[0], head[1], head[2], head[3] = day.year & 0xFF, day.year >> 8, day.month, day.day
+    if not (dt.is_date(value) if code == DATE else dt.is_datetime(value)):
+        raise TypeError(f"a {type(value).__name__} is not the leaf {code}")
+    head[0], head[1], head[2], head[3] = dt.year(value) & 0xFF, dt.year(value) >> 8, dt.month(value), dt.day(value)
     if code == DATE:
         return PyBytes_FromStringAndSize(<char *>head, DATE_BYTES)
-    at = <dt.datetime?>value
-    head[4], head[5], head[6], head[11] = at.hour, at.minute, at.second, at.fold
+    zone = dt.tzinfo(value)
+    head[4], head[5], head[6], head[11] = dt.hour(value), dt.minute(value), dt.second(value), dt.fold(value)
     for index in range(4):
-        head[7 + index] = <uint8_t>(at.microsecond >> 8 * index)
-    tail = b"" if at.tzinfo is None else zones.get(at.tzinfo) or zones.add(at.tzinfo, zone_bytes(at))
+        head[7 + index] = <uint8_t>(dt.microsecond(value) >> 8 * index)
+    tail = b"" if zone is None else zones.get(zone) or zones.add(zone, zone_bytes(value))
     data = PyBytes_FromStringAndSize(NULL, DATETIME_BYTES + len(tail))
     memcpy(<char *>data, head, DATETIME_BYTES)
     memcpy(<char *>data + DATETIME_BYTES, <char *>tail, <size_t>len(tail))
@@ -86,5 +87,5 @@ cdef object decode_leaf(int code, const uint8_t *at, Py_ssize_t size):
     if size > DATETIME_BYTES and (zone := zones.get_bytes(at + DATETIME_BYTES, size - DATETIME_BYTES)) is None:
         zone = zones.add(at[DATETIME_BYTES:size], zone_from(at[DATETIME_BYTES:size]))
     if size < DATETIME_BYTES or at[10]:
-        return dt.datetime(*struct.unpack_from("<HBBBBBIx", at[:size]))     # raises the error
+        return LEAVES[code].kind(*struct.unpack_from("<HBBBBBIx", at[:size]))     # raises the error
     return dt.datetime_new(at[0] | at[1] << 8, at[2], at[3], at[4], at[5], at[6], at[7] | at[8] << 8 | at[9] << 16, zone, at[11])

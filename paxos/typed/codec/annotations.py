@@ -20,7 +20,7 @@ from paxos.typed.codec._shapes import Shape
 from paxos.typed.codec.classes import MISPLACED_TABLE, Description, describe, is_foreign, is_table, type_name
 from paxos.typed.codec.errors import Unstorable
 from paxos.typed.codec.hints import alias_value, annotations_of, bounds_of, is_alias, is_unpacked
-from paxos.typed.codec.leaves import leaf_of
+from paxos.typed.codec.leaves import leaf_of, real_class
 from paxos.typed.codec.stored_names import retired_of
 from paxos.typed.codec.texts import exact
 from paxos.typed.codec.urls import with_url_class
@@ -33,7 +33,7 @@ _ALLOWED: Final[dict[type, tuple[type, ...]]] = {
     float: (float, int), complex: (complex, float, int), set: _SETS, frozenset: _SETS,
 }  # fmt: skip
 #: Annotations of pydantic that are classes, although their values have another class.
-STANDS_FOR: Final = {
+_STANDS_FOR: Final = {
     "pydantic.EmailStr": str, "pydantic.PastDate": datetime.date, "pydantic.FutureDate": datetime.date,
     **dict.fromkeys([f"pydantic.{each}Datetime" for each in ("Aware", "Naive", "Past", "Future")], datetime.datetime),
 }  # fmt: skip
@@ -79,6 +79,11 @@ class AnnotationSite(NamedTuple):
 
     def within(self, field: str) -> AnnotationSite:
         return self._replace(fields=(*self.fields, field))
+
+
+def class_of_values(kind: type) -> type:
+    """Returns the class of the values that an annotated class stands for."""
+    return real_class(_STANDS_FOR.get(type_name(kind), kind))
 
 
 def _limits(extras: tuple[Any, ...]) -> Iterator[tuple[str, Any]]:
@@ -170,7 +175,7 @@ class Annotations:
             return self._alias(kind, arguments, site)
         if not isinstance(kind, type) or kind in (Any, object):  # also Self, and the inner name of a recursive alias
             return Shape("Any")
-        return self._of_class(STANDS_FOR.get(type_name(kind), kind), arguments, site)
+        return self._of_class(class_of_values(kind), arguments, site)
 
     @staticmethod
     def _limited(inner: Shape, limits: list[tuple[str, Any]]) -> Shape:

@@ -24,7 +24,7 @@ from paxos.typed.codec.caching import cached
 from paxos.typed.codec.containers import CONTAINERS, Container
 from paxos.typed.codec.errors import Unstorable
 from paxos.typed.codec.hints import alias_value, annotations_of, is_alias, resolved
-from paxos.typed.codec.leaves import leaf_of
+from paxos.typed.codec.leaves import leaf_of, real_class
 from paxos.typed.codec.urls import core_name, with_url_class
 
 #: The slot in which a pydantic model has the names of the fields that were given.
@@ -90,7 +90,8 @@ def is_foreign(kind: type) -> bool:
     package = kind.__module__.partition(".")[0]
     if package in sys.stdlib_module_names:
         # Check that the module really holds the class: make_dataclass, for example, gives user classes a standard module name.
-        return getattr(sys.modules.get(kind.__module__), kind.__name__, None) is kind or package == "builtins"
+        found = getattr(sys.modules.get(kind.__module__), kind.__name__, None)
+        return package == "builtins" or (isinstance(found, type) and real_class(found) is kind)
     if package == "pydantic" and "__pydantic_core_schema__" in vars(kind):
         return getattr(sys.modules[kind.__module__], kind.__name__, None) is kind
     return package in ("pydantic", "pydantic_core", "msgspec") or kind.__module__ == "paxos.typed.tables.table"
@@ -101,7 +102,7 @@ def type_name(kind: type) -> str:
     """Returns the name that identifies a class in schemas and encoded values. For a user's class, it omits the module."""
     if kind is re.error:
         return "re.error"  # Python 3.13 has renamed it
-    if is_foreign(kind):
+    if is_foreign(kind := real_class(kind)):
         package = kind.__module__.partition(".")[0].lstrip("_")
         return kind.__name__ if package == "builtins" else f"{package}.{kind.__name__}"
     name: str = vars(kind).get(STORED_NAME) or kind.__qualname__.rpartition("<locals>.")[2]

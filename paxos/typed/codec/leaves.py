@@ -36,6 +36,14 @@ class Leaf(NamedTuple):
     decode: Callable[[bytes], object] = NotImplemented
 
 
+def real_class(kind: type) -> type:
+    """Returns ``date`` or ``datetime`` for the subclasses that freezegun puts in their place, and any other class unchanged.
+
+    While the time is frozen, the names ``date`` and ``datetime`` stand for these subclasses in all modules, also in ours.
+    """
+    return kind.__bases__[0] if kind.__module__ == "freezegun.api" and issubclass(kind, date) else kind
+
+
 def _text(value: object) -> bytes:
     return str(value).encode("utf-8", "surrogatepass")
 
@@ -160,7 +168,7 @@ def _time(data: bytes) -> time:
 
 #: An entry's index is its code in the encoding, so add new entries only at the end.
 LEAVES: Final = (
-    *map(Leaf, (Decimal, uuid.UUID, datetime, date)),
+    *map(Leaf, (Decimal, uuid.UUID, real_class(datetime), real_class(date))),
     Leaf(time, _time_bytes, _time),
     Leaf(timedelta, _timedelta_bytes, lambda data: timedelta(*_TIMEDELTA.unpack(data))),
     Leaf(timezone, _timezone_bytes, _timezone),
@@ -192,4 +200,4 @@ URLS: Final = _CODES["Url"], _CODES["MultiHostUrl"]
 
 def leaf_of(kind: type) -> int | None:
     """Returns the code of a class in :data:`LEAVES`, or None."""
-    return _CODES.get(core_name(kind) or kind)
+    return _CODES.get(core_name(kind) or real_class(kind))

@@ -7,10 +7,11 @@ from typing import Any, Final
 from uuid import UUID
 
 from paxos.typed.codec._checksum import Checksum
+from paxos.typed.codec.leaves import real_class
 
 _CHECKSUM_STEPS: Final = 1 << 16  # for the checksum of one item
 #: Items of these classes are sorted by their values.
-_RANKS: Final = {bool: 0, int: 0, float: 0, str: 1, bytes: 2, date: 3, UUID: 4}
+_RANKS: Final = {bool: 0, int: 0, float: 0, str: 1, bytes: 2, real_class(date): 3, UUID: 4}
 
 
 def _rank(item: Any, depth: int = 8) -> tuple[int, Any]:
@@ -18,6 +19,8 @@ def _rank(item: Any, depth: int = 8) -> tuple[int, Any]:
         return _RANKS[type(item)], item
     if isinstance(item, tuple) and depth:
         return 5, [_rank(each, depth - 1) for each in item]
+    if isinstance(item, date) and (kind := real_class(type(item))) in _RANKS:
+        return _RANKS[kind], item
     checksum = Checksum(_CHECKSUM_STEPS)
     checksum.add(item)
     return 6, checksum.value

@@ -1,17 +1,19 @@
 # cython: language_level=3, overflowcheck=False
 """Encodes keys as bytes that sort like the keys. See the stub _keys.pyi."""
 cimport cython
-from cpython cimport datetime as dt
 from cpython.long cimport PyLong_AsLongLongAndOverflow
 from cpython.object cimport PyObject_GenericSetAttr
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memchr, memcpy
+from paxos.typed.codec cimport _dates as dt
 
-from datetime import UTC, date, datetime, time
+import datetime as dates
+from datetime import UTC, time
 from decimal import Context, Decimal
 from uuid import UUID, SafeUUID
 
 from paxos.typed.codec.errors import Malformed
+from paxos.typed.codec.leaves import real_class
 from paxos.typed.codec.texts import brief
 
 cdef enum:
@@ -31,6 +33,7 @@ cdef enum:
     MOST_ZEROS = 100    # a whole Decimal with more zeros at its end comes back with an exponent
 
 dt.import_datetime()
+cdef object date = real_class(dates.date), datetime = real_class(dates.datetime)
 cdef tuple CLASSES = (str, bytes, int, float, date, datetime, time, UUID, None, bool, Decimal)
 cdef tuple EPOCHS = (datetime(1970, 1, 1), datetime(1970, 1, 1, tzinfo=UTC))
 cdef int64_t EPOCH_DAY = EPOCHS[0].toordinal()
@@ -228,16 +231,16 @@ cdef class KeyWriter:
         self.raw(digits if sign > 0 else digits.translate(INVERTED))
         return self.byte(0 if sign > 0 else 0xFF)
 
-    cdef int moment(self, dt.datetime key) except -1:
+    cdef int moment(self, object key) except -1:
         cdef bint has_zone = _has_zone(key)
-        if has_zone and key.tzinfo is not UTC:
+        if has_zone and dt.tzinfo(key) is not UTC:
             try:
-                key = <dt.datetime?>key.astimezone(UTC)
+                key = _checked_moment(key.astimezone(UTC))
             except OverflowError:
                 raise ValueError(f"{key} has no date in UTC") from None
-        cdef int64_t day = key.toordinal(), seconds = (key.hour * 60 + key.minute) * 60 + key.second
+        cdef int64_t day = key.toordinal(), seconds = (dt.hour(key) * 60 + dt.minute(key)) * 60 + dt.second(key)
         self.number(has_zone)
-        return self.number((day - EPOCH_DAY) * DAY_MICROSECONDS + seconds * SECOND_MICROSECONDS + key.microsecond)
+        return self.number((day - EPOCH_DAY) * DAY_MICROSECONDS + seconds * SECOND_MICROSECONDS + dt.microsecond(key))
 
 
 cdef object _as_class(object kind, object key):
@@ -250,8 +253,15 @@ cdef object _as_class(object kind, object key):
     return key if exact is None else exact(key)
 
 
-cdef bint _has_zone(dt.datetime key) except -1:
-    return key.tzinfo is not None and (key.tzinfo is UTC or key.utcoffset() is not None)
+cdef inline object _checked_moment(object key):
+    if not dt.is_datetime(key):
+        raise TypeError(f"{brief(key)} is of the class {type(key).__name__}, not datetime")
+    return key
+
+
+cdef bint _has_zone(object key) except -1:
+    zone = dt.tzinfo(_checked_moment(key))
+    return zone is not None and (zone is UTC or key.utcoffset() is not None)
 
 
 def has_datetimes(key_type):
@@ -270,7 +280,7 @@ cdef _compare_zones(key, other):
     if isinstance(key, tuple) and other is not None:
         for index in range(min(len(key), len(other))):
             _compare_zones(key[index], other[index])
-    elif isinstance(other, dt.datetime) and key is not None and _has_zone(key) != _has_zone(other):
+    elif dt.is_datetime(other) and key is not None and _has_zone(key) != _has_zone(other):
         raise TypeError(f"only one of {key} and the stored {other} has a time zone. Give a zone to all keys, or to none")
 
 

@@ -21,7 +21,7 @@ import typing_extensions
 from paxos.machine.inspection import of_library
 from paxos.machine.statemachine import StateMachine
 from paxos.typed.codec._shapes import Shape
-from paxos.typed.codec.annotations import STANDS_FOR, Annotations, AnnotationSite
+from paxos.typed.codec.annotations import Annotations, AnnotationSite, class_of_values
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import (
     MISPLACED_TABLE,
@@ -104,7 +104,7 @@ def _plain_key_type(hint: Any) -> Any:
         return parts if parts and None not in parts else None
     if isinstance(hint, type) and issubclass(hint, enum.Enum) and not issubclass(hint, enum.Flag) and len(hint):
         return KeyEnum(type_name(hint), {name_of_member(each): each for each in hint})
-    return CODES.get(STANDS_FOR.get(type_name(hint), hint)) if isinstance(hint, type) else None
+    return CODES.get(class_of_values(hint)) if isinstance(hint, type) else None
 
 
 def table_shape(annotations: Annotations, hint: Any, site: AnnotationSite) -> Shape:
