@@ -88,7 +88,12 @@ EXPLORED_CORE: Final = "tests/proof/test_explorer.py"
 EXPLORED_NODES: Final = "tests/proof/test_explore_groups.py"
 EXPLORED_COMMITS: Final = "tests/proof/test_explore_commits.py"
 EXPLORED: Final = EXPLORED_CORE, EXPLORED_NODES, EXPLORED_COMMITS
-DOCS: Final = ("tests/project/test_bytes_page.py", "tests/project/test_docs.py", "tests/project/test_examples.py")
+DOCS: Final = (
+    "tests/project/test_bytes_page.py",
+    "tests/project/test_docs.py",
+    "tests/project/test_examples.py",
+    "tests/project/test_fastapi_page.py",
+)
 #: Their tests with the marker nightly are short enough for a slice. Others take many minutes each.
 MANY_CASES: Final = ("tests/machine", "tests/typed", "tests/node/cluster/test_moved_groups.py")
 
