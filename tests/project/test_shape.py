@@ -39,6 +39,7 @@ NO_PARTS = {
     "paxos.kv.machine": {"state", "self._state"},  # the data of the service, without methods
     "paxos.offline.recovery.recover": {"found", "report"},  # the report that it is writing
     "paxos.remote.server.tls_transport": {"context"},  # of the standard library
+    "paxos.group.tasks.loop_thread": {"loop"},  # of the standard library
     "paxos.sql.write_lock": {"timer"},  # of the standard library
     "paxos.logger": {"record"},  # of the standard library
     "paxos.typed.methods": {"make"},  # a function

@@ -14,12 +14,17 @@ from paxos.kernel import has_greenlets, monotonic, show_in_top
 T = TypeVar("T")
 
 
+def _new_loop() -> asyncio.AbstractEventLoop:
+    loop = greenlet_loop() if has_greenlets() else asyncio.new_event_loop()
+    loop.time = monotonic  # type: ignore[method-assign]  # freezegun would stop the timers
+    return loop
+
+
 class LoopThread:
     """Runs ``loop`` until ``close`` is called. The thread does not keep the process alive. Under gevent it is a greenlet."""
 
     def __init__(self, name: str) -> None:
-        self.loop = greenlet_loop() if has_greenlets() else asyncio.new_event_loop()
-        self.loop.time = monotonic  # type: ignore[method-assign]  # freezegun would stop the timers
+        self.loop = _new_loop()
         self._running: set[concurrent.futures.Future[Any]] = set()
         self.thread = show_in_top(threading.Thread(target=self._run, name=name, daemon=True))
         self.thread.start()
