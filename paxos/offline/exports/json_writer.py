@@ -107,7 +107,7 @@ class JsonWriter:
             if field.startswith("$"):
                 raise ValueError(f"the name of its attribute {field!r} begins with $")
             if field == FIELDS_SET:
-                if each:
+                if isinstance(each, bytes) and each:
                     entries[FIELDS_GIVEN] = toggled_fields(self._codec, value, json.loads(each))
             elif DROPPED_MARK not in field and not (each is None and field in (EXTRA, PRIVATE)):
                 entries[field] = self._data(each, types.get(field, ANY), level)
