@@ -56,9 +56,8 @@ class Blog(paxos.Replicated):
 
 @contextmanager
 def running(path: Path, code: Any, **options: Any) -> Iterator[paxos.SyncNode]:
-    with paxos.SyncNode.open(
-        path / "data", node_id=1, cluster=book(1), state_machine=code, serve=f"unix:{path}/s", **options
-    ) as node:
+    options.setdefault("serve", f"unix:{path}/s")
+    with paxos.SyncNode.open(path / "data", node_id=1, cluster=book(1), state_machine=code, **options) as node:
         node.wait_ready(DEADLINE)
         yield node
 
@@ -169,3 +168,12 @@ def test_the_pieces_of_a_checkpoint_may_be_cut_anywhere() -> None:
     assert [each[1:] for each in _entries("t", pieces)] == pairs
     with pytest.raises(ValueError, match="ends early"):
         list(_entries("t", pieces[:-1]))
+
+
+def test_the_user_needs_the_right_to_make_backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (acl := tmp_path / "acl").write_text("user admin on >pw ~* +backup\nuser app on >pw ~* +@all -@admin")
+    monkeypatch.setenv("PAXOS_PASSWORD", "pw")
+    with running(tmp_path, Blog, serve=(at := book(1)[1]), access=paxos.Access(acl_file=acl)) as node:
+        node.execute(Blog.sign_up("ada"), timeout=DEADLINE)
+        assert "+backup" in complaint(1, "export", tmp_path / "out.jsonl", "--at", at, "--user", "app")
+        assert "ada" in str(exported(tmp_path, "--at", at, "--user", "admin"))
