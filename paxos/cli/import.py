@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -26,9 +26,14 @@ from paxos.offline.exports.json_reader import JsonReader
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.stored_names import retired_of, stored_name
 from paxos.typed.declarations import rules_of
-from paxos.typed.table_calls import recipe_of
+from paxos.typed.table_calls import HAS_OTHER_VALUE, recipe_of
 
 _Classes = dict[int, type[Replicated]]
+_ADVICE_ON_ROWS: Final = ". To replace it, add --overwrite. To keep it, remove it from the file"
+_ADVICE_ON_ATTRIBUTES: Final = (
+    ". To keep it, name only the tables after FILE. To replace it, name it there too, and add --overwrite. If it counts keys, "
+    "the higher value must stay"
+)
 
 
 @click.command(
@@ -45,7 +50,7 @@ Examples:
 @click.argument("names", metavar="[NAME]...", nargs=-1)
 @click.option("--key", metavar="COLUMN", multiple=True, help="The key, if FILE is no export. Repeat this for a tuple.")
 @click.option("--from-table", metavar="TABLE", help="With --key: the table in a SQLite FILE.  [default: NAME]")
-@click.option("--overwrite", is_flag=True, help="REPLACE the rows and attributes that have other values.")
+@click.option("--overwrite", is_flag=True, help="REPLACE rows that have other values, and attributes that you NAME.")
 @click.option("--dry-run", is_flag=True, help="Only check and count.")
 @click.option("--group", metavar="NAME", default="", help="A named group.  [default: the main state machine]")
 @app_option
@@ -80,8 +85,10 @@ def command(
                 tables = _read_export(file, names, classes, spool)
         except FILE_ERRORS as error:
             raise RequestFailed(f"{source}{file.place and ', '}{file.place}: {error}. Nothing was imported") from error
+        # An old value of a counter would hand out the keys of newer rows. So --overwrite alone replaces no attribute.
+        replaceable = [each for each in tables if overwrite and (names or not each.is_attribute)]
         with connect_sync(at.address, **at.keywords()) as client:
-            sender = _Sender(client.group(group) if group else client, tables, overwrite, progress)
+            sender = _Sender(client.group(group) if group else client, tables, replaceable, progress)
             sender.compare()
             if not dry_run:
                 sender.write()
@@ -90,8 +97,16 @@ def command(
     click.echo("\n".join(columns([("name", *outcomes), *rows])))
     if dry_run:
         click.echo("this was a dry run, so nothing was imported")
-    elif key and int in rules_of(tables[0].owner).hints.values():
-        click.echo("no attribute has changed. If one of them counts the keys, raise it in `paxos shell`")
+    elif names and (counters := _counters_left_out(tables)):
+        click.echo(f"not imported: {listed(counters)}. If that counts the keys, check it in `paxos shell`")
+
+
+def _counters_left_out(tables: list[ImportTable]) -> list[str]:
+    owners = {each.machine: each.owner for each in tables}
+    counters = {
+        title(id_, name) for id_, owner in owners.items() for name, hint in rules_of(owner).hints.items() if hint is int
+    }
+    return sorted(counters - {each.title for each in tables})
 
 
 def _table_named(wanted: str, classes: _Classes, spool: sqlite3.Connection) -> ImportTable:
@@ -137,9 +152,13 @@ class _Sender:
     """Sends checked rows to the leader. ``counts`` are those of the last pass."""
 
     def __init__(
-        self, group: SyncGroup, tables: list[ImportTable], overwrite: bool, progress: Callable[[str, int, int], None]
+        self,
+        group: SyncGroup,
+        tables: list[ImportTable],
+        replaceable: list[ImportTable],
+        progress: Callable[[str, int, int], None],
     ) -> None:
-        self._group, self._tables, self._overwrite, self._progress = group, tables, overwrite, progress
+        self._group, self._tables, self._replaceable, self._progress = group, tables, replaceable, progress
         self._done, self._total = 0, sum(each.count for each in tables)
         self.counts: dict[str, Counter[str]] = {}
 
@@ -170,8 +189,9 @@ class _Sender:
     def _send(self, table: ImportTable, page: Page, dry: bool) -> None:
         remote = self._group.tables(table.owner, machine=table.machine)
         rows = [(key, value) for _, key, value in page]
+        overwrite = table in self._replaceable
         try:
-            loaded = load_page(remote, table.name, rows, overwrite=self._overwrite, dry=dry, assign=table.is_assigned)
+            loaded = load_page(remote, table.name, rows, overwrite=overwrite, dry=dry, assign=table.is_assigned)
         except InvalidValue as error:
             if len(page) == 1:
                 raise RequestFailed(f"{page[0][0]}: {str(error).removesuffix('. Nothing was changed')}") from error
@@ -181,9 +201,8 @@ class _Sender:
             return
         if loaded.problem:
             position, text = loaded.problem
-            if text.endswith("another value"):
-                keep = "name only the tables after FILE" if table.is_attribute else "remove it from the file"
-                text += f". To replace it, add --overwrite. To keep it, {keep}"
+            if text.endswith(HAS_OTHER_VALUE):
+                text += _ADVICE_ON_ATTRIBUTES if table.is_attribute else _ADVICE_ON_ROWS
             raise RequestFailed(f"{page[position][0]}: {text}")
         self.counts[table.title].update(new=loaded.new, replaced=loaded.replaced, equal=loaded.equal)
         self._done += len(page)

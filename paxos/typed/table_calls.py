@@ -33,6 +33,8 @@ from paxos.typed.tables.index import IndexView
 #: A page ends with the row that reaches one of these limits. A longer query would hold up the node.
 PAGE_BYTES: Final = 1 << 18
 MOST_PAGE_ROWS: Final = 1000
+#: The end of the one problem of an import that ``overwrite`` resolves.
+HAS_OTHER_VALUE: Final = "exists with another value"
 #: A transaction raises these for a bad key or row. That is a mistake of the operator, so it raises no alarm.
 _MISTAKES: Final = TypeError, ValueError, OverflowError
 
@@ -239,7 +241,7 @@ def load(
         except _MISTAKES as error:
             return 0, 0, 0, (position, str(error))
         if problem or not (is_new or overwrite):
-            return 0, 0, 0, (position, problem or f"{part.location(key)} exists with another value")
+            return 0, 0, 0, (position, problem or f"{part.location(key)} {HAS_OTHER_VALUE}")
         (new if is_new else replaced).append((key, value))
     if not dry:
         for key, value in rows if assign else new + replaced:

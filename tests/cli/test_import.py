@@ -303,11 +303,18 @@ def test_damaged_and_hostile_files_change_nothing(node: paxos.SyncNode) -> None:
     assert node.execute(Blog.sign_up("ada"), timeout=DEADLINE) == 1
 
 
+def test_an_import_names_the_counter_that_it_leaves_behind(node: paxos.SyncNode) -> None:
+    export_users(node, "a.jsonl")
+    assert "not imported: last_id" in printed(0, "import", "a.jsonl", "users", *into())
+    assert "last_id." not in printed(0, "import", "a.jsonl", "users", "last_id", *into())
+
+
 def test_only_overwrite_replaces_a_row_or_an_attribute(node: paxos.SyncNode) -> None:
     export_users(node, "a.jsonl")
     for email in "a", "other":
         node.execute(Blog.sign_up(email), timeout=DEADLINE)
     assert "last_id exists" in complaint(1, "import", "a.jsonl", *into())
+    assert "name it there too" in complaint(1, "import", "a.jsonl", "--overwrite", *into())
     assert "users[2] exists" in complaint(1, "import", "a.jsonl", "users", *into())
     shows(
         printed(0, "import", "a.jsonl", "users", "last_id", "--overwrite", *into()),

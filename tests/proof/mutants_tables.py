@@ -272,8 +272,8 @@ TABLES = (
         "import-overwrites-after-the-check",
         "repair: an import overwrites a write that came after its check",
         "cli/import.py:_send",
-        "overwrite=self._overwrite",
-        "overwrite=self._overwrite or not dry",
+        "overwrite=overwrite",
+        "overwrite=overwrite or not dry",
         hunt="test cli/test_import.py::test_a_write_after_the_check_is_not_overwritten",
     ),
     Mutant(
