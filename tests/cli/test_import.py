@@ -229,7 +229,7 @@ def test_files_of_other_programs(node: paxos.SyncNode) -> None:
         db.execute("create table old as select 3 as id, 'c' as email, null as seen")
     assert "dry run" in printed(0, "import", "a.csv", "users", "--key", "id", "--dry-run", *into())
     assert not users_in(node)
-    assert "no attribute has changed" in printed(0, "import", "a.csv", "users", "--key", "id", *into())
+    assert "not imported: last_id" in printed(0, "import", "a.csv", "users", "--key", "id", *into())
     printed(0, "import", "a.jsonl", "users", "--key", "age", *into())
     printed(0, "import", "a.db", "users", "--key", "id", "--from-table", "old", *into())
     printed(0, "import", "b.jsonl", "scores", "--key", "who", "--key", "when", *into())
@@ -342,7 +342,7 @@ def test_an_interrupted_import_can_be_repeated(
     assert "stopped after 3 of 6" in capsys.readouterr().err
     assert node.execute(Blog.sign_up("meanwhile"), timeout=DEADLINE) == 6
     assert "name only the tables" in complaint(1, "import", "a.jsonl", *into())
-    assert printed(0, "import", "a.jsonl", "users", *into()).split()[-3:] == ["3", "0", "2"]
+    assert printed(0, "import", "a.jsonl", "users", *into()).split()[4:8] == ["users", "3", "0", "2"]
 
 
 def test_a_write_after_the_check_is_not_overwritten(node: paxos.SyncNode, monkeypatch: pytest.MonkeyPatch) -> None:
