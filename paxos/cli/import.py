@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import sqlite3
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -123,6 +124,12 @@ def _read_export(
     offered, chosen = list[str](), dict[str, ImportTable]()
     for id_, header in file.header().machines.items():
         owner = classes.get(id_)
+        if owner and not names and _has_own_timer(owner):
+            raise ValueError(
+                f"{owner.__name__} has a timer, which runs between the pages. So name what to import, with the deadlines last: "
+                f"{' '.join(title(id_, each) for each in [*header.attributes, *header.tables] if not recipe_of(owner, each))}. "
+                "Steady times are valid only in the exported group. To move them, restore a backup"
+            )
         in_code = {stored_name(owner, name): name for name in rules_of(owner).hints} if owner else {}
         for stored in [*header.attributes, *header.tables]:
             offered.append(exported := title(id_, stored))
@@ -145,7 +152,11 @@ def _read_export(
         elif exported not in offered:
             raise ValueError(f"the header of the export does not name {exported!r:.100}")
     # Attributes go first. Otherwise a counter could hand out the key of an imported row to a running program.
-    return sorted(chosen.values(), key=lambda each: not each.is_attribute)
+    return sorted([chosen[name] for name in dict.fromkeys(names or chosen)], key=lambda each: not each.is_attribute)
+
+
+def _has_own_timer(owner: type[Replicated]) -> bool:
+    return not inspect.unwrap(owner.wake).__module__.startswith("paxos.")
 
 
 class _Sender:

@@ -136,6 +136,9 @@ class ImportFile:
         with self._database() as (db, tables):
             if table not in tables:
                 raise ValueError(f"the file has no table {table!r}. Its tables: {listed(tables) or 'none'}")
+            for (name,) in db.execute("select name from pragma_table_xinfo(?) where hidden = 2", [table]):
+                # Such columns could make gigabytes from a few bytes.
+                raise ValueError(f"{table} computes its column {name!r:.80}. Import a copy without that column")
             (count,) = db.execute(f"select count(*) from {quoted(table)}").fetchone()
             rows = db.execute(f"select * from {quoted(table)}")
             names = [each[0] for each in rows.description]

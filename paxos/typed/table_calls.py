@@ -243,9 +243,10 @@ def load(
         if problem or not (is_new or overwrite):
             return 0, 0, 0, (position, problem or f"{part.location(key)} {HAS_OTHER_VALUE}")
         (new if is_new else replaced).append((key, value))
-    if not dry:
-        for key, value in rows if assign else new + replaced:
-            part.put(key, value)
+    for key, value in rows if assign else new + replaced:
+        part.put(key, value)
+    if dry:  # only a stored row meets the fields and the indexes of other releases
+        TRANSACTIONS[id(machine)].rehearse(machine)
     return len(new), len(replaced), len(rows) - len(new) - len(replaced), None
 
 

@@ -393,3 +393,65 @@ def test_the_user_needs_the_right_to_change(tmp_path: Path, monkeypatch: pytest.
         assert "paxos.change" in complaint(1, *words, "app").lower()
         assert not users_in(node)
         printed(0, *words, "loader")
+
+
+@paxos.stored_as("User", email="mail")
+@dataclass
+class Member:
+    email: str
+    age: int = 0
+    seen: datetime | None = None
+    credit: int = 0
+
+
+@paxos.stored_as("Blog")
+class Club(paxos.Replicated):
+    users: paxos.Table[int, Member]
+
+    @paxos.command
+    def pay(self, key: int) -> None:
+        self.users[key] = Member("c", credit=5)
+
+
+def test_a_row_that_an_older_class_would_damage_is_found_before_any_write(tmp_path: Path) -> None:
+    Path("a.csv").write_text("id,email\n1,a\n2,b\n3,c\n")
+    with opened(tmp_path / "node", Club) as node:
+        node.execute(Club.pay(3), timeout=DEADLINE)
+        said = complaint(1, "import", "a.csv", "users", "--key", "id", "--overwrite", *into())
+        assert "users[3] would lose a value of Member.credit" in said
+        assert [row.value for row in node.tables(Club).scan("users")] == [Member("c", credit=5)]
+
+
+def test_a_computed_column_is_not_computed(node: paxos.SyncNode) -> None:
+    with closing(sqlite3.connect("a.db")) as db:
+        db.executescript("create table users (id, email as (hex(zeroblob(id)))); insert into users values (1)")
+    assert "computes its column 'email'" in complaint(1, "import", "a.db", "users", "--key", "id", *into())
+
+
+class Guests(recipes.Lock):
+    reserved: paxos.Table[int, None]
+
+
+class Seats(Guests):
+    deadlines: paxos.Table[int, None]
+
+    def wake_at(self) -> float | None:
+        return 0.0 if self.deadlines else None
+
+    def wake(self) -> None:
+        for seat in self.deadlines:
+            del self.deadlines[seat]
+            self.reserved.pop(seat, None)
+
+
+def test_a_timer_gets_the_tables_in_an_order_that_the_operator_has_chosen(tmp_path: Path) -> None:
+    with opened(tmp_path / "node", Seats, kinds={"guests": Guests}) as node:
+        tables = node.tables(Seats)
+        tables.change(tables.to_insert("reserved", 1, None))
+        printed(0, "export", "a.jsonl", "--at", "unix:node.sock")
+        assert "Seats has a timer" in complaint(1, "import", "a.jsonl", *into("Seats"))
+        for names in ["reserved", "deadlines"], ["deadlines", "reserved"]:
+            assert printed(0, "import", "a.jsonl", *names, *into("Seats")).split()[4:12:4] == names
+        node.create_group("guests", kind="guests", timeout=DEADLINE).tables(Guests).change()
+        printed(0, "export", "b.jsonl", "--group", "guests", "--at", "unix:node.sock")
+        printed(0, "import", "b.jsonl", "--group", "guests", *into("Guests"))  # a recipe's timer sees none of the rows

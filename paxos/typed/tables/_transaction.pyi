@@ -134,6 +134,9 @@ class TableTransaction:
     def commit(self, machine: object) -> int:
         """Stores the rows, and runs the deferred actions. After an exception, call :meth:`undo`."""
 
+    def rehearse(self, machine: object) -> None:
+        """Checks the changed rows as :meth:`commit` does. Then it undoes all changes, and the transaction stays open."""
+
     def undo(self, machine: object) -> int: ...
     def run(self, machine: object, call: Callable[[], _T]) -> _T:
         """Calls a function in a new transaction."""

@@ -817,6 +817,16 @@ cdef class TableTransaction:
             action()
         return 0
 
+    def rehearse(self, machine):
+        cdef RowStore store
+        _store_rows(_held_in(self.used))
+        for store in self.used:
+            store.check_indexes()
+            if store.keepers:
+                store.tell_keepers(store.changed_rows())
+        self.undo(machine)
+        self.begin(machine)
+
     cpdef int undo(self, machine) except -1:
         cdef RowStore store
         if not self.is_open():
