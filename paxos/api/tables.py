@@ -12,7 +12,7 @@ from paxos.errors import ConfigError, InvalidValue, NotAvailable
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.declarations import rules_of
 from paxos.typed.replicated import Replicated
-from paxos.typed.table_calls import MOST_PAGE_ROWS, add_table_calls
+from paxos.typed.table_calls import MOST_PAGE_ROWS, add_table_calls, recipe_of
 from paxos.typed.tables.declared import indexes_of
 
 
@@ -39,7 +39,8 @@ class _Common:
         self._tables |= {index.name: index.table for index in indexes_of(kind)}
 
     def __repr__(self) -> str:
-        return f"<tables of {self._kind.__name__}: {', '.join(self._tables)}>"
+        own = [name for name, table in self._tables.items() if not recipe_of(self._kind, table)]
+        return f"<tables of {self._kind.__name__}: {', '.join(own or self._tables)}>"
 
     def to_insert(self, table: str, key: Any, value: Any) -> PlannedChange:
         """Plans a new row for :meth:`change`, which expects that the table has no row with this key."""

@@ -44,13 +44,15 @@ Examples:
   paxos import monday.jsonl -c node.toml                     # a whole export
   paxos import monday.sqlite3 users --overwrite -c node.toml # one table of an export
   paxos import users.csv users --key id --dry-run -c node.toml
-  paxos import db.sqlite3 users --from-table auth_user --key id -c node.toml
+  paxos import db.sqlite3 users --from-table auth_user --key id --zone utc -c node.toml
 """,
 )
 @click.argument("source", metavar="FILE", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 @click.argument("names", metavar="[NAME]...", nargs=-1)
 @click.option("--key", metavar="COLUMN", multiple=True, help="The key, if FILE is no export. Repeat this for a tuple.")
 @click.option("--from-table", metavar="TABLE", help="With --key: the table in a SQLite FILE.  [default: NAME]")
+@click.option("--skip", metavar="COLUMN", multiple=True, help="With --key: leave out this column. You may repeat this.")
+@click.option("--zone", type=click.Choice(["utc", "none"]), help="With --key: the zone of times that name none.")
 @click.option("--overwrite", is_flag=True, help="REPLACE rows that have other values, and attributes that you NAME.")
 @click.option("--dry-run", is_flag=True, help="Only check and count.")
 @click.option("--group", metavar="NAME", default="", help="A named group.  [default: the main state machine]")
@@ -58,7 +60,7 @@ Examples:
 @at_option
 def command(
     source: Path, names: Sequence[str], key: Sequence[str], from_table: str | None, overwrite: bool, dry_run: bool,
-    group: str, app: Any, at: Target,
+    skip: Sequence[str], zone: str | None, group: str, app: Any, at: Target,
 ) -> None:  # fmt: skip
     """Load JSON Lines, CSV (*.csv) or SQLite into the tables of a running cluster.
 
@@ -68,7 +70,7 @@ def command(
     All rows are checked before any is written. An equal row counts as imported, so you can repeat an interrupted import.
     The command needs room for the rows in $SQLITE_TMPDIR, $TMPDIR or /var/tmp. See docs/how-to/your-data.md.
     """
-    if (key or from_table) and not (key and len(names) == 1):
+    if (key or from_table or skip or zone) and not (key and len(names) == 1):
         raise click.UsageError("a file of another program needs the NAME of one table, and --key")
     if not source.is_file():
         raise click.UsageError(f"{source} is no regular file. Save the data in one first")
@@ -77,9 +79,9 @@ def command(
         file = ImportFile(source, progress)
         try:
             if key:
-                tables = [_table_named(names[0], classes, spool)]
+                tables = [_table_named(names[0], classes, spool, zone)]
                 for record in file.foreign(from_table or tables[0].name):
-                    tables[0].add_foreign(file, record, key)
+                    tables[0].add_foreign(file, {name: record[name] for name in record if name not in skip}, key)
                 if not tables[0].count:
                     raise ValueError("the file has no rows")
             else:
@@ -105,23 +107,26 @@ def command(
 def _counters_left_out(tables: list[ImportTable]) -> list[str]:
     owners = {each.machine: each.owner for each in tables}
     counters = {
-        title(id_, name) for id_, owner in owners.items() for name, hint in rules_of(owner).hints.items() if hint is int
+        title(id_, name)
+        for id_, owner in owners.items()
+        for name, hint in rules_of(owner).hints.items()
+        if hint is int and not recipe_of(owner, name)
     }
     return sorted(counters - {each.title for each in tables})
 
 
-def _table_named(wanted: str, classes: _Classes, spool: sqlite3.Connection) -> ImportTable:
+def _table_named(wanted: str, classes: _Classes, spool: sqlite3.Connection, zone: str | None) -> ImportTable:
     known = {title(id_, name): (id_, name) for id_, owner in classes.items() for name in describe(owner).tables}
     if wanted not in known:
         raise ValueError(f"your code has no table {wanted!r}. Its tables: {listed(sorted(known)) or 'none'}")
     id_, name = known[wanted]
-    return ImportTable(id_, classes[id_], name, JsonReader(classes[id_]), spool)
+    return ImportTable(id_, classes[id_], name, JsonReader(classes[id_], zone=zone), spool)
 
 
 def _read_export(
     file: ImportFile, names: Sequence[str], classes: _Classes, spool: sqlite3.Connection
 ) -> list[ImportTable]:
-    offered, chosen = list[str](), dict[str, ImportTable]()
+    offered, chosen, recipes = list[str](), dict[str, ImportTable](), set[str]()
     for id_, header in file.header().machines.items():
         owner = classes.get(id_)
         if owner and not names and _has_own_timer(owner):
@@ -141,9 +146,11 @@ def _read_export(
             elif owner is None or name is None or (name in describe(owner).tables) != (stored in header.tables):
                 raise ValueError(f"your code lacks {exported:.100}. Check --app and --group, or name what to import")
             elif not names and (recipe := recipe_of(owner, name)):
-                complain(f"{exported} is left out, because it belongs to the recipe {recipe.__name__}")
+                recipes.add(recipe.__name__)
             else:
                 chosen[exported] = ImportTable(id_, owner, name, JsonReader(owner, header), spool)
+    for name in sorted(recipes):
+        complain(f"the state of the recipe {name} is left out")
     if missing := [name for name in names if name not in offered]:
         raise ValueError(f"the export lacks {listed(missing)}. It has {listed(offered)}")
     for exported, record in file.exported([name for name, each in chosen.items() if not each.is_attribute]):

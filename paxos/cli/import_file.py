@@ -111,13 +111,15 @@ class ImportFile:
         names: list[str] = []
         for cells in csv.reader(self._lines(), strict=True):
             self._record_bytes = 0
+            if not any(cells) and len(cells) != 1:  # Excel writes the commas of rows that were cleared
+                continue
             if not names:
                 names = cells
                 if len(set(names)) < len(names):
                     raise ValueError("two columns have the same name")
             elif len(cells) == len(names):
                 yield dict(zip(names, cells, strict=True))
-            elif cells:
+            else:
                 raise ValueError(f"it has {len(cells)} cells, but the first line names {len(names)} columns")
 
     @contextmanager

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sqlite3
 from collections.abc import Iterator, Sequence
 from datetime import datetime
@@ -74,7 +75,13 @@ class ImportTable:
             if len(row) > 1:
                 raise ValueError(f"the rows have no fields, so they take one value, but not {listed([*row]):.300}")
             row = next(iter(row.values()), None)
-        self._add(file.place, key, row)
+        try:
+            self._add(file.place, key, row)
+        except ValueError as error:
+            unknown = [f"--skip {shlex.quote(name)}" for name in record if name not in (*columns.fields, *key_names)]
+            if columns.fields and unknown:
+                raise ValueError(f"{error}. Rename unknown columns, or add {' '.join(unknown):.300}") from None
+            raise
 
     def _add(self, place: str, key_data: object, data: object) -> None:
         key = None if self.is_attribute else self._reader.key(self._stored, key_data)

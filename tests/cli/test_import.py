@@ -29,6 +29,7 @@ from paxos.api.tables import load_page
 from paxos.cli import import_file, import_table, main
 
 COMMAND = importlib.import_module("paxos.cli.import")
+NAIVE = "--zone", "none"
 
 
 class Color(enum.Enum):
@@ -227,14 +228,68 @@ def test_files_of_other_programs(node: paxos.SyncNode) -> None:
     Path("b.jsonl").write_text('{"who": "a", "when": "2026-01-01T00:00:00", "score": 1.5}\n')
     with closing(sqlite3.connect("a.db")) as db:
         db.execute("create table old as select 3 as id, 'c' as email, null as seen")
-    assert "dry run" in printed(0, "import", "a.csv", "users", "--key", "id", "--dry-run", *into())
+    assert "dry run" in printed(0, "import", "a.csv", "users", "--key", "id", "--dry-run", *NAIVE, *into())
     assert not users_in(node)
-    assert "not imported: last_id" in printed(0, "import", "a.csv", "users", "--key", "id", *into())
-    printed(0, "import", "a.jsonl", "users", "--key", "age", *into())
-    printed(0, "import", "a.db", "users", "--key", "id", "--from-table", "old", *into())
-    printed(0, "import", "b.jsonl", "scores", "--key", "who", "--key", "when", *into())
+    assert "not imported: last_id" in printed(0, "import", "a.csv", "users", "--key", "id", *NAIVE, *into())
+    printed(0, "import", "a.jsonl", "users", "--key", "age", *NAIVE, *into())
+    printed(0, "import", "a.db", "users", "--key", "id", "--from-table", "old", *NAIVE, *into())
+    printed(0, "import", "b.jsonl", "scores", "--key", "who", "--key", "when", *NAIVE, *into())
     assert users_in(node) == {1: User("a,\nb", 0, datetime(2026, 1, 1)), 2: User("[b]", 2), 3: User("c")}
     assert [row.value for row in node.tables(Blog).scan("scores")] == [1.5]
+
+
+def test_files_of_pandas_and_excel(node: paxos.SyncNode) -> None:
+    """pandas adds a column without a name, and makes floats of ints with a gap. Excel adds empty rows, and rounds."""
+    Path("a.csv").write_text(",id,email,age\n0,1,a,3.0\n,,,\n")
+    Path("a.jsonl").write_text('{"id":2,"email":"b","age":4.0}')
+    assert "add --skip ''" in complaint(1, "import", "a.csv", "users", "--key", "id", *into())
+    for file in "a.csv", "a.jsonl":
+        printed(0, "import", file, "users", "--key", "id", "--skip", "", *into())
+    assert [repr(each.age) for each in users_in(node).values()] == ["3", "4"]
+    for age in "3.5", "9007199254740992.0":
+        Path("a.csv").write_text(f"id,email,age\n3,c,{age}\n")
+        Path("a.jsonl").write_text(f'{{"id":3,"email":"c","age":{age}}}')
+        for file in "a.csv", "a.jsonl":
+            assert "value.age" in complaint(1, "import", file, "users", "--key", "id", *into())
+    Path("a.csv").write_text("id,email,age\n3,c,1.23457E+11\n")
+    assert "value.age" in complaint(1, "import", "a.csv", "users", "--key", "id", *into())
+
+
+def test_the_times_of_django_need_their_zone(node: paxos.SyncNode) -> None:
+    """Without a zone, they would make the index refuse each later row that has one."""
+    with closing(sqlite3.connect("a.db")) as db:
+        db.execute("create table users as select 1 as id, 'a' as email, '2026-01-01 10:00:00' as seen")
+        db.executescript("insert into users values (2, 'b', '2026-01-01 12:00:00+02:00')")
+    assert "--zone utc" in complaint(1, "import", "a.db", "users", "--key", "id", *into())
+    printed(0, "import", "a.db", "users", "--key", "id", "--zone", "utc", *into())
+    assert [each.seen for each in users_in(node).values()] == [datetime(2026, 1, 1, 10, tzinfo=UTC)] * 2
+
+
+@dataclass
+class Sale:
+    price: Decimal
+    weight: float
+    at: datetime
+
+
+class Shop(recipes.Lock):
+    sales: paxos.Table[int, Sale]
+
+
+def test_an_export_of_a_shop_answers_queries_and_comes_back(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with opened(tmp_path / "node", Shop) as node:
+        tables = node.tables(Shop)
+        for key, text in enumerate(["9.50", "11.500000000000000000001", "-1E+999", "NaN"]):
+            sale = Sale(Decimal(text), float(text), datetime(2026, 1, 1, microsecond=key))
+            tables.change(tables.to_insert("sales", key, sale))
+        printed(0, "export", "a.db", "--at", "unix:node.sock")
+        with closing(sqlite3.connect("a.db")) as db:
+            assert db.execute("select _key from sales where price > 10 or weight > 10").fetchall() == [(1,)]
+            assert db.execute("select count(distinct length(at)) from sales").fetchone() == (1,)  # for pandas
+        assert main(["import", "a.db", *into("Shop")]) == 0
+        assert capsys.readouterr().err == "the state of the recipe Lock is left out\n"
+        assert printed(0, "import", "a.db", "sales", *into("Shop")).split()[4:] == ["sales", "0", "0", "4"]
+        assert repr(tables) == "<tables of Shop: sales>"
 
 
 def test_a_bad_row_in_a_later_page_changes_nothing(node: paxos.SyncNode, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -256,7 +311,7 @@ def test_a_bad_row_in_a_later_page_changes_nothing(node: paxos.SyncNode, monkeyp
         (b'"%b\n",' % (b"x" * 999) * 300, "at most 200,000 bytes"),
     ]:
         Path("a.csv").write_bytes(b"id,email,age,seen\n-2,a,1,2026-01-01T00:00:00\n-1,b,1,\n0,c,1,\n" + line)
-        said = complaint(1, "import", "a.csv", "users", "--key", "id", *into())
+        said = complaint(1, "import", "a.csv", "users", "--key", "id", *NAIVE, *into())
         assert all(each in said for each in ("line 5: ", message, "Nothing was imported")), said
         assert users_in(node) == {1: User("ada")}
 
@@ -265,9 +320,9 @@ def test_time_zones_are_compared_before_any_write(node: paxos.SyncNode) -> None:
     Path("a.csv").write_text("id,email,seen\n1,a,2026-01-01T00:00:00\n")
     Path("b.csv").write_text("id,email,seen\n2,b,\n3,c,\n4,d,2026-01-01T00:00:00Z\n")
     Path("c.csv").write_text("a,b,c\nx,2026-01-01T00:00:00,1\nx,2026-01-02T00:00:00Z,1\n")
-    printed(0, "import", "a.csv", "users", "--key", "id", *into())
-    assert "line 4: " in complaint(1, "import", "b.csv", "users", "--key", "id", *into())
-    assert "line 3: " in complaint(1, "import", "c.csv", "scores", "--key", "a", "--key", "b", *into())
+    printed(0, "import", "a.csv", "users", "--key", "id", *NAIVE, *into())
+    assert "line 4: " in complaint(1, "import", "b.csv", "users", "--key", "id", *NAIVE, *into())
+    assert "line 3: " in complaint(1, "import", "c.csv", "scores", "--key", "a", "--key", "b", *NAIVE, *into())
     assert len(users_in(node)) == 1
 
 
@@ -370,7 +425,7 @@ def test_a_group_with_a_recipe_and_a_class(node: paxos.SyncNode, capsys: pytest.
     printed(0, "export", "a.sqlite", "--group", "old", "--at", "unix:node.sock")
     assert "recipe Counter" in complaint(1, "import", "a.sqlite", "_totals", "--group", "new", *into("SEVERAL"))
     assert main(["import", "a.sqlite", "--group", "new", *into("SEVERAL")]) == 0
-    assert "_totals is left out" in capsys.readouterr().err
+    assert "recipe Counter is left out" in capsys.readouterr().err
     assert (users_in(new), users_in(node)) == ({1: User("ada")}, {})
 
 

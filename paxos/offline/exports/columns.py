@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import sys
+import math
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
@@ -20,6 +21,7 @@ _SQL_TYPES: Final = {
     "int": "INTEGER",
     "bool": "INTEGER",
     "float": "REAL",
+    "decimal.Decimal": "REAL",  # as a text, 9.50 would be more than 10
     "bytes": "BLOB",
     "bytearray": "BLOB",
     ANY: "",
@@ -96,14 +98,17 @@ class Columns:
 def _cell(data: Any, hint: Hint) -> object:
     """Returns a value that SQLite does not convert in the column for this hint."""
     sql_type = _SQL_TYPES.get(hint.name, "TEXT")
-    if sql_type in ("TEXT", "") and isinstance(data, dict) and TYPE in data:
+    if sql_type in ("TEXT", "REAL", "") and isinstance(data, dict) and TYPE in data:
         data = data.get(VALUE, data)
     if isinstance(data, list | dict) or (sql_type == "TEXT" and isinstance(data, int | float)):
         return _encode(data).decode()
     if sql_type == "BLOB" and isinstance(data, str):
         return base64.b64decode(data)
-    if sql_type == "REAL" and isinstance(data, int | float) and abs(data) <= sys.float_info.max:
-        return data + 0.0  # such a column has neither an int nor -0.0
+    if sql_type == "REAL":  # such a column has neither an int, nor -0.0, nor NaN
+        with contextlib.suppress(ValueError, TypeError, OverflowError):
+            if not math.isnan(number := float(data)):
+                return number + 0.0
+        return None
     return int(data) if isinstance(data, bool) else data
 
 
@@ -120,7 +125,7 @@ def _data(cell: Any, hint: Hint, is_csv: bool = False) -> Any:
         return cell
     if hint.name in ("int", "float"):
         with contextlib.suppress(ValueError):
-            return int(cell) if hint.name == "int" else float(cell)
+            return int(cell) if hint.name == "int" and not re.fullmatch(r"-?\d+\.0", cell) else float(cell)
     return _parsed(cell) if cell.startswith(("[", "{")) else cell
 
 

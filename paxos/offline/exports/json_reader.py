@@ -11,6 +11,7 @@ import sys
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any
 
@@ -49,12 +50,13 @@ class JsonReader:
     """Reads values for the state machine ``owner``. Its methods take stored names, and raise ValueError. Not thread-safe.
 
     An export has a ``header`` and stored names. Any other file names fields and members as the code does.
+    ``zone`` is for a datetime without one: "utc" gives it that zone, "none" keeps it, and None refuses it.
     """
 
-    def __init__(self, owner: type, header: MachineHeader | None = None) -> None:
+    def __init__(self, owner: type, header: MachineHeader | None = None, zone: str | None = "none") -> None:
         view = view_of(owner, b"")
         self._codec, self._bare, self._classes = view.codec, BareCodec(view.codec.forms), view.codec.classes
-        self._is_export = header is not None
+        self._is_export, self._zone = header is not None, zone
         self._key_types, self._shapes = {}, {}
         for name, hint in rules_of(owner).hints.items():
             is_table, stored = name in describe(owner).tables, stored_name(owner, name)
@@ -111,6 +113,8 @@ class JsonReader:
             entries = dict(data)
             name = _expect(entries.pop(TYPE), str)
             return self._from_entries(name, entries, hint if hint.name == name else NO_HINT)
+        if hint.name == "int" and type(data) is float and data.is_integer() and abs(data) < 2**sys.float_info.mant_dig:
+            return int(data)  # pandas makes floats of a column with a gap
         if data is None or hint.name in (ANY, "bool", "int", "float", "str"):
             is_nested = isinstance(data, list | dict)
             return self._from_entries(type(data).__name__, {VALUE: data}, NO_HINT) if is_nested else data
@@ -148,12 +152,24 @@ class JsonReader:
             return self._bare.class_named(class_id(data))
         if name == "decimal.Decimal" and type(data) in (int, float):
             if type(data) is float and float(f"{data:.{sys.float_info.dig}g}") != data:
-                raise ValueError(f"the number {data} may have been rounded. Write it as a text")
+                raise ValueError(
+                    f"the number {data} may have been rounded. Write it as a text, or with at most 15 digits"
+                )
             return Decimal(str(data))
         if has_text(name):
-            return parse_leaf(name, _expect(data, str))
+            return self._with_zone(parse_leaf(name, _expect(data, str)))
         member = self._member(name, self._class(name), data)
         return stand_in_member(name, self._classes.member_name(member))
+
+    def _with_zone(self, value: object) -> object:
+        if not isinstance(value, datetime) or value.tzinfo or self._zone == "none":
+            return value
+        if self._zone is None:  # after a wrong guess, an index would refuse each new row of the program
+            raise ValueError(
+                f"{value} has no time zone. Add --zone utc if it is UTC, as in Django's databases, "
+                "or --zone none if your code uses times without a zone"
+            )
+        return value.replace(tzinfo=UTC)
 
     def _member(self, name: str, kind: Any, data: Any) -> Any:
         if issubclass(kind, enum.Flag) and not is_foreign(kind):

@@ -43,6 +43,8 @@ def has_text(name: str) -> bool:
 
 
 def _text(value: Any) -> str:
+    if isinstance(value, datetime):  # pandas takes the format from the first row, and silently makes NaT of others
+        return value.isoformat(timespec="microseconds")
     if isinstance(value, date | time):
         return value.isoformat()
     if isinstance(value, bytes | timedelta):
@@ -70,7 +72,8 @@ def parse_leaf(name: str, text: str) -> Any:
             return _decoded(kind, text)
         return _decoded(str(core_name(url_classes()[kind])), f"{kind} {text}")
     except (ValueError, TypeError, ArithmeticError, KeyError, ImportError, MissingResource, msgspec.ValidationError):
-        raise ValueError(f"{brief(text)} is no valid {'base64' if name == 'bytes' else name}") from None
+        form = " in ISO 8601" if name.startswith("datetime.") else ""
+        raise ValueError(f"{brief(text)} is no valid {'base64' if name == 'bytes' else name}{form}") from None
 
 
 def leaf_json(name: str, value: object) -> dict[str, Any]:

@@ -81,7 +81,7 @@ FORMS: list[tuple[Any, object, object]] = [
     (date | None, DAY, ISO),
     (date | str, DAY, tagged("datetime.date", ISO)),
     (date | str, ISO, ISO),
-    (datetime, datetime(2026, 12, 27, tzinfo=UTC), f"{ISO}T00:00:00+00:00"),
+    (datetime, datetime(2026, 12, 27, tzinfo=UTC), f"{ISO}T00:00:00.000000+00:00"),
     (timedelta, timedelta(1, 2), "P1DT2S"),
     (Decimal, Decimal("1.50"), "1.50"),
     (Fraction, Fraction(1, 3), "1/3"),
@@ -200,7 +200,7 @@ def test_shared_parts_are_counted_and_cycles_are_refused() -> None:
 def test_a_changed_text_never_loses_to_the_exact_form() -> None:
     owner = owner_of(datetime)
     data = round_trip(owner(), datetime(2026, 12, 27, tzinfo=PARIS))
-    assert (data["$value"], data["$zone"]) == (f"{ISO}T00:00:00+01:00", "Europe/Paris")
+    assert (data["$value"], data["$zone"]) == (f"{ISO}T00:00:00.000000+01:00", "Europe/Paris")
     with pytest.raises(ValueError, match=r"remove \$stored"):
         JsonReader(owner).value("rows", data | {"$value": ISO})
     columns = Columns(JsonReader(owner).types, "rows")
