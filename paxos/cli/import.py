@@ -62,7 +62,9 @@ def command(
     source: Path, names: Sequence[str], key: Sequence[str], from_table: str | None, overwrite: bool, dry_run: bool,
     skip: Sequence[str], zone: str | None, group: str, app: Any, at: Target,
 ) -> None:  # fmt: skip
-    """Load JSON Lines, CSV (*.csv) or SQLite into the tables of a running cluster.
+    """Load JSON Lines, CSV or SQLite into tables.
+
+    The cluster must run. The name of a CSV file must end with .csv.
 
     A file of `paxos export` brings all its tables and attributes, or those that you NAME. Any other FILE goes into the one table
     NAME, and needs --key.

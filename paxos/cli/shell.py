@@ -128,7 +128,7 @@ Examples:
 @click.option("--group", metavar="NAME", default="", help="A named group.  [default: the main state machine]")
 @at_option
 def command(script: BinaryIO | None, lines: tuple[str, ...], app: Any, group: str, at: Target) -> int:
-    """Open Python with a client and your classes, to read and correct rows.
+    """Read and correct rows, in Python with your classes.
 
     It runs SCRIPT, -c CODE or stdin. At a terminal, it is an interactive shell: IPython, if that is installed. The code has the
     names of the module of your class, and those below. See docs/how-to/your-data.md.

@@ -56,7 +56,6 @@ class CallPlan:
 class Decoder:
     """Decodes calls. Any thread may use it. A subclass defines ``new_plan(head)`` and ``refusal(plan, misfit)``."""
 
-    def __init__(self) -> None: ...
     def decode(self, call: bytes, logged: bool = False) -> tuple[CallPlan, list[Any]]:
         """Returns the plan and the arguments. Raises Malformed if the call does not fit. Only new calls have limits."""
 

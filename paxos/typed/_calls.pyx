@@ -107,7 +107,7 @@ cdef class Decoder:
     cdef dict plans
     cdef CallPlan last
 
-    def __init__(self):
+    def __cinit__(self):
         self.plans = {}
 
     cdef CallPlan plan_for(self, bytes call):

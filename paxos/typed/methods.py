@@ -281,7 +281,6 @@ class CallDecoder(Decoder):
     """Decodes the calls of the commands of a class, or of its queries. ``noun`` says which."""
 
     def __init__(self, noun: str, methods: Mapping[str, Method], codec: CallCodec) -> None:
-        super().__init__()
         self.methods = methods
         #: The methods of :mod:`paxos.typed.table_calls`.
         self.built_in: dict[str, Method] = {}
