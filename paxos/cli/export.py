@@ -53,7 +53,7 @@ def command(file: str, only: tuple[str, ...], group: str, before: Moment | None,
         exit_on_sigterm(),
         nullcontext(sys.stdout.buffer) if file == "-" else new_file(Path(file)) as output,
         nullcontext(silent) if output.isatty() else showing_progress() as progress,
-        group_before(locations, group, before, progress) as source,
+        group_before(locations, group, before, progress, latest=before is None) as source,
         export_of(source, only) as export,
     ):
         if file.endswith(_SQLITE_SUFFIXES):

@@ -84,14 +84,16 @@ def group_at(locations: dict[str, Any], args: list[str], progress: Progress) -> 
 
 @contextmanager
 def group_before(
-    locations: dict[str, Any], group: str, before: Moment | None, progress: Progress, *, since: Moment | None = None
-) -> Iterator[GroupSource]:
+    locations: dict[str, Any], group: str, before: Moment | None, progress: Progress, *, since: Moment | None = None,
+    latest: bool = False,
+) -> Iterator[GroupSource]:  # fmt: skip
     """Yields the data of a group up to the moment ``before``. For ``locations``, see :func:`group_at`.
 
     ``locations`` may also name an archive in ``backup``, with a ``cluster_id``. The configured archive is used instead of the
     node if the node has no data for that moment, or if ``cluster_id`` is given.
 
     With ``since``, the result can only be used to list the history. It may include instances outside the requested range.
+    With ``latest``, a running node first makes sure that it has all acknowledged writes.
     """
     locations = dict(locations)
     cluster_id, archive, known = locations.pop("cluster_id", None), locations.get("backup"), None
@@ -105,7 +107,8 @@ def group_before(
         archive = _archive_of_node(locations) if is_past else None
         with ExitStack() as stack:
             try:
-                known = stack.enter_context(group_at(locations, _args(group, before, since), progress))
+                args = ["LATEST", group] if latest else _args(group, before, since)
+                known = stack.enter_context(group_at(locations, args, progress))
                 _prepare(known, before, since, strict=archive is not None)
             except (TooEarly, UnknownGroup, NotRunning, click.UsageError) as error:  # UsageError: no data directory
                 if archive is None and isinstance(error, UnknownGroup) and _archive_of_node(locations):

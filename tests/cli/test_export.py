@@ -7,6 +7,7 @@ import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -177,3 +178,16 @@ def test_the_user_needs_the_right_to_make_backups(tmp_path: Path, monkeypatch: p
         node.execute(Blog.sign_up("ada"), timeout=DEADLINE)
         assert "+backup" in complaint(1, "export", tmp_path / "out.jsonl", "--at", at, "--user", "app")
         assert "ada" in str(exported(tmp_path, "--at", at, "--user", "admin"))
+
+
+def test_a_node_that_may_lack_writes_exports_only_a_named_moment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxos.cli.target.CATCH_UP_SECONDS", 0.1)
+    opened, at = partial(paxos.SyncNode.open, cluster=book(2), state_machine=Blog), f"unix:{tmp_path}/s"
+    with opened(tmp_path / "1", node_id=1) as node, opened(tmp_path / "2", node_id=2):
+        node.execute(Blog.sign_up("ada"), timeout=DEADLINE)
+        end = node.admin.checkpoint()
+    with opened(tmp_path / "1", node_id=1, serve=at):
+        assert "majority" in complaint(1, "export", tmp_path / "out.jsonl", "--at", at)
+        assert "ada" in str(exported(tmp_path, "--at", at, "--before", end))

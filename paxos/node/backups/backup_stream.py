@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from paxos.config import CATCH_UP_SECONDS
+from paxos.config import BEYOND_ALL_INSTANCES, CATCH_UP_SECONDS
 from paxos.errors import (
     CheckpointFailed,
     DamagedCheckpoint,
@@ -84,6 +84,11 @@ class BackupStream(PartStream):
         self._parts = excerpt_of(self._groups, name, first, end, wall, self._stop)
         return self
 
+    def latest(self, name: str) -> BackupStream:
+        """Like :meth:`excerpt`, for a state with all acknowledged values. This needs a majority."""
+        self._parts = self._taking.latest(name)
+        return self
+
     def progress(self) -> tuple[int, int] | None:
         """Returns the current and the estimated final size of the awaited checkpoint, or None if none is making progress."""
         return None if (group := self._taking.awaited) is None else group.checkpoints.advance()
@@ -121,6 +126,10 @@ class _Taking:
         """Yields the bytes of the backup. No part is empty."""
         with self._pins:
             yield from framed(self._bodies())
+
+    def latest(self, name: str) -> Generator[bytes]:
+        self._catch_up(self._groups.get(name) if name else self._groups.first, "export")
+        yield from excerpt_of(self._groups, name, None, BEYOND_ALL_INSTANCES, None, self._stop)
 
     def _bodies(self) -> Iterator[bytes]:
         first, began = self._groups.first, time.time()
@@ -168,7 +177,7 @@ class _Taking:
             return GroupHead(row.id, row.name, "missing", f"also back up one of the nodes {list(hosts)}")
         return GroupHead(row.id, row.name, "missing", "".join(filter(str.isprintable, str(error)[:1000])))
 
-    def _catch_up(self, group: GroupRuntime) -> None:
+    def _catch_up(self, group: GroupRuntime, purpose: str = "backup") -> None:
         try:
             self._ask(
                 lambda future: group.reads.submit(
@@ -182,11 +191,11 @@ class _Taking:
                 else f"no majority has confirmed within {self._timeout:g} s that this node has all values"
             )
             why = (
-                group.state.refusal(None, "make the backup")
+                group.state.refusal(None, f"make the {purpose}")
                 or group.state.lost_majority
                 or f"{late}. Try again, or try another node"
             )
-            raise PaxosError(f"no backup of {group_title(group.name)}: {why}") from error
+            raise PaxosError(f"no {purpose} of {group_title(group.name)}: {why}") from error
 
     def _checkpoint(self, group: GroupRuntime) -> Manifest:
         """Returns a checkpoint with all acknowledged values. The node keeps it until the next call."""

@@ -2,6 +2,7 @@
 
     BEGIN [PARTIAL]      begins a backup, and returns its first bytes
     STATE name end       begins an excerpt of a group instead; see paxos.node.backups.excerpt
+    LATEST name
     BEFORE name time
     LOG name first end
     ALL name
@@ -82,6 +83,8 @@ class BackupSender:
                 return self._begin(len(args) == 2, timeout)
             case [b"STATE", name, end] if end.isdigit():
                 return self._begin(False, timeout).excerpt(name.decode(), None, int(end))
+            case [b"LATEST", name]:
+                return self._begin(False, timeout).latest(name.decode())
             case [b"BEFORE", name, wall] if wall.isdigit():
                 return self._begin(False, timeout).excerpt(name.decode(), None, 1 << 62, int(wall))
             case [b"LOG", name, first, end] if first.isdigit() and end.isdigit():
@@ -89,7 +92,7 @@ class BackupSender:
             case [b"ALL", name]:
                 return self._begin(False, timeout).excerpt(name.decode(), None, None)
         raise ConfigError(
-            "BACKUP takes BEGIN [PARTIAL], STATE name end, BEFORE name time, LOG name first end, ALL name, or NEXT"
+            "BACKUP takes BEGIN [PARTIAL], STATE name end, LATEST name, BEFORE name time, LOG name first end, ALL name, or NEXT"
         )
 
     async def _next(self, stream: BackupStream, thread: ThreadPoolExecutor) -> bytes | list[int]:
