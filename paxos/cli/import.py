@@ -132,10 +132,11 @@ def _read_export(
     for id_, header in file.header().machines.items():
         owner = classes.get(id_)
         if owner and not names and _has_own_timer(owner):
+            own = [title(id_, each) for each in [*header.attributes, *header.tables] if not recipe_of(owner, each)]
             raise ValueError(
-                f"{owner.__name__} has a timer, which runs between the pages. So name what to import, with the deadlines last: "
-                f"{' '.join(title(id_, each) for each in [*header.attributes, *header.tables] if not recipe_of(owner, each))}. "
-                "Steady times are valid only in the exported group. To move them, restore a backup"
+                f"{owner.__name__} has a timer, which runs between the pages. So name what to import after FILE, and the table "
+                f"of its deadlines last. The export has {', '.join(own)}. If the deadlines are steady times of another group, "
+                "restore a backup instead"
             )
         in_code = {stored_name(owner, name): name for name in rules_of(owner).hints} if owner else {}
         for stored in [*header.attributes, *header.tables]:
