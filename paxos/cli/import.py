@@ -166,7 +166,7 @@ def _read_export(
 
 
 def _has_own_timer(owner: type[Replicated]) -> bool:
-    return not inspect.unwrap(owner.wake).__module__.startswith("paxos.")
+    return not inspect.unwrap(owner.wake_at).__module__.startswith("paxos.")
 
 
 class _Sender:

@@ -131,5 +131,5 @@ def _share_timer(kind: Any) -> None:
             if (at := due(self)) is not None and at <= self.paxos.steady:
                 call(self)
 
-    vars(wake)["__wrapped__"] = timers[0][1]  # `paxos import` asks whether the class has a timer of its own
+    vars(wake_at)["__wrapped__"] = timers[0][0]  # `paxos import` asks whether the class has a timer of its own
     kind.wake_at, kind.wake = wake_at, wake
