@@ -128,11 +128,21 @@ class Holder(paxos.Replicated):
         pass
 
 
+class Sleeper(paxos.Replicated):
+    """Unlike Forgetful, it never has subclasses that other tests have left behind."""
+
+    def wake_at(self) -> float | None:
+        return None
+
+    def wake(self) -> None:
+        pass
+
+
 class Talker(paxos.Replicated):
     emits = str
 
 
-@pytest.mark.parametrize("inner", ["Dict", "list[Lock]", "dict[str, Queue]", "Talker | None", "Forgetful | None"])
+@pytest.mark.parametrize("inner", ["Dict", "list[Lock]", "dict[str, Queue]", "Talker | None", "Sleeper | None"])
 def test_a_state_machine_with_events_or_a_timer_cannot_be_in_the_state(inner: str) -> None:
     def holder(row: str) -> Any:
         hint = f"paxos.Table[str, {row}]"
