@@ -2,39 +2,24 @@
 
 from __future__ import annotations
 
-import inspect
-import sqlite3
-from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import click
 
-from paxos import InvalidValue, PaxosError, Replicated, SyncGroup, connect_sync
-from paxos.api.tables import load_page
+from paxos import connect_sync
 from paxos.cli.app_option import app_option
 from paxos.cli.files import exit_on_sigterm, showing_progress
 from paxos.cli.group_classes import group_classes
-from paxos.cli.import_file import FILE_ERRORS, ImportFile
-from paxos.cli.import_table import ImportTable, Page, open_spool
 from paxos.cli.output import columns, complain
 from paxos.cli.target import RequestFailed, Target, at_option
 from paxos.errors import listed
-from paxos.offline.exports.header import title
-from paxos.offline.exports.json_reader import JsonReader
-from paxos.typed.codec.classes import describe
-from paxos.typed.codec.stored_names import retired_of, stored_name
-from paxos.typed.declarations import rules_of
-from paxos.typed.table_calls import HAS_OTHER_VALUE, recipe_of
-
-_Classes = dict[int, type[Replicated]]
-_ADVICE_ON_ROWS: Final = ". To replace it, add --overwrite. To keep it, remove it from the file"
-_ADVICE_ON_ATTRIBUTES: Final = (
-    ". To keep it, name only the tables after FILE. To replace it, name it there too, and add --overwrite. If it counts keys, "
-    "the higher value must stay"
-)
+from paxos.offline.exports.import_choice import counters_left_out, read_export, table_named
+from paxos.offline.exports.import_file import FILE_ERRORS, ImportFile
+from paxos.offline.exports.import_sender import ImportSender
+from paxos.offline.exports.import_table import open_spool
 
 
 @click.command(
@@ -81,149 +66,28 @@ def command(
         file = ImportFile(source, progress)
         try:
             if key:
-                tables = [_table_named(names[0], classes, spool, zone)]
+                tables = [table_named(names[0], classes, spool, zone)]
                 for record in file.foreign(from_table or tables[0].name):
                     tables[0].add_foreign(file, {name: record[name] for name in record if name not in skip}, key)
                 if not tables[0].count:
                     raise ValueError("the file has no rows")
             else:
-                tables = _read_export(file, names, classes, spool)
+                tables = read_export(file, names, classes, spool, complain)
         except FILE_ERRORS as error:
             raise RequestFailed(f"{source}{file.place and ', '}{file.place}: {error}. Nothing was imported") from error
         # An old value of a counter would hand out the keys of newer rows. So --overwrite alone replaces no attribute.
         replaceable = [each for each in tables if overwrite and (names or not each.is_attribute)]
         with connect_sync(at.address, **at.keywords()) as client:
-            sender = _Sender(client.group(group) if group else client, tables, replaceable, progress)
+            sender = ImportSender(client.group(group) if group else client, tables, replaceable, progress)
             sender.compare()
             if not dry_run:
-                sender.write()
+                sender.write(complain)
     outcomes = "new", "replaced", "equal"
     rows = [(name, *(f"{each[what]:,}" for what in outcomes)) for name, each in sender.counts.items()]
     click.echo("\n".join(columns([("name", *outcomes), *rows])))
     if dry_run:
         click.echo("this was a dry run, so nothing was imported")
-    elif names and (counters := _counters_left_out(tables)):
+    elif names and (counters := counters_left_out(tables)):
         click.echo(f"not imported: {listed(counters)}. If that counts the keys, check it in `paxos shell`")
 
 
-def _counters_left_out(tables: list[ImportTable]) -> list[str]:
-    owners = {each.machine: each.owner for each in tables}
-    counters = {
-        title(id_, name)
-        for id_, owner in owners.items()
-        for name, hint in rules_of(owner).hints.items()
-        if hint is int and not recipe_of(owner, name)
-    }
-    return sorted(counters - {each.title for each in tables})
-
-
-def _table_named(wanted: str, classes: _Classes, spool: sqlite3.Connection, zone: str | None) -> ImportTable:
-    known = {title(id_, name): (id_, name) for id_, owner in classes.items() for name in describe(owner).tables}
-    if wanted not in known:
-        raise ValueError(f"your code has no table {wanted!r}. Its tables: {listed(sorted(known)) or 'none'}")
-    id_, name = known[wanted]
-    return ImportTable(id_, classes[id_], name, JsonReader(classes[id_], zone=zone), spool)
-
-
-def _read_export(
-    file: ImportFile, names: Sequence[str], classes: _Classes, spool: sqlite3.Connection
-) -> list[ImportTable]:
-    offered, chosen, recipes = list[str](), dict[str, ImportTable](), set[str]()
-    for id_, header in file.header().machines.items():
-        owner = classes.get(id_)
-        if owner and not names and _has_own_timer(owner):
-            own = [title(id_, each) for each in [*header.attributes, *header.tables] if not recipe_of(owner, each)]
-            raise ValueError(
-                f"{owner.__name__} has a timer, which runs between the pages. So name what to import after FILE, and the table "
-                f"of its deadlines last. The export has {', '.join(own)}. If the deadlines are steady times of another group, "
-                "restore a backup instead"
-            )
-        in_code = {stored_name(owner, name): name for name in rules_of(owner).hints} if owner else {}
-        for stored in [*header.attributes, *header.tables]:
-            offered.append(exported := title(id_, stored))
-            name = in_code.get(stored)
-            if names and exported not in names:
-                continue
-            if owner and not names and stored in retired_of(owner):
-                complain(f"{exported} is left out, because {owner.__name__} has retired it")
-            elif owner is None or name is None or (name in describe(owner).tables) != (stored in header.tables):
-                raise ValueError(f"your code lacks {exported:.100}. Check --app and --group, or name what to import")
-            elif not names and (recipe := recipe_of(owner, name)):
-                recipes.add(recipe.__name__)
-            else:
-                chosen[exported] = ImportTable(id_, owner, name, JsonReader(owner, header), spool)
-    for name in sorted(recipes):
-        complain(f"the state of the recipe {name} is left out")
-    if missing := [name for name in names if name not in offered]:
-        raise ValueError(f"the export lacks {listed(missing)}. It has {listed(offered)}")
-    for exported, record in file.exported([name for name, each in chosen.items() if not each.is_attribute]):
-        if exported in chosen:
-            chosen[exported].add_exported(file, record)
-        elif exported not in offered:
-            raise ValueError(f"the header of the export does not name {exported!r:.100}")
-    # Attributes go first. Otherwise a counter could hand out the key of an imported row to a running program.
-    return sorted([chosen[name] for name in dict.fromkeys(names or chosen)], key=lambda each: not each.is_attribute)
-
-
-def _has_own_timer(owner: type[Replicated]) -> bool:
-    return not inspect.unwrap(owner.wake_at).__module__.startswith("paxos.")
-
-
-class _Sender:
-    """Sends checked rows to the leader. ``counts`` are those of the last pass."""
-
-    def __init__(
-        self,
-        group: SyncGroup,
-        tables: list[ImportTable],
-        replaceable: list[ImportTable],
-        progress: Callable[[str, int, int], None],
-    ) -> None:
-        self._group, self._tables, self._replaceable, self._progress = group, tables, replaceable, progress
-        self._done, self._total = 0, sum(each.count for each in tables)
-        self.counts: dict[str, Counter[str]] = {}
-
-    def compare(self) -> None:
-        try:
-            self._send_all(dry=True)
-        except PaxosError as error:
-            raise RequestFailed(f"{error}. Nothing was imported") from error
-
-    def write(self) -> None:
-        try:
-            self._send_all(dry=False)
-        except BaseException:
-            complain(
-                f"the import has stopped after {self._done:,} of {self._total:,} rows and attributes, and perhaps one "
-                "more page. They stay. Repeat the command to import the rest"
-            )
-            raise
-
-    def _send_all(self, dry: bool) -> None:
-        self._done = 0
-        for table in self._tables:
-            self.counts[table.title] = Counter()
-            for page in table.pages():
-                self._send(table, page, dry)
-                self._progress("comparing" if dry else "writing", self._done, self._total)
-
-    def _send(self, table: ImportTable, page: Page, dry: bool) -> None:
-        remote = self._group.tables(table.owner, machine=table.machine)
-        rows = [(key, value) for _, key, value in page]
-        overwrite = table in self._replaceable
-        try:
-            loaded = load_page(remote, table.name, rows, overwrite=overwrite, dry=dry, assign=table.is_assigned)
-        except InvalidValue as error:
-            if len(page) == 1:
-                raise RequestFailed(f"{page[0][0]}: {str(error).removesuffix('. Nothing was changed')}") from error
-            # Either the page is beyond the limits of a call, or one of its rows is. Halving it finds that row.
-            self._send(table, page[: len(page) // 2], dry)
-            self._send(table, page[len(page) // 2 :], dry)
-            return
-        if loaded.problem:
-            position, text = loaded.problem
-            if text.endswith(HAS_OTHER_VALUE):
-                text += _ADVICE_ON_ATTRIBUTES if table.is_attribute else _ADVICE_ON_ROWS
-            raise RequestFailed(f"{page[position][0]}: {text}")
-        self.counts[table.title].update(new=loaded.new, replaced=loaded.replaced, equal=loaded.equal)
-        self._done += len(page)

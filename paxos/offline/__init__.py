@@ -7,6 +7,7 @@ and show the state and the history of a group."""
 # commit_history                        list the calls of a typed group, with their rows
 # values                                read chosen values in a program
 # backups/, recovery/                   restore from a backup or an archive, or from the surviving nodes
+# exports/                              write tables to files, and load files into a running cluster
 # doctor, authority                     check a machine, and make certificates
 
 from paxos.group.backups.backup_file import new_file, save_backup

@@ -1,7 +1,6 @@
 """``paxos import``: exports come back exactly, files of other programs load, and a bad file changes nothing."""
 
 import enum
-import importlib
 import sqlite3
 from array import array
 from collections import Counter, OrderedDict, defaultdict, deque
@@ -26,9 +25,9 @@ from drawn_values import LEAVES
 from nodes import DEADLINE, PATIENT, book
 from paxos import recipes
 from paxos.api.tables import load_page
-from paxos.cli import import_file, import_table, main
+from paxos.cli import main
+from paxos.offline.exports import import_file, import_sender, import_table
 
-COMMAND = importlib.import_module("paxos.cli.import")
 NAIVE = "--zone", "none"
 
 
@@ -392,7 +391,7 @@ def test_an_interrupted_import_can_be_repeated(
 
     export_users(node, "a.jsonl")
     with monkeypatch.context() as patch:
-        patch.setattr(COMMAND, "load_page", interrupted)
+        patch.setattr(import_sender, "load_page", interrupted)
         assert main(["import", "a.jsonl", *into()]) == 130
     assert "stopped after 3 of 6" in capsys.readouterr().err
     assert node.execute(Blog.sign_up("meanwhile"), timeout=DEADLINE) == 6
@@ -406,7 +405,7 @@ def test_a_write_after_the_check_is_not_overwritten(node: paxos.SyncNode, monkey
             node.execute(Blog.sign_up("newer"), timeout=DEADLINE)
         return load_page(*arguments, **options)
 
-    monkeypatch.setattr(COMMAND, "load_page", overtaken)
+    monkeypatch.setattr(import_sender, "load_page", overtaken)
     Path("a.csv").write_text("id,email\n1,a\n")
     printed(1, "import", "a.csv", "users", "--key", "id", *into())
     assert users_in(node) == {1: User("newer")}

@@ -263,7 +263,7 @@ TABLES = (
     Mutant(
         "import-writes-unchecked",
         "repair: a bad row in a later page leaves half an import",
-        "cli/import.py:compare",
+        "offline/exports/import_sender.py:compare",
         "dry=True",
         "dry=False",
         hunt="test cli/test_import.py::test_a_bad_row_in_a_later_page_changes_nothing",
@@ -271,7 +271,7 @@ TABLES = (
     Mutant(
         "import-overwrites-after-the-check",
         "repair: an import overwrites a write that came after its check",
-        "cli/import.py:_send",
+        "offline/exports/import_sender.py:_send",
         "overwrite=overwrite",
         "overwrite=overwrite or not dry",
         hunt="test cli/test_import.py::test_a_write_after_the_check_is_not_overwritten",
@@ -279,7 +279,7 @@ TABLES = (
     Mutant(
         "import-with-attributes-last",
         "repair: a counter hands out the key of an imported row",
-        "cli/import.py:_read_export",
+        "offline/exports/import_choice.py:read_export",
         "lambda each: not each.is_attribute",
         "lambda each: each.is_attribute",
         hunt="test cli/test_import.py::test_an_interrupted_import_can_be_repeated",

@@ -9,15 +9,15 @@ from datetime import datetime
 from functools import cached_property
 from typing import Any
 
-from paxos import Replicated
-from paxos.cli.import_file import ImportFile, Record
 from paxos.errors import listed
 from paxos.offline.exports.columns import Columns
 from paxos.offline.exports.header import title
+from paxos.offline.exports.import_file import ImportFile, Record
 from paxos.offline.exports.json_reader import JsonReader
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.declarations import rules_of
+from paxos.typed.replicated import Replicated
 from paxos.typed.table_calls import MOST_PAGE_ROWS, PAGE_BYTES
 from paxos.typed.tables._entries import Entries
 from paxos.typed.tables._keys import check_zones, decode_key, encode_key, has_datetimes

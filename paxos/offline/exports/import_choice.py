@@ -1,0 +1,86 @@
+"""Decides which tables and attributes of a class an import fills. A name that does not fit raises ValueError."""
+
+from __future__ import annotations
+
+import inspect
+import sqlite3
+from collections.abc import Callable, Sequence
+
+from paxos.errors import listed
+from paxos.offline.exports.header import title
+from paxos.offline.exports.import_file import ImportFile
+from paxos.offline.exports.import_table import ImportTable
+from paxos.offline.exports.json_reader import JsonReader
+from paxos.typed.codec.classes import describe
+from paxos.typed.codec.stored_names import retired_of, stored_name
+from paxos.typed.declarations import rules_of
+from paxos.typed.replicated import Replicated
+from paxos.typed.table_calls import recipe_of
+
+_Classes = dict[int, type[Replicated]]
+
+
+def counters_left_out(tables: list[ImportTable]) -> list[str]:
+    owners = {each.machine: each.owner for each in tables}
+    counters = {
+        title(id_, name)
+        for id_, owner in owners.items()
+        for name, hint in rules_of(owner).hints.items()
+        if hint is int and not recipe_of(owner, name)
+    }
+    return sorted(counters - {each.title for each in tables})
+
+
+def table_named(wanted: str, classes: _Classes, spool: sqlite3.Connection, zone: str | None) -> ImportTable:
+    known = {title(id_, name): (id_, name) for id_, owner in classes.items() for name in describe(owner).tables}
+    if wanted not in known:
+        raise ValueError(f"your code has no table {wanted!r}. Its tables: {listed(sorted(known)) or 'none'}")
+    id_, name = known[wanted]
+    return ImportTable(id_, classes[id_], name, JsonReader(classes[id_], zone=zone), spool)
+
+
+def read_export(
+    file: ImportFile, names: Sequence[str], classes: _Classes, spool: sqlite3.Connection, warn: Callable[[str], None]
+) -> list[ImportTable]:
+    """Returns the checked rows of an export, in the order in which they must arrive."""
+    offered, chosen, recipes = list[str](), dict[str, ImportTable](), set[str]()
+    for id_, header in file.header().machines.items():
+        owner = classes.get(id_)
+        if owner and not names and _has_own_timer(owner):
+            own = [title(id_, each) for each in [*header.attributes, *header.tables] if not recipe_of(owner, each)]
+            raise ValueError(
+                f"{owner.__name__} has a timer, which runs between the pages. So name what to import after FILE, and the table "
+                f"of its deadlines last. The export has {', '.join(own)}. If the deadlines are steady times of another group, "
+                "restore a backup instead"
+            )
+        in_code = {stored_name(owner, name): name for name in rules_of(owner).hints} if owner else {}
+        for stored in [*header.attributes, *header.tables]:
+            offered.append(exported := title(id_, stored))
+            name = in_code.get(stored)
+            if names and exported not in names:
+                continue
+            if owner and not names and stored in retired_of(owner):
+                warn(f"{exported} is left out, because {owner.__name__} has retired it")
+            elif owner is None or name is None or (name in describe(owner).tables) != (stored in header.tables):
+                raise ValueError(f"your code lacks {exported:.100}. Check --app and --group, or name what to import")
+            elif not names and (recipe := recipe_of(owner, name)):
+                recipes.add(recipe.__name__)
+            else:
+                chosen[exported] = ImportTable(id_, owner, name, JsonReader(owner, header), spool)
+    for name in sorted(recipes):
+        warn(f"the state of the recipe {name} is left out")
+    if missing := [name for name in names if name not in offered]:
+        raise ValueError(f"the export lacks {listed(missing)}. It has {listed(offered)}")
+    for exported, record in file.exported([name for name, each in chosen.items() if not each.is_attribute]):
+        if exported in chosen:
+            chosen[exported].add_exported(file, record)
+        elif exported not in offered:
+            raise ValueError(f"the header of the export does not name {exported!r:.100}")
+    # Attributes go first. Otherwise a counter could hand out the key of an imported row to a running program.
+    return sorted([chosen[name] for name in dict.fromkeys(names or chosen)], key=lambda each: not each.is_attribute)
+
+
+def _has_own_timer(owner: type[Replicated]) -> bool:
+    return not inspect.unwrap(owner.wake_at).__module__.startswith("paxos.")
+
+
