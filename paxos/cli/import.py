@@ -89,5 +89,3 @@ def command(
         click.echo("this was a dry run, so nothing was imported")
     elif names and (counters := counters_left_out(tables)):
         click.echo(f"not imported: {listed(counters)}. If that counts the keys, check it in `paxos shell`")
-
-

@@ -82,5 +82,3 @@ def read_export(
 
 def _has_own_timer(owner: type[Replicated]) -> bool:
     return not inspect.unwrap(owner.wake_at).__module__.startswith("paxos.")
-
-
