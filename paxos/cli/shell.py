@@ -10,6 +10,7 @@ import os
 import sys
 import traceback
 from collections.abc import Iterable
+from types import GeneratorType
 from typing import Any, BinaryIO, Final
 
 import click
@@ -92,7 +93,7 @@ def _interact_with_ipython(names: dict[str, Any]) -> None:
     app = TerminalIPythonApp.instance(user_ns=names)
     app.initialize(["--no-banner", "--no-confirm-exit", "--InteractiveShell.xmode=Minimal"])
     formatter = app.shell.display_formatter.formatters["text/plain"]
-    for kind in paxos.Row, paxos.Command, paxos.Query:
+    for kind in paxos.Row, paxos.Command, paxos.Query, GeneratorType:
         formatter.for_type(kind, draw)
     draw_list = formatter.for_type(list, draw)
     app.start()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping, Sequence
+from types import GeneratorType
 from typing import Any, Final
 
 from rich import box
@@ -25,6 +26,8 @@ def text_of(value: object) -> str:
     """Returns a table for a row or a list of rows, and the ``repr`` of any other value."""
     if isinstance(value, Command | Query):  # its repr alone looks as if it had run
         return f"<a call for client.{'read' if isinstance(value, Query) else 'execute'}(...), which runs it: {value!r}>"
+    if isinstance(value, GeneratorType):  # printing its items would use them up
+        return "<an iterator for a loop. After a scan, list(_) prints all its rows>"
     rows: list[Any] = value if isinstance(value, list) else [value]
     if not rows or not all(isinstance(row, Row) for row in rows):
         return repr(value)

@@ -1,6 +1,7 @@
 """``paxos import``: exports come back exactly, files of other programs load, and a bad file changes nothing."""
 
 import enum
+import gzip
 import sqlite3
 from array import array
 from collections import Counter, OrderedDict, defaultdict, deque
@@ -289,6 +290,8 @@ def test_an_export_of_a_shop_answers_queries_and_comes_back(tmp_path: Path, caps
         assert capsys.readouterr().err == "the state of the recipe Lock is left out\n"
         assert printed(0, "import", "a.db", "sales", *into("Shop")).split()[4:] == ["sales", "0", "0", "4"]
         assert repr(tables) == "<tables of Shop: sales>"
+        said = complaint(1, "import", "a.db", "sales", "--key", "_key", *NAIVE, *into("Shop"))
+        assert ("without --key" in said, "--skip" in said) == (True, False)  # --skip _exact would round the prices
 
 
 def test_a_bad_row_in_a_later_page_changes_nothing(node: paxos.SyncNode, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -338,6 +341,7 @@ def test_damaged_and_hostile_files_change_nothing(node: paxos.SyncNode) -> None:
         (lines[:-20], "cut off"),
         (lines[: lines.rindex(b"{")], "cut off"),
         (lines * 2, "has ended"),
+        (gzip.compress(lines), "gunzip"),
         (b"[" * 100_000, "line 1"),
         (lines.replace(b'"paxos_export":1', b'"paxos_export":99'), "format 99"),
         (lines.replace(b'"machines"', b'"x"'), "machines"),

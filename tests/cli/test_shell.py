@@ -105,6 +105,11 @@ def test_data_are_no_markup_and_only_a_page_cuts_them() -> None:
     assert (text in page, f" {'x' * 100}... " in page, text in row, "x" * 500 in row) == (True, True, True, True)
 
 
+def test_a_scan_says_how_to_see_its_rows() -> None:
+    advice, rows = printed(0, *SHELL, "-c", "tables.scan('users'); list(_)").split("\n", 1)
+    assert ("list(_)" in advice, rows) == (True, printed(0, *SHELL, "-c", "tables.page('users')"))
+
+
 def test_a_narrow_terminal_gets_a_table_for_each_row(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "25")
     line = "import sys; sys.stdout.isatty = lambda: True; tables.page('users')"
@@ -171,6 +176,8 @@ def test_at_a_terminal(tmp_path: Path, has_ipython: bool) -> None:
         answers("tables.change(row.to_delete())\n", "RowChanged")
         answers("[tables.count(name) for name in ['users']]\n", r"\[2\]")
         answers("Blog.sign_up('a', 'b')\n", "a call for client.execute")
+        answers("tables.scan('users')\n", "an iterator")
+        answers("list(_)\n", "│ Bob")
         os.write(ours, b"exit()\n")
         assert shell.wait(DEADLINE) == 0
     if not has_ipython:

@@ -16,7 +16,7 @@ from paxos.typed.codec.classes import EXTRA
 from paxos.typed.codec.type_texts import ANY, either
 from paxos.typed.tables.names import ROOT
 
-_KEY, _ROW, _EXACT = "_key", "_row", "_exact"
+_KEY, _ROW, EXACT = "_key", "_row", "_exact"
 _SQL_TYPES: Final = {
     "int": "INTEGER",
     "bool": "INTEGER",
@@ -43,7 +43,7 @@ class Columns:
             texts |= {
                 name: either(texts.get(name, text), text) for name, text in choice.fields.items() if name != EXTRA
             }
-        self._reserved = {*self._keys, _ROW, _EXACT}
+        self._reserved = {*self._keys, _ROW, EXACT}
         if len({name.lower() for name in texts} - self._reserved) < len(texts):  # SQLite ignores the case of names
             texts = {}
         #: Empty if one column has the whole row.
@@ -51,7 +51,7 @@ class Columns:
         self._hints = self._keys | (self.fields or {_ROW: types.hint(row)})
 
     def sql_types(self) -> dict[str, str]:
-        return {name: _SQL_TYPES.get(hint.name, "TEXT") for name, hint in self._hints.items()} | {_EXACT: "TEXT"}
+        return {name: _SQL_TYPES.get(hint.name, "TEXT") for name, hint in self._hints.items()} | {EXACT: "TEXT"}
 
     def cells(self, key: Any, row: Any) -> list[object]:
         """Returns a cell for each of :meth:`sql_types`."""
@@ -63,11 +63,11 @@ class Columns:
 
     def read(self, cells: Mapping[str, Any]) -> tuple[Any, Any]:
         """Reverses :meth:`cells`. A cell that somebody has changed wins over the JSON of its row. Raises ValueError."""
-        record = {} if cells.get(_EXACT) is None else _parsed(cells[_EXACT])
+        record = {} if cells.get(EXACT) is None else _parsed(cells[EXACT])
         if not isinstance(record, dict) or not self._keys.keys() <= cells.keys():
-            raise ValueError(f"a row needs the columns {', '.join(self._keys)}, and NULL or a JSON object in {_EXACT}")
+            raise ValueError(f"a row needs the columns {', '.join(self._keys)}, and NULL or a JSON object in {EXACT}")
         is_exact = bool(record)
-        for name in [each for each in cells if each != _EXACT]:
+        for name in [each for each in cells if each != EXACT]:
             hint = self._hints.get(name, Hint(ANY))
             if not is_exact or cells[name] != _cell(record.get(name), hint):
                 record[name] = _data(cells[name], hint)

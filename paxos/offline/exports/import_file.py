@@ -20,6 +20,7 @@ MOST_RECORD_BYTES: Final = 64 << 20
 #: Reading raises these for a bad file.
 FILE_ERRORS: Final = ValueError, RecursionError, msgspec.DecodeError, csv.Error, sqlite3.Error
 _SQLITE_MAGIC: Final = b"SQLite format 3\0"
+_GZIP_MAGIC: Final = b"\x1f\x8b"
 #: The progress bar moves after this many rows.
 _PROGRESS_ROWS: Final = 100
 
@@ -84,6 +85,8 @@ class ImportFile:
     def _lines(self) -> Iterator[str]:
         with self._path.open("rb") as file:
             for number, line in enumerate(iter(lambda: file.readline(MOST_RECORD_BYTES + 1), b""), 1):
+                if number == 1 and line.startswith(_GZIP_MAGIC):
+                    raise ValueError("the file is compressed. Unpack it with gunzip first")
                 if not self._record_bytes:  # a record of CSV may have several lines
                     self.place = f"line {number}"
                 self._record_bytes += len(line)

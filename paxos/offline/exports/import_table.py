@@ -10,7 +10,7 @@ from functools import cached_property
 from typing import Any
 
 from paxos.errors import listed
-from paxos.offline.exports.columns import Columns
+from paxos.offline.exports.columns import EXACT, Columns
 from paxos.offline.exports.header import title
 from paxos.offline.exports.import_file import ImportFile, Record
 from paxos.offline.exports.json_reader import JsonReader
@@ -64,6 +64,11 @@ class ImportTable:
             self.is_assigned = bool(record.get("assigned"))
 
     def add_foreign(self, file: ImportFile, record: Record, key_names: Sequence[str]) -> None:
+        if EXACT in record:
+            raise ValueError(
+                f"the row is from an export, and only {EXACT} has all digits and types. Import the export itself, without "
+                "--key. You may delete or change its rows first"
+            )
         if missing := [name for name in key_names if name not in record]:
             raise ValueError(f"--key names {listed(missing)}, but the row has only {listed([*record]):.300}")
         columns = self._columns
