@@ -316,3 +316,21 @@ def test_an_older_release_erases_no_field() -> None:
 
     with SimCluster(old.Shop, seed=1) as cluster:
         cluster.run(main())
+
+
+def test_the_check_of_an_import_meets_an_index_that_the_leader_lacks() -> None:
+    index = "by_total = paxos.Index[Order]('orders', 'total', unique=True)"
+    old, new = (module_of(SOURCE.format(style=FROZEN, field="", body=body)) for body in ("", index))
+
+    async def main() -> None:
+        tables: Any = cluster.node(1).tables(old.Shop)
+        await tables.change(tables.to_insert("orders", 1, old.Order(7)))
+        await (await cluster.deploy(3, new.Shop)).wait_ready()
+        await cluster.crash(3)
+        with pytest.raises(paxos.DuplicateKey):
+            await tables._load("orders", [(2, old.Order(7))], overwrite=False, dry=True)
+        assert (await tables._load("orders", [(2, old.Order(8))], overwrite=False, dry=True)).new == 1
+        await tables.change(tables.to_insert("orders", 3, old.Order(8)))  # the check has left no entry
+
+    with SimCluster(old.Shop, seed=1) as cluster:
+        cluster.run(main())

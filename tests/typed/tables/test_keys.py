@@ -6,7 +6,7 @@ import decimal
 import enum
 import io
 import itertools
-from datetime import UTC, datetime
+from datetime import UTC, datetime, tzinfo
 from decimal import Decimal
 from typing import Annotated, Any, Literal
 
@@ -189,3 +189,16 @@ class M(paxos.Replicated):
 
     with SimCluster(old["M"], nodes=1, seed=1) as cluster:
         cluster.run(main())
+
+
+def test_a_zone_without_an_offset_counts_as_no_zone() -> None:
+    class NoOffset(tzinfo):
+        def utcoffset(self, at: datetime | None) -> None:
+            return None
+
+    class Diary(Base):
+        days: paxos.Table[datetime, int]
+
+    diary = Diary()
+    diary.days[datetime(2026, 1, 1, tzinfo=NoOffset())] = 1
+    assert list(diary.days) == [datetime(2026, 1, 1)]
