@@ -480,6 +480,10 @@ def test_a_row_that_an_older_class_would_damage_is_found_before_any_write(tmp_pa
         assert [row.value for row in node.tables(Club).scan("users")] == [Member("c", credit=5)]
 
 
+def test_a_device_is_refused() -> None:
+    assert "no regular file" in complaint(2, "import", "/dev/null", *into())
+
+
 def test_a_computed_column_is_not_computed(node: paxos.SyncNode) -> None:
     with closing(sqlite3.connect("a.db")) as db:
         db.executescript("create table users (id, email as (hex(zeroblob(id)))); insert into users values (1)")

@@ -154,10 +154,6 @@ def _with_stand_ins(kind: KeyEnum) -> KeyEnum:
 def toggled_fields(codec: BareCodec, model: object, names: Iterable[str]) -> list[str]:
     """Turns pydantic's set of fields into the names that a row stores for it, or back. ``model`` is a stand-in."""
     defaults = codec.forms[stands_for(model)].fields
-    written = {
-        name
-        for name, value in vars(model).items()
-        if defaults.get(name) is None or codec.encode_row(value) != defaults[name]
-    }
+    written = {name for name, value in vars(model).items() if codec.encode_row(value) != defaults.get(name)}
     toggled = written.symmetric_difference(names) - {EXTRA, PRIVATE, FIELDS_SET}
     return sorted(name for name in toggled if DROPPED_MARK not in name)

@@ -45,8 +45,6 @@ def has_text(name: str) -> bool:
 def _text(value: Any) -> str:
     if isinstance(value, datetime):  # pandas takes the format from the first row, and silently makes NaT of others
         return value.isoformat(timespec="microseconds")
-    if isinstance(value, date | time):
-        return value.isoformat()
     if isinstance(value, bytes | timedelta):
         return str(msgspec.to_builtins(value))
     try:

@@ -17,6 +17,7 @@ from uuid import UUID
 
 import msgspec
 import pydantic
+import pydantic_core
 import pytest
 
 import paxos
@@ -97,6 +98,7 @@ FORMS: list[tuple[Any, object, object]] = [
     (HTTPStatus, HTTPStatus.OK, "OK"),
     (Right, Right.READ | Right.WRITE, 17),
     (pydantic.HttpUrl, pydantic.TypeAdapter(pydantic.HttpUrl).validate_python("http://a.b/"), "http://a.b/"),
+    (Any, pydantic_core.Url("http://a.b/"), tagged("pydantic_core.Url", "http://a.b/")),
     (set[str], {*"cab"}, [*"abc"]),
     (Sequence[date], [DAY], [ISO]),
     (Sequence[int], (1,), tagged("tuple", [1])),
@@ -165,6 +167,7 @@ def test_keys_come_back() -> None:
         (tuple[Color, bytes, UUID | None, bool], (Color.RED, b"\0", UUID(int=1), True)),
         (tuple[date, ...], (DAY, DAY)),
         (tuple[int, float], (10**30, float("inf"))),
+        (tuple[int], (1,)),
         (tuple[int, int] | None, None),
     ]:
         round_trip(owner_of(None, hint)(), None, key)
@@ -215,6 +218,16 @@ def test_the_cells_of_another_program() -> None:
     cells = {"buyer": "", "due": "", "price": "", "paid": "TRUE", "tags": '["r", "RED"]'}
     data = Columns(reader.types, "rows").row_data(cells, is_csv=True)
     assert reader.value("rows", data) == Order("", paid=True, tags=[Color.RED] * 2)
+
+
+def test_a_blob_of_another_program_never_becomes_a_text() -> None:
+    def read(hint: Any) -> object:
+        reader = JsonReader(owner_of(hint))
+        return reader.value("rows", Columns(reader.types, "rows").row_data({"data": b"\xff"}, is_csv=False))
+
+    assert read(Any) == read(bytes) == b"\xff"
+    with pytest.raises(ValueError, match="must be str"):
+        read(str)
 
 
 BAD: list[tuple[Any, object, str]] = [
