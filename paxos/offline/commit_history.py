@@ -51,7 +51,7 @@ class CommittedCall:
     """Why the command has changed nothing, as in "raised KeyError: 7". None: it has a result."""
     changes: list[RowChange] = field(default_factory=list)
     user: str | None = None
-    """Who has sent a built-in command. None for other calls, and for those from the process of a node."""
+    """The sender of a built-in command. None for other calls, and for those from the process of a node."""
 
 
 def committed_calls(

@@ -81,7 +81,7 @@ class Write:
     number: int
     keys: list[int | None] = field(default_factory=list)
     is_applied: bool | None = None
-    """What its caller was told. None: nothing."""
+    """The answer that its caller got, or None."""
 
 
 def judge(writes: Sequence[Write], seen: Sequence[tuple[int | None, Marks]], last: Mapping[int | None, Marks]) -> None:

@@ -10,7 +10,7 @@ FORMAT: Final = 1
 
 
 class MachineHeader(msgspec.Struct, frozen=True):
-    """What an export has of one state machine, by stored names."""
+    """The exported parts of one state machine, by stored names."""
 
     tables: dict[str, int]
     """The number of rows in each table."""
