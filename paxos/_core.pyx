@@ -101,14 +101,14 @@ from paxos.native.protocol._requests cimport requests_offer, requests_relieve
 from paxos.native.protocol._sleep cimport sleep_asked, sleep_asks, sleep_disturbed, sleep_due, sleep_end, sleep_ends
 from paxos.native.protocol._replica cimport (
     Chunk, FEW_SLOTS, Options, Pending, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, FIRST_SLOTS, Replica, Slot, frame_begin,
-    frame_end, in_ring, others, send_reject, set_leader, slack_of_voters, slot_free, slot_take,
+    frame_end, in_ring, origins_free, others, send_reject, set_leader, slack_of_voters, slot_free, slot_take,
 )
 from paxos.native.protocol._types cimport (
     ALPHA, Accept, Accepted, Ballot, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORWARD, FRAME_FORWARD_REFUSED,
     FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_PREPARE,
     FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY,
     FRAME_REJECT, FRAME_RELIEVE, FRAME_SLEEP, FRAME_TRANSFER, Frame, HEARTBEAT_MAX_NS, Heartbeat, HeartbeatReply,
-    LEASE_MAX_NS, Learn, LogTruncated, Membership, NO_ROW, MEMBER_ROWS, Prepare, Prevote, PrevoteReply, Promise, PromiseValue,
+    LEASE_MAX_NS, Learn, LogTruncated, Membership, NO_ROW, Prepare, Prevote, PrevoteReply, Promise, PromiseValue,
     RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, RECORD_PROMISE, RECORD_WATERMARK, ReadIndex, ReadIndexReply, RecordAccept,
     RecordLearn, RecordPromise, RecordWatermark, Reject, Relieve, Sleep, Transfer, Value, ballot_compare, bit,
     value_unref, xzalloc,
@@ -164,8 +164,7 @@ cdef void replica_free(Replica *r) noexcept nogil:
     _free_chunks(r.queue_head)
     _free_chunks(r.requests.head)
     _free_chunks(r.given.head)
-    for i in range(MEMBER_ROWS):
-        free(r.origins[i].bits)
+    origins_free(r)
     free(r.wanted)
     free(r.earlier_reads)
     out_free(&r.out)
@@ -274,14 +273,9 @@ cdef void _finish(Replica *r) noexcept nogil:
         election_extend(r)
         leadership_leave(r)
         if r.next_instance < r.chosen:
-            # This leader has learned from other nodes that later instances are already chosen. So it continues after
-            # these instances.
-            r.next_instance = r.chosen
-            if r.takeover_end < r.chosen:
-                r.takeover_end = r.chosen
-        # A leader is established when a value that it proposed under its own ballot is chosen. Fetched values do not
-        # count, because _fetched raises own_from above their instances.
-        if r.chosen > r.takeover_end and r.chosen > r.own_from and not r.leader_settled:
+            r.next_instance = r.chosen      # this leader has fetched reported values, and need not propose them again
+        # A leader is established when its take-over is chosen. It has not fetched that instance: see _receive_learned.
+        if r.chosen > r.takeover_end and not r.leader_settled:
             set_leader(r, r.options.node, &r.ballot, True)
             r.leader_settled_at = r.takeover_end + 1
             proposer_heartbeat(r, others(r), True)
@@ -354,11 +348,16 @@ cdef void _receive_heartbeat_reply(Replica *r, uint32_t index, const Frame *fram
 
 
 cdef void _receive_learned(Replica *r, const Frame *frame) noexcept nogil:
-    """A leader steps down if it fetches a change of the voters from an instance where it could not propose yet. The voters of that
-    instance may never have promised its ballot, and election_extend asks only the newest voters (rule 8)."""
+    """Takes fetched values. A leader may fetch what its predecessors have chosen, but two kinds of values end its leadership."""
     cdef uint64_t end = min(r.chosen + r.alpha, membership_covers(r))
     learner_learned(r, frame)
-    if r.role == ROLE_LEADER and r.members.in_force >= end + r.alpha:
+    # A change of the voters, at an instance where this leader could not propose yet. The voters of that instance may never have
+    # promised its ballot, and election_extend asks only the newest voters (rule 8).
+    cdef bint skipped_voters = r.members.in_force >= end + r.alpha
+    # Any value from the instance of its take-over on. Only a rival can have chosen that, so the log may never name this leader
+    # (rule 27). _fetched has raised own_from above the instance.
+    cdef bint overruled = r.own_from > r.takeover_end
+    if r.role == ROLE_LEADER and (skipped_voters or overruled):
         _step_down(r)
 
 

@@ -12,9 +12,9 @@ from libc.stdlib cimport free
 from libc.string cimport memset
 
 from paxos.native.protocol._membership cimport membership_rows, membership_self, membership_value
-from paxos.native.protocol._replica cimport Asked, Chunk, Pending, Replica, Slot, slot_free
+from paxos.native.protocol._replica cimport Asked, Chunk, Origin, Pending, Replica, Slot, origins_free, slot_free
 from paxos.native.protocol._types cimport (
-    Ballot, WINDOW_CHUNKS, Change, Membership, Prepare, Value, value_ref, value_unref, xalloc, xrealloc, xzalloc,
+    Ballot, Change, Membership, Prepare, Value, value_ref, value_unref, xalloc, xrealloc, xzalloc,
 )
 from proof._book cimport Book, DEEPEST, NODES, ballot_number, ballot_of, table_number, table_read, value_number
 from proof.saved_fields import check_fields
@@ -138,6 +138,36 @@ cdef void _get_reads(Tape *t, Replica *r) noexcept nogil:
         a.round = _get_round(t)
 
 
+cdef void _put_origins(Tape *t, const Replica *r) noexcept nogil:
+    cdef const Origin *o = r.origins
+    while o != NULL:
+        put(t, o.node)
+        put(t, o.inc_hi)
+        put(t, o.inc_lo)
+        put(t, o.restart_count)
+        put(t, o.high)
+        put(t, o.bits[0])
+        o = o.next
+    put(t, 0)
+
+
+cdef void _get_origins(Tape *t, Replica *r) noexcept nogil:
+    cdef Origin **end = &r.origins
+    cdef Origin *o
+    cdef uint32_t node = get(t)
+    origins_free(r)
+    while node != 0:
+        o = end[0] = <Origin *>xzalloc(sizeof(Origin))
+        o.node = node
+        o.inc_hi = get(t)
+        o.inc_lo = get(t)
+        o.restart_count = get(t)
+        o.high = get(t)
+        o.bits[0] = get(t)
+        end = &o.next
+        node = get(t)
+
+
 cdef void put_core(Tape *t, Book *b, const Replica *r) noexcept nogil:
     cdef uint32_t i, used = 0
     cdef const Slot *s
@@ -163,9 +193,7 @@ cdef void put_core(Tape *t, Book *b, const Replica *r) noexcept nogil:
     for i in range(NODES):
         put(t, r.promise_wanted[i])
         put(t, r.promise_got[i])
-        put(t, r.origins[i].restart_count)
-        put(t, r.origins[i].high)
-        put(t, r.origins[i].bits[0] if r.origins[i].bits != NULL else 0)
+    _put_origins(t, r)
     put(t, ballot_number(b, &r.ballot))
     put(t, r.own_from)
     put(t, r.takeover_end)
@@ -280,13 +308,7 @@ cdef void get_core(Tape *t, Book *b, Replica *r) noexcept nogil:
         r.heard[i], r.known[i], r.first_instances[i] = 0, DEEPEST, 0
         r.promise_wanted[i] = get(t)
         r.promise_got[i] = get(t)
-        r.origins[i].restart_count = get(t)
-        r.origins[i].high = get(t)
-        flags = get(t)
-        if r.origins[i].bits == NULL and flags:
-            r.origins[i].bits = <uint64_t *>xzalloc(WINDOW_CHUNKS // 8)
-        if r.origins[i].bits != NULL:
-            r.origins[i].bits[0] = flags
+    _get_origins(t, r)
     r.ballot = ballot_of(b, get(t))
     r.own_from = get(t)
     r.takeover_end = get(t)

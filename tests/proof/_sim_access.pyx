@@ -7,7 +7,7 @@ from paxos.native.engine._init_request cimport INIT_ANSWER_BYTES, init_asked
 from paxos.native.protocol._codec cimport crc32c
 from paxos.native.protocol._formation cimport STATE_FORMED
 from paxos.native.protocol._membership cimport membership_index
-from paxos.native.protocol._replica cimport Replica
+from paxos.native.protocol._replica cimport Origin, Replica
 from paxos.native.protocol._types cimport FRAME_MAGIC, Forward, Frame, Hello, WIRE_VERSION, bit, xzalloc
 from paxos.testing cimport _world
 from paxos.testing._sim cimport SimEngine, World
@@ -32,6 +32,14 @@ def log_bytes(World world not None, index):
 def is_sealed(World world not None, index):
     world.node(index)
     return bool(world.w.judge.ledgers[<uint32_t>index].sealed)
+
+
+cdef uint32_t _restart_count(const Replica *r, uint32_t node) noexcept:
+    """Returns the restart count in the chunks that a leader has received from a node, or 0."""
+    cdef const Origin *o = r.origins
+    while o != NULL and o.node != node:
+        o = o.next
+    return 0 if o == NULL else o.restart_count
 
 
 def forge(World world not None, index, source, uint8_t type, bytes body, bint own, header):
@@ -62,7 +70,7 @@ def forge(World world not None, index, source, uint8_t type, bytes body, bint ow
     if own:
         forward = <Forward *>(data + sizeof(Frame))
         forward.ballot = r.ballot
-        forward.restart_count = r.origins[row].restart_count
+        forward.restart_count = _restart_count(r, frame.sender)
     if "to" in header:
         (<Hello *>(data + sizeof(Frame))).to = r.options.node
     frame.crc = crc32c(0, data + 12, size - 12)

@@ -42,8 +42,8 @@ class Struct:
     declared: str
     prefix: str
     file: str = SAVED
-    write: tuple[str, ...] = ("put_core", "_put_members", "_put_reads")
-    read: tuple[str, ...] = ("get_core", "_get_members", "_get_reads", "_clear_core")
+    write: tuple[str, ...] = ("put_core", "_put_members", "_put_reads", "_put_origins")
+    read: tuple[str, ...] = ("get_core", "_get_members", "_get_reads", "_get_origins", "_clear_core")
 
 
 #: Replica and the structs in it. Ballot and Value are not listed, because all their bytes are saved.
@@ -54,7 +54,7 @@ STRUCTS: Final = (
     Struct("Chunk", REPLICA, "c."),
     Struct("Asked", REPLICA, "a."),
     Struct("ReadIndex", TYPES, "a.read."),
-    Struct("Origin", REPLICA, "r.origins[i]."),
+    Struct("Origin", REPLICA, "o."),
     Struct("Prepare", TYPES, "r.owed_prepare."),
     Struct(
         "Membership", TYPES, "m.", MEMBERSHIP, ("membership_write", "_write_rows"), ("membership_read", "_read_rows")

@@ -39,7 +39,7 @@ from libc.string cimport memcpy, memset, strcmp, strlen
 from paxos.native.protocol._codec cimport members_check, out_effect, rows_check
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, Slot, invariant, slot_of
 from paxos.native.protocol._types cimport (
-    WINDOW_CHUNKS, Change, EFFECT_LEADERSHIP, EFFECT_MEMBERSHIP, Effect, MEMBER_LEAVING, MEMBER_VOTER, Member,
+    Change, EFFECT_LEADERSHIP, EFFECT_MEMBERSHIP, Effect, MEMBER_LEAVING, MEMBER_VOTER, Member,
     Membership, MembershipHead, MembershipRow, NO_ROW, VALUE_CHANGE, VERSION_MAX, Value, bit, is_majority, value_new, voters_at,
 )
 
@@ -69,9 +69,8 @@ cdef uint64_t membership_covers(const Replica *r) noexcept nogil:
 
 
 cdef bint membership_led(const Replica *r) noexcept nogil:
-    # Below in_force, only the voters that elected this leader choose values. So no other leader can have chosen newer
-    # values.
-    return r.chosen < r.members.in_force or (membership_covers(r) > r.chosen and r.chosen >= r.takeover_end)
+    # The reported values may include the next change. So they must be chosen also while a change is pending.
+    return membership_covers(r) > r.chosen and r.chosen >= r.takeover_end
 
 
 cdef bint membership_alone(const Replica *r) noexcept nogil:
@@ -192,10 +191,6 @@ cdef void _replaced(Replica *r, uint32_t index) noexcept nogil:
     r.asked_reads[index].read.token = 0
     r.promise_wanted[index] = 0
     r.promise_got[index] = 0
-    r.origins[index].restart_count = 0       # a new incarnation numbers its chunks from 1 again
-    r.origins[index].high = 0
-    if r.origins[index].bits != NULL:
-        memset(r.origins[index].bits, 0, WINDOW_CHUNKS // 8)
     if r.joiner == index + 1:
         r.joiner = 0
     if r.prefer == index + 1:

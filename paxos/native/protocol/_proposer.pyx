@@ -36,8 +36,8 @@ from paxos.native.protocol._membership cimport (
 )
 from paxos.native.protocol._replica cimport (
     CHUNK_FORWARDED, CHUNK_FREE, CHUNK_PROPOSED, CHUNK_QUEUED, Chunk, Origin, Pending, ROLE_LEADER, Replica, Slot,
-    accept_here, answer_time, disk_time, frame_begin, frame_end, invariant, link_to, moving, others, pending_at, pending_take,
-    set_leader, slack, slack_of_voters, slot_of, slot_take,
+    accept_here, answer_time, disk_time, frame_begin, frame_end, invariant, link_to, moving, origins_free, others, pending_at,
+    pending_take, set_leader, slack, slack_of_voters, slot_of, slot_take,
 )
 from paxos.native.protocol._batch_timestamps cimport STAMP_BYTES, stamp_write
 from paxos.native.protocol._requests cimport (
@@ -326,10 +326,8 @@ cdef void proposer_elected(Replica *r) noexcept nogil:
             s.chosen = False
             if s.ballot.round != 0 or s.report_value != NULL:
                 r.takeover_end = i + 1
+    origins_free(r)
     for i in range(r.members.count):
-        if r.origins[i].bits != NULL:
-            memset(r.origins[i].bits, 0, WINDOW_CHUNKS // 8)
-        r.origins[i].high = 0
         r.heard[i] = r.now                      # each member gets one election timeout to answer
     r.heartbeat_due = r.now
     set_leader(r, r.options.node, &r.ballot, False)
@@ -882,16 +880,30 @@ cdef int64_t proposer_deadline(Replica *r) noexcept nogil:
 
 # ---- chunks of other nodes ----
 
-cdef bint _take(Replica *r, Origin *o, uint64_t seq) noexcept nogil:
+cdef Origin *_origin(Replica *r, const Frame *frame) noexcept nogil:
+    """Returns what this node has received from the sender of a FORWARD under its present ballot.
+
+    A node may leave the group and return while its chunk is still open. So only the next ballot ends this record (rule 6).
+    """
+    cdef Origin *o = r.origins
+    while o != NULL and not (o.node == frame.sender and o.inc_hi == frame.inc_hi and o.inc_lo == frame.inc_lo):
+        o = o.next
+    if o == NULL:
+        o = <Origin *>xzalloc(sizeof(Origin))
+        o.node, o.inc_hi, o.inc_lo = frame.sender, frame.inc_hi, frame.inc_lo
+        o.next = r.origins
+        r.origins = o
+    return o
+
+
+cdef bint _take(Origin *o, uint64_t seq) noexcept nogil:
     """Marks a chunk as received by this leader (rule 6). Returns False if the leader has received the chunk before, or
     if the chunk is so old that the leader cannot tell."""
     cdef uint64_t i, gap
-    if o.bits == NULL:
-        o.bits = <uint64_t *>xzalloc(WINDOW_CHUNKS // 8)
     if seq > o.high:
         gap = seq - o.high
         if gap >= WINDOW_CHUNKS:
-            memset(o.bits, 0, WINDOW_CHUNKS // 8)
+            memset(o.bits, 0, sizeof(o.bits))
         else:
             for i in range(o.high + 1, seq + 1):
                 o.bits[(i % WINDOW_CHUNKS) // 64] &= ~(<uint64_t>1 << (i % 64))
@@ -919,7 +931,7 @@ cdef void proposer_forwarded(Replica *r, uint32_t index, const Frame *frame) noe
     cdef Forward body
     cdef ChunkHead head
     cdef size_t at = sizeof(Forward), end = frame.length - sizeof(Frame)
-    cdef Origin *o = &r.origins[index]
+    cdef Origin *o
     cdef uint64_t *refused
     cdef uint64_t queued
     cdef uint32_t count = 0, reason = SETTLE_NOT_AVAILABLE
@@ -928,13 +940,15 @@ cdef void proposer_forwarded(Replica *r, uint32_t index, const Frame *frame) noe
         reason = SETTLE_FULL if proposer_crowded(r) else SETTLE_OVERLOADED
     memcpy(&body, data, sizeof(Forward))
     # Ignore a frame for another ballot: this node cannot tell whether it already queued the chunks under that ballot.
-    if ballot_compare(&body.ballot, &r.ballot) != 0 or r.ballot.round == 0 or body.restart_count < o.restart_count:
+    if ballot_compare(&body.ballot, &r.ballot) != 0 or r.ballot.round == 0:
+        return
+    o = _origin(r, frame)
+    if body.restart_count < o.restart_count:
         return
     if body.restart_count > o.restart_count:
         o.restart_count = body.restart_count
         o.high = 0
-        if o.bits != NULL:
-            memset(o.bits, 0, WINDOW_CHUNKS // 8)
+        memset(o.bits, 0, sizeof(o.bits))
     refused = <uint64_t *>xalloc(body.count * <size_t>8)
     while at < end:
         memcpy(&head, data + at, sizeof(ChunkHead))
@@ -945,7 +959,7 @@ cdef void proposer_forwarded(Replica *r, uint32_t index, const Frame *frame) noe
         if not _may_be_forwarded(&head, data + at + sizeof(ChunkHead)):
             r.counters.refused_frames += 1
             break
-        if _take(r, o, head.seq):
+        if _take(o, head.seq):
             queued = r.queue_bytes + r.requests.bytes
             # An empty queue admits a chunk of any size, because the sender may have higher limits than this leader.
             if (r.role == ROLE_LEADER and reason != SETTLE_FULL

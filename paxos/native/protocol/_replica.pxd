@@ -73,10 +73,14 @@ cdef struct Pending:                # a chunk of this node; kept until the host 
     uint64_t earliest               # no instance below this one can hold the chunk; valid while it is FORWARDED
     uint64_t chosen                 # instance that holds the chunk, plus 1; 0: the chunk is not known to be chosen
 
-cdef struct Origin:                 # remembers which chunks of one node this leader has received (rule 6)
+cdef struct Origin:                 # the chunks that one incarnation has forwarded under the ballot of this node (rule 6)
+    Origin *next
+    uint32_t node
     uint32_t restart_count
+    uint64_t inc_hi
+    uint64_t inc_lo
     uint64_t high                   # highest sequence number received
-    uint64_t *bits                  # one bit for each of the last WINDOW_CHUNKS sequence numbers; 1: received
+    uint64_t bits[1024]             # one bit for each of the last WINDOW_CHUNKS sequence numbers; 1: received
 
 cdef struct Asked:                  # a request of a member for a read index, as stored by the leader
     ReadIndex read                  # token 0: no read
@@ -190,6 +194,7 @@ cdef struct Replica:
     Chunk *queue_head               # first chunk in the queue of this leader
     Chunk *queue_tail
     uint64_t queue_bytes
+    Origin *origins                 # not by row, because a node may lose its row and get one again under the same ballot
     Pending *pending                # chunks of this node: the chunk with number n is pending[n % pending_room]
     uint64_t pending_room           # a power of two, at most WINDOW_CHUNKS
     uint64_t delivered              # the host has delivered all chosen instances below this one
@@ -254,7 +259,6 @@ cdef struct Replica:
     uint32_t promise_wanted[32]     # per member: number of values that its promise reports, plus 1; 0: no promise yet
     uint32_t promise_got[32]        # per member: number of reported values that have arrived
     int64_t heard[32]               # per member: time of its last frame
-    Origin origins[32]              # per member: which of its chunks this leader has received
     uint64_t answered[32]           # per member: newest round that the member has answered as a voter under `ballot`
     Asked asked_reads[32]           # per member, including this node: its newest request for a read index
     int64_t granted_until[32]       # per member: end of the lease that the member has granted to this leader
@@ -304,6 +308,7 @@ cdef enum:
 # may become invalid.
 cdef Slot *slot_take(Replica *r, uint64_t instance) noexcept nogil
 cdef void slot_free(Slot *s) noexcept nogil
+cdef void origins_free(Replica *r) noexcept nogil
 # Returns the entry for the next chunk of this node.
 cdef Pending *pending_take(Replica *r, uint64_t seq) noexcept nogil
 cdef int64_t draw(Replica *r, int64_t low, int64_t high) noexcept nogil

@@ -43,6 +43,14 @@ cdef void slot_free(Slot *s) noexcept nogil:
     memset(s, 0, sizeof(Slot))
 
 
+cdef void origins_free(Replica *r) noexcept nogil:
+    cdef Origin *first
+    while r.origins != NULL:
+        first = r.origins
+        r.origins = first.next
+        free(first)
+
+
 cdef Pending *pending_take(Replica *r, uint64_t seq) noexcept nogil:
     cdef Pending *old
     cdef Pending *p = &r.pending[seq & (r.pending_room - 1)]
