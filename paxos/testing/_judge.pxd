@@ -6,7 +6,8 @@ Each group has its own judge. Unless a function says otherwise, its argument `j`
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
 from paxos.native.engine._state cimport Host
-from paxos.native.protocol._types cimport Ballot, Frame, Value
+from paxos.native.protocol._replica cimport Replica
+from paxos.native.protocol._types cimport Ballot, Frame, Record, Value
 
 cdef enum:
     RETAINED_ACCEPTANCES = 4            # number of acceptances that the judge remembers for each instance and node
@@ -112,13 +113,23 @@ cdef void judge_free(Judge *j) noexcept nogil
 # Tells all judges that bytes of a node's log have become durable. `position` says where these bytes are in the log:
 # segment << 32 | offset.
 cdef void judge_persisted(Judge *main, uint32_t index, uint64_t position, const uint8_t *data, size_t size) noexcept nogil
+# Tells the judge that one record has become durable. `again`: recovery has written it a second time.
+cdef void judge_record(Judge *j, uint32_t index, bint again, const Record *r, const uint8_t *body) noexcept nogil
 # Tells the judges that a node sends a frame. `run_number` is the number of times that the node's process has started.
 cdef void judge_sent(Judge *main, uint32_t index, uint32_t run_number, const uint8_t *frame, size_t head,
                      Value *value) noexcept nogil
 # Tells the judge that a node treats `value` as chosen. `chain` is the node's chain checksum after this instance.
-cdef void judge_chosen(Judge *j, uint32_t index, uint64_t instance, uint32_t chain, Value *value) noexcept nogil
+# `r` is the node's replica at the end of the step.
+cdef void judge_chosen(Judge *j, uint32_t index, const Replica *r, uint64_t instance, uint32_t chain,
+                       Value *value) noexcept nogil
+# Checks a node that holds a lease. Its readers see the instances below `visible`. `second`: another node holds one, too.
+cdef void judge_lease(Judge *j, uint32_t index, uint64_t visible, bint second) noexcept nogil
+# Checks a frame that such a node sends.
+cdef void judge_sent_under_lease(Judge *j, uint32_t index, uint64_t visible, const Frame *frame) noexcept nogil
 # Tells all judges that a node has restored its groups from its log.
 cdef void judge_restored(Judge *main, uint32_t index, const Host *h) noexcept nogil
+# Checks one restored replica. `r` is NULL if the node has none.
+cdef void judge_replica(Judge *j, uint32_t index, const Replica *r) noexcept nogil
 # Tells all judges that a node has lost its log, with all promises and acceptances, and starts as a new incarnation.
 # `inc_hi` and `inc_lo` identify the lost incarnation.
 cdef void judge_lost(Judge *main, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil

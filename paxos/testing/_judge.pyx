@@ -20,9 +20,9 @@
   each instance (rules 1 and 4).
 - A node proposes only for instances below its chosen watermark + alpha (rule 7).
 - The leader, the version of the leadership and the length of leases that a node reports are the chosen ones, even after
-  the node has restarted or installed a checkpoint (rule 27).
+  the node has restarted or installed a checkpoint (rule 27). The log names a leader that gets new values chosen.
 - Two nodes never hold a lease at the same time (rule 21). Each node measures its lease with its own clock. A node that
-  holds a lease knows all values that any node knows to be chosen. The module _world contains these checks.
+  holds a lease knows all values that any node knows to be chosen.
 - While a node holds a lease, it makes no promise and does not hand over the leadership. Its own readers see a chosen
   instance before the node tells other nodes that the instance is chosen (rule 21).
 - A node announces its incarnation, its cluster and the durable position of its log only after they are on its disk
@@ -46,15 +46,15 @@ from paxos.native.log._log_format cimport LOG_END_FLAG, RECORD_HEAD_BYTES, log_a
 from paxos.native.protocol._membership cimport membership_read
 from paxos.native.engine._state cimport HostedGroup, group_of
 from paxos.native.protocol._formation cimport STATE_FORMED
-from paxos.native.protocol._replica cimport Replica, Slot, slot_of
+from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, Slot, slot_of
 from paxos.native.protocol._types cimport (
     ALPHA, Accept, Accepted, BLOCK_BYTES, Ballot, Change, Dropped, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORMED,
     FRAME_HEARTBEAT, FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PROMISE,
-    FRAME_REJECT, FRAME_SLEEP, FRAME_STARTS, FRAME_WELCOME, Form, Frame, Heartbeat, Hello, MEMBER_VOTER, Leadership,
-    Member, Membership, MembershipRow, Prepare, Promise, RECORD_ACCEPT, RECORD_BASE, RECORD_DROPPED, RECORD_FORMATION,
-    RECORD_FORMED, RECORD_IDENTITY, RECORD_LEARN, RECORD_PROMISE, RECORD_STARTS, RECORD_WATERMARK, RECORD_WRITE, Record,
-    RecordAccept, RecordBase, RecordIdentity, RecordLearn, RecordPromise, RecordWrite, Reject, Sleep, Start,
-    VALUE_CHANGE, VALUE_LEADER, Value, ballot_compare, bit, popcount, value_ref, value_unref, xalloc,
+    FRAME_PROMISE_VALUE, FRAME_REJECT, FRAME_SLEEP, FRAME_STARTS, FRAME_TRANSFER, FRAME_WELCOME, Form, Frame, Heartbeat,
+    Hello, MEMBER_VOTER, Leadership, Member, Membership, MembershipRow, Prepare, Promise, RECORD_ACCEPT, RECORD_BASE,
+    RECORD_DROPPED, RECORD_FORMATION, RECORD_FORMED, RECORD_IDENTITY, RECORD_LEARN, RECORD_PROMISE, RECORD_STARTS,
+    RECORD_WATERMARK, RECORD_WRITE, Record, RecordAccept, RecordBase, RecordIdentity, RecordLearn, RecordPromise,
+    RecordWrite, Reject, Sleep, Start, VALUE_CHANGE, VALUE_LEADER, Value, ballot_compare, bit, popcount, value_ref, value_unref, xalloc,
 )
 from paxos.testing._array cimport array_reach
 
@@ -290,7 +290,7 @@ cdef void dropped(Judge *main, uint32_t index, const uint8_t *rows, size_t count
             judge_of(main, id).ledgers[index].dropped = True
 
 
-cdef void persisted_record(Judge *j, uint32_t index, bint again, const Record *r, const uint8_t *body) noexcept nogil:
+cdef void judge_record(Judge *j, uint32_t index, bint again, const Record *r, const uint8_t *body) noexcept nogil:
     cdef Ledger *l = &j.ledgers[index]
     cdef RecordPromise promise
     cdef RecordAccept accept
@@ -375,7 +375,7 @@ cdef void judge_persisted(Judge *main, uint32_t index, uint64_t position, const 
         if r.type == RECORD_DROPPED:
             dropped(main, index, data + at + RECORD_HEAD_BYTES, r.size // sizeof(Dropped))
         else:
-            persisted_record(judge_of(main, r.group), index, again, &r, data + at + RECORD_HEAD_BYTES)
+            judge_record(judge_of(main, r.group), index, again, &r, data + at + RECORD_HEAD_BYTES)
         at += RECORD_HEAD_BYTES + log_aligned(r.size)
     l.durable = max(l.durable, end)
 
@@ -383,15 +383,14 @@ cdef void judge_persisted(Judge *main, uint32_t index, uint64_t position, const 
 cdef void judge_restored(Judge *main, uint32_t index, const Host *h) noexcept nogil:
     cdef const HostedGroup *g
     cdef uint32_t id
-    restored(main, index, h.groups[0].replica)
+    judge_replica(main, index, h.groups[0].replica)
     for id in range(1, main.other_count):
         if main.others[id] != NULL:
             g = group_of(h, id)
-            restored(main.others[id], index, NULL if g == NULL else g.replica)
+            judge_replica(main.others[id], index, NULL if g == NULL else g.replica)
 
 
-cdef void restored(Judge *j, uint32_t index, const Replica *r) noexcept nogil:
-    """Checks a restored replica. `r` is NULL if the node has none."""
+cdef void judge_replica(Judge *j, uint32_t index, const Replica *r) noexcept nogil:
     cdef Ledger *l = &j.ledgers[index]
     cdef Slot *s
     cdef uint64_t i
@@ -636,7 +635,8 @@ cdef void judge_leadership(Judge *j, uint32_t index, uint32_t leader, uint64_t v
         judge_found(j, "the length of leases is not the chosen one", index, at)
 
 
-cdef void judge_chosen(Judge *j, uint32_t index, uint64_t instance, uint32_t chain, Value *value) noexcept nogil:
+cdef void judge_chosen(Judge *j, uint32_t index, const Replica *r, uint64_t instance, uint32_t chain,
+                       Value *value) noexcept nogil:
     cdef Value *known
     j.ledgers[index].at = instance
     j.ledgers[index].ahead = False
@@ -659,7 +659,32 @@ cdef void judge_chosen(Judge *j, uint32_t index, uint64_t instance, uint32_t cha
         changed(j, instance, value)
     if not by_quorum(j, instance):
         judge_found(j, "a value without a durable majority under one ballot was treated as chosen", index, instance)
+    if r.role == ROLE_LEADER and instance > r.takeover_end and j.chosen[instance].reign.leader != index + 1:
+        judge_found(j, "a leader has got a new value chosen, but the log names another leader (rule 27)", index, instance)
 
+
+# ---- leases (rule 21) ----
+
+cdef bint _chosen_from(const Judge *j, uint64_t first) noexcept nogil:
+    """Returns whether a value is chosen at `first` or later. The gap below an initial checkpoint has no values (rule 73)."""
+    return first < j.chosen_count and (j.chosen[first].value != NULL or j.chosen[j.chosen_count - 1].value != NULL)
+
+
+cdef void judge_lease(Judge *j, uint32_t index, uint64_t visible, bint second) noexcept nogil:
+    if second:
+        judge_found(j, "two nodes hold a lease at the same time (rule 21)", index, 0)
+    elif _chosen_from(j, visible):
+        judge_found(j, "a node holds a lease, but does not know all chosen values (rule 21)", index, visible)
+
+
+cdef void judge_sent_under_lease(Judge *j, uint32_t index, uint64_t visible, const Frame *frame) noexcept nogil:
+    if frame.type == FRAME_PROMISE or frame.type == FRAME_PROMISE_VALUE or frame.type == FRAME_TRANSFER:
+        judge_found(j, "a node made a promise or handed over before it gave up its lease (rule 21)", index, frame.chosen)
+    elif frame.chosen > visible:
+        judge_found(j, "a node told others of an instance before its own readers could see it (rule 21)", index, frame.chosen)
+
+
+# ---- lost logs and checkpoints ----
 
 cdef void judge_lost(Judge *main, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
     cdef uint32_t id

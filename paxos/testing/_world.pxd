@@ -5,6 +5,8 @@ The whole world runs in one thread. Every random choice follows from one seed.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos.native.engine._state cimport Host
+from paxos.native.protocol._replica cimport Replica
+from paxos.native.protocol._types cimport Effect, Frame
 from paxos.testing._judge cimport Judge
 from paxos.testing._simdisk cimport SimDisk
 from paxos.testing._wires cimport Wire
@@ -180,6 +182,12 @@ cdef int world_stand(SimNode *n, uint32_t group) noexcept nogil
 # Writes to `out` the HELLO that `n` sends to the node with the id `node`.
 cdef void world_hello(SimNode *n, uint32_t node, uint8_t *out) noexcept nogil
 
+cdef struct Observer:               # looks at the replicas of all worlds, and changes nothing; each field may be NULL
+    void (*start)(const Replica *r) noexcept nogil                                      # after recovery
+    void (*frame)(const Replica *r, int64_t now, const Frame *frame) noexcept nogil     # before the step
+    void (*effect)(const Replica *r, const Effect *e) noexcept nogil                    # after the step
+
+cdef Observer observer              # the library's own tests count rare states with it
 cdef bint invariants_ignored        # true while a mutant tests the judge, which must find the bug by itself
 
 cdef inline int64_t world_local(const SimNode *n) noexcept nogil:

@@ -38,13 +38,13 @@ from paxos.native.log._segment_pool cimport POOL_RETRY_NS, SegmentPool, pool_ful
 from paxos.native.engine._state cimport Host, HostedGroup, group_of
 from paxos.native.protocol._types cimport (
     EFFECT_CHOSEN, EFFECT_INSTALLED, EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP, Effect, FRAME_HELLO, FRAME_MAGIC,
-    FRAME_PIECE, FRAME_PREPARE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_TRANSFER, Frame, Hello,
-    Membership, NO_ROW, Prepare, PrevoteReply, RECORD_LEARN, RECORD_PROMISE, Value, WIRE_VERSION, bit, xalloc, xzalloc,
+    FRAME_PIECE, FRAME_PREPARE, FRAME_PREVOTE_REPLY, Frame, Hello, Membership, NO_ROW, Prepare,
+    PrevoteReply, RECORD_LEARN, RECORD_PROMISE, Value, WIRE_VERSION, bit, xalloc, xzalloc,
 )
 from paxos.testing._array cimport array_reach
 from paxos.testing._judge cimport (
-    Judge, judge_chosen, judge_found, judge_free, judge_init, judge_installed, judge_leadership, judge_of,
-    judge_persisted, judge_restored, judge_sent,
+    Judge, judge_chosen, judge_found, judge_free, judge_init, judge_installed, judge_leadership, judge_lease, judge_of,
+    judge_persisted, judge_restored, judge_sent, judge_sent_under_lease,
 )
 from paxos.testing._random cimport random_between, random_chance, random_next
 from paxos.testing._simdisk cimport simdisk_free, simdisk_init, simdisk_process_ended
@@ -143,11 +143,6 @@ cdef const GroupQueue *_leased(const SimNode *n, uint32_t group) noexcept nogil:
     return q if q != NULL and q.leased_until != 0 and world_local(n) < q.leased_until else NULL
 
 
-cdef bint _chosen_from(const Judge *j, uint64_t first) noexcept nogil:
-    """Returns whether a value is chosen at `first` or later. The gap below an initial checkpoint has no values (rule 73)."""
-    return first < j.chosen_count and (j.chosen[first].value != NULL or j.chosen[j.chosen_count - 1].value != NULL)
-
-
 cdef bint _check_lease(World *w, Judge *j) noexcept nogil:
     """Returns whether a node holds the lease of a group."""
     cdef const GroupQueue *q
@@ -155,13 +150,9 @@ cdef bint _check_lease(World *w, Judge *j) noexcept nogil:
     cdef bint one = False
     for i in range(w.node_count):
         q = _leased(&w.nodes[i], j.group)
-        if q == NULL:
-            continue
-        if one:
-            judge_found(j, "two nodes hold a lease at the same time (rule 21)", i, 0)
-        elif _chosen_from(j, q.leased_chosen):
-            judge_found(j, "a node holds a lease, but does not know all chosen values (rule 21)", i, q.leased_chosen)
-        one = True
+        if q != NULL:
+            judge_lease(j, i, q.leased_chosen, one)
+            one = True
     return one
 
 
@@ -183,16 +174,8 @@ cdef void leases_check(World *w) noexcept nogil:
 cdef void leases_sent(SimNode *n, const Frame *frame) noexcept nogil:
     """Checks a frame of a node that may hold the lease of the group."""
     cdef const GroupQueue *q = _leased(n, frame.group)
-    cdef Judge *j
-    if q == NULL:
-        return
-    j = judge_of(&n.world.judge, frame.group)
-    if frame.type == FRAME_PROMISE or frame.type == FRAME_PROMISE_VALUE or frame.type == FRAME_TRANSFER:
-        judge_found(j, "a node made a promise or handed over before it gave up its lease (rule 21)", n.index,
-                    frame.chosen)
-    elif frame.chosen > q.leased_chosen:
-        judge_found(j, "a node told others of an instance before its own readers could see it (rule 21)", n.index,
-                    frame.chosen)
+    if q != NULL:
+        judge_sent_under_lease(judge_of(&n.world.judge, frame.group), n.index, q.leased_chosen, frame)
 
 
 # ---- the network ----
@@ -477,9 +460,16 @@ cdef void dial_back(SimNode *n, uint32_t peer) noexcept nogil:
         dial_later(n, peer, 0)
 
 
+cdef const Replica *_receiver(const SimNode *n, const Frame *frame) noexcept nogil:
+    """Returns the replica that a frame is for. Returns NULL if the node is a copy, or takes no part in the group now."""
+    cdef const HostedGroup *g = group_of(n.host, frame.group)
+    return NULL if g == NULL or g.abstains or n.copy or n.host.stopped_voting or n.host.silent else g.replica
+
+
 cdef void arrived(SimNode *n, const Event *e) noexcept nogil:
     """Handles a frame as if it came out of a socket."""
     cdef World *w = n.world
+    cdef const Replica *r
     cdef const Frame *frame = <const Frame *>e.data
     cdef size_t need = 0
     cdef Hello hello
@@ -510,6 +500,8 @@ cdef void arrived(SimNode *n, const Event *e) noexcept nogil:
                 state = wire_join(&w.nodes[e.other].wires[n.id - 1], &frame, n.host.options.max_frame)
         if state == TRANSFER_MORE:
             return
+        if state == TRANSFER_WHOLE and observer.frame != NULL and (r := _receiver(n, frame)) != NULL:
+            observer.frame(r, n.host.now, frame)
         good = state == TRANSFER_WHOLE and round_frame(n.host, frame) in (ROUND_TAKEN, ROUND_NO_GROUP)
     if not good:
         # The frame was refused, so the connection ends.
@@ -547,8 +539,10 @@ cdef void watch(void *context, Host *h, HostedGroup *g, const Effect *e) noexcep
     cdef Judge *j = judge_of(&n.world.judge, g.id if g != NULL else 0)
     if n.copy:
         return
+    if observer.effect != NULL and g != NULL:
+        observer.effect(g.replica, e)
     if e.type == EFFECT_CHOSEN:
-        judge_chosen(j, n.index, e.instance, <uint32_t>e.after, e.value)
+        judge_chosen(j, n.index, g.replica, e.instance, <uint32_t>e.after, e.value)
         if j.group == 0:            # the timeline shows only the first group
             add_to_timeline(n.world, n.world.now, TIMELINE_CHOSEN, n.index, 0, e.instance, e.value.count)
     elif e.type == EFFECT_INSTALLED:
@@ -731,9 +725,14 @@ cdef void step_written(void *context) noexcept nogil:
 
 cdef void step_start(void *context) noexcept nogil:
     cdef SimNode *n = <SimNode *>context
+    cdef uint32_t i
     round_start(n.host, world_local(n))
-    if not n.copy:
-        judge_restored(&n.world.judge, n.index, n.host)
+    if n.copy:
+        return
+    judge_restored(&n.world.judge, n.index, n.host)
+    for i in range(n.host.group_count if observer.start != NULL else 0):
+        if n.host.groups[i].replica != NULL:
+            observer.start(n.host.groups[i].replica)
 
 
 cdef int live(SimNode *n, void (*step)(void *) noexcept nogil) noexcept nogil:

@@ -257,8 +257,8 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "refusal-not-remembered",
         "6: a late copy of a refused proposal is proposed",
         "native/protocol/_proposer.pyx:proposer_forwarded",
-        "if _take(r, o, head.seq):",
-        "if r.role != ROLE_LEADER or _take(r, o, head.seq):",
+        "if _take(o, head.seq):",
+        "if r.role != ROLE_LEADER or _take(o, head.seq):",
         3000,
         more=(
             (

@@ -333,9 +333,49 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "leader-passes-over-voters",
         "8: a leader fetches a second change, and proposes without the promises of the voters before it",
         "_core.pyx:_receive_learned",
-        "_step_down(r)",
-        "pass",
-        hunt="test native/protocol/test_schedules.py::test_a_leader_that_fetches_a_second_change_skips_no_voters",
+        "(skipped_voters or overruled)",
+        "overruled",
+        hunt="search",
+    ),
+    Mutant(
+        "leader-without-a-take-over",
+        "27: a leader fetches the values of its rival in place of its own take-over, and leads on",
+        "_core.pyx:_receive_learned",
+        "(skipped_voters or overruled)",
+        "skipped_voters",
+        hunt="search",
+        more=(
+            (
+                "_core.pyx:_finish",
+                "            r.next_instance = r.chosen\n",
+                "            r.next_instance = r.chosen\n            r.takeover_end = max(r.takeover_end, r.chosen)\n",
+            ),
+            ("_core.pyx:_finish", "if r.chosen > r.takeover_end and", "if r.chosen > max(r.takeover_end, r.own_from) and"),
+        ),
+    ),
+    Mutant(
+        "chunks-forgotten-with-the-row",
+        "6: a leader forgets the chunks of a node that leaves and returns, and takes one of them again",
+        "native/protocol/_membership.pyx:_replaced",
+        "    r.heard[index] = 0\n",
+        (
+            "    cdef Origin *o = r.origins\n"
+            "    while o != NULL:\n"
+            "        if o.node == r.members.members[index].node:\n"
+            "            o.restart_count = 0\n"
+            "        o = o.next\n"
+            "    r.heard[index] = 0\n"
+        ),
+        hunt="search",
+        imports="from paxos.native.protocol._replica cimport Origin\n",
+    ),
+    Mutant(
+        "read-during-the-next-change",
+        "20: while a change is pending, a leader confirms reads although reported values are still open",
+        "native/protocol/_membership.pyx:membership_led",
+        "    return membership_covers(r) > r.chosen and r.chosen >= r.takeover_end\n",
+        "    return r.chosen < r.members.in_force or (membership_covers(r) > r.chosen and r.chosen >= r.takeover_end)\n",
+        hunt="search",
     ),
     Mutant(
         "new-voters-reports-not-proposed-again",

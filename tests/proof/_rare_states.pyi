@@ -1,0 +1,12 @@
+"""Counts the rare states that the safety rules are for. The counts are those of the whole process."""
+
+from collections import Counter
+
+NAMES: tuple[str, ...]
+"""The names of all states. Each begins with the number of its rule, as in "rule 8: a leader fetches a change"."""
+
+def observe_simulations() -> None:
+    """From now on, the simulated clusters of this process count, too. Bare clusters always count."""
+
+def counts() -> Counter[str]:
+    """How often each state has been reached so far, by its name."""

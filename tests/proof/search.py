@@ -1,0 +1,234 @@
+"""A guided search over schedules of the real core, for clusters that are too large for the explorer.
+
+    python -m proof.search --seconds 600
+    python -m proof.search --replay FILE
+
+The adversary draws the moves, and the judge of the simulator checks each step. After each episode, the search reduces the cluster
+to a few *abstract states*. For each of them it keeps some short schedules, and it extends those that it has extended least. So it
+does not spend its time on the states that are easy to reach. The idea is that of Go-Explore (Ecoffet et al., Nature 590, 2021).
+
+A violation shrinks to a short schedule, which ``schedules.replay`` plays in a test.
+"""
+
+from __future__ import annotations
+
+import argparse
+import secrets
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from proof import _rare_states
+from proof._bare_cluster import BareCluster, Node
+from proof.adversary import Adversary, draw_cluster
+from proof.schedules import Move, Schedule, play, replay, shrink, text_of
+
+__all__ = ["Result", "search"]
+
+KEPT_SCHEDULES: Final = 4  # for each abstract state
+EPISODES: Final = 8  # of one run
+MOST_MOVES: Final = 250  # a longer schedule is not extended
+#: After so many runs, the search begins anew. Otherwise all later runs would go on from the same few beginnings.
+RUNS_PER_ROUND: Final = 20_000
+
+
+# ---- abstract states. Each view looks at one subject, because all subjects together would make each state a new one ----
+
+
+def _leaders(cluster: BareCluster) -> list[Node]:
+    """The two leaders with the highest ballots, the higher one last."""
+    return sorted((node for node in cluster.nodes if node.leads), key=lambda node: node.ballot)[-2:]
+
+
+def _rivals(cluster: BareCluster) -> Hashable:
+    """How the leaders stand to each other, to the changes and to the log."""
+    newest = max(node.version for node in cluster.nodes)
+    return tuple(
+        (node.established, node.taking_over, node.extending, node.changing, min(newest - node.version, 2),
+         node.chosen < cluster.chosen, node.open > 0)
+        for node in _leaders(cluster)
+    )  # fmt: skip
+
+
+def _calls(cluster: BareCluster) -> Hashable:
+    """How a node with a forwarded chunk stands to the node that has got it."""
+    for node in cluster.nodes:
+        if ballot := node.forwarded_to:
+            leader = cluster.nodes[ballot[1] - 1]
+            return (
+                leader.ballot == ballot, leader.leads, leader.established, leader.changing, leader.requests > 0, leader.open > 0,
+                leader.knows(node), leader.admitted_above(node), min(leader.version - node.version, 2), node.leader == leader.id,
+            )  # fmt: skip
+    return None
+
+
+def _reads(cluster: BareCluster) -> Hashable:
+    """The leases and the waiting reads."""
+    leaders = tuple(
+        (node.established, node.changing, node.extending, node.chosen < cluster.chosen, node.reading, node.has_leases,
+         cluster.holds_lease(node), node.asleep)
+        for node in _leaders(cluster)
+    )  # fmt: skip
+    return leaders, any(node.reading and not node.leads for node in cluster.nodes)
+
+
+def _votes(cluster: BareCluster) -> Hashable:
+    """What the voters have promised and accepted, beside the newest leader."""
+    if not (leaders := _leaders(cluster)):
+        return None
+    leader = leaders[-1]
+    voters = [cluster.nodes[int(digit) - 1] for digit in leader.newest_voters]
+    kinds = {(node.promised < leader.ballot, node.has_vote, node.chosen < leader.chosen, leader.knows(node)) for node in voters}
+    return len(voters) > 3, leader.changing, frozenset(kinds)
+
+
+def _rare(cluster: BareCluster) -> Iterator[Hashable]:
+    """The rare states of the last episode."""
+    mask, leaders = cluster.recent_states(), len(_leaders(cluster))
+    while mask:
+        yield mask & -mask, leaders
+        mask &= mask - 1
+
+
+VIEWS: Final[Sequence[Callable[[BareCluster], Hashable]]] = _rivals, _calls, _reads, _votes
+
+
+@dataclass
+class _State:
+    schedules: list[Schedule] = field(default_factory=list)
+    """The shortest first."""
+    extended: int = 0
+
+
+class _View:
+    """The abstract states of one view that the search has reached, with some ways to each."""
+
+    def __init__(self, dice: Random) -> None:
+        self.states: list[_State] = []
+        self._by_key: dict[Hashable, _State] = {}
+        self._dice = dice
+
+    def note(self, key: Hashable, schedule: list[Move]) -> None:
+        if (state := self._by_key.get(key)) is None:
+            state = self._by_key[key] = _State()
+            self.states.append(state)
+        known = state.schedules
+        # Sometimes a longer way takes the last place. It may differ in what the view does not see.
+        if len(known) < KEPT_SCHEDULES or len(schedule) < len(known[-1]) or self._dice.random() < 0.05:
+            known[KEPT_SCHEDULES - 1 :] = [schedule.copy()]
+            known.sort(key=len)
+
+    def pick(self) -> Schedule:
+        state = min(self._dice.choices(self.states, k=8), key=lambda each: each.extended)
+        state.extended += 1
+        return self._dice.choice(state.schedules)
+
+
+# ---- the search ----
+
+
+@dataclass
+class Result:
+    runs: int = 0
+    steps: int = 0
+    states: int = 0
+    """The most abstract states of one round."""
+    seconds: float = 0
+    """Of processor time."""
+    violation: str | None = None
+    schedule: Schedule = ()
+    """The shrunk schedule that leads to the violation."""
+    rare_states: Counter[str] = field(default_factory=Counter)
+
+    def __str__(self) -> str:
+        return f"{self.runs:,} runs, {self.steps:,} steps of the core, {self.states:,} abstract states, {self.seconds:.1f} s"
+
+    @property
+    def missed(self) -> list[str]:
+        return [name for name in _rare_states.NAMES if not self.rare_states[name]]
+
+
+def _runs(dice: Random, beginnings: Sequence[Schedule]) -> Iterator[tuple[Adversary, int]]:
+    """Yields the adversary at the end of each run, and the number of abstract states so far."""
+    while True:
+        *views, rare = everything = [_View(dice) for _ in range(len(VIEWS) + 1)]
+        for _ in range(RUNS_PER_ROUND):
+            view = dice.choice([views[0], *everything])
+            if not view.states or dice.random() < 0.1:
+                adversary = Adversary(dice.choice(beginnings) if beginnings else [draw_cluster(dice)], dice)
+            else:
+                adversary = Adversary(view.pick(), dice)
+            cluster, schedule = adversary.cluster, adversary.schedule
+            cluster.recent_states()
+            for _ in range(EPISODES):
+                adversary.episode()
+                if cluster.violation is not None or len(schedule) > MOST_MOVES:
+                    break
+                for look, each in zip(VIEWS, views, strict=True):
+                    each.note(look(cluster), schedule)
+                for key in _rare(cluster):
+                    rare.note(key, schedule)
+            yield adversary, sum(len(each.states) for each in everything)
+
+
+def search(seed: int, *, runs: int = 0, seconds: float = 0, beginnings: Sequence[Schedule] = (), progress: bool = False) -> Result:
+    """Searches until the first violation, or for so many ``runs`` or ``seconds`` of processor time.
+
+    The seed alone decides the runs. Each begins with one of the ``beginnings``, or else with a random cluster.
+    """
+    result, begun, before = Result(), time.process_time(), _rare_states.counts()
+    for adversary, states in _runs(Random(seed), beginnings):
+        result.runs += 1
+        result.steps += adversary.cluster.steps
+        result.states = max(result.states, states)
+        result.seconds = time.process_time() - begun
+        if progress and result.runs % 1000 == 0:
+            print(f"\r{result}", end="\x1b[K", file=sys.stderr, flush=True)
+        if adversary.cluster.violation is not None:
+            result.schedule = shrink(adversary.schedule)
+            result.violation = play(result.schedule).violation
+        if result.violation is not None or result.runs == runs or 0 < seconds < result.seconds:
+            break
+    if progress:
+        print("\r", end="\x1b[K", file=sys.stderr, flush=True)
+    result.rare_states = _rare_states.counts() - before
+    return result
+
+
+def main(arguments: list[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(
+        prog="make proof KIND=search ARGS=",
+        description="Searches schedules of up to six real cores for a broken rule. "
+        "Exit status 1: it has found one, or it has never reached one of the rare states.",
+        epilog="Examples: ARGS='--seconds 3600'; ARGS='--seed 7 --runs 5000'; ARGS='--replay schedule.txt'",
+    )
+    parser.add_argument("--seconds", type=float, default=60, help="processor time to search for (default: 60)")
+    parser.add_argument("--runs", type=int, default=0, help="number of runs, instead of a time")
+    parser.add_argument("--seed", type=int, help="the same seed gives the same runs (default: a new one)")
+    parser.add_argument("--replay", type=Path, metavar="FILE", help="play the schedule in this file, and search nothing")
+    options = parser.parse_args(arguments)
+    if options.replay is not None:
+        violation = replay(options.replay.read_text())
+        print(violation or "no rule is broken")
+        return int(violation is not None)
+    seed = secrets.randbelow(10**9) if options.seed is None else options.seed
+    print(f"--seed {seed}", flush=True)
+    result = search(seed, runs=options.runs, seconds=0 if options.runs else options.seconds, progress=sys.stderr.isatty())
+    print(result)
+    if result.violation is not None:
+        print(f"VIOLATION: {result.violation}, after this schedule:\n\n{text_of(result.schedule)}")
+        return 1
+    for name in _rare_states.NAMES:
+        print(f"{result.rare_states[name]:>14,}  {name}")
+    if result.missed:
+        print(f"NOT TESTED: {len(result.missed)} of these states were never reached. Search longer, or change the adversary")
+    return int(bool(result.missed))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
