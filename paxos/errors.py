@@ -177,8 +177,8 @@ class KeyReused(Refused):
 
 
 class VersionRefused(Refused):
-    """The call needs a version of the rules, or a format, that is not in force. Or some members block an ``upgrade``. Or the
-    classes of this process are incompatible with an event or a query result. The message says what to do."""
+    """The class of a node does not fit a call, or a row that the call uses. Or the classes of this process are incompatible with
+    an event or a query result. Or some members block an ``upgrade``. The message says what to do."""
 
 
 class OutcomeUnknown(PaxosError):
@@ -267,7 +267,7 @@ class DamagedState(StorageError):
     The error never becomes a result. The node raises an alarm, sets the folder aside, and builds the state again from a
     checkpoint and the log. Do not raise it for a full disk or a failed read, because a new state would not help then.
 
-    The node rebuilds the state even if a command or a query catches the error, for example with ``except Exception``.
+    The node rebuilds the state even if the state machine catches the error, for example with ``except Exception``.
     """
 
     def __new__(cls, *args: object, **named: object) -> Self:

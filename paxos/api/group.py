@@ -98,7 +98,7 @@ class Group:
         :raises KeyReused: the key was used for another value.
         :raises Fenced: the key was abandoned; see :meth:`abandon`.
         :raises ResultNotKept: the value was already executed, but its result is gone, or was not plain data of at most 4 KiB.
-        :raises VersionRefused: the command needs a later version of the rules than the one in force; see :meth:`Admin.upgrade`.
+        :raises VersionRefused: the leader's class does not fit the command, or a row that it uses. Nothing was changed.
         :raises InvalidValue: the value is larger than ``max_value``, or :meth:`StateMachine.validate` has refused it.
         :raises ConfigError: ``machine`` is missing or not valid.
         :raises NodeClosed: the node or the client was closed.

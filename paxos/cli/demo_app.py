@@ -10,7 +10,7 @@ class Shop(paxos.Replicated):
 
     @paxos.command
     def order(self, name: str) -> None:
-        """Runs on every node, in the same order."""
+        """Runs at the leader, and all nodes store its changes."""
         self.orders[name] = self.orders.get(name, 0) + 1
 
     @paxos.query

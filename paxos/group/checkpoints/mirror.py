@@ -234,7 +234,7 @@ class Mirror:
             try:
                 self._process = with_reserve(lambda: subprocess.Popen(
                     [*command, "-c", _BOOT, str(theirs.fileno())], stdin=subprocess.DEVNULL, pass_fds=[theirs.fileno()],
-                    stdout=subprocess.DEVNULL,  # the node has already printed the output of the commands
+                    stdout=subprocess.DEVNULL,  # the node has already printed the output of `apply`
                 ))  # fmt: skip
             except OSError as error:
                 raise self._failure(f"the child process could not be started: {error}") from error

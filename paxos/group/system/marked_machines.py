@@ -701,7 +701,7 @@ def computed(method: Callable[..., Sequence[object]], *arguments: object) -> lis
 
 
 def _raise_caught() -> None:
-    if (caught := caught_damage()) is not None:  # a command has turned the exception into a result
+    if (caught := caught_damage()) is not None:  # the state machine has turned the exception into a result
         raise caught
 
 
