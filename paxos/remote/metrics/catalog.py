@@ -22,9 +22,9 @@ OF_NODE: Final = {
     "group times one instance at a time.",
     "log_write_duration_seconds": "Time to make the log records of one round durable.",
     "apply_duration_seconds": "Time in which the state machines apply all values of one instance.",
-    "commands_total": "Commands that this node has applied in all groups, by `command`, such as Bank.deposit. After 256 "
-    "names, further ones count as other.",
-    "command_seconds_total": "Time in which this node has applied each `command`. Divide its rate by that of "
+    "commands_total": "Commands that this node has run as the leader of any group, by `command`, such as Bank.deposit. "
+    "After 256 names, further ones count as other.",
+    "command_seconds_total": "Time in which this node has run each `command`. Divide its rate by that of "
     "paxos_commands_total to get the time of one call.",
     "log_written_bytes_total": "Bytes written to the log.",
     "log_size_bytes": "Size of the log, without its spare segments.",
