@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import doctest
 import fcntl
+import functools
 import importlib
 import inspect
 import os
@@ -127,6 +128,46 @@ def test_links_between_documents_point_to_existing_files() -> None:
             if "://" not in target and not target.startswith("mailto:") and not (path.parent / target).exists():
                 broken.append(f"{path.relative_to(TOP)}: {target}")
     assert not broken, broken
+
+
+def files_named(name: str) -> list[Path]:
+    """A page may leave out the first folders of a path."""
+    return [path for path in code_files() if path.as_posix().endswith(f"/{name}")]
+
+
+@functools.cache
+def code_files() -> list[Path]:
+    folders = ("paxos", "tests", "benchmarks", "examples", "wheels", ".ci", "docs")
+    return [*TOP.glob("*.py"), *(path for folder in folders for path in (TOP / folder).rglob("*.p[yx]*"))]
+
+
+def test_the_files_that_the_internals_name_exist_and_have_their_names() -> None:
+    """A page writes "`name` (`file`)", "`name` in `file`", or "`file` (`name`, `name`)"."""
+    file, wrong = r"`([\w/]+\.p(?:y|yx|yi|xd))`", []
+    for page in sorted((TOP / "docs/internals").rglob("*.md")):
+        text = " ".join(page.read_text().split())
+        wrong += [f"{page.name}: {path}" for path in re.findall(file, text) if not files_named(path)]
+        pairs = re.findall(rf"`(?:\w+\.)?(?!py|pxd)(\w+)` (?:\(|in ){file}", text)
+        for path, names in re.findall(rf"{file} \(((?:`\w+`(?:, )?)+)\)", text):
+            pairs += [(name, path) for name in re.findall(r"\w+", names)]
+        for name, path in pairs:
+            if not any(re.search(rf"\b{name}\b", each.read_text()) for each in files_named(path)):
+                wrong.append(f"{page.name}: {name} in {path}")
+    assert wrong == []
+
+
+def test_the_first_file_of_each_folder_exists() -> None:
+    page = (TOP / "docs/internals/architecture.md").read_text()
+    paths = ["".join(row) for row in re.findall(r"^(\w+/) .* (\S+\.pyx?)$", page, re.MULTILINE)]
+    assert len(paths) == len([*(TOP / "paxos").glob("*/__init__.py")])
+    assert [path for path in paths if not (TOP / "paxos" / path).exists()] == []
+
+
+def test_the_version_of_each_format_is_set_where_the_page_says() -> None:
+    page = (TOP / "docs/internals/changes.md").read_text()
+    rows = re.findall(r"^\|.*\| `(\w+)`.* \| `(paxos/\S+)`", page, re.MULTILINE)
+    assert rows
+    assert [row for row in rows if not re.search(rf"\b{row[0]}\b.*=", (TOP / row[1]).read_text())] == []
 
 
 def test_failing_and_excluded_examples_are_recognised(tmp_path: Path) -> None:
