@@ -122,6 +122,22 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         hunt="test node/archive/test_pruning.py::test_a_dropped_group_stays_for_a_window_after_its_drop",
     ),
     Mutant(
+        "archive-dates-a-drop-back",
+        "76: the window of a dropped group begins before its drop",
+        "node/archive/pruning.py:prune",
+        "last.dropped.get(group, clock())",
+        "last.dropped.get(group, now)",
+        hunt="test node/archive/test_pruning.py::test_a_slow_audit_dates_nothing_back",
+    ),
+    Mutant(
+        "archive-dates-a-notice-back",
+        "76: the wait for a deletion begins before its notice",
+        "node/archive/pruning.py:prune",
+        "Notice(clock(), ",
+        "Notice(now, ",
+        hunt="test node/archive/test_pruning.py::test_a_slow_audit_dates_nothing_back",
+    ),
+    Mutant(
         "archive-prunes-a-slow-upload",
         "76: the parts of an upload expire by their age alone",
         "node/archive/pruning.py:prune",

@@ -317,13 +317,13 @@ class Archiver:
         self._checkpoints.consider(self.backlog.groups)
         self._requests.undeleted.clear()
         believed = {id_: self.backlog.of(id_).restorable for id_ in self.backlog.groups if self._uploaders.uploads(id_)}
-        date, unique, table = self._uploaders.date(), self._requests.unique(), self._groups.table
+        clock, unique, table = self._uploaders.date, self._requests.unique(), self._groups.table
         try:
             self._report_unrenewed(await self._checkpoints.renew())
             if 0 in believed:
-                damage = await self._requests.once(lambda archive: prune(archive, date, unique, table.was_dropped))
+                damage = await self._requests.once(lambda archive: prune(archive, clock, unique, table.was_dropped))
                 self._report_gap(damage, listed(list(damage.values())))
-                await self._requests.once(lambda archive: archive.renew_descriptions(date))
+                await self._requests.once(lambda archive: archive.renew_descriptions(clock()))
             if believed:
                 found = (await self._requests.once(read_coverage))[0]
                 lost = [id_ for id_, end in believed.items() if found.get(id_, Coverage()).restorable < end]

@@ -17,8 +17,11 @@ from paxos.node.archive.archive_format import GONE, ClusterArchive, Date, Notice
 GRACE_SECONDS: Final = 86400
 
 
-def prune(archive: ClusterArchive, now: Date, unique: int, was_dropped: Callable[[int], bool]) -> dict[int, str]:
+def prune(
+    archive: ClusterArchive, clock: Callable[[], Date], unique: int, was_dropped: Callable[[int], bool]
+) -> dict[int, str]:
     """Returns the groups with a damaged checkpoint, and the damage. Blocks, and raises StorageError."""
+    now = clock()  # the requests may take long, so this date may end an age, but must not begin one
     notices, checkpoints = archive.notices([]), archive.checkpoints()
     ripe = [name for name, notice in notices.items() if now.since(notice.date) > min(GRACE_SECONDS, archive.window)]
     floors = _founded(notices[ripe[-1]], checkpoints) if ripe else {}
@@ -45,7 +48,9 @@ def prune(archive: ClusterArchive, now: Date, unique: int, was_dropped: Callable
     archive.delete(name for name in ripe[:-1] if now.since(notices[name].date) > archive.window)
 
     last = next(reversed(notices.values()), Notice())
-    dropped = {group: last.dropped.get(group, now) for group in skips if group in last.dropped or was_dropped(group)}
+    dropped = {
+        group: last.dropped.get(group, clock()) for group in skips if group in last.dropped or was_dropped(group)
+    }
     floors = {group: floor for group, floor in _founded(last, checkpoints).items() if group in skips}
     floors |= {group: GONE for group, date in dropped.items() if now.since(date) > archive.window}
     old = [saved for saved in checkpoints if now.since(saved.date) > archive.window]
@@ -53,7 +58,7 @@ def prune(archive: ClusterArchive, now: Date, unique: int, was_dropped: Callable
         archive, floors, [each for each in old if not skips[each.group].contains_skipped(each.instance)]
     )
     if (floors, dropped) != (last.floors, last.dropped):
-        archive.put(f"expired/{now.steady:012x}{unique:016x}", Notice(now, floors, dropped))
+        archive.put(f"expired/{now.steady:012x}{unique:016x}", Notice(clock(), floors, dropped))
     return damage
 
 

@@ -44,6 +44,7 @@ class Uploaders:
         first.peers.on(ArchiveNews, self._hear)
 
     def date(self) -> Date:
+        """Reads both clocks. Thread-safe."""
         return Date((self._engine.now() + self._offset) // 10**6, max(self._wall(), 0) // 10**6)
 
     def enter(self, archive: int, steady: int) -> None:

@@ -11,6 +11,7 @@ from paxos.node.archive.archive_format import ClusterArchive, Date
 from paxos.node.archive.pruning import prune
 from paxos.offline.backups.archive_catalog import Catalog, list_archive
 from paxos.offline.stopped_node import silent
+from paxos.testing.simarchive import SimStore
 
 WINDOW = 28
 
@@ -120,6 +121,28 @@ async def test_a_dropped_group_stays_for_a_window_after_its_drop(sim: Archiving)
 
 
 @scene(window=WINDOW, nodes=1)
+async def test_a_slow_audit_dates_nothing_back(sim: Archiving) -> None:
+    """A group may be dropped during an audit. Neither its window nor the wait for a deletion may begin earlier."""
+    await sim.nodes[0].create_group("old", kind="notes")
+    await sim.add(7, group="old")
+    await sim.caught_up()
+    archive, old = ClusterArchive(sim.archive, *sim.archive.clusters()), sim.listed("old").id
+    archive.store, drops = (store := SimStore(sim.objects)), []
+
+    def clock() -> Date:
+        return Date(*[1000 * store.requests.total()] * 2)  # each request takes a second
+
+    def drop_now(id_: int) -> bool:
+        drops.append(clock())
+        return id_ == old
+
+    prune(archive, clock, 1, drop_now)
+    (notice,) = archive.notices([]).values()
+    assert notice.dropped[old] >= drops[0] > Date()
+    assert notice.date >= drops[0]
+
+
+@scene(window=WINDOW, nodes=1)
 async def test_a_checkpoint_whose_last_request_arrives_late_has_its_parts(
     sim: Archiving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,7 +153,7 @@ async def test_a_checkpoint_whose_last_request_arrives_late_has_its_parts(
     assert parts
     for days in 1, 2:  # the audits of another node
         now = Date(days * 86_400_000, int(sim.time().timestamp() + days * 86_400) * 1000)
-        prune(ClusterArchive(sim.archive, *sim.archive.clusters()), now, days, lambda id_: False)
+        prune(ClusterArchive(sim.archive, *sim.archive.clusters()), lambda now=now: now, days, lambda id_: False)
     assert sim.names("parts") == parts
     await sim.until(lambda: sim.objects.keys().isdisjoint(parts), within=4 * WINDOW)
     sim.objects |= late

@@ -132,7 +132,7 @@ def test_pruning_leaves_foreign_files(tmp_path: Path) -> None:
     for folder in [tmp_path, *filter(Path.is_dir, tmp_path.rglob("*"))]:
         (folder / "0001.txt").write_text("mine")
     before = files(tmp_path)
-    assert not prune(archive, Date(10**9, 10**9), 1, lambda group: False)
+    assert not prune(archive, lambda: Date(10**9, 10**9), 1, lambda group: False)
     assert before.keys() - files(tmp_path).keys() == {tmp_path / ID / name}
     assert Archive.at(tmp_path).clusters() == [ID]
 
