@@ -7,11 +7,14 @@ Only then is the history complete: an archive may have values that no node has a
 from __future__ import annotations
 
 import random
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from functools import partial
+from itertools import accumulate
+from operator import attrgetter
 from typing import Any, Final, NamedTuple
 from unittest.mock import patch
 
@@ -20,11 +23,13 @@ from paxos.errors import RecoveryRefused
 from paxos.group.system.agreed import wall_of
 from paxos.node.archive import archive_format, archiver, checkpoint_uploads
 from paxos.node.archive.archive_format import GONE, Archive, ClusterArchive, Notice
+from paxos.node.archive.uploaders import Uploaders
 from paxos.offline.backups.archive_catalog import ArchivedGroup, Catalog, list_archive
 from paxos.offline.backups.archive_reader import ArchiveSource, group_in_archive
 from paxos.offline.moments import Moment, wall_at
 from paxos.offline.stopped_node import silent
-from paxos.testing.cluster import EPOCH_NS, SECOND, Cluster, SimReplica, Violation
+from paxos.testing.cluster import EPOCH_NS, MS, SECOND, Cluster, SimReplica, Violation
+from paxos.testing.faults import Faults
 from paxos.testing.simarchive import SimStore
 
 __all__ = ["Archives", "archiving", "has_archive", "is_listed"]
@@ -54,7 +59,17 @@ def archiving(seed: int) -> Iterator[Archives]:
         archives.alarmed.update(ids := [id_ for id_ in ids if id_ in self.backlog.groups])
         report_gap(self, ids, why)
 
+    def noting_clocks(change: Callable[..., None]) -> Callable[..., None]:
+        def changed(*arguments: object) -> None:
+            change(*arguments)
+            archives.note_clocks()
+
+        return changed
+
     with (
+        # A wrong clock may be right again before the next regular look.
+        patch.object(SimReplica, "set_wall_clock", noting_clocks(SimReplica.set_wall_clock)),
+        patch.object(Uploaders, "enter", noting_clocks(Uploaders.enter)),
         patch.multiple(archive_format, VOLUME_PACKS=packs, PACKS_PER_INDEX=summed),
         patch.multiple(archiver, VOLUME_PACKS=packs, PACK_BYTES=dice.choice([8 << 10, 16 << 20])),
         patch.multiple(
@@ -72,6 +87,18 @@ class _Copy(NamedTuple):
     archive: Archive
 
 
+class _Clocks(NamedTuple):
+    """How wrong the clocks are at a simulated time. All numbers are ns."""
+
+    at: int
+    jumped: int
+    """The sum of all jumps of steady clocks so far."""
+    spread: int
+    """How far the steady times of the nodes differ. A node that has just started may be behind."""
+    skews: list[int]
+    """How far each wall clock is ahead."""
+
+
 class Archives:
     """The faults and the judges of the archive of one run. Give ``url`` to the nodes. ``hits`` counts what happened."""
 
@@ -83,6 +110,8 @@ class Archives:
         #: The ids of the groups for which a node has reported a gap.
         self.alarmed: set[int] = set()
         self._cluster: Cluster
+        self._faults: Faults | None = None
+        self._clocks: list[_Clocks] = []
         self._copies: list[_Copy] = []
         #: Times, each with the applied instances of each group, and with the groups whose drop no node had seen.
         self._past: list[tuple[int, dict[int, int], set[int]]] = []
@@ -91,9 +120,10 @@ class Archives:
 
     # -- during the faults
 
-    def begin(self, cluster: Cluster, seconds: float) -> None:
+    def begin(self, faults: Faults, seconds: float) -> None:
         """Lets requests fail for so many seconds, before or after their effect."""
-        self._cluster, dice = cluster, self._dice
+        cluster, dice = faults.cluster, self._dice
+        self._cluster, self._faults = cluster, faults
         end, chance = cluster.now + int(seconds * SECOND), dice.choice([0, 0, 0.02, 0.1])
         outages = []
         for _ in range(dice.randint(0, 2 + int(seconds / 10))):
@@ -118,8 +148,18 @@ class Archives:
     def copy(self) -> _Copy:
         return _Copy(self._cluster.now, Archive(SimStore(dict(self._cluster.archived)), 0))
 
+    def note_clocks(self) -> None:
+        if self._faults is None:  # the cluster is still forming
+            return
+        replicas = self._cluster.replicas
+        queue = [each.runtime.archiver._uploaders for each in replicas if each.up and each.runtime.archiver]
+        steady = [each.date().steady * MS for each in queue if each.archive is not None] or [0]
+        skews = [each.skew for each in replicas]
+        self._clocks.append(_Clocks(self._cluster.now, self._faults.jumped, max(steady) - min(steady), skews))
+
     def _note_past(self) -> None:
         cluster = self._cluster
+        self.note_clocks()
         self._ever |= cluster.archived
         before = self._past[-1][1] if self._past else {}
         lengths = {id_: max(length_of(cluster, id_), before.get(id_, 0)) for id_, _ in cluster.histories}
@@ -199,25 +239,38 @@ class Archives:
     def _judge_window(self, copy: _Copy, id_: str) -> None:
         """Checks that nothing has expired which a moment in the window needs."""
         begin = copy.at - self._window * SECOND * 0.99  # clocks drift
-        lengths, rows = next(each[1:] for each in self._past if each[0] >= begin)
         for notice in ClusterArchive(copy.archive, id_).notices([]).values():
             for group, floor in notice.floors.items():
-                is_early = group in rows if floor == GONE else floor > lengths.get(group, floor)
-                if is_early and not self._have_both_clocks_jumped(id_, notice, group):
+                if self._is_needed(group, floor, begin) and (
+                    self._is_needed(group, floor, begin + self._gain_of_both_clocks(begin, copy.at))
+                    or not self._is_old_by_its_dates(id_, notice, group)
+                ):
                     raise Violation(f"at {copy.at / SECOND:.3f} s, group {group} has expired too early: {notice}")
 
-    def _have_both_clocks_jumped(self, id_: str, notice: Notice, group: int) -> bool:
-        """An age needs one right kind of clock (rule 76). But the fault "jump" moves both, and the wall clock by an hour."""
+    def _is_needed(self, group: int, floor: int, moment: float) -> bool:
+        """Returns whether a restore of this moment needs something below the floor."""
+        _, lengths, rows = next((each for each in self._past if each[0] >= moment), self._past[-1])
+        return group in rows if floor == GONE else floor > lengths.get(group, floor)
+
+    def _gain_of_both_clocks(self, begin: float, end: int) -> int:
+        """Returns the most ns that wrong clocks can add to an age between two times. One right kind of clock is enough."""
+        first = max(bisect_left(self._clocks, begin, key=attrgetter("at")) - 1, 0)
+        clocks = [each for each in self._clocks[first:] if each.at <= end]
+        # The nodes take over each jump of a steady clock, so the jumps add up. The spread is the limit of rule 76.
+        steady = clocks[-1].jumped - clocks[0].jumped + max(each.spread for each in clocks)
+        lowest = accumulate((min(each.skews) for each in clocks), min)
+        return min(steady, max(max(each.skews) - low for each, low in zip(clocks, lowest, strict=True)))
+
+    def _is_old_by_its_dates(self, id_: str, notice: Notice, group: int) -> bool:
+        """Does not use ``Date.since``, because that is under test."""
         ever = ClusterArchive(Archive(SimStore(self._ever | self._cluster.archived), 0), id_)
         dates = [
             each.date for each in ever.checkpoints() if (each.group, each.instance) == (group, notice.floors[group])
         ]
         if notice.floors[group] == GONE:
             dates = [notice.dropped[group]]
-        return any(
-            notice.date.wall - each.wall > 3_600_000 and notice.date.steady - each.steady > 1000 * self._window
-            for each in dates
-        )
+        ages = (min(notice.date.wall - each.wall, notice.date.steady - each.steady) for each in dates)
+        return any(age > 1000 * self._window for age in ages)
 
     def moment_in(self, group: ArchivedGroup) -> Moment | None:
         """Draws a moment. Most lie in one of the periods."""

@@ -447,7 +447,7 @@ def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
 
         async def live() -> None:
             if archives is not None:
-                archives.begin(sim.cluster, plan.seconds)
+                archives.begin(sim.faults, plan.seconds)
             if leases is not None:
                 leases.begin(sim.cluster, plan.seconds, changing=moves is not None)
             if moves is not None:
@@ -486,7 +486,7 @@ def _run_clients(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
 
         async def live() -> None:
             if archives is not None:
-                archives.begin(sim.cluster, plan.seconds)
+                archives.begin(sim.faults, plan.seconds)
             if moves is not None:
                 moves.begin(plan.seconds)
             await calls.run()
@@ -571,7 +571,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None, archiv
                     faults.revive(replica)
             faults.play(outcome.schedule)
             if archives is not None:
-                archives.begin(cluster, plan.seconds)
+                archives.begin(faults, plan.seconds)
             workload.start()
             cluster.run(plan.seconds)
             members = (_recovers if brief else _peace)(cluster, faults, workload, moves, groups)
@@ -624,7 +624,7 @@ def _run_traffic(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
             workload.use_leases(leases.dice)
         faults.play(outcome.schedule)
         if archives is not None:
-            archives.begin(cluster, plan.seconds)
+            archives.begin(faults, plan.seconds)
         workload.start()
         cluster.run(plan.seconds)
         workload.stop()  # its load may be more than the thinnest link can ever carry

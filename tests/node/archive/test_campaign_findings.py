@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 
@@ -17,12 +18,14 @@ from campaign.runner import Outcome, Plan, run
 from campaign.workload import Registers
 from marks import nightly, proofs
 from paxos.group.system.records import Tombstone
-from paxos.node.archive.archive_format import ArchiveIndex, ClusterArchive, pack_name
+from paxos.node.archive.archive_format import ArchiveIndex, ClusterArchive, Date, pack_name
 from paxos.node.archive.archiver import Archiver
+from paxos.node.archive.uploaders import Uploaders
 from paxos.offline import restore
+from paxos.offline.backups.archive_catalog import list_archive
 from paxos.offline.backups.archive_reader import ArchiveSource, group_in_archive
 from paxos.offline.backups.restore_group import GroupRestore
-from paxos.testing.cluster import Violation
+from paxos.testing.cluster import SECOND, Violation
 
 
 @pytest.mark.parametrize(
@@ -118,7 +121,7 @@ def test_a_late_uploader_closes_the_gap_of_another_one() -> None:
 
 
 def judge_of(sim: Archiving) -> Archives:
-    (judge := Archives(0)).begin(sim.cluster, 0)
+    (judge := Archives(0)).begin(sim.faults, 0)
     return judge
 
 
@@ -168,3 +171,40 @@ async def test_the_judge_tells_a_lag_from_a_gap(sim: Archiving) -> None:
     del sim.objects[sim.names("values")[len(before)]]
     with pytest.raises(Violation, match="a gap without an alarm"):
         judge._judge_copy(judge.copy(), {}, {})
+
+
+@pytest.mark.parametrize(
+    ("steady", "wall", "bug", "is_refused"),
+    [
+        (4, 30, "", False),
+        (4, 4, "", False),
+        (4, 0, "one clock counts", True),
+        (0, 30, "one clock counts", True),
+        (4, 2, "one clock counts", True),
+        (2, 7200, "the steady time leaps", True),
+        (4, 2, "the wall time leaps", True),
+    ],
+)
+@scene(nodes=1, window=10)
+async def test_the_judge_allows_an_early_expiry_only_by_what_both_clocks_have_gained(
+    sim: Archiving, monkeypatch: pytest.MonkeyPatch, steady: int, wall: int, bug: str, is_refused: bool
+) -> None:
+    judge = judge_of(sim)
+    judge._window = 10
+    await sim.nodes[0].create_group("old", kind="notes")
+    await sim.add(1, group="old", pause=3)
+    await sim.nodes[0].drop_group("old")
+    await sim.until(lambda: sim.names("expired"))
+    sim.cluster.world.clock(0, jump=steady * SECOND)
+    sim.faults.jumped += steady * SECOND
+    sim.set_clock(1, wall)
+    if bug == "one clock counts":
+        monkeypatch.setattr(Date, "since", lambda a, b: max(a.steady - b.steady, a.wall - b.wall) / 1000)
+    elif bug:
+        date, (more_steady, more_wall) = Uploaders.date, (6000, 0) if "steady" in bug else (0, 6000)
+        monkeypatch.setattr(
+            Uploaders, "date", lambda self: Date(date(self).steady + more_steady, date(self).wall + more_wall)
+        )
+    await sim.until(lambda: "old" not in {each.name for each in list_archive(sim.archive)[0].groups}, within=8)
+    with pytest.raises(Violation, match="expired too early") if is_refused else nullcontext():
+        judge._judge_window(judge.copy(), *sim.archive.clusters())
