@@ -18,7 +18,8 @@
   its earlier process (rule 1).
 - Each ballot is used by only one process of one node. Under one ballot, this process proposes at most one value for
   each instance (rules 1 and 4).
-- A node proposes only for instances below its chosen watermark + alpha (rule 7).
+- A node proposes only for instances below its chosen watermark + alpha (rule 7). It votes only there, and only after it
+  knows all values of the earlier voters (rule 23).
 - The leader, the version of the leadership and the length of leases that a node reports are the chosen ones, even after
   the node has restarted or installed a checkpoint (rule 27). The log names a leader that gets new values chosen.
 - Two nodes never hold a lease at the same time (rule 21). Each node measures its lease with its own clock. A node that
@@ -86,11 +87,15 @@ cdef void _epoch(Judge *j, uint64_t first, uint32_t voters) noexcept nogil:
     j.epochs[j.epoch_count - 1].voters = voters
 
 
-cdef uint32_t judge_voters(const Judge *j, uint64_t instance) noexcept nogil:
+cdef const Epoch *_epoch_of(const Judge *j, uint64_t instance) noexcept nogil:
     cdef size_t i = j.epoch_count
     while j.epochs[i - 1].first > instance:
         i -= 1
-    return j.epochs[i - 1].voters
+    return &j.epochs[i - 1]
+
+
+cdef uint32_t judge_voters(const Judge *j, uint64_t instance) noexcept nogil:
+    return _epoch_of(j, instance).voters
 
 
 cdef inline bint majority(uint32_t voters, uint32_t mask) noexcept nogil:
@@ -505,6 +510,8 @@ cdef void judge_sent(Judge *main, uint32_t index, uint32_t run_number, const uin
             if i >= l.vote_count or ballot_compare(&l.votes[i].ballot, &accepted.ballot) < 0:
                 judge_found(j, "an acceptance was sent before it was durable", index, i)
                 return
+            if i >= f.chosen + j.alpha or f.chosen < _epoch_of(j, i).first:
+                judge_found(j, "a node voted before it knew all values of the earlier voters (rule 23)", index, i)
     elif f.type == FRAME_SLEEP:
         own_ballot(j, index, run_number, &(<const Sleep *>body).ballot, f.chosen)
     elif f.type == FRAME_PREPARE:

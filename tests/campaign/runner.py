@@ -69,6 +69,7 @@ from paxos.native.log._recovery import recover
 from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica, Violation, quiet
 from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw, fewest
 from paxos.testing.simlinks import Links
+from proof import _rare_states
 from proof._sim_access import is_sealed, log_bytes
 
 __all__ = ["Outcome", "Plan", "run", "schedule_of", "shrink", "workload_of"]
@@ -142,6 +143,7 @@ class Outcome:
     faults: Counter[str] = field(default_factory=Counter)
     operations: Counter[str] = field(default_factory=Counter)
     world: Counter[str] = field(default_factory=Counter)
+    rare_states: Counter[str] = field(default_factory=Counter)
     schedule: list[Fault] = field(default_factory=list)
 
     def add(self, other: Outcome) -> None:
@@ -154,6 +156,7 @@ class Outcome:
         self.faults.update(other.faults)
         self.operations.update(other.operations)
         self.world.update(other.world)
+        self.rare_states.update(other.rare_states)
 
     def note_error(self, error: Exception) -> None:
         """Notes the error that has ended the run."""
@@ -361,6 +364,8 @@ def run(
     """
     plan, begun = _fitted(plan, seed), perf_counter()
     outcome = Outcome(seed, schedule=list(schedule_of(plan, seed) if schedule is None else schedule))
+    _rare_states.observe_simulations()
+    reached_before = _rare_states.counts()
     collecting = gc.isenabled()
     if collecting:
         gc.collect(1)  # frees the previous run, whose objects have reached generation 1 of the collector
@@ -390,7 +395,7 @@ def run(
     finally:
         if collecting:
             gc.enable()
-    return replace(outcome, wall=perf_counter() - begun)
+    return replace(outcome, wall=perf_counter() - begun, rare_states=_rare_states.counts() - reached_before)
 
 
 @contextmanager

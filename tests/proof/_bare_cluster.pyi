@@ -29,8 +29,12 @@ class Node:
     chosen: int
     open: int
     """The number of instances that it has proposed as leader, and does not know to be chosen."""
-    has_vote: bool
-    """Whether it has accepted a value for its next instance."""
+    takes_over_far: bool
+    """Whether it leads, and its take-over lies more than alpha instances ahead."""
+    gave_up_lease: bool
+    """Whether it leads, and has asked another node to take over."""
+    open_votes: list[tuple[int, bool]]
+    """The open instances for which it has accepted a value, and whether that value is a change."""
     version: int
     changing: bool
     """Whether it knows a change of the voters that is not in force yet."""
@@ -45,6 +49,8 @@ class Node:
     unsynced_records: int
     forwarded_to: tuple[int, int] | None
     """The ballot to which it has forwarded its oldest open chunk."""
+    admitted_since_forward: bool
+    """Whether a change has admitted it after it has forwarded that chunk."""
     def knows(self, other: Node) -> bool:
         """Whether its membership has the present incarnation of another node."""
 
@@ -79,24 +85,27 @@ class BareCluster:
     def is_bound(self, n: Node) -> bool:
         """Whether a lease that this node has granted may still last."""
 
+    def is_deposed(self, n: Node) -> bool:
+        """Whether higher promises leave a leader no quorum for its next instance."""
+
     def recent_states(self) -> int:
         """A mask of the rare states that were reached since the last call."""
 
     def talk(
-        self, nodes: str, *, frames: int = ..., instances: int = ..., lose: str = "", shield: bool = False, portion: int = ...
+        self, nodes: str, *, frames: int = ..., instances: int = ..., lose: str = "", shield: bool = False, portion: int = ..., skip: int = 0, twice: bool = False
     ) -> None:
         """Delivers the frames among some nodes, the oldest first, until they are quiet. All other frames stay in flight.
 
         The talk ends early after so many ``frames``, or when the first node has learned so many ``instances``. The types in ``lose``,
         such as "accept,learn", are lost. With ``shield``, so is each frame that would depose a leader. A node that is asked for
-        chosen values sends at most ``portion``.
+        chosen values sends at most ``portion``. The frame with the number ``skip`` is lost. With ``twice``, each frame arrives twice.
         """
 
     def drop(self) -> None:
         """Loses all frames in flight."""
 
     def repeat(self, node: int, frame: str, *, age: int = 0) -> None:
-        """Delivers a frame of this type that was once sent to the node: the newest, or an older one."""
+        """Delivers all frames of this type that were ever sent to the node. ``age=1`` takes only the newest, and so on."""
 
     def connect(self, node: int, peers: str, *, lost: bool = False) -> None:
         """Tells a node that its connections to some peers are new, or ``lost``. It then repeats what they may have missed."""
@@ -113,8 +122,11 @@ class BareCluster:
     def tick(self, node: int) -> None:
         """The timers of the node fire, if they are due."""
 
-    def stand(self, node: int) -> None:
-        """The node stands for election. All others agree, because safety must not depend on their consent."""
+    def stand(self, node: int, *, above: int = 0) -> None:
+        """The node stands for election. All others agree, because safety must not depend on their consent.
+
+        Its ballot has the lowest round that is ``above`` this one and above its promise, whatever it has heard of.
+        """
 
     def write(self, node: int, *, timeout_ms: int = ...) -> None: ...
     def request(self, node: int, *, timeout_ms: int = ...) -> None:

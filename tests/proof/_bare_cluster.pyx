@@ -22,7 +22,7 @@ from paxos.native.protocol._membership cimport (
     membership_derive, membership_first, membership_has, membership_index, membership_remove, votes,
 )
 from paxos.native.protocol._replica cimport (
-    CHUNK_FORWARDED, Options, Pending, ROLE_LEADER, ROLE_PREPARING, ROLE_PRE_CANDIDATE, Replica, frame_begin, frame_end,
+    CHUNK_FORWARDED, Options, Pending, ROLE_LEADER, ROLE_PREPARING, ROLE_PRE_CANDIDATE, Replica, Slot, frame_begin, frame_end,
     pending_at, slot_of,
 )
 from paxos.native.protocol._sleep cimport sleep_end
@@ -33,8 +33,8 @@ from paxos.native.protocol._types cimport (
     FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, FRAME_REJECT,
     FRAME_TRANSFER, Form, Frame, Learned, MEMBER_LEARNER, MEMBER_OBSERVER, MEMBER_VOTER, Member, Membership, NO_ROW,
     PrevoteReply, RECEIPT_KIND, RECORD_ACCEPT, RECORD_BASE, RECORD_FORMATION, RECORD_IDENTITY, RECORD_LEARN, REQUEST_ID,
-    Receipt, Record, RecordIdentity, SETTLE_UNKNOWN, VALUE_BATCH, Value, ValueHead, ballot_compare, bit, incarnation_tag_of,
-    value_new, voters_at,
+    Receipt, Record, RecordIdentity, SETTLE_UNKNOWN, VALUE_BATCH, VALUE_CHANGE, Value, ValueHead, ballot_compare, bit,
+    incarnation_tag_of, is_quorum, value_new, voters_at,
 )
 from paxos.testing cimport _world
 from paxos.testing._judge cimport (
@@ -47,7 +47,6 @@ cdef enum:
     MOST_NODES = 9                  # a move names each node by one digit
     SIGNATURE = 1
     MS = 1000000
-    STEP_NS = 1000                  # the time that each step takes
     DRIFT_DIVISOR = 150             # a clock is fast or slow by this part, which is just within the bound of rule 21
     MOST_FRAMES = 400               # a talk ends after this many frames, even if the nodes are not quiet
 
@@ -172,8 +171,19 @@ cdef class Node:
         return self.core.role == ROLE_LEADER and self.core.chosen <= self.core.takeover_end
 
     @property
-    def has_vote(self):
-        return slot_of(self.core, self.core.chosen) != NULL and slot_of(self.core, self.core.chosen).value != NULL
+    def takes_over_far(self):
+        return self.core.role == ROLE_LEADER and self.core.takeover_end > self.core.chosen + self.core.alpha
+
+    @property
+    def open_votes(self):
+        cdef const Slot *s
+        cdef uint64_t i
+        cdef list kinds = []
+        for i in range(self.core.chosen, self.core.chosen + self.core.alpha):
+            s = slot_of(self.core, i)
+            if s != NULL and s.value != NULL:
+                kinds.append((i, s.value.kind == VALUE_CHANGE))
+        return kinds
 
     @property
     def version(self):
@@ -220,6 +230,20 @@ cdef class Node:
             if p != NULL and p.state == CHUNK_FORWARDED:
                 return p.ballot.round, p.ballot.node
         return None
+
+    @property
+    def admitted_since_forward(self):
+        cdef uint64_t seq
+        cdef const Pending *p
+        for seq in range(self.core.pending_first, self.core.pending_end):
+            p = pending_at(self.core, seq)
+            if p != NULL and p.state == CHUNK_FORWARDED:
+                return p.earliest + self.core.alpha <= self.core.members.since[self.core.self]
+        return False
+
+    @property
+    def gave_up_lease(self):
+        return self.core.role == ROLE_LEADER and self.core.told
 
     def admitted_above(self, Node other):
         cdef uint32_t row = membership_index(&self.core.members, other.id)
@@ -296,6 +320,14 @@ cdef class BareCluster:
 
     def is_bound(self, Node n):
         return self._clock(n) < n.core.grant_until or n.core.granting != 0
+
+    def is_deposed(self, Node n):
+        cdef const Membership *m = &n.core.members
+        cdef uint32_t row, willing = 0
+        for row in range(m.count):
+            if m.members[row].node and ballot_compare(&self._node(m.members[row].node).core.promised, &n.core.ballot) <= 0:
+                willing |= bit(row)
+        return not is_quorum(m, n.core.chosen, willing)
 
     def recent_states(self):
         return rare_recent()
@@ -391,7 +423,6 @@ cdef class BareCluster:
         cdef bint leased = False
         cdef Node each
         self.steps += 1
-        self.now += STEP_NS
         if r.broken != NULL and not _world.invariants_ignored:
             judge_found(self.judge, b"the invariant %s is broken" % <bytes>r.broken, n.id - 1, r.chosen)
         n.lease_until = leadership_lease(r)
@@ -502,7 +533,7 @@ cdef class BareCluster:
     # ---- moves of the network
 
     def talk(self, str nodes, *, uint32_t frames=MOST_FRAMES, uint32_t instances=MOST_FRAMES, str lose="", bint shield=False,
-             uint32_t portion=MOST_FRAMES):
+             uint32_t portion=MOST_FRAMES, int skip=0, bint twice=False):
         cdef uint32_t among = _mask(nodes)
         cdef uint64_t lost = _types(lose)
         cdef Node first = self._node(int(nodes[0]))
@@ -516,8 +547,11 @@ cdef class BareCluster:
                 at += 1
                 continue
             del self.wire[at]
-            if not lost >> letter.frame().type & 1 and not (shield and _deposes(letter.receiver.core, letter.frame())):
-                frames -= 1
+            skip -= 1
+            if skip == 0 or lost >> letter.frame().type & 1 or (shield and _deposes(letter.receiver.core, letter.frame())):
+                continue
+            frames -= 1
+            for _ in range(1 + twice):
                 self._receive(letter.receiver, letter.frame())
         self.portion = MOST_FRAMES
 
@@ -529,8 +563,9 @@ cdef class BareCluster:
         cdef uint8_t type = FRAMES[frame]
         cdef Letter letter
         cdef list letters = [letter for letter in self.sent if letter.receiver is n and letter.frame().type == type]
-        if letters:
-            letter = letters[len(letters) - 1 - age % len(letters)]
+        if letters and age != 0:
+            letters = [letters[len(letters) - 1 - (age - 1) % len(letters)]]
+        for letter in letters:
             self._receive(n, letter.frame())
 
     def connect(self, uint32_t node, str peers, *, bint lost=False):
@@ -563,6 +598,7 @@ cdef class BareCluster:
 
     cdef _pass(self, int64_t time):
         cdef Node n
+        self.now += 1000
         for n in self.nodes:
             if n.core.granting != 0:
                 self._finish(n)     # a real node reads its clock again at once, and its grant counts from then on
@@ -574,7 +610,7 @@ cdef class BareCluster:
             replica_tick(n.core, self._clock(n))
             self._finish(n)
 
-    def stand(self, uint32_t node):
+    def stand(self, uint32_t node, *, uint64_t above=0):
         cdef Node n = self._node(node)
         cdef Replica *r = n.core
         cdef uint64_t text[32]
@@ -586,6 +622,7 @@ cdef class BareCluster:
         r.now = self._clock(n)
         sleep_end(r)
         r.election_deadline = r.now
+        r.highest_round = above
         self.tick(node)
         memset(text, 0, sizeof(text))
         frame.type, reply.ballot, reply.granted = FRAME_PREVOTE_REPLY, r.asked, True

@@ -6,7 +6,7 @@ from proof._local cimport About, Host, Scope
 
 cdef struct Verdict:
     uint64_t facts                  # mask of the chosen facts
-    bint moved                      # true if the voters after a membership change have chosen a value
+    uint32_t moved                  # number of changes of the voters after which the new voters have chosen a value
     int wrong                       # the violation that was found, or RIGHT
 
 cdef Verdict electorate_judge(Book *b, const Scope *scope, const About **nodes) noexcept nogil

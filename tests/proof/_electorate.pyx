@@ -21,6 +21,7 @@ cdef struct Electorate:
     uint64_t in_force               # the first instance at which `voters` vote, or 0
     uint32_t before                 # the voters below that instance
     uint32_t lives_before
+    uint32_t changes                # the number of changes of the voters
 
 
 cdef void _changed(Electorate *e, const Scope *scope, uint64_t instance, const Value *value) noexcept nogil:
@@ -48,6 +49,7 @@ cdef void _changed(Electorate *e, const Scope *scope, uint64_t instance, const V
         e.before, e.lives_before = e.voters, e.lives
         e.voters, e.lives = voters, lives
         e.in_force = instance + scope.alpha
+        e.changes += 1
 
 
 cdef bint electorate_confirms(const Host *h, uint32_t member) noexcept nogil:
@@ -115,7 +117,7 @@ cdef Verdict electorate_judge(Book *b, const Scope *scope, const About **nodes) 
                     verdict.facts |= <uint64_t>1 << b.votes[i].fact
                     chosen = b.votes[i].value + 1
                     if e.in_force and at >= e.in_force:
-                        verdict.moved = True
+                        verdict.moved = e.changes
                         if not is_majority(voters, level):
                             verdict.wrong = WRONG_LEFT
             here >>= 1

@@ -79,6 +79,7 @@ cdef struct Search:
     uint64_t filled                 # number of states in which a proposed value is chosen, not only no-ops
     uint64_t rivals                 # number of states with two leaders
     uint64_t moved                  # number of states in which the voters after a change have chosen a value
+    uint32_t changes                # the most changes of the voters that were complete in one state
     Map results                     # all different sets of chosen facts
     Map elected                     # all ballots under which a node was leader
 
@@ -273,7 +274,8 @@ cdef void _judge(Search *s, uint32_t number) noexcept nogil:
     if s.scope.moves:
         verdict = electorate_judge(&s.book, &s.scope, nodes)
         facts, s.wrong = verdict.facts, verdict.wrong
-        s.moved += verdict.moved
+        s.moved += verdict.moved != 0
+        s.changes = max(s.changes, verdict.moved)
     else:
         quorum = (nodes[0].votes[0] & nodes[1].votes[0] | nodes[0].votes[0] & nodes[2].votes[0]
                   | nodes[1].votes[0] & nodes[2].votes[0])
@@ -523,8 +525,8 @@ cdef class Explorer:
         return {
             "states": s.count, "waiting": s.count - s.next, "transitions": s.transitions, "steps": s.outcome_count,
             "chosen": s.chosen, "filled": s.filled, "outcomes": s.results.count, "rivals": s.rivals, "moved": s.moved,
-            "leaders": s.elected.count, "choices": bin(s.facts).count("1"), "depth": s.depth, "frames": s.book.known,
-            "covered": max(s.hosts[0].covered, s.hosts[1].covered, s.hosts[2].covered),
+            "changes": s.changes, "leaders": s.elected.count, "choices": bin(s.facts).count("1"), "depth": s.depth,
+            "frames": s.book.known, "covered": max(s.hosts[0].covered, s.hosts[1].covered, s.hosts[2].covered),
         }
 
     def wrong(self):

@@ -11,7 +11,7 @@ from collections import Counter
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from paxos.native.protocol._membership cimport membership_has, membership_index, votes
+from paxos.native.protocol._membership cimport membership_covers, membership_has, membership_index, votes
 from paxos.native.protocol._replica cimport Origin, ROLE_LEADER, ROLE_PREPARING, Replica, Slot, slot_of
 from paxos.native.protocol._types cimport (
     Accept, Ballot, ChunkHead, EFFECT_INSTALLED, EFFECT_LOG, EFFECT_SEND, EFFECT_SETTLED, Effect,
@@ -25,8 +25,10 @@ cdef enum State:
     LOW_PREPARE, LOW_ACCEPT, FRAME_WAITS, PROMISE_KNOWS_MORE, ACCEPT_OF_CHOSEN, REPORT, REPORTS_DIFFER, REPORT_AGAIN
     NOTICE_ABOVE_VOTE, OLD_VOTE, LEADER_FETCHES, CHUNK_AGAIN, CHUNK_AFTER_RETURN, CHUNK_AT_FORMER_LEADER
     ACCEPT_BEYOND_ALPHA, TABLE_AHEAD, ELECTION_IN_CHANGE, NEW_VOTER_PROMISES, NEW_VOTER_REPORTS, LEADER_FETCHES_CHANGE
+    FAR_REPORT, LEADER_PASSES_VOTERS
     OTHER_INCARNATION, VOTE_TOO_EARLY, START_WITH_VOTES, BASE_WITH_VOTES, INSTALL_IN_CHANGE, OUTCOME_UNKNOWN, REFUSAL
-    DEPOSED_ASKS, READ_IN_CHANGE, READ_BEFORE_TAKE_OVER, PREPARE_IN_LEASE, START_IN_LEASE, TRANSFER_OF_LEASE, LEASE_IN_CHANGE
+    DEPOSED_ASKS, READ_IN_CHANGE, READ_BEFORE_TAKE_OVER, CHANGE_AMONG_REPORTS
+    PREPARE_IN_LEASE, START_IN_LEASE, TRANSFER_OF_LEASE, LEASE_IN_CHANGE
     ACCEPT_ABOVE_CHANGE, CHANGE_WAITS, TAKE_OVER_COUNTED, LEADER_OVERRULED, DEPOSED_WITH_REQUESTS
     STATES
 
@@ -51,6 +53,8 @@ _NAMES = {
     NEW_VOTER_PROMISES: "rule 8: a new voter promises the ballot of a leader",
     NEW_VOTER_REPORTS: "rule 8: a new voter reports a value to a leader",
     LEADER_FETCHES_CHANGE: "rule 8: a leader fetches a change",
+    FAR_REPORT: "rule 8: a candidate gets a report for an instance whose voters it does not know",
+    LEADER_PASSES_VOTERS: "rule 8: a leader fetches a change where it could not propose yet",
     OTHER_INCARNATION: "rule 10: a frame comes from an incarnation that is no member",
     VOTE_TOO_EARLY: "rule 10: a new voter is asked before it knows all earlier instances",
     START_WITH_VOTES: "rule 14: a node restarts with votes for open instances",
@@ -61,6 +65,7 @@ _NAMES = {
     DEPOSED_ASKS: "rule 20: a deposed leader asks for a confirmation",
     READ_IN_CHANGE: "rule 20: a read waits while a change is pending",
     READ_BEFORE_TAKE_OVER: "rule 20: a read waits at a leader whose take-over is open",
+    CHANGE_AMONG_REPORTS: "rule 20: the next change is pending before the reports of new voters are chosen",
     PREPARE_IN_LEASE: "rule 21: a Prepare arrives while another node holds a lease",
     START_IN_LEASE: "rule 21: a node restarts in a group with leases",
     TRANSFER_OF_LEASE: "rule 21: a leader with a lease hands over",
@@ -140,6 +145,7 @@ cdef void _report(const Replica *r, uint32_t index, const PromiseValue *body) no
     if body.attempt != r.attempt or body.instance < r.chosen:
         return
     _count(REPORT, r.role == ROLE_PREPARING)
+    _count(FAR_REPORT, r.role == ROLE_PREPARING and body.instance >= r.chosen + r.alpha)
     _count(NEW_VOTER_REPORTS, r.role == ROLE_LEADER and r.extending)
     if s != NULL and r.role == ROLE_PREPARING:
         _count(REPORT_AGAIN, s.reported & bit(index))
@@ -178,7 +184,9 @@ cdef void _fetched_by_leader(const Replica *r, const Frame *frame) noexcept nogi
     _count(LEADER_OVERRULED, body.first + body.count > r.takeover_end)
     for instance in range(body.first, body.first + body.count):
         memcpy(&head, at, sizeof(ValueHead))
-        _count(LEADER_FETCHES_CHANGE, instance >= r.chosen and head.kind == VALUE_CHANGE)
+        if instance >= r.chosen and head.kind == VALUE_CHANGE:
+            _count(LEADER_FETCHES_CHANGE, True)
+            _count(LEADER_PASSES_VOTERS, instance >= min(r.chosen + r.alpha, membership_covers(r)))
         at += sizeof(ValueHead) + head.size
 
 
@@ -225,6 +233,7 @@ cdef void rare_frame(const Replica *r, int64_t now, const Frame *frame) noexcept
     if r.role == ROLE_LEADER:
         _count(READ_IN_CHANGE, _changing(r) and _read_waits(r))
         _count(READ_BEFORE_TAKE_OVER, r.chosen <= r.takeover_end and _read_waits(r))
+        _count(CHANGE_AMONG_REPORTS, r.leader_settled and r.chosen < r.takeover_end and _changing(r))
         _count(CHANGE_WAITS, _changing(r) and _wants_change(r))
         if frame.type == FRAME_LEARNED:
             _fetched_by_leader(r, frame)

@@ -6,31 +6,91 @@ others know nothing of it. The talk is often cut after a few frames or instances
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 from random import Random
 from typing import Any, Final, TypeVar
 
 from proof._bare_cluster import FRAMES, BareCluster, Node
 from proof.schedules import Move, Schedule, play
 
-__all__ = ["Adversary", "draw_cluster"]
+__all__ = ["Adversary", "Tactics", "draw_tactics"]
 
 T = TypeVar("T")
 
-#: All frames but those that confirm a read.
-ALL_BUT_READS: Final = "accept,learn,learned,prepare"
+#: A leader with a read loses these frames, because they would tell it what it has missed.
+NEWS: Final = "accept,learn,learned,prepare"
+#: The old frames that could mislead a leader, a candidate, and a follower.
+FOR_LEADERS: Final = "accepted", "reply", "forward", "question", "report", "promise"
+FOR_CANDIDATES: Final = "report", "promise"
+FOR_FOLLOWERS: Final = "prepare", "accept", "heartbeat", "index", "refusal", "transfer", "forward"
+
+#: The episodes, with their weights. Each is a method of Adversary.
+ALWAYS: Final[dict[str, float]] = {"elect": 2, "work": 4, "fetch": 2, "write": 1}
+EXTRAS: Final[dict[str, float]] = {
+    "change": 3, "tell": 1, "wipe": 1, "checkpoint": 1, "crash": 1, "stall": 1, "repeat": 2, "tick": 1, "rest": 0.5,
+    "resign": 1, "hand_over": 1, "lease": 1, "read": 1, "request": 3, "forward_again": 1,
+}  # fmt: skip
+#: For each subject: the episodes of all its rounds, and those of every other one.
+SUBJECTS: Final[dict[str, tuple[dict[str, float], tuple[str, ...]]]] = {
+    "elections": ({"elect": 5, "write": 3, "repeat": 2}, ("crash", "stall", "checkpoint")),
+    "changes": ({"change": 4, "elect": 3, "fetch": 3}, ("wipe", "tell")),
+    "calls": ({"write": 3, "forward_again": 3}, ("change", "request", "resign", "repeat", "crash")),
+    "reads": ({"read": 3}, ("change", "repeat", "crash", "wipe")),
+    "leases": ({"lease": 3}, ("change", "hand_over", "crash", "tick", "wipe")),
+}
 
 
 def _text(ids: Iterable[int | str]) -> str:
     return "".join(sorted(map(str, ids)))
 
 
-def draw_cluster(dice: Random) -> Move:
+@dataclass(frozen=True)
+class Tactics:
+    """What the runs of one round have in common.
+
+    Each round uses only some kinds of episodes and faults, so it goes deep in those. See Groce et al., "Swarm Testing", 2012.
+    """
+
+    subject: str
+    cluster: Move
+    weights: dict[str, float]
+    """Of the episodes."""
+    story: Sequence[str]
+    """The sets of voters that the changes go through. Empty: any."""
+    shield: float
+    """The share of the talks that lose all frames which would depose a leader. The next fields are such shares, too."""
+    cut: float
+    gaps: float
+    twice: float
+    lost: str
+    """A type of frames that most talks lose."""
+
+
+def draw_tactics(dice: Random, story: Sequence[str] = ()) -> Tactics:
+    subject = dice.choice(["changes", "reads", "calls"] if story else [*SUBJECTS, "changes"])
+    extras = {name: weight for name, weight in EXTRAS.items() if dice.random() < 0.15}
+    usual, frequent = SUBJECTS[subject]
+    weights = ALWAYS | extras | {name: EXTRAS[name] for name in frequent if dice.random() < 0.5} | usual
+    return Tactics(
+        subject,
+        _draw_cluster(dice, story),
+        weights | ({"change": 4} if story else {}),
+        story,
+        shield=dice.choice([0.5, 0.9, 1, 1]),
+        cut=dice.choice([0.3, 0.6, 0.6]),
+        gaps=dice.choice([0, 0.1, 0.4]),
+        twice=dice.choice([0, 0, 0.1, 0.6]),
+        lost=dice.choice(["", "learn", "learn", dice.choice(["heartbeat", "learned", "refusal", "reject"])]),
+    )
+
+
+def _draw_cluster(dice: Random, story: Sequence[str]) -> Move:
     """Draws the first line of a schedule. Alpha is small, so that several changes fit into a short run."""
-    nodes = dice.choice([3, 4, 4, 5, 5, 6])
-    voters = min(nodes, dice.choice([1, 2, 3, 3, 3, 3, 4, 5, 5]))
-    options: dict[str, Any] = {"nodes": nodes, "voters": _text(range(1, voters + 1))}
-    options |= {"alpha": dice.choice([1, 2, 2, 3, 4]), "window": dice.choice([1, 2, 8])}
+    nodes = 3 if story else dice.choice([3, 4, 5, 5, 6])
+    voters = min(nodes, dice.choice([1, 2, 3, 3, 4, 5, 5]))
+    options: dict[str, Any] = {"nodes": nodes, "voters": story[0] if story else _text(range(1, voters + 1))}
+    options |= {"alpha": dice.choice([1, 2, 2, 3, 4, 4, 6]), "window": dice.choice([1, 2, 8, 8])}
     options |= {name: True for name in ("named", "far", "small_queue") if dice.random() < 0.25}
     if dice.random() < 0.5:
         options["slow_clocks"] = _text(dice.sample(range(1, nodes + 1), nodes // 2))
@@ -40,29 +100,19 @@ def draw_cluster(dice: Random) -> Move:
 class Adversary:
     """Plays a schedule, and then extends it."""
 
-    def __init__(self, schedule: Schedule, dice: Random) -> None:
+    def __init__(self, schedule: Schedule, tactics: Tactics, dice: Random) -> None:
         self.schedule = list(schedule)
         self.cluster: BareCluster = play(schedule)
+        self._tactics = tactics
         self._dice = dice
         self._nodes = self.cluster.nodes
-        self._shield = dice.choice([0, 0.9, 1, 1])
-        # Each run uses only some kinds of episodes, so it goes deep in those. See Groce et al., "Swarm Testing", 2012.
-        always = {self._elect: 2, self._work: 4, self._fetch: 2, self._write: 2}
-        themes = (
-            {self._change: 4}, {self._change: 4, self._forward_again: 2}, {self._read: 3}, {self._repeat: 3}, {self._lease: 2},
-            {self._crash: 2, self._stall: 1}, {self._wipe: 0.5, self._join: 2}, {self._checkpoint: 2, self._crash: 1},
-            {self._tell: 1}, {self._hand_over: 2}, {self._request: 3, self._commit: 3}, {self._tick: 2}, {self._rest: 1},
-            {self._elect: 4}, {self._forward_again: 2, self._resign: 1, self._write: 4},
-        )  # fmt: skip
-        weights: dict[Callable[[], None], float] = dict(always)
-        for theme in dice.sample(themes, dice.randint(1, 4)):
-            weights |= theme
-        self._episodes, self._weights = list(weights), list(weights.values())
+        self._episodes: list[Callable[[], None]] = [getattr(self, f"_{name}") for name in tactics.weights]
+        self._weights = list(tactics.weights.values())
 
     def episode(self) -> None:
         """Plays one more episode."""
         episode = self._dice.choices(self._episodes, self._weights)[0]
-        if not self._leaders() and self._chance(0.6):
+        if all(map(self.cluster.is_deposed, self._leaders())) and self._chance(0.6):
             episode = self._elect
         episode()
         if self._chance(0.6):
@@ -85,7 +135,10 @@ class Adversary:
         return [node for node in self._nodes if node.leads]
 
     def _leader(self) -> Node:
-        return self._any(self._leaders(), self._node())
+        """Returns a leader, mostly one that can still get values chosen."""
+        leaders = self._leaders()
+        able = [node for node in leaders if not self.cluster.is_deposed(node)]
+        return self._any(able if able and self._chance(0.85) else leaders, self._node())
 
     def _leader_of(self, node: Node) -> Node:
         return self._nodes[node.leader - 1] if node.leader else self._leader()
@@ -95,11 +148,12 @@ class Adversary:
         return max(self._dice.sample(self._nodes, 3), key=lambda node: node.chosen)
 
     def _majority(self, node: Node, voters: str) -> set[str]:
-        """Returns a bare majority of some voters. It prefers those that would not refuse the node."""
+        """Returns a bare majority of some voters. It prefers those that would not refuse the node, and leaves other leaders alone."""
+        highest = node.ballot if node.leads or node.stands else node.promised
 
         def rank(digit: str) -> tuple[bool, bool, float]:
             other = self._nodes[int(digit) - 1]
-            refuses = other.leads or other.promised > node.ballot or not node.knows(other)
+            refuses = other.leads or other.promised > highest or not node.knows(other)
             return other is not node, refuses and self._chance(0.9), self._dice.random()
 
         return set(sorted(voters, key=rank)[: len(voters) // 2 + 1])
@@ -114,6 +168,8 @@ class Adversary:
         hearers = self._majority(node, node.voters)
         if share < 0.35:
             hearers |= self._majority(node, node.newest_voters)
+        elif share < 0.5:
+            hearers.add(str(self._ahead().id))
         return hearers
 
     # -- moves
@@ -123,50 +179,71 @@ class Adversary:
         self.schedule.append(Move(name, arguments, given))
         getattr(self.cluster, name)(*arguments, **given)
 
-    def _talk(self, node: Node, hearers: set[str], *, cut: float = 0.6, lose: str = "") -> None:
-        dice = self._dice
-        is_cut, by_frames = self._chance(cut), self._chance(0.45)
+    def _talk(self, node: Node, hearers: set[str]) -> None:
+        dice, tactics = self._dice, self._tactics
+        is_cut, by_frames = self._chance(tactics.cut), self._chance(0.45)
         self._move(
             "talk",
             str(node.id) + _text(hearers - {str(node.id)}),
             frames=dice.randint(1, dice.choice([3, 8, 20])) if is_cut and by_frames else 0,
             instances=dice.randint(1, dice.choice([1, 3, 5])) if is_cut and not by_frames else 0,
-            lose=lose or (dice.choice(list(FRAMES)) if self._chance(cut / 3) else ""),
-            shield=self._chance(self._shield),
-            portion=dice.randint(1, 3) if self._chance(cut / 4) else 0,
+            lose=dice.choice(list(FRAMES)) if self._chance(tactics.gaps) else tactics.lost if self._chance(0.9) else "",
+            skip=dice.randint(1, 8) if self._chance(tactics.gaps) else 0,
+            twice=self._chance(tactics.twice),
+            shield=self._chance(tactics.shield),
+            portion=dice.randint(1, 3) if self._chance(0.15) else 0,
         )
+
+    def _talk_calmly(self, node: Node, hearers: set[str]) -> None:
+        self._move("talk", str(node.id) + _text(hearers - {str(node.id)}), lose=self._tactics.lost, shield=True)
 
     def _ask_lagging_leaders(self) -> None:
         """A leader that lacks a chosen value must confirm no read. So each such leader is asked for one."""
         for node in self._leaders():
-            if node.chosen < self.cluster.chosen and self._chance(0.7 if node.established else 0.2):
+            if node.chosen < self.cluster.chosen and self._chance(0.1 if self.cluster.is_deposed(node) else 0.8):
                 self._move("read", node.id)
-                hearers = self._majority(node, node.voters) | self._majority(node, node.newest_voters)
-                self._talk(node, hearers, cut=0, lose=ALL_BUT_READS)
+                self._move("talk", str(node.id) + _text(each.id for each in self._nodes), lose=NEWS, shield=True)
+                if self._chance(0.3):
+                    self._move("repeat", node.id, "reply")
 
     # -- episodes of leaders
 
     def _elect(self) -> None:
-        node = self._any((each for each in self._nodes if each.votes and not each.leads), self._node())
-        if self._chance(0.1):
-            node = self._node()
+        """A node stands, mostly with the lowest ballot that can win. After a change, that may be below the ballot of a leader."""
+        informed = max(self._nodes, key=lambda node: node.chosen) if self._chance(0.6) else self._node()
+        voters = [self._nodes[int(digit) - 1] for digit in informed.voters]
+        node = self._any((each for each in voters if not each.leads or self._chance(0.3)), self._node())
+        if node.leads:
+            self._move("resign", node.id)
+        catches_up = self._chance(0.5)
+        if catches_up:
+            self._catch_up(node, informed)
         hearers = self._hearers(node)
-        for other in self._nodes if self._chance(0.8) else ():
-            if (other is node or str(other.id) in hearers) and self.cluster.is_bound(other):
+        others = [self._nodes[int(digit) - 1] for digit in sorted(hearers)]
+        for other in others if catches_up else ():
+            self._catch_up(other, node)
+        for other in [node, *others] if self._chance(0.8) else ():
+            if self.cluster.is_bound(other):
                 self._move("outwait", other.id)
-        self._move("stand", node.id)
+        needed = max((other.promised[0] - (other.promised[1] < node.id) for other in others), default=0)
+        self._move("stand", node.id, above=max(needed, 0) + self._dice.choice([0, 0, 0, 2]) if self._chance(0.9) else 0)
         self._talk(node, hearers)
+
+    def _catch_up(self, node: Node, source: Node, instances: int = 0) -> None:
+        if node.chosen < source.chosen:
+            if str(source.id) not in node.members:
+                self._move("tell", node.id, source.id)
+            self._move("fetch", node.id, source.id, instances=instances)
 
     def _work(self) -> None:
         """A leader or a candidate repeats what is open."""
-        node = self._any((each for each in self._nodes if each.leads or each.stands), self._node())
+        node = self._any((each for each in self._nodes if each.stands and self._chance(0.3)), self._leader())
         hearers = self._hearers(node)
         for digit in sorted(hearers) if self._chance(0.7) else ():
-            if self._nodes[int(digit) - 1].chosen < node.chosen:
-                self._move("fetch", int(digit), node.id)
+            self._catch_up(self._nodes[int(digit) - 1], node)
         self._move("connect", node.id, _text(hearers) or str(node.id))
         if node.extending or node.stands:
-            self._talk(node, hearers, cut=0)
+            self._talk_calmly(node, hearers)
             self._move("wait", 110)
             self._move("tick", node.id)
         self._talk(node, hearers)
@@ -175,8 +252,14 @@ class Adversary:
         node, to = self._leader(), self._node()
         hearers = self._hearers(node) | {str(to.id)}
         self._move("connect", node.id, str(to.id))
-        self._talk(node, hearers, cut=0)
+        self._talk_calmly(node, hearers)
         self._move("transfer", node.id, to.id)
+        if self._chance(0.25):  # the request is so late that the leader goes on
+            self._move("drop")
+            self._move("wait", 310)
+            self._move("tick", node.id)
+            self._talk_calmly(node, hearers)
+            self._move("repeat", to.id, "transfer")
         self._talk(node, hearers)
 
     def _resign(self) -> None:
@@ -189,12 +272,12 @@ class Adversary:
         hearers = self._hearers(node)
         if not node.has_leases or self._chance(0.2):
             self._move("lease", node.id, self._dice.choice([0, 200, 500, 500, 2000]))
-            self._talk(node, hearers, cut=0.2)
+            self._talk_calmly(node, hearers)
         self._move("connect", node.id, _text(hearers) or str(node.id))
         if self._chance(0.3):  # the grants are slow
             self._move("talk", str(node.id) + _text(hearers), frames=len(hearers - {str(node.id)}))
             self._move("wait", 100)
-        self._talk(node, hearers, cut=0.2)
+        self._talk_calmly(node, hearers)
 
     def _tick(self) -> None:
         node = self._leader() if self._chance(0.5) else self._node()
@@ -209,7 +292,7 @@ class Adversary:
         for _ in range(4):
             self._move("wait", 200)
             self._move("tick", node.id)
-            self._talk(node, hearers, cut=0)
+            self._talk_calmly(node, hearers)
 
     # -- episodes of callers
 
@@ -220,7 +303,7 @@ class Adversary:
         node, leader = self._node(), self._leader()
         if node.leader != leader.id and self._chance(0.7):
             self._move("connect", leader.id, str(node.id))
-            self._talk(leader, {str(node.id)}, cut=0)
+            self._talk_calmly(leader, {str(node.id)})
         return node
 
     def _call(self, move: str, node: Node, **options: int) -> None:
@@ -244,15 +327,21 @@ class Adversary:
         self._propose("write")
 
     def _request(self) -> None:
-        self._propose("request")
-
-    def _commit(self) -> None:
-        node = self._any((each for each in self._nodes if each.requests), self._leader())
+        """A node gets a request, or answers some."""
+        node = self._any((each for each in self._nodes if each.requests), None)
+        if node is None or self._chance(0.6):
+            self._propose("request")
+            return
         self._move("commit", node.id, skip=self._chance(0.2))
         self._talk(node, self._hearers(node))
 
     def _read(self) -> None:
-        self._call("read", self._caller())
+        node = self._caller()
+        if self._chance(0.2):  # the answer to an earlier read is late
+            self._move("read", node.id)
+            self._move("repeat", node.id, "reply" if node.leads else "index")
+        else:
+            self._call("read", node)
 
     def _forward_again(self) -> None:
         node = self._any((each for each in self._nodes if each.forwarded_to), self._node())
@@ -273,6 +362,8 @@ class Adversary:
             voters.add(dice.choice(others))
         if 0.35 <= share < 0.95 and len(voters) > 1:
             voters.discard(dice.choice(sorted(voters)))
+        if node.newest_voters in (story := self._tactics.story)[:-1]:
+            voters = set(story[story.index(node.newest_voters) + 1])
         # Most other members stay. Some leave, and some that have left come back.
         staying = [each for each in everybody if each not in voters and self._chance(0.7 if each in node.members else 0.5)]
         learners = {each for each in staying if self._chance(0.1)}
@@ -282,15 +373,13 @@ class Adversary:
         self._talk(node, self._hearers(node))
 
     def _wipe(self) -> None:
-        node = self._node()
-        self._move("wipe", node.id)
-        if self._chance(0.5):
-            self._move("fetch", node.id, self._ahead().id)
-
-    def _join(self) -> None:
+        """A node loses its disk, or a leader gives such a node its place back."""
         leader = self._leader()
-        node = self._any((each for each in self._nodes if not leader.knows(each)), self._node())
-        if self._chance(0.3):
+        node = self._any((each for each in self._nodes if str(each.id) in leader.members and not leader.knows(each)), None)
+        if node is None:
+            self._move("wipe", self._node().id)
+            return
+        if self._chance(0.2):
             self._move("wait", 610)  # the old incarnation must have been silent
             self._move("join", node.id, leader.id)
         else:
@@ -306,16 +395,15 @@ class Adversary:
     def _fetch(self) -> None:
         node = self._any((each for each in self._nodes if each.chosen < self.cluster.chosen), self._node())
         source = self._any((each for each in self._nodes if each.chosen > node.chosen), node)
-        if str(source.id) not in node.members:
-            self._move("tell", node.id, source.id)
-        self._move("fetch", node.id, source.id, instances=self._dice.choice([0, 0, 1, 2, 3, 5]))
+        self._catch_up(node, source, self._dice.choice([0, 0, 1, 2, 3, 5]))
         if node.leads or node.stands:
             self._talk(node, self._hearers(node))
 
     def _repeat(self) -> None:
-        node = self._node()
+        node = self._any((each for each in self._nodes if each.leads or each.stands or self._chance(0.3)), self._node())
         for _ in range(self._dice.randint(1, 3)):
-            self._move("repeat", node.id, self._dice.choice(list(FRAMES)), age=self._dice.choice([0, 0, 1, 2, 3, 7]))
+            frame = self._dice.choice(FOR_LEADERS if node.leads else FOR_CANDIDATES if node.stands else FOR_FOLLOWERS)
+            self._move("repeat", node.id, frame, age=self._dice.choice([0, 0, 0, 1, 2, 3]))
         self._talk(node, self._hearers(node))
 
     def _stall(self) -> None:

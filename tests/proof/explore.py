@@ -414,6 +414,8 @@ class Result:
     """States in which two nodes are leader, each under its own ballot."""
     moved: int
     """States in which the voters after a membership change have chosen a value."""
+    changes: int
+    """The most changes of the voters that were complete in one state."""
     covered: int
     """The most instances that an answered read had to cover. At a node that crashes, only reads after its last crash count."""
     frames: int

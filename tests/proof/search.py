@@ -19,13 +19,14 @@ import time
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 from pathlib import Path
 from random import Random
 from typing import Final
 
 from proof import _rare_states
 from proof._bare_cluster import BareCluster, Node
-from proof.adversary import Adversary, draw_cluster
+from proof.adversary import Adversary, Tactics, draw_tactics
 from proof.schedules import Move, Schedule, play, replay, shrink, text_of
 
 __all__ = ["Result", "search"]
@@ -33,8 +34,9 @@ __all__ = ["Result", "search"]
 KEPT_SCHEDULES: Final = 4  # for each abstract state
 EPISODES: Final = 8  # of one run
 MOST_MOVES: Final = 250  # a longer schedule is not extended
-#: After so many runs, the search begins anew. Otherwise all later runs would go on from the same few beginnings.
-RUNS_PER_ROUND: Final = 20_000
+#: After so many runs, the search begins anew with other tactics. Most faults need the right tactics, and some need a long way.
+#: So each length gets the same share of the time.
+RUNS_PER_ROUND: Final = 100, 300, 1000, 3000
 
 
 # ---- abstract states. Each view looks at one subject, because all subjects together would make each state a new one ----
@@ -45,57 +47,84 @@ def _leaders(cluster: BareCluster) -> list[Node]:
     return sorted((node for node in cluster.nodes if node.leads), key=lambda node: node.ballot)[-2:]
 
 
-def _rivals(cluster: BareCluster) -> Hashable:
-    """How the leaders stand to each other, to the changes and to the log."""
+def _voters(cluster: BareCluster, leader: Node) -> list[Node]:
+    return [cluster.nodes[int(digit) - 1] for digit in leader.newest_voters]
+
+
+def _rivals(cluster: BareCluster) -> Iterator[Hashable]:
+    """How the leaders stand to each other, to the changes and to the log. Deposed leaders are common, and do not count."""
     newest = max(node.version for node in cluster.nodes)
-    return tuple(
-        (node.established, node.taking_over, node.extending, node.changing, min(newest - node.version, 2),
+    yield tuple(
+        (node.established, node.taking_over, node.takes_over_far, node.extending, node.changing, min(newest - node.version, 2),
          node.chosen < cluster.chosen, node.open > 0)
-        for node in _leaders(cluster)
+        for node in _leaders(cluster) if not cluster.is_deposed(node)
     )  # fmt: skip
 
 
-def _calls(cluster: BareCluster) -> Hashable:
+def _calls(cluster: BareCluster) -> Iterator[Hashable]:
     """How a node with a forwarded chunk stands to the node that has got it."""
     for node in cluster.nodes:
         if ballot := node.forwarded_to:
             leader = cluster.nodes[ballot[1] - 1]
-            return (
+            yield (
                 leader.ballot == ballot, leader.leads, leader.established, leader.changing, leader.requests > 0, leader.open > 0,
-                leader.knows(node), leader.admitted_above(node), min(leader.version - node.version, 2), node.leader == leader.id,
+                leader.knows(node), leader.admitted_above(node), node.admitted_since_forward, node.leader == leader.id,
             )  # fmt: skip
-    return None
 
 
-def _reads(cluster: BareCluster) -> Hashable:
-    """The leases and the waiting reads."""
+def _reads(cluster: BareCluster) -> Iterator[Hashable]:
+    """The waiting reads, and the leaders that could answer them."""
     leaders = tuple(
-        (node.established, node.changing, node.extending, node.chosen < cluster.chosen, node.reading, node.has_leases,
-         cluster.holds_lease(node), node.asleep)
+        (cluster.is_deposed(node), node.established, node.changing, node.chosen < cluster.chosen, node.reading, node.asleep)
         for node in _leaders(cluster)
-    )  # fmt: skip
-    return leaders, any(node.reading and not node.leads for node in cluster.nodes)
+    )
+    yield leaders, any(node.reading and not node.leads for node in cluster.nodes)
 
 
-def _votes(cluster: BareCluster) -> Hashable:
-    """What the voters have promised and accepted, beside the newest leader."""
-    if not (leaders := _leaders(cluster)):
-        return None
-    leader = leaders[-1]
-    voters = [cluster.nodes[int(digit) - 1] for digit in leader.newest_voters]
-    kinds = {(node.promised < leader.ballot, node.has_vote, node.chosen < leader.chosen, leader.knows(node)) for node in voters}
-    return len(voters) > 3, leader.changing, frozenset(kinds)
+def _leases(cluster: BareCluster) -> Iterator[Hashable]:
+    """The holder of a lease, and the voters that are free to elect another leader."""
+    for leader in _leaders(cluster):
+        if leader.has_leases and leader.established:
+            free = [node for node in _voters(cluster, leader) if node is not leader and not cluster.is_bound(node)]
+            yield (
+                cluster.holds_lease(leader), leader.changing, leader.extending, leader.gave_up_lease, leader.chosen < cluster.chosen,
+                len(leader.newest_voters) // 2 - len(free), any(node.stands for node in cluster.nodes), leader.ballot[0] > 1,
+            )  # fmt: skip
+
+
+def _promises(cluster: BareCluster) -> Iterator[Hashable]:
+    """How the voters stand to the newest leader."""
+    for leader in _leaders(cluster)[-1:]:
+        kinds = {(node.promised < leader.ballot, node.votes, leader.knows(node)) for node in _voters(cluster, leader)}
+        yield leader.changing, leader.chosen < cluster.chosen, frozenset(kinds)
+
+
+def _reports(cluster: BareCluster) -> Iterator[Hashable]:
+    """What the newest leader would get from the voters that have not promised yet, and whose promise would count."""
+    for leader in _leaders(cluster)[-1:]:
+        asked = [node for node in _voters(cluster, leader) if node.promised < leader.ballot and node.chosen <= leader.chosen]
+        reports = {(min(instance - leader.chosen, 3), change) for node in asked for instance, change in node.open_votes}
+        reports = {report for report in reports if report[0] >= 0}
+        yield leader.established, leader.extending, min(cluster.chosen - leader.chosen, 3), frozenset(reports)
 
 
 def _rare(cluster: BareCluster) -> Iterator[Hashable]:
     """The rare states of the last episode."""
-    mask, leaders = cluster.recent_states(), len(_leaders(cluster))
+    mask, leaders = cluster.recent_states(), _leaders(cluster)
+    scene = len(leaders), any(map(cluster.holds_lease, leaders))
     while mask:
-        yield mask & -mask, leaders
+        yield mask & -mask, scene
         mask &= mask - 1
 
 
-VIEWS: Final[Sequence[Callable[[BareCluster], Hashable]]] = _rivals, _calls, _reads, _votes
+#: For each subject of the adversary.
+VIEWS: Final[dict[str, Sequence[Callable[[BareCluster], Iterator[Hashable]]]]] = {
+    "elections": (_rivals, _reports),
+    "changes": (_rivals, _reports, _promises),
+    "calls": (_calls,),
+    "reads": (_rivals, _reads),
+    "leases": (_rivals, _leases),
+}
 
 
 @dataclass
@@ -153,36 +182,37 @@ class Result:
         return [name for name in _rare_states.NAMES if not self.rare_states[name]]
 
 
-def _runs(dice: Random, beginnings: Sequence[Schedule]) -> Iterator[tuple[Adversary, int]]:
+def _round(tactics: Tactics, dice: Random) -> Iterator[tuple[Adversary, int]]:
     """Yields the adversary at the end of each run, and the number of abstract states so far."""
+    views = {look: _View(dice) for look in (*VIEWS[tactics.subject], _rare)}
     while True:
-        *views, rare = everything = [_View(dice) for _ in range(len(VIEWS) + 1)]
-        for _ in range(RUNS_PER_ROUND):
-            view = dice.choice([views[0], *everything])
-            if not view.states or dice.random() < 0.1:
-                adversary = Adversary(dice.choice(beginnings) if beginnings else [draw_cluster(dice)], dice)
-            else:
-                adversary = Adversary(view.pick(), dice)
-            cluster, schedule = adversary.cluster, adversary.schedule
-            cluster.recent_states()
-            for _ in range(EPISODES):
-                adversary.episode()
-                if cluster.violation is not None or len(schedule) > MOST_MOVES:
-                    break
-                for look, each in zip(VIEWS, views, strict=True):
-                    each.note(look(cluster), schedule)
-                for key in _rare(cluster):
-                    rare.note(key, schedule)
-            yield adversary, sum(len(each.states) for each in everything)
+        view = dice.choice(list(views.values()))
+        adversary = Adversary(view.pick() if view.states and dice.random() < 0.95 else [tactics.cluster], tactics, dice)
+        cluster, schedule = adversary.cluster, adversary.schedule
+        cluster.recent_states()
+        for _ in range(EPISODES):
+            adversary.episode()
+            if cluster.violation is not None or len(schedule) > MOST_MOVES:
+                break
+            for look, view in views.items():
+                for state in look(cluster):
+                    view.note(state, schedule)
+        yield adversary, sum(len(view.states) for view in views.values())
 
 
-def search(seed: int, *, runs: int = 0, seconds: float = 0, beginnings: Sequence[Schedule] = (), progress: bool = False) -> Result:
+def _runs(dice: Random, voters: Sequence[str], most: int) -> Iterator[tuple[Adversary, int]]:
+    while True:
+        (runs,) = dice.choices(RUNS_PER_ROUND, [1 / each for each in RUNS_PER_ROUND])
+        yield from islice(_round(draw_tactics(dice, voters), dice), min(runs, most))
+
+
+def search(seed: int, *, runs: int = 0, seconds: float = 0, voters: Sequence[str] = (), progress: bool = False) -> Result:
     """Searches until the first violation, or for so many ``runs`` or ``seconds`` of processor time.
 
-    The seed alone decides the runs. Each begins with one of the ``beginnings``, or else with a random cluster.
+    The seed alone decides the runs. With ``voters``, each cluster has three nodes, and goes through these sets of voters.
     """
     result, begun, before = Result(), time.process_time(), _rare_states.counts()
-    for adversary, states in _runs(Random(seed), beginnings):
+    for adversary, states in _runs(Random(seed), voters, runs // 4 or sys.maxsize):
         result.runs += 1
         result.steps += adversary.cluster.steps
         result.states = max(result.states, states)
