@@ -9,16 +9,16 @@ from paxos.native.engine._state cimport Host
 from paxos.native.protocol._replica cimport Replica
 from paxos.native.protocol._types cimport Ballot, Frame, Record, Value
 
-cdef enum:
-    RETAINED_ACCEPTANCES = 4            # number of acceptances that the judge remembers for each instance and node
-
 cdef struct Vote:                   # what the disk of one node holds for one instance
     Ballot ballot                   # highest ballot under which the node has durably accepted a value; round 0: none
     uint32_t crc                    # checksum of the value on disk
     bint there                      # true if the disk holds a value for the instance
-    Ballot ballots[4]               # ballots of the newest acceptances
-    uint32_t crcs[4]                # checksums of the values in these acceptances
-    uint32_t count                  # number of acceptances so far
+
+cdef struct Tally:                  # the nodes that have ever durably accepted one value for one instance under one ballot
+    Ballot ballot
+    uint32_t crc
+    uint32_t nodes
+    Tally *next                     # another tally of the same instance
 
 cdef struct Ledger:                 # what the judge knows about one node and its part in the group
     Ballot promised                 # highest durable promise
@@ -86,6 +86,8 @@ cdef struct Judge:
     size_t chosen_count
     Named *named                    # for each instance, the Accept with the highest ballot
     size_t named_count
+    Tally **tallies                 # for each instance, a list
+    size_t tally_count
     # Only in `main`:
     bint failed                     # true once a judge has found a broken rule
     bint off                        # true in scenarios that break the rules on purpose; the judges then report nothing

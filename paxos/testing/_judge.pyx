@@ -104,6 +104,7 @@ cdef inline bint majority(uint32_t voters, uint32_t mask) noexcept nogil:
 
 cdef void judge_free(Judge *j) noexcept nogil:
     cdef uint64_t i
+    cdef Tally *t
     for i in range(j.other_count):
         if j.others[i] != NULL:
             judge_free(j.others[i])
@@ -111,6 +112,11 @@ cdef void judge_free(Judge *j) noexcept nogil:
     free(j.others)
     for i in range(j.chosen_count):
         value_unref(j.chosen[i].value)
+    for i in range(j.tally_count):
+        while (t := j.tallies[i]) != NULL:
+            j.tallies[i] = t.next
+            free(t)
+    free(j.tallies)
     free(j.chosen)
     free(j.named)
     free(j.epochs)
@@ -240,14 +246,17 @@ cdef void nodes_introduced(Judge *j, uint32_t index, const Frame *f, const uint8
 
 # ---- records that become durable ----
 
-cdef void accepted(Vote *v, const Ballot *ballot, uint32_t crc) noexcept nogil:
-    v.ballots[v.count % RETAINED_ACCEPTANCES] = ballot[0]
-    v.crcs[v.count % RETAINED_ACCEPTANCES] = crc
-    v.count += 1
-    if ballot_compare(ballot, &v.ballot) >= 0:
-        v.ballot = ballot[0]
-        v.crc = crc
-        v.there = True
+cdef void tally(Judge *j, uint32_t index, uint64_t instance, const Ballot *ballot, uint32_t crc) noexcept nogil:
+    j.tallies = <Tally **>array_reach(j.tallies, &j.tally_count, instance, sizeof(Tally *))
+    cdef Tally *t = j.tallies[instance]
+    while t != NULL and (t.crc != crc or ballot_compare(&t.ballot, ballot) != 0):
+        t = t.next
+    if t == NULL:
+        t = <Tally *>xalloc(sizeof(Tally))
+        t.ballot = ballot[0]
+        t.crc, t.nodes, t.next = crc, 0, j.tallies[instance]
+        j.tallies[instance] = t
+    t.nodes |= bit(index)
 
 
 cdef void made(Judge *j, uint32_t index, const uint8_t *table, size_t size) noexcept nogil:
@@ -341,7 +350,10 @@ cdef void judge_record(Judge *j, uint32_t index, bint again, const Record *r, co
             l.promised = accept.ballot
         elif ballot_compare(&accept.ballot, &l.promised) < 0 and not again:
             judge_found(j, "a value was accepted below the promise", index, r.instance)
-        accepted(v, &accept.ballot, crc)
+        if ballot_compare(&accept.ballot, &v.ballot) >= 0:
+            v.ballot = accept.ballot
+            v.crc, v.there = crc, True
+        tally(j, index, r.instance, &accept.ballot, crc)
     elif r.type == RECORD_LEARN:
         memcpy(&learn, body, sizeof(learn))
         v = vote_at(l, r.instance)
@@ -545,27 +557,10 @@ cdef bint by_quorum(const Judge *j, uint64_t instance) noexcept nogil:
     """Whether a majority has durably accepted the chosen value of an instance under one ballot."""
     cdef Value *value = j.chosen[instance].value
     cdef uint32_t crc = fingerprint(value.kind, value.data, value.size)
-    cdef uint32_t i, k, n, m, mask
-    cdef uint32_t voters = judge_voters(j, instance)
-    cdef const Vote *v
-    cdef const Vote *other
-    for i in range(j.nodes):
-        if instance >= j.ledgers[i].vote_count:
-            continue
-        v = &j.ledgers[i].votes[instance]
-        for k in range(min(v.count, <uint32_t>RETAINED_ACCEPTANCES)):
-            mask = 0
-            for n in range(j.nodes):
-                if instance >= j.ledgers[n].vote_count or v.crcs[k] != crc:
-                    continue
-                other = &j.ledgers[n].votes[instance]
-                for m in range(min(other.count, <uint32_t>RETAINED_ACCEPTANCES)):
-                    if other.crcs[m] == crc and ballot_compare(&other.ballots[m], &v.ballots[k]) == 0:
-                        mask |= bit(n)
-                        break
-            if majority(voters, mask):
-                return True
-    return False
+    cdef const Tally *t = j.tallies[instance] if instance < j.tally_count else NULL
+    while t != NULL and (t.crc != crc or not majority(judge_voters(j, instance), t.nodes)):
+        t = t.next
+    return t != NULL
 
 
 cdef void changed(Judge *j, uint64_t instance, const Value *value) noexcept nogil:

@@ -23,6 +23,7 @@ from paxos.cli.params import json_option, parsed
 from paxos.testing import trace
 from paxos.testing.faults import GROUPS, KINDS
 from paxos.testing.settings import parse_keep
+from proof._rare_states import NAMES, ONLY_WITH_SMALL_ALPHA
 
 
 @dataclass(frozen=True)
@@ -43,6 +44,7 @@ class SimOptions:
     jobs: int | None
     trace: Path | None
     no_shrink: bool
+    rare_states: bool
     ray: bool
     ray_address: str | None
     as_json: bool
@@ -116,7 +118,14 @@ def _campaign(options: SimOptions) -> bool:
             click.echo(f"stopped after {played} of {len(options.seeds)} seeds", err=True)
     if stopped:
         raise KeyboardInterrupt
-    return not findings
+    missed = _missed(total) if options.rare_states else []
+    for name in missed:
+        click.echo(f"NOT TESTED: no run has reached the state {name!r}", err=True)
+    return not findings and not missed
+
+
+def _missed(total: Outcome) -> list[str]:
+    return [name for name in NAMES if not total.rare_states[name] and name not in ONLY_WITH_SMALL_ALPHA]
 
 
 @contextlib.contextmanager
@@ -147,6 +156,7 @@ def _report(options: SimOptions, total: Outcome, played: int, wall: float) -> di
         "faults": dict(sorted(total.faults.items())),
         "operations": dict(sorted(total.operations.items())),
         "world": {name: count for name, count in sorted(total.world.items()) if name != "events"},
+        "rare_states": {name: total.rare_states[name] for name in NAMES},
         "wall_seconds": round(wall, 3),
         "events_per_core_second": round(total.events / total.wall) if total.wall else 0,
         "simulated_seconds_per_core_second": round(total.seconds / total.wall, 1) if total.wall else 0,
@@ -177,6 +187,9 @@ def _print(options: SimOptions, total: Outcome, played: int, wall: float) -> Non
             f"{name.removeprefix(title)} {n:,}" for name, n in report["operations"].items() if name.startswith(title)
         ]:
             console.print(title + ", ".join(counts))
+    if options.rare_states:
+        for name, count in report["rare_states"].items():
+            console.print(f"{count:>12,}  {name}", highlight=False, soft_wrap=True)
     if not total.chosen:
         console.print("[bold]nothing was chosen, so these simulations have tested nothing[/bold]")
 
@@ -337,7 +350,7 @@ Examples:
                                                "archives", "zones", "rows", "mixed"]),
               default="mixed", show_default=True,
               help="registers: clients propose bytes. service: clients execute typed commands in groups, with keys, timers, "
-              "large values and a rolling upgrade. clients: every call that writes, over connections that break. "
+              "large values and deployments. clients: every call that writes, over connections that break. "
               "events: subscriptions and the recipes, over such connections. "
               "files: the service with its state on disk. sql: writers of a replicated database. "
               "traffic: large values and a burst in one group, on thin and long links. "
@@ -361,6 +374,9 @@ Examples:
 @click.option("--trace", type=click.Path(dir_okay=False, writable=True, path_type=Path),
               help="With one seed: write a timeline for Perfetto to this file.")  # fmt: skip
 @click.option("--no-shrink", is_flag=True, help="Do not reduce the faults of a failed seed to those that are needed.")
+@click.option("--rare-states", is_flag=True,
+              help="Print how often the precondition of each safety rule was reached, and fail if one never was. "
+              "This needs --spares, and some hundred seeds.")  # fmt: skip
 @click.option("--ray", is_flag=True, help="Run on a Ray cluster (pip install ray).")
 @click.option(
     "--ray-address",
@@ -378,6 +394,8 @@ def command(**given: Any) -> None:
     options = SimOptions(**given)
     if len(options.seeds) != 1 and (options.keep is not None or options.trace is not None):
         raise click.UsageError("--keep and --trace are for one seed: --seeds 17")
+    if len(options.seeds) == 1 and options.rare_states:
+        raise click.UsageError("--rare-states needs many seeds: --seeds new:400 --spares 3")
     if options.trace is not None and not options.trace.parent.is_dir():
         raise click.UsageError(f"--trace {options.trace}: there is no folder {options.trace.parent}")
     if options.workload == "traffic" and (options.links == "none" or options.spares):

@@ -20,6 +20,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from campaign.callback import Callback
+from campaign.rivals import Rivals
 from paxos.errors import PaxosError
 from paxos.group.members.member_table import (
     HEAD,
@@ -57,6 +58,7 @@ class Moves:
         self.been: set[int] = set()  # nodes that have become members after their disk was last wiped
         self.end = 0
         self.asked: list[MembershipTable] = []  # the most recently proposed tables; each of them may still be chosen
+        self.rivals = Rivals(seed, faults, self._change_at)
         faults.limit_rot(self._may_rot, changing_members=True)
 
     def begin(self, seconds: float) -> None:
@@ -67,15 +69,19 @@ class Moves:
     def _change_if_settled(self) -> None:
         leader = self.cluster.leader()
         if leader is not None and leader.handle is not None and not self.faults.over:
+            self.rivals.change(leader)
+        if self.cluster.now < self.end:
+            wait = 1 + int(self.dice.expovariate(1 / self.gap))
+            self.cluster.world.call_at(self.cluster.now + wait, self._change_if_settled)
+
+    def _change_at(self, leader: SimReplica) -> None:
+        if leader.handle is not None:
             table = MembershipTable.decode(leader.handle.group(0).membership())
             self.been |= {row.node for row in table.rows if row.node and (row.inc_hi or row.inc_lo)}
             # Ignore a leader with an outdated table. A node that is missing in this table may be a member again.
             if leader.status().chosen > table.in_force and table.version == self._newest().version:
                 self._settled(table)
                 self._change(leader, table)
-        if self.cluster.now < self.end:
-            wait = 1 + int(self.dice.expovariate(1 / self.gap))
-            self.cluster.world.call_at(self.cluster.now + wait, self._change_if_settled)
 
     def _change(self, leader: SimReplica, table: MembershipTable) -> None:
         """Asks the leader for a random change."""

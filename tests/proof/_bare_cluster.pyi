@@ -33,8 +33,8 @@ class Node:
     """Whether it leads, and its take-over lies more than alpha instances ahead."""
     gave_up_lease: bool
     """Whether it leads, and has asked another node to take over."""
-    open_votes: list[tuple[int, bool]]
-    """The open instances for which it has accepted a value, and whether that value is a change."""
+    open_votes: list[tuple[int, bool, tuple[int, int]]]
+    """The open instances for which it has accepted a value, whether that value is a change, and the ballot."""
     version: int
     changing: bool
     """Whether it knows a change of the voters that is not in force yet."""

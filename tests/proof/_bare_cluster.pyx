@@ -182,7 +182,7 @@ cdef class Node:
         for i in range(self.core.chosen, self.core.chosen + self.core.alpha):
             s = slot_of(self.core, i)
             if s != NULL and s.value != NULL:
-                kinds.append((i, s.value.kind == VALUE_CHANGE))
+                kinds.append((i, s.value.kind == VALUE_CHANGE, (s.ballot.round, s.ballot.node)))
         return kinds
 
     @property

@@ -77,6 +77,7 @@ _NAMES = {
     DEPOSED_WITH_REQUESTS: "rule 87: a leader is deposed while it runs requests",
 }
 NAMES = tuple(_NAMES[state] for state in range(STATES))
+ONLY_WITH_SMALL_ALPHA = _NAMES[LEADER_PASSES_VOTERS], _NAMES[CHANGE_AMONG_REPORTS]
 
 cdef uint64_t _counts[64]
 cdef uint64_t _recent = 0

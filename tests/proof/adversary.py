@@ -19,23 +19,26 @@ __all__ = ["Adversary", "Tactics", "draw_tactics"]
 T = TypeVar("T")
 
 #: A leader with a read loses these frames, because they would tell it what it has missed.
-NEWS: Final = "accept,learn,learned,prepare"
+NEWS: Final = "accept,accepted,learn,learned,prepare"
 #: The old frames that could mislead a leader, a candidate, and a follower.
 FOR_LEADERS: Final = "accepted", "reply", "forward", "question", "report", "promise"
 FOR_CANDIDATES: Final = "report", "promise"
 FOR_FOLLOWERS: Final = "prepare", "accept", "heartbeat", "index", "refusal", "transfer", "forward"
 
+SLOW_INSTANCES: Final = 8
+
 #: The episodes, with their weights. Each is a method of Adversary.
 ALWAYS: Final[dict[str, float]] = {"elect": 2, "work": 4, "fetch": 2, "write": 1}
 EXTRAS: Final[dict[str, float]] = {
     "change": 3, "tell": 1, "wipe": 1, "checkpoint": 1, "crash": 1, "stall": 1, "repeat": 2, "tick": 1, "rest": 0.5,
-    "resign": 1, "hand_over": 1, "lease": 1, "read": 1, "request": 3, "forward_again": 1,
+    "resign": 1, "hand_over": 1, "lease": 1, "read": 1, "request": 3, "forward_again": 1, "leave_and_return": 1,
+    "rotate": 3, "elect_straggler": 1,
 }  # fmt: skip
 #: For each subject: the episodes of all its rounds, and those of every other one.
 SUBJECTS: Final[dict[str, tuple[dict[str, float], tuple[str, ...]]]] = {
-    "elections": ({"elect": 5, "write": 3, "repeat": 2}, ("crash", "stall", "checkpoint")),
-    "changes": ({"change": 4, "elect": 3, "fetch": 3}, ("wipe", "tell")),
-    "calls": ({"write": 3, "forward_again": 3}, ("change", "request", "resign", "repeat", "crash")),
+    "elections": ({"elect": 5, "write": 3, "repeat": 2}, ("rotate", "crash", "stall", "checkpoint")),
+    "changes": ({"change": 4, "elect": 3, "fetch": 3}, ("rotate", "elect_straggler", "wipe", "tell")),
+    "calls": ({"write": 3, "forward_again": 3}, ("change", "leave_and_return", "request", "resign", "repeat", "crash")),
     "reads": ({"read": 3}, ("change", "repeat", "crash", "wipe")),
     "leases": ({"lease": 3}, ("change", "hand_over", "crash", "tick", "wipe")),
 }
@@ -61,6 +64,8 @@ class Tactics:
     shield: float
     """The share of the talks that lose all frames which would depose a leader. The next fields are such shares, too."""
     cut: float
+    minority: float
+    catching_up: float
     gaps: float
     twice: float
     lost: str
@@ -72,23 +77,26 @@ def draw_tactics(dice: Random, story: Sequence[str] = ()) -> Tactics:
     extras = {name: weight for name, weight in EXTRAS.items() if dice.random() < 0.15}
     usual, frequent = SUBJECTS[subject]
     weights = ALWAYS | extras | {name: EXTRAS[name] for name in frequent if dice.random() < 0.5} | usual
+    weights |= {"change": 4} if story else {}
     return Tactics(
         subject,
-        _draw_cluster(dice, story),
-        weights | ({"change": 4} if story else {}),
+        _draw_cluster(dice, story, "change" in usual),
+        {name: weight * dice.choice([0.3, 1, 1, 2]) for name, weight in weights.items()},
         story,
         shield=dice.choice([0.5, 0.9, 1, 1]),
         cut=dice.choice([0.3, 0.6, 0.6]),
+        minority=dice.choice([0.05, 0.05, 0.4]),
+        catching_up=dice.choice([0.3, 0.7]),
         gaps=dice.choice([0, 0.1, 0.4]),
         twice=dice.choice([0, 0, 0.1, 0.6]),
         lost=dice.choice(["", "learn", "learn", dice.choice(["heartbeat", "learned", "refusal", "reject"])]),
     )
 
 
-def _draw_cluster(dice: Random, story: Sequence[str]) -> Move:
+def _draw_cluster(dice: Random, story: Sequence[str], grows: bool) -> Move:
     """Draws the first line of a schedule. Alpha is small, so that several changes fit into a short run."""
-    nodes = 3 if story else dice.choice([3, 4, 5, 5, 6])
-    voters = min(nodes, dice.choice([1, 2, 3, 3, 4, 5, 5]))
+    nodes = 3 if story else dice.choice([3, 4, 5, 5, 6, 6] if grows else [3, 3, 4, 5, 5, 6])
+    voters = min(nodes, dice.choice([1, 1, 2, 3, 3, 5] if grows else [1, 2, 3, 3, 4, 5, 5]))
     options: dict[str, Any] = {"nodes": nodes, "voters": story[0] if story else _text(range(1, voters + 1))}
     options |= {"alpha": dice.choice([1, 2, 2, 3, 4, 4, 6]), "window": dice.choice([1, 2, 8, 8])}
     options |= {name: True for name in ("named", "far", "small_queue") if dice.random() < 0.25}
@@ -112,12 +120,46 @@ class Adversary:
     def episode(self) -> None:
         """Plays one more episode."""
         episode = self._dice.choices(self._episodes, self._weights)[0]
-        if all(map(self.cluster.is_deposed, self._leaders())) and self._chance(0.6):
+        # A leader that still asks the new voters does not hinder their election.
+        if all(node.extending or self.cluster.is_deposed(node) for node in self._leaders()) and self._chance(0.6):
             episode = self._elect
         episode()
         if self._chance(0.6):
             self._move("drop")
         self._ask_lagging_leaders()
+
+    def endgame(self) -> None:
+        """Tries to turn a hidden fault into a violation. The moves are no beginning for other runs, so they may be many."""
+        for node in self._nodes:
+            for frame in FOR_LEADERS if node.leads else FOR_CANDIDATES if node.stands else ():
+                self._move("repeat", node.id, frame)
+        for node in self._leaders():
+            if not self.cluster.is_deposed(node):
+                self._advance_slowly(node)
+        leader = self._leader()
+        for node in self._nodes:
+            if node.forwarded_to:
+                self._catch_up(node, leader)
+                self._move("connect", node.id, str(leader.id))
+        for _ in range(2):
+            self._talk_calmly(leader, set(leader.members))
+            self._move("commit", leader.id)
+
+    def _advance_slowly(self, leader: Node) -> None:
+        """A leader that lags learns one instance after the other. It is asked for a read at each of them."""
+        fetches = self._chance(0.5)
+        for _ in range(min(self.cluster.chosen - leader.chosen, SLOW_INSTANCES)):
+            if fetches:
+                self._catch_up(leader, max(self._nodes, key=lambda node: node.chosen), 1)
+            else:
+                behind = _text(node.id for node in self._nodes if node.chosen <= leader.chosen)
+                self._move("connect", leader.id, behind)
+                if leader.extending:
+                    self._move("talk", f"{leader.id}{behind}", lose=NEWS, shield=True)
+                    self._move("wait", 110)
+                    self._move("tick", leader.id)
+                self._move("talk", f"{leader.id}{behind}", instances=1, lose="learn,learned", shield=True)
+            self._ask_lagging_leaders()
 
     # -- dice
 
@@ -138,7 +180,9 @@ class Adversary:
         """Returns a leader, mostly one that can still get values chosen."""
         leaders = self._leaders()
         able = [node for node in leaders if not self.cluster.is_deposed(node)]
-        return self._any(able if able and self._chance(0.85) else leaders, self._node())
+        if able and self._chance(0.7):
+            return min(able, key=lambda node: node.ballot)  # a higher one would soon depose it
+        return self._any(able if able and self._chance(0.5) else leaders, self._node())
 
     def _leader_of(self, node: Node) -> Node:
         return self._nodes[node.leader - 1] if node.leader else self._leader()
@@ -163,13 +207,13 @@ class Adversary:
         share = self._dice.random()
         if share < 0.08:
             return set(_text(each.id for each in self._nodes))
-        if share < 0.16:
-            return {str(self._node().id)}
         hearers = self._majority(node, node.voters)
-        if share < 0.35:
+        if share < 0.3:
             hearers |= self._majority(node, node.newest_voters)
-        elif share < 0.5:
+        elif share < 0.45:
             hearers.add(str(self._ahead().id))
+        elif node.leads and self._chance(self._tactics.minority):
+            hearers.discard(self._any(sorted(hearers - {str(node.id)}), ""))
         return hearers
 
     # -- moves
@@ -220,14 +264,32 @@ class Adversary:
             self._catch_up(node, informed)
         hearers = self._hearers(node)
         others = [self._nodes[int(digit) - 1] for digit in sorted(hearers)]
-        for other in others if catches_up else ():
+        for other in () if not catches_up else others if self._chance(0.5) else voters:
             self._catch_up(other, node)
         for other in [node, *others] if self._chance(0.8) else ():
             if self.cluster.is_bound(other):
                 self._move("outwait", other.id)
         needed = max((other.promised[0] - (other.promised[1] < node.id) for other in others), default=0)
-        self._move("stand", node.id, above=max(needed, 0) + self._dice.choice([0, 0, 0, 2]) if self._chance(0.9) else 0)
-        self._talk(node, hearers)
+        spare = 3 * self._chance(0.15 if self._leaders() else 0.7)  # leaves room for lower rivals
+        self._move("stand", node.id, above=max(needed, 0) + spare if self._chance(0.9) else 0)
+        if self._chance(max(self._tactics.minority, 0.3 * ("rotate" in self._tactics.weights))):  # other nodes get its values
+            self._move("talk", str(node.id) + _text(hearers - {str(node.id)}), lose="accept")
+            self._move("drop")
+        else:
+            self._talk(node, hearers)
+
+    def _elect_straggler(self) -> None:
+        """A node that has missed a change stands. It hears from nodes that know more, but wins among those that do not."""
+        ahead = max(self._nodes, key=lambda node: node.chosen)
+        behind = [node for node in self._nodes if node.version < ahead.version and not node.leads]
+        node = self._any((each for each in behind if str(each.id) in ahead.newest_voters), self._node())
+        by_watermark = sorted((self._nodes[int(digit) - 1] for digit in node.voters), key=lambda each: each.chosen)
+        hearers = by_watermark[: len(by_watermark) // 2 + 1]
+        self._catch_up(node, hearers[-1])
+        self._move("stand", node.id, above=max(each.promised[0] for each in self._nodes))
+        informed = _text(each.id for each in self._nodes if each.chosen > node.chosen)
+        self._move("talk", f"{node.id}{informed}", lose="learn")
+        self._move("talk", str(node.id) + _text(each.id for each in hearers), lose="accept,learn")
 
     def _catch_up(self, node: Node, source: Node, instances: int = 0) -> None:
         if node.chosen < source.chosen:
@@ -239,7 +301,7 @@ class Adversary:
         """A leader or a candidate repeats what is open."""
         node = self._any((each for each in self._nodes if each.stands and self._chance(0.3)), self._leader())
         hearers = self._hearers(node)
-        for digit in sorted(hearers) if self._chance(0.7) else ():
+        for digit in sorted(hearers) if self._chance(self._tactics.catching_up) else ():
             self._catch_up(self._nodes[int(digit) - 1], node)
         self._move("connect", node.id, _text(hearers) or str(node.id))
         if node.extending or node.stands:
@@ -247,6 +309,19 @@ class Adversary:
             self._move("wait", 110)
             self._move("tick", node.id)
         self._talk(node, hearers)
+
+    def _rotate(self) -> None:
+        """Another majority chooses each instance, and nobody catches up. So the votes of the nodes have gaps."""
+        node = self._leader()
+        for _ in range(self._dice.randint(2, 4)):
+            hearers = self._majority(node, node.voters)
+            if not node.open:
+                if "change" in self._tactics.weights:
+                    self._ask_for_change(node)
+                self._move("write", node.id)
+            self._move("connect", node.id, _text(hearers) or str(node.id))
+            self._move("talk", str(node.id) + _text(hearers), instances=self._dice.randint(1, 2), lose="learn", shield=True)
+            self._move("drop")
 
     def _hand_over(self) -> None:
         node, to = self._leader(), self._node()
@@ -346,21 +421,32 @@ class Adversary:
     def _forward_again(self) -> None:
         node = self._any((each for each in self._nodes if each.forwarded_to), self._node())
         leader = self._leader_of(node)
+        if self._chance(0.5):
+            self._catch_up(node, leader)
         self._move("connect", node.id, str(leader.id))
         self._talk(leader, self._hearers(leader) | {str(node.id)})
 
     # -- episodes of members
 
     def _change(self) -> None:
-        node, dice = self._leader(), self._dice
+        node = self._leader()
+        self._ask_for_change(node)
+        if self._chance(0.3):
+            self._move("write", node.id)
+        self._talk(node, self._hearers(node))
+
+    def _ask_for_change(self, node: Node) -> None:
+        dice = self._dice
         everybody = _text(each.id for each in self._nodes)
         voters, others = set(node.newest_voters), sorted(set(everybody) - set(node.newest_voters))
-        share = dice.random()
-        if share < 0.1:
+        how = dice.choice(["any", "strangers", "add", "remove", "replace", "replace"])
+        if how == "any":
             voters = set(dice.sample(everybody, dice.randint(1, len(everybody))))
-        if 0.1 <= share < 0.75 and others:
+        if how == "strangers":  # all nodes that have not promised the leader's ballot
+            voters = {str(each.id) for each in self._nodes if each is node or each.promised < node.ballot}
+        if how in ("add", "replace") and others:
             voters.add(dice.choice(others))
-        if 0.35 <= share < 0.95 and len(voters) > 1:
+        if how in ("remove", "replace") and len(voters) > 1:
             voters.discard(dice.choice(sorted(voters)))
         if node.newest_voters in (story := self._tactics.story)[:-1]:
             voters = set(story[story.index(node.newest_voters) + 1])
@@ -368,9 +454,15 @@ class Adversary:
         staying = [each for each in everybody if each not in voters and self._chance(0.7 if each in node.members else 0.5)]
         learners = {each for each in staying if self._chance(0.1)}
         self._move("change", node.id, _text(voters), observers=_text(set(staying) - learners), learners=_text(learners))
-        if self._chance(0.3):
-            self._move("write", node.id)
-        self._talk(node, self._hearers(node))
+
+    def _leave_and_return(self) -> None:
+        """A leader removes a member, and takes it back. The member hears nothing of it."""
+        leader = self._leader()
+        node = self._any((each for each in self._nodes if each.forwarded_to and self._chance(0.8)), self._node())
+        voters, observers = set(leader.newest_voters), set(leader.members) - set(leader.newest_voters)
+        for away in {str(node.id)}, set():
+            self._move("change", leader.id, _text(voters - away or voters), observers=_text(observers - away))
+            self._talk_calmly(leader, voters - {str(node.id)})
 
     def _wipe(self) -> None:
         """A node loses its disk, or a leader gives such a node its place back."""

@@ -16,7 +16,7 @@ import argparse
 import secrets
 import sys
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
@@ -32,7 +32,7 @@ from proof.schedules import Move, Schedule, play, replay, shrink, text_of
 __all__ = ["Result", "search"]
 
 KEPT_SCHEDULES: Final = 4  # for each abstract state
-EPISODES: Final = 8  # of one run
+MOST_EPISODES: Final = 8  # that one run adds
 MOST_MOVES: Final = 250  # a longer schedule is not extended
 #: After so many runs, the search begins anew with other tactics. Most faults need the right tactics, and some need a long way.
 #: So each length gets the same share of the time.
@@ -67,7 +67,7 @@ def _calls(cluster: BareCluster) -> Iterator[Hashable]:
         if ballot := node.forwarded_to:
             leader = cluster.nodes[ballot[1] - 1]
             yield (
-                leader.ballot == ballot, leader.leads, leader.established, leader.changing, leader.requests > 0, leader.open > 0,
+                leader.ballot == ballot, leader.leads, leader.requests + leader.open > 0,
                 leader.knows(node), leader.admitted_above(node), node.admitted_since_forward, node.leader == leader.id,
             )  # fmt: skip
 
@@ -92,6 +92,16 @@ def _leases(cluster: BareCluster) -> Iterator[Hashable]:
             )  # fmt: skip
 
 
+def _stragglers(cluster: BareCluster) -> Iterator[Hashable]:
+    """Nodes that could win an election among old voters, and how many changes they have missed."""
+    newest = max(node.version for node in cluster.nodes)
+    for node in cluster.nodes:
+        if node.votes and node.version < newest:
+            as_old = [digit for digit in node.voters if cluster.nodes[int(digit) - 1].chosen <= node.chosen]
+            stays = all(str(node.id) in each.newest_voters for each in cluster.nodes)
+            yield min(newest - node.version, 3), node.takes_over_far, stays, 2 * len(as_old) > len(node.voters)
+
+
 def _promises(cluster: BareCluster) -> Iterator[Hashable]:
     """How the voters stand to the newest leader."""
     for leader in _leaders(cluster)[-1:]:
@@ -103,9 +113,26 @@ def _reports(cluster: BareCluster) -> Iterator[Hashable]:
     """What the newest leader would get from the voters that have not promised yet, and whose promise would count."""
     for leader in _leaders(cluster)[-1:]:
         asked = [node for node in _voters(cluster, leader) if node.promised < leader.ballot and node.chosen <= leader.chosen]
-        reports = {(min(instance - leader.chosen, 3), change) for node in asked for instance, change in node.open_votes}
+        reports = {(min(instance - leader.chosen, 3), change) for node in asked for instance, change, _ in node.open_votes}
         reports = {report for report in reports if report[0] >= 0}
-        yield leader.established, leader.extending, min(cluster.chosen - leader.chosen, 3), frozenset(reports)
+        enough = 2 * (len(asked) + 1) > len(leader.newest_voters)
+        depth = max((instance for instance, _ in reports), default=-1)
+        change = min((instance for instance, is_change in reports if is_change), default=-1)
+        rivals = sum(not cluster.is_deposed(node) for node in _leaders(cluster))
+        lag = min(cluster.chosen - leader.chosen, 3)
+        yield leader.established and leader.extending, rivals, len(asked) > 1, enough, lag, depth, change
+
+
+def _votes(cluster: BareCluster) -> Iterator[Hashable]:
+    """How the votes for each open instance are split among ballots, the highest ballot last."""
+    ballots: dict[int, list[tuple[int, int]]] = {}
+    for node in cluster.nodes:
+        for instance, _, ballot in node.open_votes:
+            ballots.setdefault(instance, []).append(ballot)
+    leads = {node.ballot for node in cluster.nodes if node.leads}
+    for instance, votes in ballots.items():
+        split = tuple((votes.count(ballot), ballot in leads) for ballot in sorted(set(votes)))
+        yield instance < cluster.chosen, split[-3:], len(ballots) > 1, any(node.stands for node in cluster.nodes)
 
 
 def _rare(cluster: BareCluster) -> Iterator[Hashable]:
@@ -117,10 +144,11 @@ def _rare(cluster: BareCluster) -> Iterator[Hashable]:
         mask &= mask - 1
 
 
+Look = Callable[[BareCluster], Iterator[Hashable]]
 #: For each subject of the adversary.
-VIEWS: Final[dict[str, Sequence[Callable[[BareCluster], Iterator[Hashable]]]]] = {
-    "elections": (_rivals, _reports),
-    "changes": (_rivals, _reports, _promises),
+VIEWS: Final[dict[str, Sequence[Look]]] = {
+    "elections": (_votes, _reports),
+    "changes": (_rivals, _reports, _promises, _stragglers),
     "calls": (_calls,),
     "reads": (_rivals, _reads),
     "leases": (_rivals, _leases),
@@ -131,7 +159,8 @@ VIEWS: Final[dict[str, Sequence[Callable[[BareCluster], Iterator[Hashable]]]]] =
 class _State:
     schedules: list[Schedule] = field(default_factory=list)
     """The shortest first."""
-    extended: int = 0
+    visits: int = 0
+    """How often a run has reached the state, or has begun there."""
 
 
 class _View:
@@ -146,6 +175,7 @@ class _View:
         if (state := self._by_key.get(key)) is None:
             state = self._by_key[key] = _State()
             self.states.append(state)
+        state.visits += 1
         known = state.schedules
         # Sometimes a longer way takes the last place. It may differ in what the view does not see.
         if len(known) < KEPT_SCHEDULES or len(schedule) < len(known[-1]) or self._dice.random() < 0.05:
@@ -153,8 +183,8 @@ class _View:
             known.sort(key=len)
 
     def pick(self) -> Schedule:
-        state = min(self._dice.choices(self.states, k=8), key=lambda each: each.extended)
-        state.extended += 1
+        state = min(self._dice.choices(self.states, k=16), key=lambda each: each.visits)
+        state.visits += 1
         return self._dice.choice(state.schedules)
 
 
@@ -182,28 +212,32 @@ class Result:
         return [name for name in _rare_states.NAMES if not self.rare_states[name]]
 
 
-def _round(tactics: Tactics, dice: Random) -> Iterator[tuple[Adversary, int]]:
+def _round(tactics: Tactics, views: dict[Look, _View], dice: Random) -> Iterator[tuple[Adversary, int]]:
     """Yields the adversary at the end of each run, and the number of abstract states so far."""
-    views = {look: _View(dice) for look in (*VIEWS[tactics.subject], _rare)}
     while True:
         view = dice.choice(list(views.values()))
         adversary = Adversary(view.pick() if view.states and dice.random() < 0.95 else [tactics.cluster], tactics, dice)
         cluster, schedule = adversary.cluster, adversary.schedule
         cluster.recent_states()
-        for _ in range(EPISODES):
+        for _ in range(dice.randint(1, MOST_EPISODES)):
             adversary.episode()
             if cluster.violation is not None or len(schedule) > MOST_MOVES:
                 break
             for look, view in views.items():
                 for state in look(cluster):
                     view.note(state, schedule)
+        adversary.endgame()
         yield adversary, sum(len(view.states) for view in views.values())
 
 
 def _runs(dice: Random, voters: Sequence[str], most: int) -> Iterator[tuple[Adversary, int]]:
+    """Half of the rounds begin anew, because a view may not see what matters. The others go on from all that is known."""
+    lasting: defaultdict[Look, _View] = defaultdict(lambda: _View(dice))
     while True:
+        tactics, anew = draw_tactics(dice, voters), dice.random() < 0.5
+        views = {look: _View(dice) if anew else lasting[look] for look in (*VIEWS[tactics.subject], _rare)}
         (runs,) = dice.choices(RUNS_PER_ROUND, [1 / each for each in RUNS_PER_ROUND])
-        yield from islice(_round(draw_tactics(dice, voters), dice), min(runs, most))
+        yield from islice(_round(tactics, views, dice), min(runs, most))
 
 
 def search(seed: int, *, runs: int = 0, seconds: float = 0, voters: Sequence[str] = (), progress: bool = False) -> Result:
