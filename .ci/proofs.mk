@@ -7,6 +7,8 @@
 ##   slow-tests     measures the tests, and chooses those of `make test`
 ##   campaign       simulated clusters under random faults                  --help
 ##   explore        every order of events in a small cluster                --list
+##   changes        the same, for each sequence of two changes of voters    --help
+##   search         a guided search over schedules of up to six cores       "--seconds 3600"
 ##   faults         real processes under faults; needs Go                   --help
 ##   fuzz           decoders, replicas and ports in libFuzzer; needs clang  --help
 ##   log            a log on a simulated disk, for a range of seeds         "0 10000"
@@ -33,6 +35,8 @@ run.mutant-sample = $(TOOL) proof.sampling $(ARGS)
 run.slow-tests    = $(TOOL) proof.slow_tests $(ARGS)
 run.campaign      = $(TOOL) campaign $(ARGS)
 run.explore       = $(TOOL) proof.explore $(ARGS)
+run.changes       = $(TOOL) proof.explore_changes $(ARGS)
+run.search        = $(TOOL) proof.search $(ARGS)
 run.faults        = $(TOOL) faults $(ARGS)
 run.fuzz          = $(TOOL) fuzz $(ARGS)
 run.log           = $(TOOL) proof.hunt log $(or $(ARGS),0 1000)

@@ -87,7 +87,8 @@ INTERNALS: Final = (
 EXPLORED_CORE: Final = "tests/proof/test_explorer.py"
 EXPLORED_NODES: Final = "tests/proof/test_explore_groups.py"
 EXPLORED_COMMITS: Final = "tests/proof/test_explore_commits.py"
-EXPLORED: Final = EXPLORED_CORE, EXPLORED_NODES, EXPLORED_COMMITS
+SEARCHED_CORE: Final = "tests/proof/test_explore_changes.py", "tests/proof/test_search.py"
+EXPLORED: Final = EXPLORED_CORE, *SEARCHED_CORE, EXPLORED_NODES, EXPLORED_COMMITS
 DOCS: Final = (
     "tests/project/test_bytes_page.py",
     "tests/project/test_docs.py",
@@ -96,6 +97,8 @@ DOCS: Final = (
 )
 #: Their tests with the marker nightly are short enough for a slice. Others take many minutes each.
 MANY_CASES: Final = ("tests/machine", "tests/typed", "tests/node/cluster/test_moved_groups.py")
+#: A campaign whose members change, and that fails unless it reaches the rare states.
+RARE_STATES: Final = "600 --spares 3 --nodes mixed --minutes 0.15 --rare-states"
 
 
 def without(*paths: str) -> str:
@@ -107,6 +110,9 @@ def without(*paths: str) -> str:
 LONG: Final = [
     Step("explore-core", 130, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_CORE}',
          (*CORE, *compiled("tests/proof"), "tests/proof/explore.py", EXPLORED_CORE)),
+    Step("search-core", 200, f'{PROOFS} PART="not nightly" TESTS="{" ".join(SEARCHED_CORE)}"',
+         (*CORE, *JUDGES, "tests/proof/explore.py", "tests/proof/explore_changes.py", "tests/proof/adversary.py",
+          "tests/proof/schedules.py", "tests/proof/search.py", *SEARCHED_CORE)),
     Step("explore-nodes", 150, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_NODES}',
          (*CORE, *JUDGES, *compiled("paxos/native/engine", "paxos/native/log"), "paxos/group/checks/*.py",
           "paxos/group/members/*.py", "paxos/group/system/**/*.py", "paxos/group/tasks/*.py",
@@ -139,6 +145,8 @@ LONG: Final = [
     Step("properties", 120, "make test-all ARGS=\"-m 'hypothesis and not proof' --hypothesis-profile=paxos-random\"",
          random=True),
     *parts(5, Step("campaign", 900, 'make proof KIND=campaign ARGS="--seeds new:200"', random=True)),
+    Step("rare-states", 900, f'make proof KIND=campaign ARGS="--seeds new:{RARE_STATES}"', random=True),
+    Step("search", 1300, 'make proof KIND=search ARGS="--seconds 1200"', random=True),
     Step("fuzz", 700, FUZZ, random=True),
     Step("fuzz-large", 1000, f'{FUZZ} ARGS="--large --seconds 120"', random=True),
 ]

@@ -106,6 +106,8 @@ def test_mutants_are_only_where_make_looks_for_them() -> None:
         ("always", "-m faults --seconds 180$"),
         ("nightly", "-m faults --seconds 900$"),
         ("nightly", "-m campaign --seeds new:200$"),
+        ("nightly", "-m campaign --seeds new:.* --rare-states$"),
+        ("nightly", "-m proof.search --seconds"),
         ("nightly", "-m pages$"),
         ("nightly", r"\.ci/lowest"),
         ("nightly", "-m fuzz$"),

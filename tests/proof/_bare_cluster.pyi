@@ -43,6 +43,8 @@ class Node:
     newest_voters: str
     members: str
     has_leases: bool
+    bound_until: int
+    """When its newest grant of a lease ends, in ns of its own clock."""
     reading: bool
     requests: int
     """The number of requests that it could answer with the move ``commit``."""

@@ -27,7 +27,7 @@ from paxos.native.protocol._replica cimport (
 )
 from paxos.native.protocol._sleep cimport sleep_end
 from paxos.native.protocol._types cimport (
-    Ballot, COMMITS_ID, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_LEADERSHIP, EFFECT_LOG, EFFECT_READ,
+    ALPHA, Ballot, COMMITS_ID, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_LEADERSHIP, EFFECT_LOG, EFFECT_READ,
     EFFECT_READ_INDEX, EFFECT_REQUEST, EFFECT_SEND, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORWARD,
     FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARN, FRAME_LEARNED, FRAME_PREPARE,
     FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, FRAME_REJECT,
@@ -58,11 +58,13 @@ FRAMES = {
 }
 
 
-cdef uint32_t _mask(str ids) except? 0:
+cdef uint32_t _mask(str ids, size_t nodes) except? 0:
     """Returns a mask with bit id - 1 for each digit."""
     cdef uint32_t mask = 0
     cdef Py_UCS4 digit
     for digit in ids:
+        if not ord("1") <= <size_t>digit <= ord("0") + nodes:
+            raise ValueError(f"there is no node {digit}")
         mask |= bit(<uint32_t>digit - ord("1"))
     return mask
 
@@ -210,6 +212,10 @@ cdef class Node:
         return self.core.members.lease != 0
 
     @property
+    def bound_until(self):
+        return self.core.grant_until if self.core.granting == 0 else self.core.granting + <int64_t>self.core.grant_lease
+
+    @property
     def reading(self):
         return self.core.read_token != 0
 
@@ -272,9 +278,10 @@ cdef class BareCluster:
                   bint far=False, bint small_queue=False, str slow_clocks=""):
         cdef Node n
         cdef uint32_t i
-        if not 0 < _mask(voters) < bit(nodes) <= bit(MOST_NODES):
-            raise ValueError(f"the voters {voters!r} must be some of the {nodes} nodes, which are at most {MOST_NODES}")
-        judge_init(&self.main, nodes, _mask(voters))
+        if not (voters and nodes <= MOST_NODES and 0 < alpha < ALPHA and 0 < window <= ALPHA):
+            raise ValueError(f"a cluster has a voter, at most {MOST_NODES} nodes, and a window and an alpha from 1 to {ALPHA - 1}")
+        cdef uint32_t first_voters = _mask(voters, nodes), slow = _mask(slow_clocks, nodes)
+        judge_init(&self.main, nodes, first_voters)
         self.main.alpha = alpha
         self.judge = judge_of(&self.main, named)
         self.options.group, self.options.window, self.options.priority = named, window, 1
@@ -288,10 +295,10 @@ cdef class BareCluster:
         self.nodes = tuple([Node() for i in range(nodes)])
         for i, n in enumerate(self.nodes):
             n.id, n.disk = i + 1, []
-            n.drift = 0 if not slow_clocks else -1 if _mask(slow_clocks) & bit(i) else 1
+            n.drift = 0 if not slow_clocks else -1 if slow & bit(i) else 1
             # As in production, a named group begins with its voters alone.
-            if _mask(voters) & bit(i) or not named:
-                role = MEMBER_VOTER if _mask(voters) & bit(i) else MEMBER_OBSERVER
+            if first_voters & bit(i) or not named:
+                role = MEMBER_VOTER if first_voters & bit(i) else MEMBER_OBSERVER
                 self.first.members[self.first.count] = Member(n.id, role, n.incarnation(), n.incarnation())
                 self.first.count += 1
         self.first.alpha, self.first.version = alpha, named
@@ -534,7 +541,7 @@ cdef class BareCluster:
 
     def talk(self, str nodes, *, uint32_t frames=MOST_FRAMES, uint32_t instances=MOST_FRAMES, str lose="", bint shield=False,
              uint32_t portion=MOST_FRAMES, int skip=0, bint twice=False):
-        cdef uint32_t among = _mask(nodes)
+        cdef uint32_t among = _mask(nodes, len(self.nodes))
         cdef uint64_t lost = _types(lose)
         cdef Node first = self._node(int(nodes[0]))
         cdef uint64_t goal = first.core.chosen + instances
@@ -657,10 +664,10 @@ cdef class BareCluster:
     def change(self, uint32_t node, str voters, *, str observers="", str learners=""):
         cdef Node n = self._node(node), each
         cdef Membership next = n.core.members
-        cdef uint32_t row, role
+        cdef uint32_t row, role, members = _mask(voters + observers + learners, len(self.nodes))
         for each in self.nodes:
             row = membership_index(&next, each.id)
-            if not _mask(voters + observers + learners) & bit(each.id - 1):
+            if not members & bit(each.id - 1):
                 if row != NO_ROW:
                     membership_remove(&next, row)
                 continue

@@ -70,6 +70,8 @@ class Tactics:
     twice: float
     lost: str
     """A type of frames that most talks lose."""
+    spare_rounds: int
+    """Some candidates skip so many rounds. That leaves room for rivals with lower ballots."""
 
 
 def draw_tactics(dice: Random, story: Sequence[str] = ()) -> Tactics:
@@ -90,6 +92,7 @@ def draw_tactics(dice: Random, story: Sequence[str] = ()) -> Tactics:
         gaps=dice.choice([0, 0.1, 0.4]),
         twice=dice.choice([0, 0, 0.1, 0.6]),
         lost=dice.choice(["", "learn", "learn", dice.choice(["heartbeat", "learned", "refusal", "reject"])]),
+        spare_rounds=dice.choice([3] * 9 + [2**32 - 2]),
     )
 
 
@@ -134,6 +137,8 @@ class Adversary:
             for frame in FOR_LEADERS if node.leads else FOR_CANDIDATES if node.stands else ():
                 self._move("repeat", node.id, frame)
         for node in self._leaders():
+            if self.cluster.holds_lease(node):
+                self._outvote(node)
             if not self.cluster.is_deposed(node):
                 self._advance_slowly(node)
         leader = self._leader()
@@ -144,6 +149,17 @@ class Adversary:
         for _ in range(2):
             self._talk_calmly(leader, set(leader.members))
             self._move("commit", leader.id)
+
+    def _outvote(self, holder: Node) -> None:
+        """The voters whose grants end first elect a rival of a lease holder, as early as they can."""
+        voters = [self._nodes[int(digit) - 1] for digit in holder.newest_voters]
+        others = sorted((node for node in voters if node is not holder), key=lambda node: node.bound_until)
+        if hearers := others[: len(voters) // 2 + 1]:
+            for node in hearers:
+                self._move("outwait", node.id)
+                self._catch_up(node, holder)
+            self._move("stand", hearers[0].id, above=max(node.promised[0] for node in hearers))
+            self._talk_calmly(hearers[0], {str(node.id) for node in hearers})
 
     def _advance_slowly(self, leader: Node) -> None:
         """A leader that lags learns one instance after the other. It is asked for a read at each of them."""
@@ -270,7 +286,7 @@ class Adversary:
             if self.cluster.is_bound(other):
                 self._move("outwait", other.id)
         needed = max((other.promised[0] - (other.promised[1] < node.id) for other in others), default=0)
-        spare = 3 * self._chance(0.15 if self._leaders() else 0.7)  # leaves room for lower rivals
+        spare = self._tactics.spare_rounds * self._chance(0.15 if self._leaders() else 0.7)
         self._move("stand", node.id, above=max(needed, 0) + spare if self._chance(0.9) else 0)
         if self._chance(max(self._tactics.minority, 0.3 * ("rotate" in self._tactics.weights))):  # other nodes get its values
             self._move("talk", str(node.id) + _text(hearers - {str(node.id)}), lose="accept")
@@ -279,7 +295,7 @@ class Adversary:
             self._talk(node, hearers)
 
     def _elect_straggler(self) -> None:
-        """A node that has missed a change stands. It hears from nodes that know more, but wins among those that do not."""
+        """A node that has missed a change stands. It hears from a node that knows more, but wins among those that do not."""
         ahead = max(self._nodes, key=lambda node: node.chosen)
         behind = [node for node in self._nodes if node.version < ahead.version and not node.leads]
         node = self._any((each for each in behind if str(each.id) in ahead.newest_voters), self._node())
@@ -287,8 +303,8 @@ class Adversary:
         hearers = by_watermark[: len(by_watermark) // 2 + 1]
         self._catch_up(node, hearers[-1])
         self._move("stand", node.id, above=max(each.promised[0] for each in self._nodes))
-        informed = _text(each.id for each in self._nodes if each.chosen > node.chosen)
-        self._move("talk", f"{node.id}{informed}", lose="learn")
+        informed = self._any((each for each in self._nodes if each.chosen > node.chosen and each.open_votes), ahead)
+        self._move("talk", f"{node.id}{informed.id}", lose="learn")
         self._move("talk", str(node.id) + _text(each.id for each in hearers), lose="accept,learn")
 
     def _catch_up(self, node: Node, source: Node, instances: int = 0) -> None:
@@ -480,7 +496,11 @@ class Adversary:
         self._talk(leader, self._hearers(leader))
 
     def _tell(self) -> None:
-        self._move("tell", self._node().id, self._ahead().id)
+        node = self._node()
+        self._move("tell", node.id, (self._ahead() if self._chance(0.7) else self._node()).id)
+        if self._chance(0.5):
+            self._move("stand", node.id)
+            self._talk(node, self._hearers(node))
 
     # -- episodes of the network and the disks
 

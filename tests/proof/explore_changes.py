@@ -25,7 +25,7 @@ from typing import Final
 
 from proof.explore import FORWARDS, LEARNING, READING, TABLES, VOTING, Numbers, Scope, explore
 from proof.schedules import text_of
-from proof.search import search
+from proof.search import Result, search
 
 __all__ = ["LOADS", "STORIES", "Checked", "Story", "check"]
 
@@ -121,7 +121,7 @@ def check(story: Story, most_states: int = MOST_STATES, runs: int = SEARCH_RUNS)
         states, changes = result.states, result.changes
         if result.complete or result.violation is not None:
             return Checked(states, result.complete, changes, result.violation, "\n".join(result.schedule))
-    found = search(0, runs=runs, voters=story.voters)
+    found = search(0, runs=runs, voters=story.voters) if runs else Result()
     return Checked(states, False, changes, found.violation, text_of(found.schedule))
 
 

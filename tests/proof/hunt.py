@@ -2,9 +2,10 @@
 
     python -m proof.hunt KIND FIRST END          # plays seeds until one fails
     python -m proof.hunt explore SCOPE 0 0       # explores a scope
+    python -m proof.hunt changes LOAD 0 0        # explores the generated scopes with this load
     python -m proof.hunt test FILE::NAME 0 0     # runs one test of the project
 
-KIND is cluster, groups, leases, moves, service, files, sql, rows, clients, "events SCENE", idle or log; see ``Mutant.hunt``.
+KIND is search, cluster, groups, leases, moves, service, files, sql, rows, clients, "events SCENE", idle or log; see ``Mutant.hunt``.
 One line on stdout has the result.
 The exit status is CAUGHT if something was found. The variable PAXOS_LIKELY_SEED names a seed of the
 range that is played first. PAXOS_MUTANT_CODE has the code that the mutant has put in.
@@ -110,10 +111,27 @@ def _idle(seed: int) -> str | None:
     return None
 
 
+def _search(seed: int) -> str | None:
+    from proof.search import search
+
+    return search(seed, runs=100_000).violation
+
+
 def _log(seed: int) -> str | None:
     from proof.logs import run
 
     return run(seed).violation
+
+
+def _generated_scopes(load: str) -> int:
+    from proof.explore_changes import STORIES, check
+
+    for name, story in STORIES.items():
+        if story.load == load and (violation := check(story, runs=0).violation):
+            print(f"scope {name}: {violation}", flush=True)
+            return CAUGHT
+    print(f"scopes with {load}: nothing found", flush=True)
+    return 0
 
 
 def _test(name: str) -> int:
@@ -143,11 +161,13 @@ def main(arguments: Sequence[str]) -> int:
         tried = f"{result.states:,} states" if isinstance(result, Result) else f"{result.runs:,} runs"
         print(f"{tried} of scope {scope[0]}: {result.violation or 'nothing found'}", flush=True)
         return CAUGHT if result.violation is not None else 0
+    if kind == "changes":
+        return _generated_scopes(scope[0])
     if kind == "test":
         return _test(scope[0])
     plays = {
         "cluster": _cluster, "groups": _groups, "idle": _idle, "leases": _leases, "log": _log, "moves": _moves,
-        "service": _service, "clients": _clients, "events": lambda seed: _events(scope[0], seed),
+        "search": _search, "service": _service, "clients": _clients, "events": lambda seed: _events(scope[0], seed),
         "files": partial(_in_one_group, "files"), "sql": partial(_in_one_group, "sql"), "rows": partial(_in_one_group, "rows"),
     }  # fmt: skip
     play = plays[kind]

@@ -30,6 +30,7 @@ class Mutant:
     hunt: str = "cluster"
     """How to look for the bug:
 
+    - ``search``: the guided search over schedules of the bare core, with about 100 seconds for each seed;
     - ``cluster``: campaigns of whole clusters;
     - ``groups``: campaigns of clusters with many groups;
     - ``leases``: campaigns of clusters with leases;

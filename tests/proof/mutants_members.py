@@ -333,9 +333,19 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "leader-passes-over-voters",
         "8: a leader fetches a second change, and proposes without the promises of the voters before it",
         "_core.pyx:_receive_learned",
+        # The leader takes over again. Otherwise the hunt would find the mutant leader-without-a-take-over instead.
+        "(skipped_voters or overruled):\n        _step_down(r)\n",
+        "overruled:\n        r.takeover_end = r.next_instance = max(r.next_instance, r.chosen)\n",
+        3,
+        hunt="search",
+    ),
+    Mutant(
+        "far-take-over-passes-over-voters",
+        "8: as leader-passes-over-voters, but only below a take-over that lies far ahead",
+        "_core.pyx:_receive_learned",
         "(skipped_voters or overruled)",
         "overruled",
-        hunt="search",
+        hunt="test proof/test_search.py::test_a_schedule_that_broke_a_rule_is_harmless[far-take-over-passes-over-voters]",
     ),
     Mutant(
         "leader-without-a-take-over",
@@ -343,6 +353,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "_core.pyx:_receive_learned",
         "(skipped_voters or overruled)",
         "skipped_voters",
+        3,
         hunt="search",
         more=(
             (
@@ -366,6 +377,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
             "        o = o.next\n"
             "    r.heard[index] = 0\n"
         ),
+        3,
         hunt="search",
         imports="from paxos.native.protocol._replica cimport Origin\n",
     ),
@@ -375,6 +387,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_membership.pyx:membership_led",
         "    return membership_covers(r) > r.chosen and r.chosen >= r.takeover_end\n",
         "    return r.chosen < r.members.in_force or (membership_covers(r) > r.chosen and r.chosen >= r.takeover_end)\n",
+        3,
         hunt="search",
     ),
     Mutant(

@@ -63,10 +63,16 @@ def _move(name: str, *words: str) -> Move:
 
 
 def play(schedule: Schedule) -> BareCluster:
-    """Returns a new cluster after these moves."""
-    cluster = BareCluster(**schedule[0].options)
-    for name, arguments, options in schedule[1:]:
-        getattr(cluster, name)(*arguments, **options)
+    """Returns a new cluster after these moves. Raises ValueError for a move that does not exist, or has wrong arguments."""
+    if not schedule or schedule[0].name != "cluster":
+        raise ValueError("a schedule begins with a line such as 'cluster nodes=4 voters=123'")
+    move = schedule[0]
+    try:
+        cluster = BareCluster(**move.options)
+        for move in schedule[1:]:
+            getattr(cluster, move.name)(*move.arguments, **move.options)
+    except (AttributeError, TypeError, LookupError, ValueError, OverflowError) as error:
+        raise ValueError(f"the move '{move}' is wrong: {error!r}. tests/proof/_bare_cluster.pyi lists the moves") from error
     return cluster
 
 
@@ -98,6 +104,6 @@ def _simpler(schedule: list[Move]) -> Iterator[list[Move]]:
             yield schedule[:at] + schedule[at + length :]
         length = length // 2 if length > 4 else length - 1
     for at, move in enumerate(schedule):
-        for option in move.options.keys() - {"nodes", "voters"}:
+        for option in sorted(move.options.keys() - {"nodes", "voters"}):
             rest = {name: value for name, value in move.options.items() if name != option}
             yield [*schedule[:at], move._replace(options=rest), *schedule[at + 1 :]]

@@ -99,7 +99,9 @@ def _stragglers(cluster: BareCluster) -> Iterator[Hashable]:
         if node.votes and node.version < newest:
             as_old = [digit for digit in node.voters if cluster.nodes[int(digit) - 1].chosen <= node.chosen]
             stays = all(str(node.id) in each.newest_voters for each in cluster.nodes)
-            yield min(newest - node.version, 3), node.takes_over_far, stays, 2 * len(as_old) > len(node.voters)
+            willing = all(2 * sum(other.promised >= node.ballot for other in _voters(cluster, each)) > len(each.newest_voters)
+                          for each in cluster.nodes)  # fmt: skip
+            yield min(newest - node.version, 3), node.takes_over_far, stays, willing, 2 * len(as_old) > len(node.voters)
 
 
 def _promises(cluster: BareCluster) -> Iterator[Hashable]:
@@ -277,7 +279,10 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--replay", type=Path, metavar="FILE", help="play the schedule in this file, and search nothing")
     options = parser.parse_args(arguments)
     if options.replay is not None:
-        violation = replay(options.replay.read_text())
+        try:
+            violation = replay(options.replay.read_text())
+        except (OSError, ValueError) as error:
+            parser.error(str(error))
         print(violation or "no rule is broken")
         return int(violation is not None)
     seed = secrets.randbelow(10**9) if options.seed is None else options.seed

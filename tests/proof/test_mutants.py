@@ -109,7 +109,7 @@ def test_mutant_is_caught(name: str, tmp_path: Path, record_property: Callable[[
 
 @pytest.mark.proof
 @pytest.mark.parametrize(
-    "how", sorted({each.hunt for each in MUTANTS if not each.hunt.startswith(("test", "explore"))})
+    "how", sorted({each.hunt for each in MUTANTS if not each.hunt.startswith(("test", "explore", "search"))})
 )
 def test_hunters_find_nothing_in_the_real_code_with_the_likely_seeds(how: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """These seeds reach the rare situations that the rules are for. So they stand in for the long campaigns."""
