@@ -94,7 +94,16 @@ class BareCluster:
         """A mask of the rare states that were reached since the last call."""
 
     def talk(
-        self, nodes: str, *, frames: int = ..., instances: int = ..., lose: str = "", shield: bool = False, portion: int = ..., skip: int = 0, twice: bool = False
+        self,
+        nodes: str,
+        *,
+        frames: int = ...,
+        instances: int = ...,
+        lose: str = "",
+        shield: bool = False,
+        portion: int = ...,
+        skip: int = 0,
+        twice: bool = False,
     ) -> None:
         """Delivers the frames among some nodes, the oldest first, until they are quiet. All other frames stay in flight.
 

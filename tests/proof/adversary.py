@@ -288,7 +288,9 @@ class Adversary:
         needed = max((other.promised[0] - (other.promised[1] < node.id) for other in others), default=0)
         spare = self._tactics.spare_rounds * self._chance(0.15 if self._leaders() else 0.7)
         self._move("stand", node.id, above=max(needed, 0) + spare if self._chance(0.9) else 0)
-        if self._chance(max(self._tactics.minority, 0.3 * ("rotate" in self._tactics.weights))):  # other nodes get its values
+        if self._chance(
+            max(self._tactics.minority, 0.3 * ("rotate" in self._tactics.weights))
+        ):  # other nodes get its values
             self._move("talk", str(node.id) + _text(hearers - {str(node.id)}), lose="accept")
             self._move("drop")
         else:
@@ -336,7 +338,9 @@ class Adversary:
                     self._ask_for_change(node)
                 self._move("write", node.id)
             self._move("connect", node.id, _text(hearers) or str(node.id))
-            self._move("talk", str(node.id) + _text(hearers), instances=self._dice.randint(1, 2), lose="learn", shield=True)
+            self._move(
+                "talk", str(node.id) + _text(hearers), instances=self._dice.randint(1, 2), lose="learn", shield=True
+            )
             self._move("drop")
 
     def _hand_over(self) -> None:
@@ -467,7 +471,9 @@ class Adversary:
         if node.newest_voters in (story := self._tactics.story)[:-1]:
             voters = set(story[story.index(node.newest_voters) + 1])
         # Most other members stay. Some leave, and some that have left come back.
-        staying = [each for each in everybody if each not in voters and self._chance(0.7 if each in node.members else 0.5)]
+        staying = [
+            each for each in everybody if each not in voters and self._chance(0.7 if each in node.members else 0.5)
+        ]
         learners = {each for each in staying if self._chance(0.1)}
         self._move("change", node.id, _text(voters), observers=_text(set(staying) - learners), learners=_text(learners))
 
@@ -483,7 +489,9 @@ class Adversary:
     def _wipe(self) -> None:
         """A node loses its disk, or a leader gives such a node its place back."""
         leader = self._leader()
-        node = self._any((each for each in self._nodes if str(each.id) in leader.members and not leader.knows(each)), None)
+        node = self._any(
+            (each for each in self._nodes if str(each.id) in leader.members and not leader.knows(each)), None
+        )
         if node is None:
             self._move("wipe", self._node().id)
             return

@@ -89,7 +89,9 @@ class Story:
             # Each set of voters begins with a take-over or a no-op. A change and alpha - 1 more instances follow.
             instances=2 * (alpha + 1) + 1 + 2 * (self.load == "forwards"),
             apart="12" if apart else "",
-            carried={"writes": VOTING | TABLES, "reads": READING | LEARNING, "forwards": VOTING | LEARNING | FORWARDS}[self.load],
+            carried={"writes": VOTING | TABLES, "reads": READING | LEARNING, "forwards": VOTING | LEARNING | FORWARDS}[
+                self.load
+            ],
         )
 
 
@@ -131,13 +133,19 @@ def main(arguments: list[str] | None = None) -> int:
         description="Explores each sequence of two changes of the voters among three nodes. Exit status 1: a violation was found.",
         epilog="Examples: ARGS=reads; ARGS='writes:123,13,1:rival --max-states 20000000'",
     )
-    parser.add_argument("names", nargs="*", metavar="NAME", help="the beginning of the names of some scopes (default: all)")
-    parser.add_argument("--max-states", type=int, default=MOST_STATES, metavar="N", help="a scope with more states is too large")
+    parser.add_argument(
+        "names", nargs="*", metavar="NAME", help="the beginning of the names of some scopes (default: all)"
+    )
+    parser.add_argument(
+        "--max-states", type=int, default=MOST_STATES, metavar="N", help="a scope with more states is too large"
+    )
     parser.add_argument("--runs", type=int, default=SEARCH_RUNS, help="runs of the guided search for each such scope")
     options = parser.parse_args(arguments)
     stories = [story for name, story in STORIES.items() if name.startswith(tuple(options.names) or "")]
     if not stories:
-        parser.error(f"no scope has such a name. A name looks like {next(iter(STORIES))}, and its load is one of {', '.join(LOADS)}")
+        parser.error(
+            f"no scope has such a name. A name looks like {next(iter(STORIES))}, and its load is one of {', '.join(LOADS)}"
+        )
     passed = states = 0
     for story in stories:
         checked = check(story, options.max_states, options.runs)
@@ -148,7 +156,9 @@ def main(arguments: list[str] | None = None) -> int:
             print(f"{story.name}: too large; {options.runs:,} runs of the guided search have found nothing", flush=True)
         passed += checked.complete
         states += checked.states
-    print(f"{passed} of {len(stories)} scopes have passed, and {len(stories) - passed} are too large. {states:,} states")
+    print(
+        f"{passed} of {len(stories)} scopes have passed, and {len(stories) - passed} are too large. {states:,} states"
+    )
     return 0
 
 

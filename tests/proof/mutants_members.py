@@ -361,7 +361,11 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
                 "            r.next_instance = r.chosen\n",
                 "            r.next_instance = r.chosen\n            r.takeover_end = max(r.takeover_end, r.chosen)\n",
             ),
-            ("_core.pyx:_finish", "if r.chosen > r.takeover_end and", "if r.chosen > max(r.takeover_end, r.own_from) and"),
+            (
+                "_core.pyx:_finish",
+                "if r.chosen > r.takeover_end and",
+                "if r.chosen > max(r.takeover_end, r.own_from) and",
+            ),
         ),
     ),
     Mutant(

@@ -72,7 +72,9 @@ def play(schedule: Schedule) -> BareCluster:
         for move in schedule[1:]:
             getattr(cluster, move.name)(*move.arguments, **move.options)
     except (AttributeError, TypeError, LookupError, ValueError, OverflowError) as error:
-        raise ValueError(f"the move '{move}' is wrong: {error!r}. tests/proof/_bare_cluster.pyi lists the moves") from error
+        raise ValueError(
+            f"the move '{move}' is wrong: {error!r}. tests/proof/_bare_cluster.pyi lists the moves"
+        ) from error
     return cluster
 
 

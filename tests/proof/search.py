@@ -75,7 +75,14 @@ def _calls(cluster: BareCluster) -> Iterator[Hashable]:
 def _reads(cluster: BareCluster) -> Iterator[Hashable]:
     """The waiting reads, and the leaders that could answer them."""
     leaders = tuple(
-        (cluster.is_deposed(node), node.established, node.changing, node.chosen < cluster.chosen, node.reading, node.asleep)
+        (
+            cluster.is_deposed(node),
+            node.established,
+            node.changing,
+            node.chosen < cluster.chosen,
+            node.reading,
+            node.asleep,
+        )
         for node in _leaders(cluster)
     )
     yield leaders, any(node.reading and not node.leads for node in cluster.nodes)
@@ -114,8 +121,12 @@ def _promises(cluster: BareCluster) -> Iterator[Hashable]:
 def _reports(cluster: BareCluster) -> Iterator[Hashable]:
     """What the newest leader would get from the voters that have not promised yet, and whose promise would count."""
     for leader in _leaders(cluster)[-1:]:
-        asked = [node for node in _voters(cluster, leader) if node.promised < leader.ballot and node.chosen <= leader.chosen]
-        reports = {(min(instance - leader.chosen, 3), change) for node in asked for instance, change, _ in node.open_votes}
+        asked = [
+            node for node in _voters(cluster, leader) if node.promised < leader.ballot and node.chosen <= leader.chosen
+        ]
+        reports = {
+            (min(instance - leader.chosen, 3), change) for node in asked for instance, change, _ in node.open_votes
+        }
         reports = {report for report in reports if report[0] >= 0}
         enough = 2 * (len(asked) + 1) > len(leader.newest_voters)
         depth = max((instance for instance, _ in reports), default=-1)
@@ -242,7 +253,9 @@ def _runs(dice: Random, voters: Sequence[str], most: int) -> Iterator[tuple[Adve
         yield from islice(_round(tactics, views, dice), min(runs, most))
 
 
-def search(seed: int, *, runs: int = 0, seconds: float = 0, voters: Sequence[str] = (), progress: bool = False) -> Result:
+def search(
+    seed: int, *, runs: int = 0, seconds: float = 0, voters: Sequence[str] = (), progress: bool = False
+) -> Result:
     """Searches until the first violation, or for so many ``runs`` or ``seconds`` of processor time.
 
     The seed alone decides the runs. With ``voters``, each cluster has three nodes, and goes through these sets of voters.
@@ -276,7 +289,9 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--seconds", type=float, default=60, help="processor time to search for (default: 60)")
     parser.add_argument("--runs", type=int, default=0, help="number of runs, instead of a time")
     parser.add_argument("--seed", type=int, help="the same seed gives the same runs (default: a new one)")
-    parser.add_argument("--replay", type=Path, metavar="FILE", help="play the schedule in this file, and search nothing")
+    parser.add_argument(
+        "--replay", type=Path, metavar="FILE", help="play the schedule in this file, and search nothing"
+    )
     options = parser.parse_args(arguments)
     if options.replay is not None:
         try:
@@ -287,7 +302,9 @@ def main(arguments: list[str] | None = None) -> int:
         return int(violation is not None)
     seed = secrets.randbelow(10**9) if options.seed is None else options.seed
     print(f"--seed {seed}", flush=True)
-    result = search(seed, runs=options.runs, seconds=0 if options.runs else options.seconds, progress=sys.stderr.isatty())
+    result = search(
+        seed, runs=options.runs, seconds=0 if options.runs else options.seconds, progress=sys.stderr.isatty()
+    )
     print(result)
     if result.violation is not None:
         print(f"VIOLATION: {result.violation}, after this schedule:\n\n{text_of(result.schedule)}")
@@ -295,7 +312,9 @@ def main(arguments: list[str] | None = None) -> int:
     for name in _rare_states.NAMES:
         print(f"{result.rare_states[name]:>14,}  {name}")
     if result.missed:
-        print(f"NOT TESTED: {len(result.missed)} of these states were never reached. Search longer, or change the adversary")
+        print(
+            f"NOT TESTED: {len(result.missed)} of these states were never reached. Search longer, or change the adversary"
+        )
     return int(bool(result.missed))
 
 

@@ -54,7 +54,9 @@ def test_no_sequence_of_two_changes_breaks_a_rule(load: str) -> None:
 
 @pytest.mark.mutants
 @pytest.mark.nightly
-@pytest.mark.parametrize(("name", "load"), [("leader-passes-over-voters", "writes"), ("chunks-forgotten-with-the-row", "forwards")])
+@pytest.mark.parametrize(
+    ("name", "load"), [("leader-passes-over-voters", "writes"), ("chunks-forgotten-with-the-row", "forwards")]
+)
 def test_the_generated_scopes_find_the_mutant(name: str, load: str, tmp_path: Path) -> None:
     mutant = replace(find(name), hunt=f"changes {load}")
     status, words = hunt(mutant, build(mutant, tmp_path))

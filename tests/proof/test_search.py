@@ -116,7 +116,9 @@ def test_a_schedule_that_broke_a_rule_is_harmless(name: str) -> None:
 @pytest.mark.nightly
 @pytest.mark.parametrize("name", SCHEDULES)
 def test_each_schedule_still_catches_its_mutant(name: str, tmp_path: Path) -> None:
-    mutant = replace(find(name), hunt=f"test proof/test_search.py::test_a_schedule_that_broke_a_rule_is_harmless[{name}]")
+    mutant = replace(
+        find(name), hunt=f"test proof/test_search.py::test_a_schedule_that_broke_a_rule_is_harmless[{name}]"
+    )
     status, words = hunt(mutant, build(mutant, tmp_path))
     assert status == CAUGHT, words
 
@@ -125,7 +127,9 @@ def test_each_schedule_still_catches_its_mutant(name: str, tmp_path: Path) -> No
 @pytest.mark.parametrize("fate", ["chosen", "running", "refused"])
 @pytest.mark.parametrize("catches_up", [False, True])
 @pytest.mark.parametrize("leads_on", [False, True])
-def test_a_node_that_leaves_and_returns_gets_its_call_taken_once(role: str, fate: str, catches_up: bool, leads_on: bool) -> None:
+def test_a_node_that_leaves_and_returns_gets_its_call_taken_once(
+    role: str, fate: str, catches_up: bool, leads_on: bool
+) -> None:
     """Rule 6. Node 3 forwards a call again after the leader has removed it, and has given it another row.
 
     A call may still be open when its node has caught up. So no check of the node's watermark could tell the copy from a new call.
@@ -188,7 +192,9 @@ def test_a_search_that_misses_a_rare_state_fails(capsys: pytest.CaptureFixture[s
 def test_each_rule_of_the_replica_has_a_rare_state() -> None:
     """The other rules of the page concern the log, the formation and the connections. Their faults are counted instead."""
     parts = re.split(r"^## (\d+)\. ", (TOP / "docs/internals/rules.md").read_text(), flags=re.MULTILINE)
-    of_replica = re.compile(r"`(_core|native/protocol/_(acceptor|election|proposer|learner|leadership|replica|membership))\.pyx")
+    of_replica = re.compile(
+        r"`(_core|native/protocol/_(acceptor|election|proposer|learner|leadership|replica|membership))\.pyx"
+    )
     rules = {number for number, text in zip(parts[1::2], parts[2::2], strict=True) if of_replica.search(text)}
     counted = {name.split()[1].rstrip(":") for name in _rare_states.NAMES}
     assert rules - counted == {"32"}, "no cluster reaches the counters of rule 32"
@@ -213,7 +219,9 @@ def test_a_failure_shrinks_to_the_moves_and_options_that_it_needs(monkeypatch: p
     class Fake:
         def __init__(self, schedule: list[object]) -> None:
             text = text_of(schedule)
-            self.violation = "another one" if "wipe" not in text else "lost (node 1, instance 2)" if "keep=2" in text else None
+            self.violation = (
+                "another one" if "wipe" not in text else "lost (node 1, instance 2)" if "keep=2" in text else None
+            )
 
     monkeypatch.setattr("proof.schedules.play", Fake)
     long = parse("cluster nodes=3 far\nstand 1\ncrash 2 keep=2\ntalk 12 shield\nwipe 3\ndrop\ndrop")

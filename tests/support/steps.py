@@ -13,6 +13,7 @@ from frames import (
     PREVOTE_REPLY,
     PROMISE,
     VALUE,
+    VOTER,
     ballot,
     chunk,
     frame,
@@ -114,3 +115,10 @@ def agree(core: Core, at: int, now: int, peers: tuple[int, ...] = (2,)) -> Effec
     for peer in peers:
         effects += core.receive(now, frame(ACCEPTED, peer, ballot=ballot(1, 1), first=at, last=at))
     return effects
+
+
+def replace_voter(core: Core, of: int) -> Effects:
+    """A leader of three nodes gets the new incarnation of node ``of`` chosen. Returns the effects of the last step."""
+    assert core.change(T, [(number, *(NEW if number == of else own), VOTER) for number, *own in members(3)])[0]
+    ((instance, _),) = proposed(core.pump(T))
+    return agree(core, instance, T)

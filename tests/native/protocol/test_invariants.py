@@ -6,7 +6,23 @@ import pytest
 
 from frames import ACCEPT, CHANGE, PROMISE_VALUE, ballot, frame, membership, row
 from proof._bare_core import Core
-from steps import ALPHA, MS, RING, T, X, Y, agree, change, follower, leader, learned, node, noops, proposed
+from steps import (
+    ALPHA,
+    MS,
+    RING,
+    T,
+    X,
+    Y,
+    agree,
+    change,
+    follower,
+    leader,
+    learned,
+    node,
+    noops,
+    proposed,
+    replace_voter,
+)
 
 ROWS = [row(1), row(2), row(3)]
 LATER = T + 10_000 * MS
@@ -47,7 +63,7 @@ def test_the_log_does_not_begin_above_the_watermark() -> None:
 
 def test_a_report_that_nobody_asked_for_is_ignored() -> None:
     core = leader()
-    core.receive(T, learned(1, [(CHANGE, change(2))], sender=3))
+    replace_voter(core, 2)
     assert core.state()["extending"]
     report = {"ballot": ballot(1, 1), "accepted": ballot(1, 3), "attempt": core.state()["attempt"]}
     core.receive(T, frame(PROMISE_VALUE, 3, instance=2, data=X, **report))

@@ -58,6 +58,7 @@ from steps import (
     node,
     noops,
     proposed,
+    replace_voter,
 )
 
 LONG = 700 * MS  # more than the longest election timeout: a node that was not heard for so long counts as gone
@@ -92,12 +93,16 @@ def test_a_change_waits_until_the_previous_one_is_in_force() -> None:
     agree(core, 1, now)
     now += 2 * LONG  # node 2 is silent
     assert {value for _, value in asked(core, now, 2, (5, 5))} == {b""}, "only no-ops, until the change is in force"
-    core.receive(now, learned(2, noops(ALPHA - 1), sender=3, inc=NEW))
+    for instance in range(2, 1 + ALPHA):
+        core.pump(now)
+        agree(core, instance, now)
+    now += 2 * LONG
     assert core.state()["chosen"] == 1 + ALPHA
     wanted = change(2, version=1, new=(5, 5), core=core)
     values = [value for _, value in asked(core, now, 2, (5, 5))]
     assert wanted not in values, "instance e is not chosen yet"
-    core.receive(now, learned(1 + ALPHA, noops(1), sender=3, inc=NEW))
+    agree(core, 1 + ALPHA, now)
+    now += 2 * LONG
     assert asked(core, now, 2, (5, 5))[-1][1] == wanted
 
 
@@ -196,7 +201,7 @@ def elected_with_the_lost_one() -> tuple[Core, Effects]:
     core.pump(T)
     agree(core, 0, T)
     assert core.state()["settled"]
-    effects = core.receive(T, learned(1, [(CHANGE, change(3))]))
+    effects = replace_voter(core, 3)
     assert ("membership", 2, 1 + ALPHA) in effects
     return core, effects
 
@@ -281,7 +286,7 @@ def test_a_higher_promise_of_a_new_voter_ends_the_leadership() -> None:
 
 def test_a_leader_with_a_quorum_of_other_promises_continues() -> None:
     core = leader()  # elected by nodes 1 and 2
-    core.receive(T, learned(1, [(CHANGE, change(3))]))
+    replace_voter(core, 3)
     assert core.state()["role"] == "leader"
     assert not core.state()["extending"], "nodes 1 and 2 have promised, and are a majority of the new voters"
 

@@ -14,6 +14,7 @@ from frames import (
     PREVOTE,
     PREVOTE_REPLY,
     PROMISE,
+    PROMISE_VALUE,
     VALUE,
     VOTER,
     ballot,
@@ -25,7 +26,7 @@ from frames import (
     takeover,
 )
 from proof._bare_core import Core
-from steps import ALPHA, learned
+from steps import ALPHA, leader, learned, noops
 
 MS = 1_000_000
 T = 1000 * MS
@@ -41,10 +42,10 @@ def sent_to(peer: int, effects: Effects) -> list[bytes]:
 
 
 def test_a_deposed_leader_gives_no_notice_of_a_fetched_value() -> None:
-    """Rule 5. Node 1 is the leader of ballot (1, 1). Node 2 has accepted its take-over at instance 0. Nodes 3, 4 and 5
-    know nothing of it, elect node 5 and choose W at 0. Node 1 has not heard of that ballot, but fetches W from node 4.
-    The notice of node 1 must not make node 2 apply the take-over."""
-    w = chunk(5, 1, [b"w"])
+    """Rule 5. Node 1 is the leader of ballot (1, 1). Node 2 has accepted the reported value X from it, at instance 0. The others
+    know nothing of that, elect node 5 and choose W at 0. Node 1 has not heard of that ballot, but fetches W from node 4.
+    The notice of node 1 must not make node 2 apply X."""
+    w, x = chunk(5, 1, [b"w"]), chunk(2, 1, [b"x"])
     one, two = Core(1, members(5)), Core(2, members(5))
     one.start(T)
     two.start(T)
@@ -52,12 +53,13 @@ def test_a_deposed_leader_gives_no_notice_of_a_fetched_value() -> None:
     for peer in (2, 3):
         one.receive(T, frame(PREVOTE_REPLY, peer, ballot=ballot(1, 1), granted=1))
     one.durable(T, 1)
+    one.receive(T, frame(PROMISE_VALUE, 2, ballot=ballot(1, 1), accepted=(1, 0, 9, 9), attempt=1, data=x))
     for peer in (2, 3):
-        one.receive(T, frame(PROMISE, peer, ballot=ballot(1, 1), attempt=1))
+        one.receive(T, frame(PROMISE, peer, ballot=ballot(1, 1), attempt=1, count=int(peer == 2)))
     for raw in sent_to(2, one.pump(T)):
         two.receive(T, raw)
     two.durable(T, 1)
-    assert two.state()["accepted"] == [(0, ballot(1, 1), takeover(1))]
+    assert two.state()["accepted"] == [(0, ballot(1, 1), x), (1, ballot(1, 1), takeover(1))]
 
     one.receive(T, frame(PREVOTE, 4, chosen=1, chain=chain([(1, w)]), ballot=ballot(3, 4)))
     learned = frame(LEARNED, 4, chosen=1, chain=chain([(1, w)]), count=1, data=VALUE.pack(len(w), 1, 1, 0) + w)
@@ -69,6 +71,14 @@ def test_a_deposed_leader_gives_no_notice_of_a_fetched_value() -> None:
     assert notices, "the leader does not know yet that it is deposed"
     for raw in notices:
         assert not [e for e in two.receive(T + 60 * MS, raw) if e[0] == "chosen"], "an older accepted value was applied"
+
+
+@pytest.mark.parametrize("established", [False, True])
+def test_a_leader_that_fetches_from_its_take_over_on_steps_down(established: bool) -> None:
+    """Rule 27. Only a rival can have chosen the value. Even a no-op may stand in place of the take-over."""
+    core = leader(takeover=established)
+    core.receive(T, learned(int(established), noops(1)))
+    assert core.state()["role"] == "follower"
 
 
 def test_votes_survive_a_crash_and_ballots_are_not_reused() -> None:
