@@ -146,7 +146,7 @@ LONG: Final = [
          random=True),
     *parts(5, Step("campaign", 900, 'make proof KIND=campaign ARGS="--seeds new:200"', random=True)),
     Step("rare-states", 900, f'make proof KIND=campaign ARGS="--seeds new:{RARE_STATES}"', random=True),
-    Step("search", 1300, 'make proof KIND=search ARGS="--seconds 1200"', random=True),
+    Step("search", 1300, 'make proof KIND=search ARGS="--seconds 1200 --rare-states"', random=True),
     Step("fuzz", 700, FUZZ, random=True),
     Step("fuzz-large", 1000, f'{FUZZ} ARGS="--large --seconds 120"', random=True),
 ]

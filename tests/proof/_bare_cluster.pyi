@@ -60,9 +60,10 @@ class Node:
         """Whether its membership has admitted another node by a change that this other node does not know."""
 
 class BareCluster:
-    """All nodes are members of the first group, and those outside ``voters`` observe. A ``named`` group has only its voters at first,
-    and may sleep. ``far`` gives the links a round trip. With ``small_queue``, one chunk fills the queue of a leader. With
-    ``slow_clocks``, the clocks of these nodes are as slow as rule 21 allows, and all others as fast.
+    """All nodes are members of the first group, and those outside ``voters`` observe.
+
+    A ``named`` group has only its voters at first, and may sleep. ``far`` gives the links a round trip. With ``small_queue``, one
+    chunk fills the queue of a leader. The ``slow_clocks`` are as slow as rule 21 allows, and all others as fast.
     """
 
     nodes: tuple[Node, ...]
@@ -107,9 +108,10 @@ class BareCluster:
     ) -> None:
         """Delivers the frames among some nodes, the oldest first, until they are quiet. All other frames stay in flight.
 
-        The talk ends early after so many ``frames``, or when the first node has learned so many ``instances``. The types in ``lose``,
-        such as "accept,learn", are lost. With ``shield``, so is each frame that would depose a leader. A node that is asked for
-        chosen values sends at most ``portion``. The frame with the number ``skip`` is lost. With ``twice``, each frame arrives twice.
+        The talk ends early after so many ``frames``, or when the first node has learned so many ``instances``. The types in
+        ``lose``, such as "accept,learn", are lost. So is the frame with the number ``skip``. With ``shield``, so is each frame
+        that would depose a leader. With ``twice``, each frame arrives twice. A node that is asked for chosen values sends at
+        most ``portion``.
         """
 
     def drop(self) -> None:

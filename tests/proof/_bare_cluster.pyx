@@ -579,7 +579,7 @@ cdef class BareCluster:
         cdef Node n = self._node(node)
         cdef uint32_t row
         for peer in peers:
-            row = membership_index(&n.core.members, int(peer))
+            row = membership_index(&n.core.members, self._node(int(peer)).id)
             if row != NO_ROW and row != n.core.self:
                 replica_peer(n.core, self._clock(n), row, not lost)
                 self._finish(n)
@@ -695,7 +695,7 @@ cdef class BareCluster:
 
     def transfer(self, uint32_t node, uint32_t to):
         cdef Node n = self._node(node)
-        replica_transfer(n.core, self._clock(n), to)
+        replica_transfer(n.core, self._clock(n), self._node(to).id)
         self._finish(n)
 
     def resign(self, uint32_t node):

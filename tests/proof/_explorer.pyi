@@ -29,6 +29,7 @@ class Explorer:
         tables: bool,
         reads: Sequence[int],
         apart: int,
+        quiet: bool,
         plain: bool = False,
     ) -> Self: ...
     def run(self, states: int) -> bool:

@@ -79,6 +79,7 @@ cdef struct Scope:                  # limits of a search; Scope in explore.py ex
     uint32_t wanted[3][4]           # the voters it is asked for; bit 8 + i: node i as its second incarnation
     uint32_t losses[3]              # how often each node may lose its disk: 0 or 1
     bint tables                     # nodes send their membership to others
+    bint quiet                      # heartbeats are lost unless a read waits at their sender
     bint plain                      # true if the search leaves nothing out (see explore.py)
 
 cdef struct Held:                   # a message that waits until the record `after` is durable

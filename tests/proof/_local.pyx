@@ -285,6 +285,8 @@ cdef void _send(Host *h, uint32_t peers, uint64_t after, const uint8_t *head, ui
         return
     if frame.type == FRAME_ACCEPT and (<const Accept *>(head + sizeof(Frame))).instance >= h.scope.instances:
         return
+    if frame.type == FRAME_HEARTBEAT and h.scope.quiet and h.core.read_token == 0:
+        return
     if h.scope.apart & bit(h.index):
         peers &= ~h.scope.apart
     for to in range(NODES):

@@ -22,7 +22,8 @@ from paxos.native.protocol._types cimport (
 from paxos.testing cimport _world
 
 cdef enum State:
-    LOW_PREPARE, LOW_ACCEPT, FRAME_WAITS, PROMISE_KNOWS_MORE, ACCEPT_OF_CHOSEN, REPORT, REPORTS_DIFFER, REPORT_AGAIN
+    LOW_PREPARE, LOW_ACCEPT, PREPARE_IN_SLEEP
+    FRAME_WAITS, PROMISE_KNOWS_MORE, ACCEPT_OF_CHOSEN, REPORT, REPORTS_DIFFER, REPORT_AGAIN
     NOTICE_ABOVE_VOTE, OLD_VOTE, LEADER_FETCHES, CHUNK_AGAIN, CHUNK_AFTER_RETURN, CHUNK_AT_FORMER_LEADER
     ACCEPT_BEYOND_ALPHA, TABLE_AHEAD, ELECTION_IN_CHANGE, NEW_VOTER_PROMISES, NEW_VOTER_REPORTS, LEADER_FETCHES_CHANGE
     FAR_REPORT, LEADER_PASSES_VOTERS
@@ -35,6 +36,7 @@ cdef enum State:
 _NAMES = {
     LOW_PREPARE: "rule 1: a Prepare is below the promise",
     LOW_ACCEPT: "rule 1: an Accept is below the promise",
+    PREPARE_IN_SLEEP: "rule 1: a Prepare reaches a sleeping group",
     FRAME_WAITS: "rule 2: a frame waits for a record",
     PROMISE_KNOWS_MORE: "rule 3: a promise has a higher watermark than its candidate",
     ACCEPT_OF_CHOSEN: "rule 3: an Accept is for a chosen instance",
@@ -201,6 +203,7 @@ cdef void _under_other_ballot(const Replica *r, int64_t now, const Frame *frame,
         return
     _count(DEPOSED_WITH_REQUESTS, r.given.head != NULL)
     if frame.type == FRAME_PREPARE:
+        _count(PREPARE_IN_SLEEP, r.asleep)
         _count(PREPARE_IN_LEASE, now < r.grant_until and ballot.node != r.grant.node)
     else:
         _count(NOTICE_ABOVE_VOTE, frame.chosen > r.chosen and next != NULL and next.value != NULL

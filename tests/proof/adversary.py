@@ -1,7 +1,8 @@
 """Draws the moves of a guided search. It wants what random faults seldom give: rival leaders that stay alive.
 
-A run is a row of *episodes*. In each, something happens to one node, and then some nodes talk. These are mostly a bare majority, so the
-others know nothing of it. The talk is often cut after a few frames or instances, and mostly loses the frames that would depose a leader.
+A run is a row of *episodes*. In each, something happens to one node, and then some nodes talk. These are mostly a bare majority,
+so the others know nothing of it. The talk is often cut after a few frames or instances. It mostly loses the frames that would
+depose a leader.
 """
 
 from __future__ import annotations
@@ -9,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from proof._bare_cluster import FRAMES, BareCluster, Node
 from proof.schedules import Move, Schedule, play
 
-__all__ = ["Adversary", "Tactics", "draw_tactics"]
+__all__ = ["Adversary", "Plot", "Tactics", "draw_tactics"]
 
 T = TypeVar("T")
 
@@ -32,14 +33,16 @@ ALWAYS: Final[dict[str, float]] = {"elect": 2, "work": 4, "fetch": 2, "write": 1
 EXTRAS: Final[dict[str, float]] = {
     "change": 3, "tell": 1, "wipe": 1, "checkpoint": 1, "crash": 1, "stall": 1, "repeat": 2, "tick": 1, "rest": 0.5,
     "resign": 1, "hand_over": 1, "lease": 1, "read": 1, "request": 3, "forward_again": 1, "leave_and_return": 1,
-    "rotate": 3, "elect_straggler": 1,
+    "rotate": 3, "split": 2, "elect_straggler": 1,
 }  # fmt: skip
 #: For each subject: the episodes of all its rounds, and those of every other one.
 SUBJECTS: Final[dict[str, tuple[dict[str, float], tuple[str, ...]]]] = {
     "elections": ({"elect": 5, "write": 3, "repeat": 2}, ("rotate", "crash", "stall", "checkpoint")),
     "changes": ({"change": 4, "elect": 3, "fetch": 3}, ("rotate", "elect_straggler", "wipe", "tell")),
+    "rivals": ({"split": 3, "rotate": 6, "change": 1, "work": 1}, ("elect_straggler",)),
     "calls": ({"write": 3, "forward_again": 3}, ("change", "leave_and_return", "request", "resign", "repeat", "crash")),
     "reads": ({"read": 3}, ("change", "repeat", "crash", "wipe")),
+    "idleness": ({"rest": 4}, ("change", "wipe", "read", "lease", "repeat")),
     "leases": ({"lease": 3}, ("change", "hand_over", "crash", "tick", "wipe")),
 }
 
@@ -69,20 +72,27 @@ class Tactics:
     gaps: float
     twice: float
     lost: str
-    """A type of frames that most talks lose."""
+    """The types of frames that most talks lose."""
     spare_rounds: int
     """Some candidates skip so many rounds. That leaves room for rivals with lower ballots."""
 
 
-def draw_tactics(dice: Random, story: Sequence[str] = ()) -> Tactics:
-    subject = dice.choice(["changes", "reads", "calls"] if story else [*SUBJECTS, "changes"])
+class Plot(NamedTuple):
+    """Narrows a search to one subject, and to three nodes that go through these sets of voters."""
+
+    subject: str
+    voters: Sequence[str]
+
+
+def draw_tactics(dice: Random, plot: Plot | None = None) -> Tactics:
+    subject, story = plot or (dice.choice(list(SUBJECTS)), ())
     extras = {name: weight for name, weight in EXTRAS.items() if dice.random() < 0.15}
     usual, frequent = SUBJECTS[subject]
     weights = ALWAYS | extras | {name: EXTRAS[name] for name in frequent if dice.random() < 0.5} | usual
     weights |= {"change": 4} if story else {}
     return Tactics(
         subject,
-        _draw_cluster(dice, story, "change" in usual),
+        _draw_cluster(dice, story, subject),
         {name: weight * dice.choice([0.3, 1, 1, 2]) for name, weight in weights.items()},
         story,
         shield=dice.choice([0.5, 0.9, 1, 1]),
@@ -91,18 +101,20 @@ def draw_tactics(dice: Random, story: Sequence[str] = ()) -> Tactics:
         catching_up=dice.choice([0.3, 0.7]),
         gaps=dice.choice([0, 0.1, 0.4]),
         twice=dice.choice([0, 0, 0.1, 0.6]),
-        lost=dice.choice(["", "learn", "learn", dice.choice(["heartbeat", "learned", "refusal", "reject"])]),
-        spare_rounds=dice.choice([3] * 9 + [2**32 - 2]),
+        lost=dice.choice(["", "learn", "heartbeat,learn", dice.choice(["heartbeat", "learned", "refusal", "reject"])]),
+        spare_rounds=dice.choice([5] * 9 + [2**32 - 2]),
     )
 
 
-def _draw_cluster(dice: Random, story: Sequence[str], grows: bool) -> Move:
+def _draw_cluster(dice: Random, story: Sequence[str], subject: str) -> Move:
     """Draws the first line of a schedule. Alpha is small, so that several changes fit into a short run."""
+    grows = subject in ("changes", "rivals")
     nodes = 3 if story else dice.choice([3, 4, 5, 5, 6, 6] if grows else [3, 3, 4, 5, 5, 6])
     voters = min(nodes, dice.choice([1, 1, 2, 3, 3, 5] if grows else [1, 2, 3, 3, 4, 5, 5]))
     options: dict[str, Any] = {"nodes": nodes, "voters": story[0] if story else _text(range(1, voters + 1))}
-    options |= {"alpha": dice.choice([1, 2, 2, 3, 4, 4, 6]), "window": dice.choice([1, 2, 8, 8])}
+    options |= {"alpha": dice.choice([1, 2, 2, 3, 4, 6, 6]), "window": dice.choice([1, 2, 8, 8])}
     options |= {name: True for name in ("named", "far", "small_queue") if dice.random() < 0.25}
+    options |= {"named": True} if subject == "idleness" else {}  # the first group never sleeps
     if dice.random() < 0.5:
         options["slow_clocks"] = _text(dice.sample(range(1, nodes + 1), nodes // 2))
     return Move("cluster", (), options)
@@ -208,7 +220,7 @@ class Adversary:
         return max(self._dice.sample(self._nodes, 3), key=lambda node: node.chosen)
 
     def _majority(self, node: Node, voters: str) -> set[str]:
-        """Returns a bare majority of some voters. It prefers those that would not refuse the node, and leaves other leaders alone."""
+        """Returns a bare majority of some voters. It avoids other leaders, and voters that would refuse the node."""
         highest = node.ballot if node.leads or node.stands else node.promised
 
         def rank(digit: str) -> tuple[bool, bool, float]:
@@ -329,19 +341,30 @@ class Adversary:
         self._talk(node, hearers)
 
     def _rotate(self) -> None:
-        """Another majority chooses each instance, and nobody catches up. So the votes of the nodes have gaps."""
+        """Another majority or another ballot chooses each instance, and nobody catches up. So the voters miss what is chosen."""
         node = self._leader()
         for _ in range(self._dice.randint(2, 4)):
-            hearers = self._majority(node, node.voters)
-            if not node.open:
-                if "change" in self._tactics.weights:
-                    self._ask_for_change(node)
+            hearers = _text(self._majority(node, node.voters))
+            if node.established and self._chance(0.3):
+                self._move("resign", node.id)
+                self._move("stand", node.id)
+            elif not node.open and "change" in self._tactics.weights:
+                self._ask_for_change(node)
+            elif not node.open:
                 self._move("write", node.id)
-            self._move("connect", node.id, _text(hearers) or str(node.id))
-            self._move(
-                "talk", str(node.id) + _text(hearers), instances=self._dice.randint(1, 2), lose="learn", shield=True
-            )
+            self._move("connect", node.id, hearers)
+            instances = self._dice.randint(1, 3)
+            self._move("talk", f"{node.id}{hearers}", instances=instances, lose="heartbeat,learn", shield=True)
             self._move("drop")
+
+    def _split(self) -> None:
+        """The old voters complete a change, and the new voters elect a rival before they hear of the leader."""
+        node = self._leader()
+        self._ask_for_change(node)
+        self._move("talk", str(node.id) + _text(self._majority(node, node.voters)), lose="prepare", shield=True)
+        self._move("drop")
+        if node.extending:
+            self._elect()
 
     def _hand_over(self) -> None:
         node, to = self._leader(), self._node()
@@ -381,13 +404,16 @@ class Adversary:
         self._talk(node, self._hearers(node))
 
     def _rest(self) -> None:
-        """A leader is idle for so long that a named group falls asleep."""
+        """A leader is idle for so long that its learners get a vote, and a named group falls asleep."""
         node = self._leader()
-        hearers = self._hearers(node)
-        for _ in range(4):
-            self._move("wait", 200)
-            self._move("tick", node.id)
-            self._talk_calmly(node, hearers)
+        hearers = _text(self._hearers(node) | set(node.members if self._chance(0.3) else ""))
+        for digit in hearers:
+            self._catch_up(self._nodes[int(digit) - 1], node)
+        for _ in range(6):
+            if node.leads and not node.asleep:
+                self._move("wait", 200)
+                self._move("tick", node.id)
+                self._move("talk", f"{node.id}{hearers}", shield=True)
 
     # -- episodes of callers
 
@@ -427,7 +453,7 @@ class Adversary:
         if node is None or self._chance(0.6):
             self._propose("request")
             return
-        self._move("commit", node.id, skip=self._chance(0.2))
+        self._move("commit", node.id, skip=int(self._chance(0.2)))
         self._talk(node, self._hearers(node))
 
     def _read(self) -> None:
@@ -474,7 +500,7 @@ class Adversary:
         staying = [
             each for each in everybody if each not in voters and self._chance(0.7 if each in node.members else 0.5)
         ]
-        learners = {each for each in staying if self._chance(0.1)}
+        learners = {each for each in staying if self._chance(0.2)}
         self._move("change", node.id, _text(voters), observers=_text(set(staying) - learners), learners=_text(learners))
 
     def _leave_and_return(self) -> None:
@@ -495,7 +521,7 @@ class Adversary:
         if node is None:
             self._move("wipe", self._node().id)
             return
-        if self._chance(0.2):
+        if self._chance(0.5):
             self._move("wait", 610)  # the old incarnation must have been silent
             self._move("join", node.id, leader.id)
         else:

@@ -152,6 +152,8 @@ class Scope:
     """How many reads arrive at a node, over all restarts: at most 4."""
     apart: str = ""
     """Two nodes between which all messages are lost. This makes a scope much smaller."""
+    quiet: bool = False
+    """Whether heartbeats are lost unless a read waits at their sender. This makes a scope with reads much smaller."""
     window: int = 2
     instances: int = 2
     """The number of instances. Accepts for higher instances are lost."""
@@ -466,11 +468,12 @@ def explore(scope: Scope, max_states: int = 0, *, progress: bool = False) -> Res
         tables="Members" in scope.carried,
         reads=scope.reads,
         apart=_voters(scope.apart),
+        quiet=scope.quiet,
         plain=scope.plain,
     )
     done = False
     while not done and (max_states == 0 or explorer.counts()["states"] < max_states):
-        done = explorer.run(PORTION)
+        done = explorer.run(min(PORTION, max_states or PORTION))
         if progress:
             counts = explorer.counts()
             print(

@@ -5,8 +5,8 @@
     python -m proof.hunt changes LOAD 0 0        # explores the generated scopes with this load
     python -m proof.hunt test FILE::NAME 0 0     # runs one test of the project
 
-KIND is search, cluster, groups, leases, moves, service, files, sql, rows, clients, "events SCENE", idle or log; see ``Mutant.hunt``.
-One line on stdout has the result.
+KIND is search, cluster, groups, leases, moves, service, files, sql, rows, clients, "events SCENE", idle or log.
+``Mutant.hunt`` describes them. One line on stdout has the result.
 The exit status is CAUGHT if something was found. The variable PAXOS_LIKELY_SEED names a seed of the
 range that is played first. PAXOS_MUTANT_CODE has the code that the mutant has put in.
 

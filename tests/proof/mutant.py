@@ -46,6 +46,7 @@ class Mutant:
     - ``explore SCOPE``: every order of events in a small scope of the bare core. Some bugs of the core appear only
       there, because a real node writes its log before it handles more frames. The scopes ``groups-*`` try every
       fault at every moment of two groups on one log;
+    - ``changes LOAD``: the generated scopes with this load (see ``explore_changes``);
     - ``test FILE::NAME``: one test below ``tests/``, for a bug that needs a rare order of events.
     """
     more: tuple[tuple[str, str, str], ...] = ()

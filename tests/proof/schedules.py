@@ -5,7 +5,7 @@
     talk 12 frames=3
     change 1 134
 
-The first line has the arguments of ``BareCluster``, and each other line calls one of its methods. _bare_cluster.pyi describes them.
+The first line has the arguments of ``BareCluster``, and each other line calls one of its methods: see _bare_cluster.pyi.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ __all__ = ["Move", "Schedule", "parse", "play", "replay", "shrink", "text_of"]
 
 #: The arguments that are texts although they consist of digits, by name or by (move, position).
 SETS_OF_NODES: Final = {"voters", "observers", "learners", "slow_clocks", ("talk", 0), ("change", 1), ("connect", 1)}
+#: The options without a value.
+SWITCHES: Final = {"named", "far", "small_queue", "shield", "twice"}
 
 
 class Move(NamedTuple):
@@ -53,13 +55,16 @@ def _move(name: str, *words: str) -> Move:
     options: dict[str, Any] = {}
     for word in words:
         option, equals, given = word.partition("=")
-        if equals:
+        if option in SWITCHES:
+            options[option] = True
+        elif equals:
             options[option] = value(option, given)
-        elif word.isdecimal() or name == "repeat":
-            arguments.append(value((name, len(arguments)), word))
         else:
-            options[word] = True
-    return Move(name, tuple(arguments), options)
+            arguments.append(value((name, len(arguments)), word))
+    move = Move(name, tuple(arguments), options)
+    if sorted(str(move).split()) != sorted([name, *words]) or name.startswith("_") or (name == "cluster" and arguments):
+        raise ValueError(f"the move '{name} {' '.join(words)}' is wrong. tests/proof/_bare_cluster.pyi lists the moves")
+    return move
 
 
 def play(schedule: Schedule) -> BareCluster:

@@ -26,8 +26,8 @@ from typing import Final
 
 from proof import _rare_states
 from proof._bare_cluster import BareCluster, Node
-from proof.adversary import Adversary, Tactics, draw_tactics
-from proof.schedules import Move, Schedule, play, replay, shrink, text_of
+from proof.adversary import Adversary, Plot, Tactics, draw_tactics
+from proof.schedules import Move, Schedule, parse, play, shrink, text_of
 
 __all__ = ["Result", "search"]
 
@@ -88,14 +88,23 @@ def _reads(cluster: BareCluster) -> Iterator[Hashable]:
     yield leaders, any(node.reading and not node.leads for node in cluster.nodes)
 
 
+def _sleepers(cluster: BareCluster) -> Iterator[Hashable]:
+    """Who sleeps, and whether the others have gone on meanwhile."""
+    sleepers = frozenset(
+        (node.leads, node.votes, node.chosen < cluster.chosen) for node in cluster.nodes if node.asleep
+    )
+    yield sleepers, len(_leaders(cluster)), any(map(cluster.holds_lease, cluster.nodes))
+
+
 def _leases(cluster: BareCluster) -> Iterator[Hashable]:
     """The holder of a lease, and the voters that are free to elect another leader."""
     for leader in _leaders(cluster):
         if leader.has_leases and leader.established:
             free = [node for node in _voters(cluster, leader) if node is not leader and not cluster.is_bound(node)]
             yield (
-                cluster.holds_lease(leader), leader.changing, leader.extending, leader.gave_up_lease, leader.chosen < cluster.chosen,
-                len(leader.newest_voters) // 2 - len(free), any(node.stands for node in cluster.nodes), leader.ballot[0] > 1,
+                cluster.holds_lease(leader), leader.changing, leader.extending, leader.gave_up_lease,
+                leader.chosen < cluster.chosen, len(leader.newest_voters) // 2 - len(free), leader.ballot[0] > 1,
+                any(node.stands for node in cluster.nodes),
             )  # fmt: skip
 
 
@@ -119,21 +128,15 @@ def _promises(cluster: BareCluster) -> Iterator[Hashable]:
 
 
 def _reports(cluster: BareCluster) -> Iterator[Hashable]:
-    """What the newest leader would get from the voters that have not promised yet, and whose promise would count."""
-    for leader in _leaders(cluster)[-1:]:
-        asked = [
-            node for node in _voters(cluster, leader) if node.promised < leader.ballot and node.chosen <= leader.chosen
-        ]
-        reports = {
-            (min(instance - leader.chosen, 3), change) for node in asked for instance, change, _ in node.open_votes
-        }
-        reports = {report for report in reports if report[0] >= 0}
-        enough = 2 * (len(asked) + 1) > len(leader.newest_voters)
-        depth = max((instance for instance, _ in reports), default=-1)
-        change = min((instance for instance, is_change in reports if is_change), default=-1)
-        rivals = sum(not cluster.is_deposed(node) for node in _leaders(cluster))
-        lag = min(cluster.chosen - leader.chosen, 3)
-        yield leader.established and leader.extending, rivals, len(asked) > 1, enough, lag, depth, change
+    """What a leader would get from the new voters whose promises count, after a rival has gone on."""
+    for leader in _leaders(cluster):
+        if leader.established and leader.extending and not cluster.is_deposed(leader):
+            asked = [node for node in _voters(cluster, leader) if node.chosen <= leader.chosen]
+            reports = [(at - leader.chosen, is_change) for node in asked for at, is_change, _ in node.open_votes]
+            depth = max([-1, *(at for at, _ in reports)])
+            change = max([-1, *(at for at, is_change in reports if is_change)])
+            is_quorum = 2 * len(asked) > len(leader.newest_voters)
+            yield is_quorum, min(cluster.chosen - leader.chosen, 4), min(depth, 4), min(change, 3)
 
 
 def _votes(cluster: BareCluster) -> Iterator[Hashable]:
@@ -160,10 +163,12 @@ def _rare(cluster: BareCluster) -> Iterator[Hashable]:
 Look = Callable[[BareCluster], Iterator[Hashable]]
 #: For each subject of the adversary.
 VIEWS: Final[dict[str, Sequence[Look]]] = {
-    "elections": (_votes, _reports),
-    "changes": (_rivals, _reports, _promises, _stragglers),
+    "elections": (_votes,),
+    "changes": (_rivals, _promises, _stragglers),
+    "rivals": (_reports, _rivals),
     "calls": (_calls,),
     "reads": (_rivals, _reads),
+    "idleness": (_sleepers,),
     "leases": (_rivals, _leases),
 }
 
@@ -243,80 +248,88 @@ def _round(tactics: Tactics, views: dict[Look, _View], dice: Random) -> Iterator
         yield adversary, sum(len(view.states) for view in views.values())
 
 
-def _runs(dice: Random, voters: Sequence[str], most: int) -> Iterator[tuple[Adversary, int]]:
+def _runs(dice: Random, plot: Plot | None, most: int) -> Iterator[tuple[Adversary, int]]:
     """Half of the rounds begin anew, because a view may not see what matters. The others go on from all that is known."""
     lasting: defaultdict[Look, _View] = defaultdict(lambda: _View(dice))
     while True:
-        tactics, anew = draw_tactics(dice, voters), dice.random() < 0.5
+        tactics, anew = draw_tactics(dice, plot), dice.random() < 0.5
         views = {look: _View(dice) if anew else lasting[look] for look in (*VIEWS[tactics.subject], _rare)}
         (runs,) = dice.choices(RUNS_PER_ROUND, [1 / each for each in RUNS_PER_ROUND])
         yield from islice(_round(tactics, views, dice), min(runs, most))
 
 
-def search(
-    seed: int, *, runs: int = 0, seconds: float = 0, voters: Sequence[str] = (), progress: bool = False
-) -> Result:
-    """Searches until the first violation, or for so many ``runs`` or ``seconds`` of processor time.
+def search(seed: int, *, runs: int = 0, seconds: float = 0, plot: Plot | None = None, progress: bool = False) -> Result:
+    """Searches for so many ``runs``, or else ``seconds`` of processor time. The first violation ends it early.
 
-    The seed alone decides the runs. With ``voters``, each cluster has three nodes, and goes through these sets of voters.
+    The seed alone decides the runs.
     """
     result, begun, before = Result(), time.process_time(), _rare_states.counts()
-    for adversary, states in _runs(Random(seed), voters, runs // 4 or sys.maxsize):
-        result.runs += 1
-        result.steps += adversary.cluster.steps
-        result.states = max(result.states, states)
-        result.seconds = time.process_time() - begun
-        if progress and result.runs % 1000 == 0:
-            print(f"\r{result}", end="\x1b[K", file=sys.stderr, flush=True)
-        if adversary.cluster.violation is not None:
-            result.schedule = shrink(adversary.schedule)
-            result.violation = play(result.schedule).violation
-        if result.violation is not None or result.runs == runs or 0 < seconds < result.seconds:
-            break
-    if progress:
-        print("\r", end="\x1b[K", file=sys.stderr, flush=True)
+    try:
+        for adversary, states in _runs(Random(seed), plot, max(runs // 4, 1) if runs else sys.maxsize):
+            result.runs += 1
+            result.steps += adversary.cluster.steps
+            result.states = max(result.states, states)
+            result.seconds = time.process_time() - begun
+            if progress and result.runs % 1000 == 0:
+                print(f"\r{result}", end="\x1b[K", file=sys.stderr, flush=True)
+            if adversary.cluster.violation is not None:
+                result.schedule = shrink(adversary.schedule)
+                result.violation = play(result.schedule).violation
+            if result.violation is not None or (result.runs >= runs if runs else result.seconds >= seconds):
+                break
+    finally:
+        if progress:
+            print(f"\r{result if sys.exception() else ''}", end="\x1b[K", file=sys.stderr, flush=True)
     result.rare_states = _rare_states.counts() - before
     return result
+
+
+def _replay(file: Path) -> int:
+    cluster = play(parse(file.read_text()))
+    print(f"{cluster.chosen} instances are chosen; {cluster.violation or 'no rule is broken'}")
+    return int(cluster.violation is not None)
 
 
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="make proof KIND=search ARGS=",
-        description="Searches schedules of up to six real cores for a broken rule. "
-        "Exit status 1: it has found one, or it has never reached one of the rare states.",
-        epilog="Examples: ARGS='--seconds 3600'; ARGS='--seed 7 --runs 5000'; ARGS='--replay schedule.txt'",
+        description="Searches schedules of up to six real cores for a broken rule. Exit status 1: it has found one.",
+        epilog="Examples: ARGS='--seconds 3600 --rare-states'; ARGS='--seed 7 --runs 5000'; ARGS='--replay schedule.txt'",
     )
     parser.add_argument("--seconds", type=float, default=60, help="processor time to search for (default: 60)")
     parser.add_argument("--runs", type=int, default=0, help="number of runs, instead of a time")
     parser.add_argument("--seed", type=int, help="the same seed gives the same runs (default: a new one)")
     parser.add_argument(
+        "--rare-states", action="store_true", help="also fail if a rare state is never reached; needs minutes"
+    )
+    parser.add_argument(
         "--replay", type=Path, metavar="FILE", help="play the schedule in this file, and search nothing"
     )
     options = parser.parse_args(arguments)
+    if options.seconds <= 0 or options.runs < 0:
+        parser.error("--seconds and --runs must be positive")
     if options.replay is not None:
         try:
-            violation = replay(options.replay.read_text())
+            return _replay(options.replay)
         except (OSError, ValueError) as error:
             parser.error(str(error))
-        print(violation or "no rule is broken")
-        return int(violation is not None)
     seed = secrets.randbelow(10**9) if options.seed is None else options.seed
     print(f"--seed {seed}", flush=True)
-    result = search(
-        seed, runs=options.runs, seconds=0 if options.runs else options.seconds, progress=sys.stderr.isatty()
-    )
+    result = search(seed, runs=options.runs, seconds=options.seconds, progress=sys.stderr.isatty())
     print(result)
     if result.violation is not None:
         print(f"VIOLATION: {result.violation}, after this schedule:\n\n{text_of(result.schedule)}")
         return 1
     for name in _rare_states.NAMES:
         print(f"{result.rare_states[name]:>14,}  {name}")
-    if result.missed:
-        print(
-            f"NOT TESTED: {len(result.missed)} of these states were never reached. Search longer, or change the adversary"
-        )
-    return int(bool(result.missed))
+    for name in result.missed:
+        print(f"NOT TESTED: no run has reached the state {name!r}. Search longer, or change the adversary")
+    return int(options.rare_states and bool(result.missed))
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        print("\nstopped; nothing was found so far", file=sys.stderr)
+        sys.exit(130)

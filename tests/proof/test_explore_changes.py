@@ -26,21 +26,23 @@ def test_each_sequence_of_voters_has_a_scope_for_each_load() -> None:
 @pytest.mark.parametrize("name", ["writes:2,123,2:rival", "reads:2,1,3:rival", "forwards:23,2,23:alone"])
 def test_both_changes_come_into_force(name: str) -> None:
     checked = check(STORIES[name])
-    assert (checked.violation, checked.complete, checked.changes) == (None, True, 2)
+    assert (checked.violation, checked.why_not_passed) == (None, None)
 
 
-def test_a_scope_that_is_too_large_is_named_and_has_not_passed(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["reads:123,12,123:rival", "writes:2,1,2:rival", "--runs", "20"]) == 0
-    assert capsys.readouterr().out.splitlines()[0] == (
-        "reads:123,12,123:rival: too large; 20 runs of the guided search have found nothing"
-    )
-    assert main(["reads:123,12,123:rival", "--runs", "20"]) == 0
-    assert "0 of 1 scopes have passed, and 1 are too large" in capsys.readouterr().out
+@pytest.mark.parametrize(
+    ("name", "why"), [("reads:123,12,123:rival", "too large"), ("writes:23,2,1:alone", "do not suffice")]
+)
+def test_a_scope_that_has_not_passed_is_named(name: str, why: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main([name, "writes:2,1,3:rival", "--runs", "20"]) == 0
+    named, passed, searched = capsys.readouterr().out.splitlines()
+    assert named.startswith(f"{name}: not passed: ")
+    assert why in named
+    assert passed.startswith("1 of 2 scopes have passed")
+    assert "20 runs of the guided search" in searched
 
 
-#: For each load: the scopes that the explorer exhausts, and how many of them complete both changes. In the others, a node lacks a
-#: frame or an election that the scope leaves out. If an edit of the core was meant to change these numbers, enter the new ones.
-PASSED = {"writes": (0, 0), "reads": (0, 0), "forwards": (0, 0)}
+#: The number of scopes that pass. If an edit of the core was meant to change it, enter the new one here and in simulation.md.
+PASSED = {"writes": 83, "reads": 32, "forwards": 86}
 
 
 @pytest.mark.proof
@@ -48,8 +50,7 @@ PASSED = {"writes": (0, 0), "reads": (0, 0), "forwards": (0, 0)}
 def test_no_sequence_of_two_changes_breaks_a_rule(load: str) -> None:
     results = {name: check(story) for name, story in STORIES.items() if story.load == load}
     assert not [f"{name}: {each.violation}\n{each.schedule}" for name, each in results.items() if each.violation]
-    passed = [each for each in results.values() if each.complete]
-    assert (len(passed), sum(each.changes == 2 for each in passed)) == PASSED[load]
+    assert sum(each.why_not_passed is None for each in results.values()) == PASSED[load]
 
 
 @pytest.mark.mutants

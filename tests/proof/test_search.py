@@ -179,14 +179,15 @@ def test_the_same_seed_gives_the_same_runs() -> None:
 
 @pytest.mark.proof
 def test_the_search_reaches_each_rare_state_and_finds_nothing() -> None:
-    result = search(SEED_WITH_ALL_STATES, runs=RUNS_FOR_ALL_STATES)
+    result = search(1, runs=100_000)
     assert result.violation is None, f"{result.violation}, after:\n{text_of(result.schedule)}"
-    assert not result.missed
+    assert not result.missed, "if the adversary still reaches them in some minutes, take another seed"
 
 
 def test_a_search_that_misses_a_rare_state_fails(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--seed", "1", "--runs", "3"]) == 1
-    assert "NOT TESTED" in capsys.readouterr().out
+    assert main(["--seed", "1", "--runs", "3"]) == 0
+    assert main(["--seed", "1", "--runs", "3", "--rare-states"]) == 1
+    assert "NOT TESTED: no run has reached the state 'rule 8: " in capsys.readouterr().out
 
 
 def test_each_rule_of_the_replica_has_a_rare_state() -> None:
@@ -231,7 +232,7 @@ def test_a_failure_shrinks_to_the_moves_and_options_that_it_needs(monkeypatch: p
 def test_the_command_replays_a_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (file := tmp_path / "schedule.txt").write_text(SCHEDULES["leader-passes-over-voters"])
     assert main(["--replay", str(file)]) == 0
-    assert capsys.readouterr().out == "no rule is broken\n"
+    assert capsys.readouterr().out == "8 instances are chosen; no rule is broken\n"
 
 
 @pytest.mark.parametrize(
@@ -245,6 +246,11 @@ def test_the_command_replays_a_file(tmp_path: Path, capsys: pytest.CaptureFixtur
         ("cluster\nchange 1 129", "no node 9"),
         ("cluster nodes=3 voters=14", "no node 4"),
         ("cluster alpha=0", "alpha"),
+        ("cluster 5 12345", "'cluster 5 12345'"),
+        ("cluster named=false", "'cluster named=false'"),
+        ("cluster\ntalk 12 frames", "'talk 12 frames'"),
+        ("cluster\ntransfer 1 9", "no node 9"),
+        ("cluster\n__init__", "__init__"),
     ],
 )
 def test_a_wrong_schedule_is_refused(text: str, why: str) -> None:
