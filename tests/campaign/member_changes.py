@@ -59,6 +59,8 @@ class Moves:
         self.end = 0
         self.asked: list[MembershipTable] = []  # the most recently proposed tables; each of them may still be chosen
         self.rivals = Rivals(seed, faults, self._change_at)
+        if self.rivals.active:
+            self.gap = min(self.gap, 300 * MS)
         faults.limit_rot(self._may_rot, changing_members=True)
 
     def begin(self, seconds: float) -> None:

@@ -18,7 +18,6 @@ __all__ = ["Rivals"]
 #: Types of frames.
 ACCEPT: Final = 22
 ACCEPTED: Final = 23
-HEARTBEAT: Final = 24
 POLL_NS: Final = MS // 10
 MOST_POLLS: Final = 2000
 
@@ -31,7 +30,7 @@ class Rivals:
 
     def __init__(self, seed: int, faults: Faults, change: Callable[[SimReplica], None]) -> None:
         self._dice = random.Random(f"rivals {seed}")
-        self._share = self._dice.choice([0, 0, 0.3, 0.6])
+        self.active = self._dice.random() < 0.5
         self._faults = faults
         self._cluster = faults.cluster
         self._change = change
@@ -39,12 +38,14 @@ class Rivals:
 
     def change(self, leader: SimReplica) -> None:
         """Asks for a change, sometimes within a scene."""
-        if self._playing or not self._faults.log or self._dice.random() >= self._share:  # a run without faults stays so
+        if not self.active or self._playing or not self._faults.log:  # a run without faults stays so
             self._change(leader)
             return
         self._playing = True
         self._faults.hits["rivals"] += 1
-        scenes = self._behind_its_back, self._at_the_last_moment, self._deaf_caller, self._duel
+        scenes = [self._at_the_last_moment, self._at_the_last_moment, self._straggler, self._duel]
+        if self._others(leader)[1]:
+            scenes += [self._behind_its_back, self._deaf_caller] * 3
         self._play(self._dice.choice(scenes)(leader))
 
     def _play(self, scene: Scene) -> None:
@@ -60,11 +61,12 @@ class Rivals:
         world.network(**NETWORK)
 
     def _others(self, leader: SimReplica) -> tuple[list[SimReplica], list[SimReplica]]:
-        """Returns the other voters, and all remaining nodes."""
+        """Returns the other voters, and the members without a vote."""
         assert leader.handle is not None
-        voters = MembershipTable.decode(leader.handle.group(0).membership()).voters
-        others = [replica for replica in self._cluster.replicas if replica is not leader]
-        return [each for each in others if each.id in voters], [each for each in others if each.id not in voters]
+        table = MembershipTable.decode(leader.handle.group(0).membership())
+        others = [each for each in self._cluster.replicas if each is not leader and table.find(each.id) is not None]
+        voters = [each for each in others if each.id in table.voters]
+        return voters, [each for each in others if each not in voters]
 
     def _stand(self, replicas: Sequence[SimReplica]) -> None:
         if running := [replica for replica in replicas if replica.up]:
@@ -90,31 +92,39 @@ class Rivals:
     def _at_the_last_moment(self, leader: SimReplica) -> Scene:
         """The old voters elect a rival just as the change comes into force. They do not know that yet."""
         voters, _ = self._others(leader)
-        began = leader.status().chosen
+        began, window = leader.status().chosen, self._dice.choice([1, 2, 8])
         self._change(leader)
-        self._cluster.world.picky({HEARTBEAT: 1.0})
         for _ in range(MOST_POLLS):
             yield POLL_NS
             if leader.handle is None:
                 return
             in_force = MembershipTable.decode(leader.handle.group(0).membership()).in_force
-            if began < in_force <= leader.status().chosen + 1:
+            if began < in_force <= leader.status().chosen + window:  # the last Accept for the old voters may have left
                 break
-        yield self._dice.randint(0, 8) * POLL_NS
-        self._cluster.cut([leader], voters)
-        self._cluster.world.picky({})
-        yield self._dice.randint(1, 30) * MS
+        self._cluster.cut([leader], voters, both=False)
+        yield self._dice.randint(5, 30) * MS
         self._stand(voters)
         yield 50 * MS
+
+    def _straggler(self, leader: SimReplica) -> Scene:
+        """A voter misses one change, and stands during the next one."""
+        voters, _ = self._others(leader)
+        late = voters[-1:]
+        self._cluster.cut(late, self._cluster.replicas)
+        for wait in 100 * MS, self._dice.randint(1, 10) * MS:
+            self._change(leader)
+            yield wait
+        self._cluster.world.heal()
+        self._stand(late)
+        yield 20 * MS
 
     def _deaf_caller(self, leader: SimReplica) -> Scene:
         """The nodes without a vote hear nothing, so they forward their values again. Meanwhile one may get a vote."""
         voters, rest = self._others(leader)
         self._cluster.cut([leader, *voters], rest, both=False)
-        yield 200 * MS
-        if leader.up:
+        for _ in range(6):
+            yield 150 * MS
             self._change(leader)
-        yield 600 * MS
 
     def _duel(self, leader: SimReplica) -> Scene:
         """The voters depose each other every few milliseconds. Most votes are lost, late or doubled."""

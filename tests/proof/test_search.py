@@ -232,7 +232,7 @@ def test_a_failure_shrinks_to_the_moves_and_options_that_it_needs(monkeypatch: p
 def test_the_command_replays_a_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (file := tmp_path / "schedule.txt").write_text(SCHEDULES["leader-passes-over-voters"])
     assert main(["--replay", str(file)]) == 0
-    assert capsys.readouterr().out == "8 instances are chosen; no rule is broken\n"
+    assert capsys.readouterr().out == "7 instances are chosen; no rule is broken\n"
 
 
 @pytest.mark.parametrize(
