@@ -395,7 +395,7 @@ def command(**given: Any) -> None:
     if len(options.seeds) != 1 and (options.keep is not None or options.trace is not None):
         raise click.UsageError("--keep and --trace are for one seed: --seeds 17")
     if len(options.seeds) == 1 and options.rare_states:
-        raise click.UsageError("--rare-states needs many seeds: --seeds new:400 --spares 3")
+        raise click.UsageError("--rare-states needs many seeds: --seeds new:800 --spares 3")
     if options.trace is not None and not options.trace.parent.is_dir():
         raise click.UsageError(f"--trace {options.trace}: there is no folder {options.trace.parent}")
     if options.workload == "traffic" and (options.links == "none" or options.spares):

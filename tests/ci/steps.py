@@ -98,7 +98,7 @@ DOCS: Final = (
 #: Their tests with the marker nightly are short enough for a slice. Others take many minutes each.
 MANY_CASES: Final = ("tests/machine", "tests/typed", "tests/node/cluster/test_moved_groups.py")
 #: A campaign whose members change, and that fails unless it reaches the rare states.
-RARE_STATES: Final = "600 --spares 3 --nodes mixed --minutes 0.15 --rare-states"
+RARE_STATES: Final = "800 --spares 3 --nodes mixed --minutes 0.15 --rare-states"
 
 
 def without(*paths: str) -> str:
@@ -145,7 +145,7 @@ LONG: Final = [
     Step("properties", 120, "make test-all ARGS=\"-m 'hypothesis and not proof' --hypothesis-profile=paxos-random\"",
          random=True),
     *parts(5, Step("campaign", 900, 'make proof KIND=campaign ARGS="--seeds new:200"', random=True)),
-    Step("rare-states", 900, f'make proof KIND=campaign ARGS="--seeds new:{RARE_STATES}"', random=True),
+    Step("rare-states", 1500, f'make proof KIND=campaign ARGS="--seeds new:{RARE_STATES}"', random=True),
     Step("search", 1300, 'make proof KIND=search ARGS="--seconds 1200 --rare-states"', random=True),
     Step("fuzz", 700, FUZZ, random=True),
     Step("fuzz-large", 1000, f'{FUZZ} ARGS="--large --seconds 120"', random=True),

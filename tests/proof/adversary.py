@@ -26,6 +26,7 @@ FOR_LEADERS: Final = "accepted", "reply", "forward", "question", "report", "prom
 FOR_CANDIDATES: Final = "report", "promise"
 FOR_FOLLOWERS: Final = "prepare", "accept", "heartbeat", "index", "refusal", "transfer", "forward"
 
+#: In an endgame, a leader that lags learns at most so many instances.
 SLOW_INSTANCES: Final = 8
 
 #: The episodes, with their weights. Each is a method of Adversary.
@@ -65,12 +66,17 @@ class Tactics:
     story: Sequence[str]
     """The sets of voters that the changes go through. Empty: any."""
     shield: float
-    """The share of the talks that lose all frames which would depose a leader. The next fields are such shares, too."""
+    """The share of the talks that lose all frames which would depose a leader. The next five fields are shares, too."""
     cut: float
+    """Talks that end early."""
     minority: float
+    """Talks in which a leader reaches one voter too few."""
     catching_up: float
+    """Talks before which the hearers fetch what they lack."""
     gaps: float
+    """Talks that lose one frame, or one type of frames."""
     twice: float
+    """Talks in which each frame arrives twice."""
     lost: str
     """The types of frames that most talks lose."""
     spare_rounds: int
@@ -292,17 +298,17 @@ class Adversary:
             self._catch_up(node, informed)
         hearers = self._hearers(node)
         others = [self._nodes[int(digit) - 1] for digit in sorted(hearers)]
-        for other in () if not catches_up else others if self._chance(0.5) else voters:
-            self._catch_up(other, node)
+        if catches_up:
+            for other in others if self._chance(0.5) else voters:
+                self._catch_up(other, node)
         for other in [node, *others] if self._chance(0.8) else ():
             if self.cluster.is_bound(other):
                 self._move("outwait", other.id)
         needed = max((other.promised[0] - (other.promised[1] < node.id) for other in others), default=0)
         spare = self._tactics.spare_rounds * self._chance(0.15 if self._leaders() else 0.7)
         self._move("stand", node.id, above=max(needed, 0) + spare if self._chance(0.9) else 0)
-        if self._chance(
-            max(self._tactics.minority, 0.3 * ("rotate" in self._tactics.weights))
-        ):  # other nodes get its values
+        # Sometimes its electors miss its first values, so that other nodes get them later.
+        if self._chance(max(self._tactics.minority, 0.3 if "rotate" in self._tactics.weights else 0)):
             self._move("talk", str(node.id) + _text(hearers - {str(node.id)}), lose="accept")
             self._move("drop")
         else:

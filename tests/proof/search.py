@@ -4,7 +4,7 @@
     python -m proof.search --replay FILE
 
 The adversary draws the moves, and the judge of the simulator checks each step. After each episode, the search reduces the cluster
-to a few *abstract states*. For each of them it keeps some short schedules, and it extends those that it has extended least. So it
+to a few *abstract states*. For each of them it keeps some short schedules, and it extends those of the states seen least. So it
 does not spend its time on the states that are easy to reach. The idea is that of Go-Explore (Ecoffet et al., Nature 590, 2021).
 
 A violation shrinks to a short schedule, which ``schedules.replay`` plays in a test.
@@ -34,8 +34,8 @@ __all__ = ["Result", "search"]
 KEPT_SCHEDULES: Final = 4  # for each abstract state
 MOST_EPISODES: Final = 8  # that one run adds
 MOST_MOVES: Final = 250  # a longer schedule is not extended
-#: After so many runs, the search begins anew with other tactics. Most faults need the right tactics, and some need a long way.
-#: So each length gets the same share of the time.
+#: Each round has other tactics. Most faults need the right tactics, and some need a long way. So each of these lengths gets the
+#: same share of the time.
 RUNS_PER_ROUND: Final = 100, 300, 1000, 3000
 
 
@@ -108,6 +108,10 @@ def _leases(cluster: BareCluster) -> Iterator[Hashable]:
             )  # fmt: skip
 
 
+def _have_promised(voters: list[Node], candidate: Node) -> bool:
+    return 2 * sum(node.promised >= candidate.ballot for node in voters) > len(voters)
+
+
 def _stragglers(cluster: BareCluster) -> Iterator[Hashable]:
     """Nodes that could win an election among old voters, and how many changes they have missed."""
     newest = max(node.version for node in cluster.nodes)
@@ -115,8 +119,7 @@ def _stragglers(cluster: BareCluster) -> Iterator[Hashable]:
         if node.votes and node.version < newest:
             as_old = [digit for digit in node.voters if cluster.nodes[int(digit) - 1].chosen <= node.chosen]
             stays = all(str(node.id) in each.newest_voters for each in cluster.nodes)
-            willing = all(2 * sum(other.promised >= node.ballot for other in _voters(cluster, each)) > len(each.newest_voters)
-                          for each in cluster.nodes)  # fmt: skip
+            willing = all(_have_promised(_voters(cluster, each), node) for each in cluster.nodes)
             yield min(newest - node.version, 3), node.takes_over_far, stays, willing, 2 * len(as_old) > len(node.voters)
 
 

@@ -56,7 +56,15 @@ def test_no_sequence_of_two_changes_breaks_a_rule(load: str) -> None:
 @pytest.mark.mutants
 @pytest.mark.nightly
 @pytest.mark.parametrize(
-    ("name", "load"), [("leader-passes-over-voters", "writes"), ("chunks-forgotten-with-the-row", "forwards")]
+    ("name", "load"),
+    [
+        ("leader-passes-over-voters", "writes"),
+        ("chunks-forgotten-with-the-row", "forwards"),
+        ("read-confirmed-by-old-voters-alone", "reads"),
+        ("read-confirmed-by-who-is-not-in-force", "reads"),
+        ("read-confirmed-without-a-vote", "reads"),
+        ("read-of-before-confirmed-by-who-votes-now", "reads"),
+    ],
 )
 def test_the_generated_scopes_find_the_mutant(name: str, load: str, tmp_path: Path) -> None:
     mutant = replace(find(name), hunt=f"changes {load}")

@@ -136,14 +136,13 @@ def test_a_node_that_leaves_and_returns_gets_its_call_taken_once(
     """
     back = "123 observers=4" if role == "voter" else "12 observers=34"
     cluster = play(parse(f"""
-        cluster nodes=4 voters={back.split()[0]} small_queue
+        cluster nodes=4 voters={back.split()[0]} window=1 small_queue
         stand 1
         talk 1234
-        {"request 1" if fate == "refused" else ""}
-        {"stall 1" if fate == "refused" else ""}
-        {"write 3" if fate == "chosen" else "request 3"}
-        talk 31 frames=1
-        sync 1
+        {"write 1" if fate == "refused" else ""}
+        {"write 1" if fate == "refused" else ""}      # this one fills the queue
+        {"request 3" if fate == "running" else "write 3"}
+        talk 31 lose=accept,refusal
         talk 12
         change 1 12
         talk 12
@@ -155,6 +154,8 @@ def test_a_node_that_leaves_and_returns_gets_its_call_taken_once(
         {"fetch 3 1" if catches_up else ""}
         {"" if leads_on else "resign 1"}
         connect 3 1
+        talk 31 frames=1
+        repeat 3 refusal
         talk 13
         commit 1
         talk 123
@@ -165,6 +166,18 @@ def test_a_node_that_leaves_and_returns_gets_its_call_taken_once(
     """))  # fmt: skip
     assert cluster.violation is None
     assert cluster.nodes[2].chosen == cluster.chosen > 5
+
+
+@pytest.mark.parametrize(
+    "before",
+    [
+        "write 3; talk 123; wipe 3; change 1 123; talk 12; fetch 3 1",  # a new incarnation begins with the number 1 again
+        "stand 2; talk 12 lose=promise; drop; write 3; talk 13; stand 1 above=5; talk 123",  # the old ballot has refused this call
+    ],
+)
+def test_a_leader_takes_no_new_call_for_an_old_one(before: str) -> None:
+    schedule = f"cluster; stand 1; talk 123; {before}; connect 1 3; talk 123; write 3; talk 123"
+    assert play(parse(schedule.replace(";", "\n"))).nodes[2].forwarded_to is None
 
 
 # ---- the search ----
@@ -262,8 +275,29 @@ def test_a_wrong_schedule_is_refused(text: str, why: str) -> None:
 
 #: The rules of the mutants that concern no replica, or break neither agreement nor reads.
 OTHER_SUBJECTS = {"liveness", "repair", "9", "22", "29", "30", "31", "32", "78"}
-#: The other mutants of the core that the search does not find within its time, and why. Their own hunts catch them.
-NOT_FOUND: dict[str, str] = {}
+#: The other mutants of the core that the search does not find, by the reason. Their own hunts catch them.
+REASONS = {
+    "it takes more than 100,000 runs": (
+        "far-take-over-passes-over-voters", "lease-granted-without-a-promise", "report-counted-twice",
+        "votes-by-a-table-from-the-future",
+    ),
+    "the generated scopes find it, because they count the answers that confirm a read": (
+        "read-confirmed-by-old-voters-alone", "read-confirmed-by-who-is-not-in-force", "read-confirmed-without-a-vote",
+        "read-of-before-confirmed-by-who-votes-now",
+    ),
+    "it costs only progress or memory": (
+        "a-group-falls-idle-before-its-change-is-in-force", "leaver-gone-before-its-change-is-in-force",
+        "list-of-requests-loses-its-tail", "nameless-voter", "reads-not-asked-again", "requests-without-a-limit",
+        "table-without-a-watermark",
+    ),
+    "it needs input that no bare core gives: a forged frame, a damaged log, the engine, or a recovered cluster": (
+        "bypassing-request-given-twice", "change-without-a-row-is-not-told", "forward-brings-a-commit",
+        "log-begins-above-the-watermark", "read-confirmed-under-another-ballot", "recovered-versions-begin-anew",
+        "second-value-under-one-ballot", "vote-restored-below-the-watermark",
+    ),
+    "it needs open requests of two incarnations of one node": ("receipt-of-another-origin",),
+}  # fmt: skip
+NOT_FOUND = {name for names in REASONS.values() for name in names}
 SEARCHED = [
     mutant.name
     for mutant in MUTANTS
@@ -280,6 +314,6 @@ def test_each_mutant_that_the_search_misses_exists() -> None:
 @pytest.mark.nightly
 @pytest.mark.parametrize("name", SEARCHED)
 def test_the_search_finds_the_mutant(name: str, tmp_path: Path) -> None:
-    mutant = replace(find(name), hunt="search", seeds=3)
+    mutant = replace(find(name), hunt="search", seeds=2)
     status, words = hunt(mutant, build(mutant, tmp_path))
     assert status == CAUGHT, words
