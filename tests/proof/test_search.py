@@ -172,7 +172,7 @@ def test_a_node_that_leaves_and_returns_gets_its_call_taken_once(
     "before",
     [
         "write 3; talk 123; wipe 3; change 1 123; talk 12; fetch 3 1",  # a new incarnation begins with the number 1 again
-        "stand 2; talk 12 lose=promise; drop; write 3; talk 13; stand 1 above=5; talk 123",  # the old ballot has refused this call
+        "stand 2; talk 12 lose=promise; drop; write 3; talk 13; stand 1 above=5; talk 123",  # its old ballot refuses the call
     ],
 )
 def test_a_leader_takes_no_new_call_for_an_old_one(before: str) -> None:
