@@ -300,7 +300,7 @@ def main(arguments: list[str] | None = None) -> int:
         epilog="Examples: ARGS='--seconds 3600 --rare-states'; ARGS='--seed 7 --runs 5000'; ARGS='--replay schedule.txt'",
     )
     parser.add_argument("--seconds", type=float, default=60, help="processor time to search for (default: 60)")
-    parser.add_argument("--runs", type=int, default=0, help="number of runs, instead of a time")
+    parser.add_argument("--runs", type=int, help="number of runs, instead of a time")
     parser.add_argument("--seed", type=int, help="the same seed gives the same runs (default: a new one)")
     parser.add_argument(
         "--rare-states", action="store_true", help="also fail if a rare state is never reached; needs minutes"
@@ -309,7 +309,7 @@ def main(arguments: list[str] | None = None) -> int:
         "--replay", type=Path, metavar="FILE", help="play the schedule in this file, and search nothing"
     )
     options = parser.parse_args(arguments)
-    if options.seconds <= 0 or options.runs < 0:
+    if not options.seconds > 0 or (options.runs is not None and options.runs <= 0):
         parser.error("--seconds and --runs must be positive")
     if options.replay is not None:
         try:
@@ -318,7 +318,7 @@ def main(arguments: list[str] | None = None) -> int:
             parser.error(str(error))
     seed = secrets.randbelow(10**9) if options.seed is None else options.seed
     print(f"--seed {seed}", flush=True)
-    result = search(seed, runs=options.runs, seconds=options.seconds, progress=sys.stderr.isatty())
+    result = search(seed, runs=options.runs or 0, seconds=options.seconds, progress=sys.stderr.isatty())
     print(result)
     if result.violation is not None:
         print(f"VIOLATION: {result.violation}, after this schedule:\n\n{text_of(result.schedule)}")
