@@ -96,7 +96,7 @@ class Stock(paxos.StateMachine):
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as data:
         for start in (1, 2):
-            with paxos.SyncNode.open(data, node_id=1, cluster={1: "127.0.0.1:27191"}, state_machine=Stock) as node:
+            with paxos.SyncNode.open(data, node_id=1, cluster={1: "127.0.0.1:27194"}, state_machine=Stock) as node:
                 node.wait_ready(30)
                 assert node.execute(b"5 pear", key="delivery 17") == b"5"  # the key outlasts the restart
                 print(f"start {start}: {int(node.execute(b'-1 pear'))} pears are left")

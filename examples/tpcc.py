@@ -289,7 +289,7 @@ def demo(node: paxos.SyncNode) -> None:
 if __name__ == "__main__":
     with (
         tempfile.TemporaryDirectory() as data,
-        paxos.SyncNode.open(data, node_id=1, cluster={1: "127.0.0.1:27193"}, state_machine=Wholesale) as node,
+        paxos.SyncNode.open(data, node_id=1, cluster={1: "127.0.0.1:27195"}, state_machine=Wholesale) as node,
     ):
         node.wait_ready(30)
         demo(node)

@@ -117,10 +117,8 @@ class Script:
             keywords.setdefault("timeout", DEADLINE)
         begin = partial(method, *arguments, **keywords)
         try:
-            if (
-                name.rpartition(".")[2] in ("group", "leaders", "memberships", "group_changes", "open_backup")
-                or "on_" in name
-            ):
+            at_once = "group", "tables", "leaders", "memberships", "group_changes", "open_backup"
+            if name.rpartition(".")[2] in at_once or "on_" in name:
                 return begin()
             if name == "events" and not self.threads:
                 return await begin().__aenter__()
@@ -201,6 +199,8 @@ async def use_group(script: Script, group: Any, peer: paxos.Group) -> None:
     await expect(7, group, "read", TOTAL)
     await expect([7, 3], group, "read_many", iter([TOTAL, Bank.share(2)]), consistency="lease")
     await expect([], group, "read_many", [])
+    assert type(await script.call(group, "tables", Bank)).__name__ == ("SyncTables" if script.threads else "Tables")
+    await expect(TypeError, group, "tables", Overdrawn)
     await expect(ZeroDivisionError, group, "read", Bank.share(0))
     await expect(TypeError, group, "read", PAY)
     for write in ("execute", "propose"):
