@@ -48,6 +48,7 @@ def test_a_proposal_is_applied_once_although_its_node_leaves_and_returns(seed: i
         call = asyncio.ensure_future(sim.node(cut).group("bank").propose(Account.deposit(100), timeout=30))
         await sim.sleep(0.02)
         sim.partition(rest, [cut])
+        await sim.sleep(1)  # the first group may need another leader
         await admin.set_voters("bank", rest)
         back = asyncio.ensure_future(admin.set_voters("bank", [1, 2, 3]))
         await sim.sleep(4)
