@@ -39,7 +39,7 @@ async def make_bank(sim: SimCluster) -> tuple[int, int, int]:
     return leader, second, third
 
 
-@pytest.mark.parametrize("seed", [*range(4), *proofs(*range(4, 20))])
+@pytest.mark.parametrize("seed", [5, 11, *proofs(*range(12, 30))])  # the first two showed the fault
 def test_a_proposal_is_applied_once_although_its_node_leaves_and_returns(seed: int) -> None:
     async def story() -> None:
         leader, other, cut = await make_bank(sim)
