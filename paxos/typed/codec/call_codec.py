@@ -36,11 +36,12 @@ class _Lacked(threading.local):
     """Collects the fields that only the caller's class has, or only the leader's."""
 
     def __init__(self) -> None:
-        #: A set only while the leader runs calls. A field of the caller has the stored name of its class, and not the class.
-        self.fields: set[tuple[type | str, str]] | None = None
+        #: A set only while the leader runs calls. It has the stored name of a field of the caller. For a field of the leader, it
+        #: has the class and the name in the code.
+        self.fields: set[str | tuple[type, str]] | None = None
         self._layouts: dict[int, Mapping[str, str]] = {}
 
-    def add_unknown(self, class_name: str, in_code: Mapping[str, str]) -> None:
+    def add_unknown(self, in_code: Mapping[str, str]) -> None:
         """Reads each layout only once, because a call may have many objects with a long one. Raises Unknown."""
         if self.fields is None:
             return
@@ -48,7 +49,7 @@ class _Lacked(threading.local):
             self._layouts.clear()
         if id(in_code) not in self._layouts:
             self._layouts[id(in_code)] = in_code
-            self.fields.update((class_name, each) for each, own in in_code.items() if not own)
+            self.fields.update(each for each, own in in_code.items() if not own)
         if len(self.fields) > _MOST_LACKED_NAMES:
             raise Unknown(f"the classes of the caller differ in more than {_MOST_LACKED_NAMES} fields")
 
@@ -74,7 +75,7 @@ class CallCodec(ClassCodec):
         return super().layout_to_read(text)
 
     def _adapt(self, description: Description, in_code: Mapping[str, str], *rest: Any, **named: Any) -> None:
-        LACKED.add_unknown(self._names[description.kind], in_code)
+        LACKED.add_unknown(in_code)
         super()._adapt(description, in_code, *rest, **named)
 
     def _default_for(self, kind: type, name: str) -> object:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import array
 import collections
+import copy
 import enum
 import functools
 import random
@@ -27,6 +28,7 @@ from paxos.typed.codec.classes import (
     PRIVATE,
     Description,
     describe,
+    is_immutable,
     model_slots,
     name_of_member,
     private_defaults,
@@ -272,8 +274,9 @@ class ClassCodec(Codec):
             complete(target)
 
     def _default_for(self, kind: type, name: str) -> object:
-        """Returns the value for a field that the writer's class lacks."""
-        return describe(kind).defaults[name]()
+        """Returns the value for a field that the writer's class lacks. The reader may change it, so it is a copy."""
+        default = describe(kind).defaults[name]()
+        return default if is_immutable(default) else copy.deepcopy(default)
 
     def _fits(self, kind: type, name: str, value: object) -> bool:
         try:

@@ -35,7 +35,7 @@ from weakref import getweakrefcount
 from paxos.errors import VersionRefused
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
-from paxos.typed.tables.lacked_fields import refuse_reset
+from paxos.typed.tables.lacked_fields import refuse_attribute_reset, refuse_reset
 from paxos.typed.tables.row_codec import comes_back_alike
 from paxos.typed.codec.texts import brief, path_text, path_to, with_class
 from paxos.typed.tables._keys import check_zones, encode_bound, has_datetimes
@@ -1000,9 +1000,9 @@ cdef class TableTransaction:
                 raise TypeError(self.refusal(name, value))
             if not is_scalar(value):
                 _check_immutable(self, type(machine).__name__, name, value, old)
-                if self.lacked is not None:
-                    before = self.kept.get(name) or self.codec.encode_row(self.saved().get(name, getattr(type(machine), name, None)))
-                    refuse_reset(self.codec, self.lacked, f"{type(machine).__name__}.{name}", before, self.codec.encode_row(value))
+            if self.lacked is not None:
+                before = self.kept.get(name) or self.codec.encode_row(self.saved().get(name, getattr(type(machine), name, None)))
+                refuse_attribute_reset(self.codec, self.lacked, type(machine), name, before, self.codec.encode_row(value))
         if self.kept:
             self.kept = _with_hidden(self, type(machine).__name__, attributes)
         self.names, self.values = names, values
@@ -1042,7 +1042,8 @@ cdef inline bint _matches(TableTransaction saved, machine, bint saves_scalars) e
 
 
 cdef inline int _save_attributes(TableTransaction transaction, machine) except -1:
-    return 0 if _matches(transaction, machine, True) else transaction.accept_attributes(machine)
+    # The call of an old caller must not reset a scalar, so it takes the long way.
+    return 0 if _matches(transaction, machine, transaction.lacked is None) else transaction.accept_attributes(machine)
 
 
 cdef inline int _start_from_attributes(TableTransaction transaction, machine) except -1:

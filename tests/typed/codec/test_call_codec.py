@@ -413,12 +413,12 @@ def test_unknown_fields_have_a_limit_and_no_node_keeps_their_names() -> None:
 
 
 def test_a_row_does_not_walk_the_unknown_fields_of_its_call() -> None:
-    class Unwalked(frozenset[tuple[type | str, str]]):
+    class Unwalked(frozenset[str | tuple[type, str]]):
         def __iter__(self) -> Any:
             raise AssertionError("this would cost each row the time for all names")
 
     codec = RowCodec(rules_of(Box).rows)
-    lacked = Unwalked([(Key, "inner"), *(("Key", f"a{at}") for at in range(1000))])
+    lacked = Unwalked([(Key, "inner"), *(f"a{at}" for at in range(1000))])
     with pytest.raises(paxos.VersionRefused, match=r"would lose a value of Key\.inner"):
         refuse_reset(codec, lacked, "the row", codec.encode_row(Key(1)), codec.encode_row(Key()))
 

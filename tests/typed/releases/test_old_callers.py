@@ -110,6 +110,13 @@ def test_only_an_ignored_field_may_have_new_classes(value: str) -> None:
         answer(new, old.Shop.find())
 
 
+def test_each_result_and_event_gets_its_own_copy_of_a_default() -> None:
+    old, new = code(style=STYLES[4]), code(style=STYLES[4], field="roles: list[str] = ['reader']")
+    for order in answer(old, new.Shop.find()), event(old, new):
+        order.roles.append("admin")
+    assert new.Order(total=1).roles == ["reader"]
+
+
 def test_a_node_skips_a_retired_default_whose_enum_is_gone() -> None:
     old, new = code(field="color: Color = Color.RED"), code(style=f"@paxos.retired('color')\n{DATACLASS}")
     assert answer(new, old.Shop.find(old.ORDER)) == old.ORDER

@@ -260,10 +260,60 @@ def test_an_old_caller_may_add_and_remove_objects(place: str) -> None:
     both.do(NEW, f"{place} = {place}[:2]", "Order(2)")
 
 
-def test_an_old_caller_may_reset_the_same_name_in_another_class() -> None:
-    classes = ORDER.format(FROZEN[0]) + f"\n{VALUE}Fee: net: int = 0"
-    (both := Both(classes, "t: paxos.Table[int, tuple[Order, Fee]]")).do(NEW, "self.t[0] = Order(1), Fee(4)")
-    both.do(NEW, "self.t[0] = given, Fee(0)", "Order(2)")
+FORM = f"{VALUE}Form: total: int«→; net: int = 0»"
+
+
+@pytest.mark.parametrize(
+    ("row", "made"),
+    [
+        *((f"{style}\n    net: int = 0", "Order(net={})") for style in (*MUTABLE, FROZEN[-1])),
+        (f"{VALUE}Order: net: int", "Order({})"),
+        (f"{VALUE}Order: net: int = 4", "Order({})"),
+        (f"{VALUE}Order: net: int | None = None", "Order({} or None)"),
+        (f"@paxos.stored_as(amount='net')\n{VALUE}Order: amount: int = 0", "Order({})"),
+        (f"@paxos.stored_as(net='net_2')\n{VALUE}Order: net: int = 0", "Order({})"),
+        ("class Order(TypedDict): net: int", "dict(net={})"),
+        (f"{VALUE}Order: net: int = 0", "[C.X, {{1: (Order({}),)}}]"),
+    ],
+)
+def test_an_old_form_resets_the_field_in_no_other_class(row: str, made: str) -> None:
+    both = Both(f"{FORM}\n{row}", "t: paxos.Table[int, Any]; u: paxos.Table[int, Order | Form]")
+    both.do(NEW, f"self.t[0] = {made.format(4)}")
+    both.refuses("would lose a value of", NEW, store := f"self.t[0] = {made.format('given.net')}", "Form(1)")
+    both.do(NEW, f"self.t[0] = {made.format(5)}", "Form(1)")
+    both.do(NEW, store, "Form(1)", NEW)
+    both.do(NEW, store, "Form(1)")
+
+
+def test_a_copy_of_the_value_in_another_class_does_not_excuse_a_reset() -> None:
+    both = Both(f"{FORM}\n{VALUE}A: net: int = 0; other: int = 0", "t: paxos.Table[int, list[A | Form]]")
+    both.do(NEW, "self.t[0] = [A(4, 4)]")
+    both.refuses("A.net", NEW, "self.t[0] = [A(0), Form(1, 4)]", "Form(1)")
+    both.refuses("A.net", NEW, "self.t[0] = [given]", "Form(1)")
+    both.do(NEW, "self.t[0] = [A(4, 0)]", "Form(1)")
+
+
+def test_an_old_form_resets_no_attribute() -> None:
+    both = Both(FORM, "net: int = 7; other: int = 4; t: paxos.Table[int, Form]")
+    both.do(NEW, "self.net = 4; self.other = 0", "Form(1)")
+    for value in "given.net", "7":
+        both.refuses(r"would lose a value of M\.net", NEW, f"self.net = {value}", "Form(1)")
+    both.do(NEW, "self.net = 0")
+    both.do(NEW, "self.net = given.net", "Form(1)")
+
+
+def test_an_old_leader_does_not_ignore_the_reset_in_a_new_form() -> None:
+    both = Both(f"{FORM}\n{ORDER.format(MUTABLE[0])}", "t: paxos.Table[int, Order | Form]")
+    both.do(NEW, "self.t[0] = Order(1, 4)")
+    both.refuses("caller has sent the default", OLD, "self.t[0] = Order(**vars(given))", "Form(2)", NEW)
+
+
+@pytest.mark.parametrize("style", [MUTABLE[2], MUTABLE[3]])
+def test_each_argument_gets_its_own_copy_of_a_default(style: str) -> None:
+    both = Both(f"{style}\n    total: int«→; roles: Any = (dict(a=['reader']),)»", "t: paxos.Table[int, Order]")
+    for key in 0, 1:
+        both.do(NEW, f"given.roles[0]['a'].append('admin'); self.t[{key}] = given", "Order(total=1)")
+    assert both.ask(NEW, "self.t[1].roles") == "({'a': ['reader', 'admin']},)"
 
 
 def test_an_old_client_of_a_dict_reads_a_newer_value_and_does_not_erase_it() -> None:
