@@ -102,6 +102,7 @@ _KIND_OF: Final[dict[str, Kind]] = {
     "place-taken": "restart-needed",
     "value-skipped": "restart-needed",
     "class-refused": "wrong-code",
+    "rows-do-not-fit": "wrong-code",
     "schema-differs": "wrong-code",
     "unknown-version": "wrong-code",
 }
@@ -204,8 +205,8 @@ HELP: Final[dict[str, Help]] = {
         "Wait until the wrong node raises the alarm `diverged`",
     ),
     "wrong-code": Help(
-        "The code of this node does not fit the cluster. The node runs no calls of this kind, but still votes",
-        "Start the node with the right code; see docs/how-to/change-your-code.md",
+        "The code of this node does not fit the cluster or its rows. The node refuses some or all calls, but still votes",
+        "Start the node with the right code, or correct the rows; see docs/how-to/change-your-code.md",
     ),
 }
 #: How many alarms a node remembers, and the maximum length in characters of an alarm's text and of its exception.

@@ -22,6 +22,7 @@ from paxos.cli.inspect_sources import group_at, node_options
 from paxos.cli.output import printable
 from paxos.cli.params import json_option
 from paxos.errors import group_title, kind_title, listed
+from paxos.group.system.kind_classes import drop_count_text
 from paxos.offline.backups.backup_reader import groups_in_backup
 from paxos.offline.rehearsal import Rehearsal, rehearse, rehearse_kind
 from paxos.offline.replay import GroupSource, StoredGroup, known_name, machines_of
@@ -113,16 +114,25 @@ def _refuse_hidden_code(file: Path) -> None:
                 )
 
 
+def _title(report: Rehearsal) -> str:
+    return group_title(report.group) if report.has_group else kind_title(report.kind)
+
+
+def _lines(text: str) -> Iterator[str]:
+    first, *more = text.split("\n")
+    yield first
+    yield from (f"  {line}" for line in more)  # indented, so that no quoted data pass for a line of the report
+
+
 def _findings(reports: list[Rehearsal]) -> Iterator[str]:
     problems: dict[str, list[Rehearsal]] = {}
     for report in reports:
         if report.problem is not None:
             problems.setdefault(report.problem, []).append(report)
     for problem, same in problems.items():
-        titles = [group_title(each.group) if each.has_group else kind_title(each.kind) for each in same]
-        first, *more = problem.split("\n")
-        yield f"{listed(titles)}: {first}"
-        yield from (f"  {line}" for line in more)  # indented, so that no quoted data pass for a line of the report
+        yield from _lines(f"{listed([*map(_title, same)])}: {problem}")
+        if counts := [each.values_to_drop for each in same if each.values_to_drop is not None]:
+            yield f"  {drop_count_text(sum(counts))} in the rehearsed groups"
     if differing := [(each.group, each.difference) for each in reports if each.difference is not None]:
         group, found = differing[0]
         start = "a new object" if found.checkpoint is None else f"checkpoint {found.checkpoint}"
@@ -163,8 +173,12 @@ def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
         what = "is new" if any(each.is_new_class for each in fitting) else "is already recorded"
         groups, seconds = sum(each.has_group for each in fitting), sum(each.seconds for each in fitting)
         yield f"the class {what}; groups that it fits: {groups:,}; their rows and indexes took {seconds:.3f} s"
-    if warned := [each for each in reports if each.warning]:
-        yield f"warning for {listed([group_title(each.group) for each in warned])}: {warned[0].warning}"
+    warned: dict[str, list[str]] = {}
+    for report in reports:
+        for warning in report.warnings:
+            warned.setdefault(warning, []).append(_title(report))
+    for warning, titles in warned.items():
+        yield from _lines(f"warning for {listed(titles)}: {warning}")
     if upgrades := [(each.upgrade, each.group) for each in reports if each.upgrade is not None]:
         longest, group = max(upgrades, key=lambda each: each[0].seconds)
         total = f", and {sum(each.seconds for each, _ in upgrades):.3f} s in all {len(upgrades):,} groups"
@@ -249,6 +263,11 @@ def command(
         if conclusion == "failed" and others and len(reports) == 1 and not (kind or names or reports[0].replayed):
             click.echo(
                 "Only the main state machine was rehearsed. If this class belongs to named groups, add --kind KIND."
+            )
+        if conclusion == "failed" and locations["backup"] and any(each.is_new_class for each in reports):
+            click.echo(
+                "This is the verdict for a deployment. After a restore, missing names only warn. For that verdict, restore "
+                "the backup, and give one of the new directories as --path."
             )
         for line in (*_findings(reports), *_summary(reports, others), *(f"code: {each}" for each in code), last):
             click.echo(printable(line))

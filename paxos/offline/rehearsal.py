@@ -12,16 +12,17 @@ from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 
-from paxos.errors import DamagedState, PaxosError, StateMachineFailed, StorageError, UnknownVersion
+from paxos.errors import DamagedState, PaxosError, SchemaDiffers, StateMachineFailed, StorageError, UnknownVersion
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import has_checkpoints
 from paxos.group.system.answers import Runs
-from paxos.group.system.kind_classes import KindClasses, other_machines
+from paxos.group.system.kind_classes import NO_CLASSES, KindClasses, other_machines
 from paxos.group.system.records import BATCHES, CALLS_ID, COMMITS_ID, SYSTEM_ID, Check, JoinParts, decode
 from paxos.group.system.results import OtherResults
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachineFactory
 from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, replica, scratch_files
-from paxos.typed.releases.fitting import after_drops, check_fit, skipped_fill
+from paxos.typed.releases.data_drops import DataDrops, Name, count_group, names_in
+from paxos.typed.releases.fitting import after_drops, check_fit
 from paxos.typed.releases.schema import Schema, class_of
 
 __all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "rehearse", "rehearse_kind", "replayed"]
@@ -72,7 +73,10 @@ class Rehearsal:
     """Whether the cluster has not recorded this typed class."""
     seconds: float = 0.0
     """The time that it took to check the rows and to fill the indexes of a typed class."""
-    warning: str | None = None
+    warnings: list[str] = field(default_factory=list)
+    """A node would log these, or raise them as an alarm."""
+    values_to_drop: int | None = None
+    """If the problem offers ``drop-data``: the number of values that it would delete in this group."""
     problem: str | None = None
     """Why a node with this code would stop, or not start."""
 
@@ -235,19 +239,35 @@ def _judged_class(known: KindClasses, factory: StateMachineFactory, report: Rehe
     assert own is not None
     report.is_new_class = not known.number(own.checksum)
     if report.is_new_class:
-        own.judge(report.kind, known)
+        report.warnings += own.judge(report.kind, known)
     return own
 
 
 def _rehearse_class(source: GroupSource, factory: StateMachineFactory, revision: int, report: Rehearsal) -> None:
     known = source.classes[source.kind]
-    own = _judged_class(known, factory, report)
+    if drops := [each for each in source.ordered.get(source.kind, NO_CLASSES).drops if not known.has_drop(each)]:
+        known = known.with_drops(DataDrops.record_for(source.kind, known, drops))
+    try:
+        own = _judged_class(known, factory, report)
+    except SchemaDiffers:
+        refused = class_of(machines_of(factory))
+        if refused is not None and (names := refused.withdrawn_names(known)):
+            report.values_to_drop = _count(source, names, report)
+        raise
     with replayed(source, source.without_code(), revision, None, report) as copy:
         begun = time.perf_counter()
         states = after_drops(copy.stored_states(), known.drops, 0 if source.row is None else source.row.id)
-        check_fit(states, own, has_led=known.has_led(own.checksum, copy.state.agreed.classes_seen))
+        report.warnings += check_fit(states, own, known, copy.state.agreed.classes_seen)
         report.seconds = time.perf_counter() - begun
-        report.warning = skipped_fill(states, own.description)
+
+
+def _count(source: GroupSource, names: list[Name], report: Rehearsal) -> int:
+    found: dict[Name, int] = {}
+    others = names_in(source.classes[source.kind].union).difference(names)
+    with replayed(source, source.without_code(), None, None, report) as copy:
+        for _ in count_group(copy.stored_states(), others, found):
+            pass
+    return sum(found.get(name, 0) for name in names)
 
 
 def _rehearse_bytes(source: GroupSource, factory: StateMachineFactory, revision: int, report: Rehearsal) -> None:

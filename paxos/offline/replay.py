@@ -10,6 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Collection, Container, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from pathlib import Path
+from typing import Any
 
 from paxos.errors import (
     ConfigError,
@@ -28,7 +29,7 @@ from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines, tab
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.answers import Runs
 from paxos.group.system.group_table import GroupRow, GroupTable
-from paxos.group.system.kind_classes import NO_CLASSES, KindClasses, other_machines
+from paxos.group.system.kind_classes import DROPS_FILE, NO_CLASSES, KindClasses, other_machines, read_classes
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import SKIPS_ID, SYSTEM_ID, Check, Tombstone, decode
 from paxos.group.system.results import Results
@@ -208,6 +209,12 @@ def cluster_state(store: CheckpointStore, manifest: Manifest | None) -> SystemMa
     return system
 
 
+def classes_of(cluster: SystemMachine, members: list[dict[str, Any]]) -> dict[str, KindClasses]:
+    """Returns the classes in the system state of the first group. As at a node, only the present ``members`` count."""
+    nodes = [each["node"] for each in members]
+    return {kind: known.of_members(nodes) for kind, known in cluster.agreed.versions.classes.items()}
+
+
 def rows_by_name(cluster: SystemMachine) -> dict[str, GroupRow]:
     """Returns the named groups in the system state of the first group."""
     assert cluster.table is not None
@@ -233,6 +240,8 @@ class GroupSource(ABC):
     """None for the first group."""
     classes: Mapping[str, KindClasses]
     """By kind. An archive knows only the ids of their state machines."""
+    ordered: Mapping[str, KindClasses] = {}
+    """By kind: the drops that a stopped node records at its next start (rule 90)."""
     store: CheckpointStore
     skips: SkipList
     checkpoints: list[Manifest]
@@ -324,6 +333,7 @@ class StoredGroup(GroupSource):
         if name:
             first = first or StoredGroup(node, FIRST, progress)
             self.row, self.classes = first._rows[known_name(first.kinds, name)], first.classes
+            self.ordered = first.ordered
             if name not in first.held:
                 nodes = list(self.row.voters if self.row.everywhere else self.row.hosts)
                 raise UnknownGroup(f"{node.path} does not hold {group_title(name)}. Use one of the nodes {nodes}")
@@ -353,7 +363,8 @@ class StoredGroup(GroupSource):
             for instance, runs in self.instances(0 if newest is None else newest.instance):
                 cluster.apply_cluster_records(instance, runs)
             self._rows: dict[str, GroupRow] = rows_by_name(cluster)
-            self.classes, ids = cluster.agreed.versions.classes, set(node.groups())
+            self.classes, ids = classes_of(cluster, system.members), set(node.groups())
+            self.ordered = read_classes(files, self.signature, DROPS_FILE)
             self.kinds = {name: row.kind for name, row in self._rows.items()}
             kept = {id_ for id_ in ids if not node.has_freed(id_)}
             self.held = {name for name, row in self._rows.items() if row.id in kept and row.is_on(system.node)}

@@ -198,8 +198,8 @@ SCHEMA = (
         "old-leader-ignores-reset",
         "85: a leader keeps a hidden value that the caller has reset",
         "typed/tables/lacked_fields.py:refuse_reset",
-        "if kept := codec.unknown_in(before) & lacked:",
-        "if False:",
+        "if name in lacked",
+        "if False",
         hunt=_OLDER + "an_old_leader_refuses_a_reset_that_it_cannot_make",
     ),
 )

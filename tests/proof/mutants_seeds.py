@@ -93,8 +93,8 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         "seed-does-not-fit",
         "73: a group is made although the class of the nodes refuses its state",
         "offline/backups/restore_group.py:_check_class",
-        "has_led=known.has_led(own.checksum, seen)",
-        "has_led=True",
+        "check_fit(states, own, known, seen)",
+        "[]",
         hunt="test offline/backups/test_restore_group_simulated.py::test_a_misfit_is_said_before_anything_changes",
     ),
     Mutant(
@@ -108,9 +108,9 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-looks-empty",
         "73: nothing says that the class of the nodes hides the restored data",
-        "offline/backups/restore_group.py:_check_class",
-        "usual is None",
-        "True",
+        "typed/releases/verdict.py:_skipped_backfill",
+        "hidden and unfilled",
+        "False",
         hunt="test offline/backups/test_restore_group_simulated.py::test_retired_data_do_not_look_empty_without_a_warning",
     ),
     Mutant(

@@ -1,4 +1,4 @@
-"""The mutants of the class that leads a group (rule 89)."""
+"""The mutants of the class that leads a group (rules 84 and 89)."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import Final
 from proof.mutant import Mutant
 
 _TEST = "test typed/releases/test_standing.py::test_"
+_VERDICT = "test typed/releases/test_verdicts.py::test_"
 _STANDING = "typed/releases/standing.py"
 
 STANDING: Final = (
@@ -45,32 +46,72 @@ STANDING: Final = (
     Mutant(
         "class-leads-without-a-check",
         "89: a class leads although the rows do not fit it",
-        f"{_STANDING}:_is_able",
-        "self._rows_fit or self._has_led()",
-        "True",
+        "typed/releases/verdict.py:needs_fitting_rows",
+        "not (self.is_running() or self.is_rollback())",
+        "False",
         hunt=f"{_TEST}a_group_whose_rows_refuse_a_class_stays_with_the_older_one",
     ),
     Mutant(
         "rows-refuse-a-rollback",
         "89: the rows of a newer class keep the older one from leading",
-        "group/system/kind_classes.py:has_led",
-        "own in leaders or 0 < own < min(leaders, default=0)",
-        "own == max(leaders, default=-1)",
+        "typed/releases/verdict.py:needs_fitting_rows",
+        " or self.is_rollback()",
+        "",
         hunt=f"{_TEST}a_rollback_is_not_refused_by_the_rows_of_the_newer_class",
     ),
     Mutant(
-        "refused-class-skips-its-check",
-        "89: a class that has never led counts as a rollback",
-        "group/system/kind_classes.py:has_led",
-        "min(",
-        "max(",
-        hunt=f"{_TEST}a_refused_class_is_still_checked_after_a_release_that_corrects_rows",
+        "second-deployment-skips-the-check",
+        "89: a class that was taken back stays the running one",
+        "typed/releases/verdict.py:leaders_after_takeover",
+        "= (self.checksum,)",
+        "= (*dict.fromkeys([*self.seen.leaders, self.checksum]),)",
+        hunt=f"{_TEST}the_rows_are_checked_at_each_deployment",
+    ),
+    Mutant(
+        "failover-ends-a-release",
+        "89: the rows of the last old node refuse the majority's class",
+        "typed/releases/verdict.py:leaders_after_takeover",
+        " or not majority.needs_fitting_rows()",
+        "",
+        hunt=f"{_TEST}a_failover_to_the_last_old_node_does_not_stop_the_deployment",
+    ),
+    Mutant(
+        "old-class-begins-a-group",
+        "89: a new group gets a first state that refuses the release under way",
+        "typed/releases/standing.py:_is_able",
+        " and not self._awaits_newer_class()",
+        "",
+        hunt=f"{_VERDICT}a_group_that_is_created_during_a_deployment_runs_commands_after_it",
+    ),
+    Mutant(
+        "withdrawn-default-stays",
+        "84: old rows show the default of a withdrawn release",
+        "typed/releases/schema.py:_withdrawn",
+        "not first.may_lack",
+        "True",
+        hunt=f"{_VERDICT}a_corrected_default_needs_another_name",
+    ),
+    Mutant(
+        "required-field-retired",
+        "84: a release retires a field that the running class needs",
+        "typed/tables/changes.py:check_release",
+        "_retired_too_early(title, old, new)",
+        "[]",
+        hunt=f"{_VERDICT}a_required_field_gets_a_default_before_it_is_retired",
+    ),
+    Mutant(
+        "restore-refuses-production",
+        "84: a restored cluster needs the names of its old class",
+        "group/system/agreed.py:begin_again",
+        "self.versions.note_restore()",
+        "pass",
+        hunt=f"{_VERDICT}after_a_restore_only_types_and_rows_refuse_the_first_class",
     ),
     Mutant(
         "old-news-forget-a-class",
         "89: a leader that has not heard of a class forgets it, with its indexes",
-        f"{_STANDING}:_knows_members",
-        " and classes.revision >= self._seen_revision()",
+        "typed/releases/standing.py:_knows_members",
+        " and not self._has_old_classes()",
         "",
         hunt=f"{_TEST}a_leader_with_old_news_forgets_no_class",
     ),

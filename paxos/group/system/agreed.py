@@ -172,6 +172,7 @@ class Agreed:
         """Applies a NewEpoch record. In a restored or recovered group, it comes right after the instances that were kept."""
         self.raise_epoch(record.least)
         self._context.paused |= record.paused
+        self.versions.note_restore()
         self._descent = record.cluster, (*self._descent[1], record.parent) if record.parent else ()
 
     def is_copy(self, signature: str) -> bool:

@@ -30,8 +30,14 @@ class OwnClass(Protocol):
     checksum: str
     description: str
 
-    def judge(self, kind: str, known: KindClasses, *, lone: bool = False) -> str:
-        """Returns the kind's union with this new class. Raises SchemaDiffers. A developer's ``lone`` node may lack names."""
+    def judge(self, kind: str, known: KindClasses, *, lone: bool = False) -> list[str]:
+        """Returns the warnings for this new class, or raises SchemaDiffers. ``lone``: it is at a developer's node."""
+
+    def union_with(self, known: KindClasses) -> str:
+        """Returns the kind's union with this new class."""
+
+    def withdrawn_names(self, known: KindClasses) -> list[tuple[int, str]]:
+        """Returns the state machine and the name of each field to which a withdrawn release has given another default."""
 
     def names_in_the_way(self, kind: str, known: KindClasses) -> list[str]:
         """Returns the names that an operator must drop, so that the types of this class fit."""
@@ -52,6 +58,7 @@ class TypedDrops(Protocol):
     def record_for(self, kind: str, known: KindClasses, drops: Sequence[Drop]) -> DropNames: ...
     def answer(self, node: int, question: AskUnused) -> None: ...
     async def count(self, timeout: float) -> list[UnusedData]: ...
+    async def count_names(self, kind: str, names: Sequence[tuple[int, str]], timeout: float) -> int: ...
     async def drop(self, tickets: Sequence[bytes], timeout: float) -> None: ...
     async def tables_left(self, timeout: float) -> dict[str, int]: ...
 

@@ -2,6 +2,9 @@
 
 A *class* stands for all typed state machines of a kind together. Only ``paxos.typed`` can read its description, so a node of
 bytes and a tool keep the same table as all others.
+
+Classes that differ only in the values of their defaults are *variants*, and share a number. With ``datetime.now()`` as a default,
+each start of one release is another variant.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from paxos.errors import SchemaDiffers, kind_title, listed
-from paxos.group.system.records import AddClass, ClassesSeen, Drop, DropNames
+from paxos.group.system.records import AddClass, Drop, DropNames
 from paxos.logger import logger
 from paxos.native.log import quarantine_mark
 from paxos.native.log._python_files import Files
@@ -23,11 +26,20 @@ from paxos.native.protocol._codec import checksum as crc_of
 
 #: A kind keeps this many of its newest classes, and those of its members.
 KEPT_CLASSES: Final = 32
+#: It keeps this many variants of each, and those of its members.
+KEPT_VARIANTS: Final = 4
+#: The checksums of variants are equal up to this mark.
+VARIANT_MARK: Final = "-"
 #: The file beside the checkpoints has a copy of the classes, so that ``open`` can judge its own without reading the log.
 FILE: Final = "classes"
 #: This file has only the drops that an operator has ordered while the node was stopped (rule 90).
 DROPS_FILE: Final = "drops"
 _HEAD: Final = struct.Struct("<I16s")  # the checksum of the rest, and the signature of the cluster
+
+
+def are_variants(checksum: str, other: str) -> bool:
+    """Whether two classes differ at most in the values of their defaults."""
+    return checksum.partition(VARIANT_MARK)[0] == other.partition(VARIANT_MARK)[0]
 
 
 class RecordedClass(msgspec.Struct, frozen=True, array_like=True):
@@ -53,26 +65,43 @@ class KindClasses(msgspec.Struct, frozen=True, omit_defaults=True):
     members: dict[int, str] = {}
     """The checksum of the last recorded class that each member has run."""
     drops: tuple[Drop, ...] = ()
+    restored_from: str = ""
+    """After a restore or a recovery, until a member has a recorded class: the checksum of the old majority's class."""
 
     def number(self, checksum: str) -> int:
         """Returns the number of a class, or 0 if it is not recorded."""
         found = self.classes.get(checksum)
         return 0 if found is None else found.number
 
-    def has_led(self, checksum: str, seen: ClassesSeen) -> bool:
-        """Whether a class has led the group that has ``seen`` this, or is older than all those that have."""
-        own, leaders = self.number(checksum), {*map(self.number, seen.leaders)} - {0}
-        return own in leaders or 0 < own < min(leaders, default=0)
+    def variants(self, checksum: str) -> list[RecordedClass]:
+        """Returns the recorded variants of a class, the oldest first. The class itself need not be recorded."""
+        return [each for other, each in self.classes.items() if are_variants(checksum, other)]
+
+    def shared_number(self, checksum: str) -> int:
+        """Returns the number of any variant of a class, or 0."""
+        return self.number(checksum) or max((each.number for each in self.variants(checksum)), default=0)
+
+    def is_in_use(self, checksum: str) -> bool:
+        """Whether a member has a variant of a class."""
+        return any(are_variants(checksum, each) for each in self.members.values())
 
     def has_drop(self, drop: Drop) -> bool:
         return any(each.id == drop.id for each in self.drops)
 
-    def usual(self) -> RecordedClass | None:
-        """Returns the class that most members run, and the older one in a tie. Without members, it returns the newest class."""
+    def of_majority(self) -> str:
+        """Returns the checksum of the class that most members run, and of the older one in a tie.
+
+        Without members, the newest class counts. Without classes, the text is empty.
+        """
+        if self.restored_from in self.classes:
+            return self.restored_from
         if not self.members:
-            return next(reversed(self.classes.values()), None)
-        counts = Counter(self.members.values())
-        return self.classes[max(self.classes, key=lambda each: counts[each])]
+            return max(self.classes, key=self.number, default="")
+        counts = Counter(map(self.number, self.members.values()))
+        return max(sorted(self.members.values()), key=lambda each: (counts[self.number(each)], -self.number(each)))
+
+    def after_restore(self) -> KindClasses:
+        return replace(self, restored_from=self.of_majority())
 
     def of_members(self, nodes: Collection[int]) -> KindClasses:
         """Returns a copy without the nodes that have left the cluster."""
@@ -80,20 +109,35 @@ class KindClasses(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def with_member(self, node: int, checksum: str | None) -> KindClasses:
         """Notes the class of a member, if that class is recorded. None: the member lacks the kind."""
-        members = dict(self.members)
+        members, restored_from = dict(self.members), self.restored_from
         if checksum is None:
             members.pop(node, None)
         elif checksum in self.classes:
-            members[node] = checksum
-        return self if members == self.members else replace(self, revision=self.revision + 1, members=members)
+            members[node], restored_from = checksum, ""
+        revision = self.revision if members == self.members else self.revision + 1
+        return replace(self, revision=revision, members=members, restored_from=restored_from)
 
     def with_class(self, record: AddClass) -> KindClasses:
         """Adds a class, and forgets old ones."""
-        number = self.last_number + 1
-        classes = self.classes | {record.checksum: RecordedClass(number, record.description)}
-        members = self.of_members(record.members).members | {record.node: record.checksum}
-        added = replace(self, machines=record.machines, classes=classes, last_number=number, members=members)
-        return added._without({*list(classes)[:-KEPT_CLASSES]} - {*members.values()}, record.union)
+        number = self.shared_number(record.checksum) or self.last_number + 1
+        added = replace(
+            self,
+            machines=record.machines,
+            classes=self.classes | {record.checksum: RecordedClass(number, record.description)},
+            last_number=max(number, self.last_number),
+            members=self.of_members(record.members).members | {record.node: record.checksum},
+            restored_from="",
+        )
+        return added._without(added.classes.keys() - added._kept(), record.union)
+
+    def _kept(self) -> set[str]:
+        by_number: dict[int, list[str]] = {}
+        for checksum, each in self.classes.items():
+            by_number.setdefault(each.number, []).append(checksum)
+        kept = set(self.members.values())
+        for number in sorted(by_number)[-KEPT_CLASSES:]:
+            kept.update(by_number[number][-KEPT_VARIANTS:])
+        return kept
 
     def with_drops(self, record: DropNames) -> KindClasses:
         """Adds drops, and forgets the classes that have their names."""
@@ -129,6 +173,11 @@ def other_machines(kind: str, known: KindClasses, ids: Collection[int], *, used:
         "restore the old code, and give the new state machine a new kind in kinds=. While you develop, you can instead keep "
         "this directory, and start with a new directory"
     )
+
+
+def drop_count_text(values: int) -> str:
+    """Ends a refusal that offers ``drop-data``."""
+    return f"The drop would delete {values:,} stored {'value' if values == 1 else 'values'}"
 
 
 def read_classes(files: Files, signature: str, name: str = FILE) -> dict[str, KindClasses]:

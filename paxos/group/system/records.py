@@ -226,7 +226,7 @@ class ClassesSeen(msgspec.Struct, frozen=True, array_like=True):
     """The facts that a typed group keeps about the classes of its kind (rule 89)."""
 
     leaders: tuple[str, ...] = ()
-    """The checksums of the last classes that have led. There is none until the group has its first state."""
+    """The checksum of the running class, and that of the leader's class if it is older. Empty until the first state."""
     epoch: _Epoch = 0
     revision: int = 0
     """The highest revision of the kind from which a chore was computed in this ``epoch``."""

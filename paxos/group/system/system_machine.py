@@ -161,6 +161,9 @@ class SystemMachine(StateMachine):
         if isinstance(record, r.TableRecord | r.Knows | r.Raise | r.AddClass | r.DropNames):
             self.is_ahead = True
             return self._dispatch(instance, record, Step())
+        if isinstance(record, r.NewEpoch):
+            self.is_ahead = True
+            self.agreed.versions.note_restore()
         return DONE
 
     def _dispatch(self, instance: int, record: r.Record | None, step: Step) -> object:

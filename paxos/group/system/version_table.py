@@ -55,6 +55,10 @@ class VersionTable:
                     known = known.with_member(node, record.checksum)
         self.classes = self.classes | {record.kind: known}
 
+    def note_restore(self) -> None:
+        """Call this for a new epoch. The new nodes may run a release that came long after the recorded ones."""
+        self.classes = {kind: known.after_restore() for kind, known in self.classes.items()}
+
     def has_classes(self, member: Incarnation, kinds: Sequence[str]) -> bool:
         """Whether a member has reported a recorded class for each of these typed kinds that it can run."""
         entry = self.entries.get(member[0])

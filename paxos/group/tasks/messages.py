@@ -246,7 +246,7 @@ class AskReport(Report, frozen=True):
 
 
 class AskUnused(Message, frozen=True):
-    """Asks the leader of a typed group for the values that no member's class uses; see typed/releases/data_drops.py."""
+    """Asks the leader of a typed group for the values that the majority's class lacks; see typed/releases/data_drops.py."""
 
     group: U32
     revision: U64  # of the classes of its kind

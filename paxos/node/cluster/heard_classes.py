@@ -1,13 +1,15 @@
 """The classes of the typed kinds as one node has heard of them, and the first appearance of its own (rule 84).
 
-The node judges a new class at ``open`` by its own copy of the table, and again when it has caught up. It then proposes the
-class, with the revision that it has judged. A node with a refused class runs no calls, but still votes and applies commits.
+The node judges a new class when it has caught up. It then proposes the class, with the revision that it has judged. If its own
+copy of the table would refuse the class, ``open`` waits for that verdict. The copy itself refuses nothing, because it may be old.
+A node with a refused class runs no calls, but still votes and applies commits.
 """
 
 from __future__ import annotations
 
 import contextlib
 import functools
+import logging
 import os
 import shlex
 from collections.abc import Iterator, Mapping
@@ -22,6 +24,7 @@ from paxos.group.system.kind_classes import (
     DROPS_FILE,
     NO_CLASSES,
     KindClasses,
+    drop_count_text,
     other_machines,
     read_classes,
     write_classes,
@@ -38,6 +41,10 @@ ATTEMPT_SECONDS: Final = 0.5
 PAUSE_SECONDS: Final = 0.02
 #: If the node's copy refuses a class, ``open`` waits this many ns for the table that the other members have.
 CATCH_UP_NS: Final = 5 * 10**9
+#: The same for a lone node, which needs only its own log.
+LONE_CATCH_UP_NS: Final = 60 * 10**9
+#: A refusal waits this many seconds for the count of the values that its advice would delete.
+COUNT_SECONDS: Final = 5.0
 
 
 class HeardClasses:
@@ -56,7 +63,9 @@ class HeardClasses:
         #: Why the cluster does not take the state machines of this node, by kind.
         self.refusals: dict[str, SchemaDiffers] = {}
         self._judged: object = None  # the facts behind the refusals
-        self._doubt: tuple[SchemaDiffers, int] | None = None  # a refusal by the copy, and when it counts
+        self._open_by: int | None = None  # if the copy would refuse a class: until when `open` waits to catch up
+        self._open_error: SchemaDiffers | None = None
+        self._counting: Task | None = None
         self._recording: Task | None = None
         self._ordered = read_classes(first.engine.files(), log.signature, DROPS_FILE) if log.formed else {}
         first.peers.on(AskUnused, self._count_for)
@@ -133,14 +142,20 @@ class HeardClasses:
     def _is_alone(self) -> bool:
         return len(self._first.members.present().members) <= 1
 
+    def _warnings(self, kind: str) -> list[str]:
+        """Returns the warnings for a new class. Raises SchemaDiffers if the class does not fit."""
+        own = self.own[kind]
+        assert own is not None
+        return own.judge(kind, self.of(kind), lone=self._on_loopback and self._is_alone())
+
     def _record_for(self, kind: str) -> AddClass:
         """Returns the record for a new class. Raises SchemaDiffers if the class does not fit."""
         first, own, known = self._first, self.own[kind], self.of(kind)
         assert own is not None
-        union = own.judge(kind, known, lone=self._on_loopback and self._is_alone())
+        self._warnings(kind)
         return AddClass(
             kind, known.revision, first.applied + 1, first.node_id, [*known.members], own.machines, own.checksum,
-            own.description, union,
+            own.description, own.union_with(known),
         )  # fmt: skip
 
     def _other_machines(self, kind: str, own: OwnClass | None, *, used: bool = False) -> SchemaDiffers | None:
@@ -167,26 +182,25 @@ class HeardClasses:
             if (refusal := self._other_machines(kind, own)) is not None:
                 raise refusal
             if (refusal := self._refusal(kind)) is not None:
-                if self._is_alone():
-                    raise self._with_drop_command(refusal)
-                # While this node was down, the others may have taken a release back, or dropped a name.
-                self._doubt = refusal, self._tasks.now() + CATCH_UP_NS
+                if not self.of(kind).revision:
+                    raise refusal  # its size, which no later table makes smaller
+                # The rest of the log may have a rollback, a drop or a restore.
+                self._open_by = self._tasks.now() + (LONE_CATCH_UP_NS if self._is_alone() else CATCH_UP_NS)
 
     def is_opening(self) -> bool:
         """Whether ``open`` must wait for the verdict. Raises SchemaDiffers if it must fail."""
-        if (doubt := self._doubt) is None:
-            return False
-        refusal, deadline = doubt
-        if self._tasks.now() >= deadline:
-            raise refusal
-        return True
+        if self._open_error is not None:
+            raise self._open_error
+        return self.may_fail_to_open
 
     @property
     def may_fail_to_open(self) -> bool:
         """Such a node tells the cluster nothing about its code, not even about the kinds that fit."""
-        return self._doubt is not None
+        return self._open_by is not None
 
     def _judge(self) -> None:
+        if self._counting is not None or self._open_error is not None:
+            return
         table = self._first.applier.machines.system.table
         used = {kind for kind in self._kinds.classes if table is not None and table.has_groups(kind)}
         if (facts := (self.heard, self.own, used)) == self._judged:
@@ -196,11 +210,41 @@ class HeardClasses:
             refusal = self._other_machines(kind, own, used=kind in used) or self._refusal(kind)
             if refusal is not None:
                 refusals[kind] = refusal
-        before, self.refusals = self.refusals, refusals
         self._judged = facts
-        if self._doubt is not None:
-            self._doubt = (refusals[min(refusals)], 0) if refusals else None
+        if any(map(self._withdrawn_names, refusals.keys() - self.refusals.keys())):
+            self._counting = self._tasks.start(self._announce_with_counts(refusals))
+        else:
+            self._announce(refusals)
+
+    def _withdrawn_names(self, kind: str) -> list[tuple[int, str]]:
+        own = self.own[kind]
+        return [] if own is None else own.withdrawn_names(self.of(kind))
+
+    async def _announce_with_counts(self, refusals: dict[str, SchemaDiffers]) -> None:
+        """Adds to the refusals how many values their advice would delete, if the leaders count them in time."""
+
+        async def count() -> None:
+            for kind in filter(self._withdrawn_names, [*refusals]):
+                with contextlib.suppress(PaxosError):  # the command itself counts, too
+                    values = await self.drops.count_names(kind, self._withdrawn_names(kind), COUNT_SECONDS)
+                    refusals[kind] = SchemaDiffers(f"{refusals[kind]}. {drop_count_text(values)}")
+
+        counting = self._tasks.start(count())
+        async for _ in self._tasks.attempts(self._first.peers.deadline(COUNT_SECONDS), PAUSE_SECONDS, PAUSE_SECONDS):
+            if counting.done():
+                break
+        counting.cancel()
+        self._counting = None
+        self._announce(refusals)
+        self._tell_all()
+
+    def _announce(self, refusals: dict[str, SchemaDiffers]) -> None:
+        before, self.refusals = self.refusals, refusals
+        if refusals and self.may_fail_to_open:
+            refusal = refusals[min(refusals)]
+            self._open_error = self._with_drop_command(refusal) if self._is_alone() else refusal
             return
+        self._open_by = None
         for kind in [each for each in refusals if each not in before]:
             self._first.alarms.sound(
                 "schema-differs", "%s. This node runs no calls of %s, but still votes", refusals[kind], kind_title(kind)
@@ -230,9 +274,14 @@ class HeardClasses:
             self._judge()
             if (self._recording is None or self._recording.done()) and self._unrecorded():
                 self._recording = self._tasks.start(self._record())
+        elif self._open_by is not None and self._tasks.now() >= self._open_by:
+            self._open_by = None  # `wait_ready` and an alarm will give the verdict
         if heard is not self.heard or refusals != self.refusals:
-            for group in self._running.values():
-                self.tell(group)
+            self._tell_all()
+
+    def _tell_all(self) -> None:
+        for group in self._running.values():
+            self.tell(group)
 
     def _write(self) -> None:
         engine = self._first.engine
@@ -266,7 +315,7 @@ class HeardClasses:
 
     def _unrecorded(self) -> list[str]:
         first = self._first
-        if self.may_fail_to_open:
+        if self.may_fail_to_open or self._counting is not None:
             return []
         if first.error is not None and (first.agreed.unbound or not first.state.follows_cluster):
             return []
@@ -274,19 +323,12 @@ class HeardClasses:
             kind for kind in self.own if self._ordered_drops(kind) or (self.is_new(kind) and kind not in self.refusals)
         ]
 
-    def _warn_of_missing_names(self, kind: str) -> None:
-        own = self.own[kind]
-        assert own is not None
-        try:
-            own.judge(kind, self.of(kind))
-        except SchemaDiffers as error:
-            logger.warning("if you have deployed the previous class, that cluster would refuse this one: %s", error)
-
     async def _record(self) -> None:
         first = self._first
         for kind in filter(self.is_new, self._unrecorded()):
-            if self.of(kind).members:  # a drop may have forgotten the previous class
-                self._warn_of_missing_names(kind)
+            with contextlib.suppress(SchemaDiffers):  # the table has changed, and the next verdict reports it
+                for text in self._warnings(kind):
+                    first.alarms.log(logging.WARNING, "%s", text)
         if not (self.heard or first.leads()):  # all nodes of a new cluster begin at once, and one record suffices
             await self._tasks.sleep(first.peers.stretch(ATTEMPT_SECONDS))
         while kinds := self._unrecorded():

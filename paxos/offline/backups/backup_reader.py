@@ -17,8 +17,8 @@ from paxos.group.system.answers import Runs
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.skip_list import SkipList
 from paxos.node.backups.excerpt import Head
-from paxos.offline.backups.restore import Backup, opened_backup
-from paxos.offline.replay import GroupSource, cluster_state, known_name, rows_by_name, scratch_files
+from paxos.offline.backups.restore import Backup, checked_membership, opened_backup
+from paxos.offline.replay import GroupSource, classes_of, cluster_state, known_name, rows_by_name, scratch_files
 from paxos.offline.stopped_node import Progress, silent
 
 #: The maximum size of an excerpt record in bytes.
@@ -94,10 +94,11 @@ def groups_in_backup(backup: Backup, names: Collection[str], progress: Progress 
                 (copy := _Copy(head.name, progress, stack)).take(manifest, section.pieces)
                 if not head.id:  # this section comes first
                     rows = rows_by_name(cluster := cluster_state(copy.store, manifest))
+                    classes = classes_of(cluster, checked_membership(reader, manifest)["members"])
                     copy.held = copy.kinds = {name: row.kind for name, row in rows.items()}
                     for name in filter(None, names):
                         known_name(rows, name)
-                copy.row, copy.classes = rows.get(head.name), cluster.agreed.versions.classes
+                copy.row, copy.classes = rows.get(head.name), classes
                 copy.first = copy.end = manifest.instance
                 if head.name in names:
                     yield copy

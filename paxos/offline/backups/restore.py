@@ -17,7 +17,7 @@ from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Final, cast
+from typing import Any, BinaryIO, Final, cast
 
 import msgspec
 
@@ -163,7 +163,7 @@ def _unpack(readers: Sequence[BackupReader], files: Files, accept_loss: bool) ->
             tables.setdefault(reader, manifest.instance)  # the first group comes first
             if id_ in newest and newest[id_].end >= manifest.instance:
                 continue
-            numbers = _numbers(reader, manifest)
+            numbers = checked_membership(reader, manifest)
             # Even the first group gets a prefix, so no node can find a checkpoint here.
             store = CheckpointStore(files.part(f"u{id_}-"))
             section.unpack(store)
@@ -199,7 +199,7 @@ def _unpack(readers: Sequence[BackupReader], files: Files, accept_loss: bool) ->
 def _check(reader: BackupReader, section: Section) -> None:
     """Does the checks of a restore for one group, but needs no disk."""
     if (manifest := section.manifest) is not None:
-        _numbers(reader, manifest)
+        checked_membership(reader, manifest)
         if section.head.id == 0:
             _table(reader, manifest, partial(_table_in_section, section, manifest))
 
@@ -233,8 +233,8 @@ class _InMemory(PieceFile):
         """Does nothing, because no file is open."""
 
 
-def _numbers(reader: BackupReader, manifest: Manifest) -> dict[str, int]:
-    """Returns the validated counters from which the new cluster continues."""
+def checked_membership(reader: BackupReader, manifest: Manifest) -> dict[str, Any]:
+    """Returns the members, and the validated counters from which the new cluster continues."""
     try:
         fields = membership_fields(manifest.membership) | {"instance": manifest.instance}
     except (struct.error, ValueError) as error:
@@ -242,7 +242,7 @@ def _numbers(reader: BackupReader, manifest: Manifest) -> dict[str, int]:
     for name, limit in _LIMITS.items():
         if fields[name] >= limit or (name == "instance" and not manifest.instance):
             raise reader.damaged(f"{name} = {fields[name]} is not possible")
-    return {name: fields[name] for name in _LIMITS}
+    return fields
 
 
 def _table(reader: BackupReader, manifest: Manifest, read: Callable[[], GroupTable]) -> GroupTable:

@@ -37,8 +37,9 @@ from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
 from paxos.remote.rpc.login import Login
 from paxos.remote.rpc.verbs import VERBS
-from paxos.typed.releases.fitting import check_fit, is_unrelated, skipped_fill
+from paxos.typed.releases.fitting import check_fit, is_unrelated
 from paxos.typed.releases.schema import class_of
+from paxos.typed.releases.verdict import Candidate
 
 #: The timeout of one call, in seconds.
 CALL_SECONDS: Final = 10.0
@@ -60,7 +61,7 @@ class RestoredGroup:
     unconfirmed: int
     """The number of replayed instances whose results no checksum confirms."""
     warning: str | None
-    """Names the data that the class of the nodes does not show, if it may expect them under another name."""
+    """The warnings that the nodes give for their class in this group, one in each line."""
 
 
 def restore_group(
@@ -141,7 +142,7 @@ class GroupRestore:
                 raise ConfigError(f"{group_title(source.name)} had no state yet. Use a later moment, or another node")
             start = ((end + 1) // plan.stride + 1) * plan.stride
             self._check_kind(plan, copy)
-            warning = self._check_class(plan.classes, copy, factory) if source.is_typed else None
+            warnings = self._check_class(plan.classes, copy, factory) if source.is_typed else []
             copy.move(plan.version, start)
             with Writing(store, Cut(start, 0, bytes(16), b"")) as writing:
                 source.progress("writing the checkpoint", 0, 1)
@@ -159,7 +160,7 @@ class GroupRestore:
                         await self._cancel(error)
                     raise
         unconfirmed = report.replayed - report.compared
-        return RestoredGroup(self._name, self._kind, epoch, end, unconfirmed, warning)
+        return RestoredGroup(self._name, self._kind, epoch, end, unconfirmed, "\n".join(warnings) or None)
 
     def _check_kind(self, plan: SeedPlan, copy: OfflineReplica) -> None:
         """Raises ConfigError if the new group's kind has other state machines, or an earlier version."""
@@ -172,27 +173,28 @@ class GroupRestore:
                 f"the state has version {version} of {title}, but the kind {self._kind!r} has only {plan.version}. {_OTHER_KIND}"
             )
 
-    def _check_class(self, known: KindClasses, copy: OfflineReplica, factory: StateMachineFactory | None) -> str | None:
-        """Raises ConfigError if no member's class is known to fit the state. Returns a warning, or None."""
+    def _check_class(self, known: KindClasses, copy: OfflineReplica, factory: StateMachineFactory | None) -> list[str]:
+        """Raises ConfigError if no member's class is known to fit the state. Returns the warnings."""
         states, seen, running = copy.stored_states(), copy.state.agreed.classes_seen, {*known.members.values()}
 
         def has_served(checksum: str) -> bool:
             is_recorded = all(state.index_state(checksum).is_complete for state in states.values())
-            return is_recorded and known.has_led(checksum, seen)
+            return is_recorded and not Candidate(checksum, known, seen).needs_fitting_rows()
 
         own = None if factory is None else class_of(machines_of(factory))
-        if own is not None and own.checksum in running:
+        if own is not None and known.is_in_use(own.checksum):
             try:
-                check_fit(states, own, has_led=known.has_led(own.checksum, seen))
+                return check_fit(states, own, known, seen)
             except SchemaDiffers as error:
                 raise ConfigError(f"{error}. Nothing was changed. {_OTHER_KIND}") from error
-        elif states and not any(map(has_served, running)):
+        if states and not any(map(has_served, running)):
             raise ConfigError(
                 f"the nodes run another class than {group_title(self._source.name)} had, so its data need a check. Give the "
                 "class that the nodes run, with --app or as the factory. Nothing was changed"
             )
-        usual = known.usual()
-        return None if usual is None else skipped_fill(states, usual.description)
+        if not (majority := known.of_majority()):
+            return []
+        return [*Candidate(majority, known, seen).history_warnings(states, known.classes[majority].description)]
 
     async def _begin(self, plan: SeedPlan, start: int, epoch: int) -> int:
         self._group, epoch, version = await self._call(

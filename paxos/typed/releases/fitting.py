@@ -4,21 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from paxos.errors import SchemaDiffers, listed
-from paxos.group.system.records import Drop
+from paxos.errors import SchemaDiffers
+from paxos.group.system.kind_classes import KindClasses
+from paxos.group.system.records import ClassesSeen, Drop
 from paxos.typed.releases.schema import Schema
+from paxos.typed.releases.verdict import Candidate
 from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.chores import finish_chores
-from paxos.typed.tables.dropping import due_drops, full_name, layout_after, with_swept_attributes
+from paxos.typed.tables.dropping import due_drops, layout_after, with_swept_attributes
 from paxos.typed.tables.loading import extended_layout
-from paxos.typed.tables.names import ROOT, Names, decode_names
+from paxos.typed.tables.names import ROOT, decode_names
 from paxos.typed.tables.state_check import check_rows
 from paxos.typed.tables.stored import StoredState
 from paxos.typed.tables.view import Recorded
-
-
-def _misfit(owner: type, why: object) -> SchemaDiffers:
-    return SchemaDiffers(f"{owner.__name__} does not fit the stored data: {why}")
 
 
 def recorded_with(state: StoredState, owner: type, checksum: str) -> StoredState:
@@ -26,7 +24,7 @@ def recorded_with(state: StoredState, owner: type, checksum: str) -> StoredState
     try:
         layout = extended_layout(state, owner, checksum)
     except TypeError as error:
-        raise _misfit(owner, error) from None
+        raise SchemaDiffers(f"{owner.__name__} does not fit the stored data: {error}") from None
     return state if layout is None else state.laid_out(layout)
 
 
@@ -39,28 +37,34 @@ def after_drops(states: Mapping[int, StoredState], drops: Sequence[Drop], group:
     return found
 
 
-def check_fit(states: Mapping[int, StoredState], own: Schema, *, has_led: bool) -> None:
-    """Raises SchemaDiffers if a group with these states would refuse a class.
-
-    ``has_led``: the nodes would not check the rows; see :meth:`KindClasses.has_led`.
-    """
-    for id_, stored in states.items():
-        owner, state = own.owners[id_], stored.copy()
-        finish_chores(state)  # a class is recorded only when all dropped values are gone
-        state = recorded_with(state, owner, own.checksum)
-        finish_chores(state)
-        if not (indexes := state.index_state(own.checksum)).is_complete:
-            raise _misfit(owner, indexes.text)
-        try:
-            for _ in () if has_led else check_rows(AppliedState(state), owner):
+def check_fit(states: Mapping[int, StoredState], own: Schema, known: KindClasses, seen: ClassesSeen) -> list[str]:
+    """Returns the warnings that a node would give in a group with these states, or raises its refusal as SchemaDiffers."""
+    candidate, layout_error, row_error = Candidate(own.checksum, known, seen), "", ""
+    try:
+        indexed = {id_: _with_indexes(state, own.owners[id_], own.checksum) for id_, state in states.items()}
+    except TypeError as error:
+        indexed, layout_error = {}, str(error)
+    try:
+        for id_, state in indexed.items():
+            for _ in check_rows(AppliedState(state), own.owners[id_]):
                 pass
-        except TypeError as error:
-            raise _misfit(owner, error) from None
+    except TypeError as error:
+        row_error = str(error)
+    verdict = candidate.verdict(layout_error, row_error)
+    if verdict.refusal:
+        raise SchemaDiffers(verdict.refusal)
+    return [each for each in (*candidate.history_warnings(states, own.description), verdict.warning) if each]
 
 
-def _stored_names(names: Names) -> set[str]:
-    """Returns the attributes, tables and fields of a state, such as ``orders`` and ``Order.price``."""
-    return {full_name(kind, name) for kind, each in names.items() if each.in_state for name in each.parts}
+def _with_indexes(stored: StoredState, owner: type, checksum: str) -> StoredState:
+    """Returns a copy of a state that has a class and its complete indexes. Raises TypeError."""
+    state = stored.copy()
+    finish_chores(state)  # a class is recorded only when all dropped values are gone
+    state = state.laid_out(extended_layout(state, owner, checksum) or state.layout())
+    finish_chores(state)
+    if not (indexes := state.index_state(checksum)).is_complete:
+        raise TypeError(indexes.text)
+    return state
 
 
 def is_unrelated(states: Mapping[int, StoredState], union: str) -> bool:
@@ -70,16 +74,3 @@ def is_unrelated(states: Mapping[int, StoredState], union: str) -> bool:
         if stored.parts and stored.parts.keys().isdisjoint([*known.parts, *known.retired]):
             return True
     return False
-
-
-def skipped_fill(states: Mapping[int, StoredState], description: str) -> str | None:
-    """Returns a warning if a class hides stored names, and has others that the states have never had."""
-    for id_, state in states.items():
-        stored = _stored_names(Recorded.decode(state.recorded).names)
-        wanted = _stored_names(decode_names(description)[id_])
-        if (hidden := stored - wanted) and (unfilled := wanted - stored):
-            return (
-                f"the class does not show {listed(sorted(hidden))}, and no command has filled {listed(sorted(unfilled))} "
-                "here. If a release in between has moved these data, run that release first, and repeat its loop"
-            )
-    return None

@@ -1,14 +1,17 @@
 """The schema of a class, and the verdict at its first appearance (rule 84).
 
 Two classes differ if their stored names, types, defaults, indexes, events or signatures differ. The bodies of methods do not
-count. The checksum is the same on every Python.
+count. The checksum is the same on every Python. :mod:`paxos.typed.releases.verdict` decides on the class in each group.
 """
 
 from __future__ import annotations
 
+import datetime
 import enum
 import hashlib
-from collections.abc import Iterator, Mapping
+import shlex
+import uuid
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -16,20 +19,32 @@ import typing_extensions
 
 from paxos.errors import SchemaDiffers, kind_title
 from paxos.group.system.extension import TypedDrops
-from paxos.group.system.kind_classes import KindClasses, other_machines
+from paxos.group.system.kind_classes import VARIANT_MARK, KindClasses, other_machines
 from paxos.machine.statemachine import StateMachine
 from paxos.typed.codec.annotations import Annotations
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import describe, is_foreign, tuple_fields, type_name
 from paxos.typed.codec.texts import exact
 from paxos.typed.declarations import rules_of
-from paxos.typed.releases.data_drops import DataDrops
+from paxos.typed.releases.data_drops import DataDrops, Name
 from paxos.typed.tables.changes import Changes
 from paxos.typed.tables.declared import indexes_of
 from paxos.typed.tables.dropping import droppable, full_name, holders_of, title_of
-from paxos.typed.tables.names import TYPED_DICT, Names, decode_names, encode_names, names_of, union_of
+from paxos.typed.tables.names import (
+    ROOT,
+    TYPED_DICT,
+    Names,
+    StoredPart,
+    decode_names,
+    encode_names,
+    fields_in,
+    names_of,
+    union_of,
+)
 
 GUIDE: Final = "docs/how-to/change-your-code.md"
+#: A timestamp or a random token has at least this many characters as a text.
+_GENERATED_CHARS: Final = 10
 
 
 class Schema:
@@ -39,28 +54,99 @@ class Schema:
         self.owners = owners
         self.machines = tuple(owners)
         self.description = encode_names({id_: names_of(owner) for id_, owner in owners.items()})
-        text = msgspec.json.encode([self.description, *map(declarations_of, owners.values())], order="sorted")
-        self.checksum = hashlib.blake2b(text, digest_size=16).hexdigest()
+        without_defaults = encode_names({id_: _without_defaults(names_of(owner)) for id_, owner in owners.items()})
+        shared = _checksum_of(without_defaults, *[declarations_of(each, lambda _: "...") for each in owners.values()])
+        self.checksum = shared + VARIANT_MARK + _checksum_of(self.description, *map(declarations_of, owners.values()))
 
-    def judge(self, kind: str, known: KindClasses, *, lone: bool = False) -> str:
-        """Returns the kind's union with this new class. Raises SchemaDiffers. A developer's ``lone`` node may lack names."""
+    def judge(self, kind: str, known: KindClasses, *, lone: bool = False) -> list[str]:
+        """Returns the warnings for this new class, or raises SchemaDiffers. ``lone``: it is at a developer's node."""
         if not known.revision:
-            return self.description
+            return []
         if (refusal := other_machines(kind, known, self.machines)) is not None:
             raise refusal
-        union, usual = decode_names(known.union), known.usual()
+        warnings, only_warns = [], lone or bool(known.restored_from)
         for id_, owner in self.owners.items():
+            title = f"{owner.__name__} does not fit the earlier classes of {kind_title(kind)} (see {GUIDE})"
+            changes = Changes(decode_names(known.union)[id_], owner)
             try:
-                Changes(union[id_], owner).check_types()
-                if lone:
-                    Changes(union[id_], owner).check_defaults()
-                elif usual is not None:
-                    Changes(_still_retired(decode_names(usual.description)[id_], union[id_]), owner).check_release()
+                changes.check_types()
+                if only_warns:
+                    changes.check_defaults()
             except TypeError as error:
-                raise SchemaDiffers(
-                    f"{owner.__name__} does not fit the earlier classes of {kind_title(kind)} (see {GUIDE}): {error}"
-                ) from None
-        return encode_names({id_: union_of(union[id_], names_of(owner)) for id_, owner in self.owners.items()})
+                raise SchemaDiffers(f"{title}: {error}") from None
+            if not (reasons := ".\n".join(self._release_errors(kind, known, id_))):
+                continue
+            if not only_warns:
+                raise SchemaDiffers(f"{title}: {reasons}")
+            if known.restored_from:
+                warnings.append(
+                    f"a restored cluster takes this class, but a deployment would refuse it. {title}: {reasons}"
+                )
+            elif known.members:  # a drop may have forgotten the previous class
+                warnings.append(f"a lone node takes this class, but a cluster would refuse it. {title}: {reasons}")
+        return warnings
+
+    def _release_errors(self, kind: str, known: KindClasses, id_: int) -> Iterator[str]:
+        """Yields the reasons why this class cannot follow that of the majority."""
+        if not known.classes:
+            return
+        owner, union = self.owners[id_], decode_names(known.union)[id_]
+        if not known.variants(self.checksum):  # otherwise this may be a rollback
+            try:
+                Changes(_still_retired(_majority_names(known, id_), union), owner).check_release()
+            except TypeError as error:
+                yield str(error)
+        titles = []
+        for class_name, name in self._withdrawn(known, id_):
+            titles.append(title_of(kind, self.machines, id_, full_name(class_name, name)))
+            yield Changes(union, owner).withdrawn_default(class_name, name)
+        if titles:
+            yield (
+                "Or DELETE the values of that release: start all nodes with the release before it, and run "
+                f"`paxos admin drop-data {shlex.join(titles)}`, which counts them and asks"
+            )
+
+    def _withdrawn(self, known: KindClasses, id_: int) -> Iterator[tuple[str, str]]:
+        """Yields the class and the stored name of each field that would show the default of a withdrawn release."""
+        majority, recorded = _majority_names(known, id_), fields_in(decode_names(known.union)[id_])
+        variants = [fields_in(decode_names(each.description)[id_]) for each in known.variants(self.checksum)]
+        dropped = {each.name for each in known.drops if each.machine == id_}
+        is_rollback = 0 < known.shared_number(self.checksum) < known.number(known.of_majority())
+        is_restart = is_rollback or known.is_in_use(self.checksum)
+        for (class_name, name), own in fields_in(names_of(self.owners[id_])).items():
+            first = recorded.get((class_name, name), own)
+            if not first.may_lack or first.default in ("", own.default):
+                continue
+            if class_name in majority:
+                # A decorator that has outlived the drop of its name says nothing about the next use of that name.
+                is_retired = name in majority[class_name].retired and full_name(class_name, name) not in dropped
+                if is_retired or name in majority[class_name].parts:
+                    continue
+            was_accepted = any(each[class_name, name].default == own.default for each in variants)
+            default = _default_value(self.owners[id_], class_name, own)
+            if not (was_accepted or _is_generated(default) or (is_restart and _may_be_generated(default, first))):
+                yield class_name, name
+
+    def withdrawn_names(self, known: KindClasses) -> list[Name]:
+        """Returns the state machine and the name of each field to which a withdrawn release has given another default."""
+        if not known.classes or known.machines != self.machines:
+            return []
+        if self.names_in_the_way("", known):
+            return []  # the refusal is then about types
+        return [(id_, full_name(*each)) for id_ in self.machines for each in self._withdrawn(known, id_)]
+
+    def union_with(self, known: KindClasses) -> str:
+        """Returns the kind's union with this new class."""
+        if not known.revision:
+            return self.description
+        unions = decode_names(known.union)
+        for id_, owner in self.owners.items():
+            unions[id_] = union = union_of(unions[id_], names_of(owner))
+            # A field may get its first default in a later class. The rows that lack the field then show that one.
+            for (class_name, name), own in fields_in(names_of(owner)).items():
+                if not (part := union[class_name].parts[name]).default and own.default:
+                    union[class_name].parts[name] = msgspec.structs.replace(part, default=own.default)
+        return encode_names(unions)
 
     def names_in_the_way(self, kind: str, known: KindClasses) -> list[str]:
         """Returns the names that an operator must drop, so that the types of this class fit."""
@@ -77,6 +163,46 @@ class Schema:
 
     def new_drops(self, *parts_of_node: Any) -> TypedDrops:
         return DataDrops(*parts_of_node)
+
+
+def _checksum_of(*parts: object) -> str:
+    return hashlib.blake2b(msgspec.json.encode(parts, order="sorted"), digest_size=8).hexdigest()
+
+
+def _without_defaults(names: Names) -> Names:
+    """Returns the names without the values of their defaults. ``declarations_of`` still has the values of enum members."""
+    found = {}
+    for class_name, each in names.items():
+        parts = {}
+        for name, part in each.parts.items():
+            allows = part.allows.replace(f"Literal[{part.default}]", "")  # a default that its annotation does not allow
+            parts[name] = msgspec.structs.replace(part, default="..." if part.default else "", allows=allows)
+        found[class_name] = msgspec.structs.replace(each, parts=parts)
+    return found
+
+
+def _majority_names(known: KindClasses, id_: int) -> Names:
+    return decode_names(known.classes[known.of_majority()].description)[id_]
+
+
+def _default_value(owner: type, class_name: str, part: StoredPart) -> object:
+    cls = owner if class_name == ROOT else rules_of(owner).rows.by_name[class_name]
+    make = describe(cls).defaults.get(part.name)
+    return None if make is None else make()
+
+
+def _is_generated(default: object) -> bool:
+    """Whether a clock or chance has made a default. Another such value is no correction of the first one."""
+    if isinstance(default, datetime.datetime | datetime.time):
+        return default.microsecond != 0
+    return isinstance(default, uuid.UUID) and default.version is not None
+
+
+def _may_be_generated(default: object, first: StoredPart) -> bool:
+    """Only its value tells a restart from a build that corrects nothing but this default."""
+    if type(default) in (int, float, str, bytes):
+        return min(len(exact(default)), len(first.default)) >= _GENERATED_CHARS
+    return isinstance(default, datetime.date | datetime.time)
 
 
 def _still_retired(names: Names, union: Names) -> Names:
@@ -100,10 +226,13 @@ def _schema_of(owners: tuple[tuple[int, type], ...]) -> Schema:
     return Schema(dict(owners))
 
 
-def declarations_of(owner: type) -> dict[str, str]:
+def declarations_of(owner: type, default_text: Callable[[object], str] = exact) -> dict[str, str]:
     """Returns a text for each declaration of a class, under a key such as ``class Order/field note``."""
     rules = rules_of(owner)
-    found = {f"attribute {name}": shape.text + _default(owner, name) for name, shape in rules.attributes.items()}
+    found = {
+        f"attribute {name}": shape.text + _default(owner, name, default_text)
+        for name, shape in rules.attributes.items()
+    }
     for index in indexes_of(owner):
         unique = ", unique" if index.unique else ""
         found[f"index {index.name}"] = f"{index.table} by {', '.join(index.fields)}{unique}"
@@ -111,17 +240,19 @@ def declarations_of(owner: type) -> dict[str, str]:
         for name, method in calls.methods.items():
             found[f"{noun} {name}"] = f"a {noun} that returns {method.signature.result.text}"
             for each in method.signature.parameters.values():
-                default = "" if each.required else f" = {exact(each.default)}"
+                default = "" if each.required else f" = {default_text(each.default)}"
                 found[f"{noun} {name}/parameter {each.name}"] = each.shape.text + default
     found |= {f"event {shape.text}": "an event" for shape in rules.events.values()}
     for seen in rules.asked, rules.stored:
         found |= {f"alias {name}": text for name, text in seen.aliases.items()}
         for kind in {**seen.classes, **seen.fields}:
-            found.update(_class_entries(f"class {type_name(kind)}", kind, seen))
+            found.update(_class_entries(f"class {type_name(kind)}", kind, seen, default_text))
     return found
 
 
-def _class_entries(key: str, kind: type, annotations: Annotations) -> Iterator[tuple[str, str]]:
+def _class_entries(
+    key: str, kind: type, annotations: Annotations, default_text: Callable[[object], str]
+) -> Iterator[tuple[str, str]]:
     if is_foreign(kind):
         yield key, "a class of a library"
     elif issubclass(kind, enum.Enum):
@@ -137,9 +268,12 @@ def _class_entries(key: str, kind: type, annotations: Annotations) -> Iterator[t
         if items := tuple_fields(kind):
             yield f"{key}/order", ", ".join(items)  # an index may sort by such tuples
         for name, shape in annotations.fields[kind].items():
-            yield f"{key}/field {name}", shape.text + ("" if description is None else _default(kind, name))
+            yield (
+                f"{key}/field {name}",
+                shape.text + ("" if description is None else _default(kind, name, default_text)),
+            )
 
 
-def _default(kind: type, name: str) -> str:
+def _default(kind: type, name: str, default_text: Callable[[object], str]) -> str:
     defaults = describe(kind).defaults
-    return f" = {exact(defaults[name]())}" if name in defaults else ""
+    return f" = {default_text(defaults[name]())}" if name in defaults else ""

@@ -3,6 +3,8 @@
     in the kind's table -> in the group's layout -> its indexes are complete -> the rows fit it
                                                     it answers queries          it is able: it may run commands
 
+The running class and older ones are able at once. Their rows are checked in the background, and only raise an alarm.
+
 The engine gets the number of an able class as the *rank* of this node, which counts before its priority. At the leader, this
 module also asks for the work that has no caller.
 """
@@ -19,6 +21,7 @@ from paxos.group.system.records import ASK_TIME, Chore, ClassesSeen, Drop
 from paxos.group.tasks.runner import Future, Task
 from paxos.status import Leader
 from paxos.typed.commits.commit_applier import commits_of
+from paxos.typed.releases.verdict import Candidate, Verdict
 from paxos.typed.tables.dropping import due_drops, layout_after, tables_to_sweep
 from paxos.typed.tables.state_check import check_rows
 
@@ -32,19 +35,21 @@ RECHECK_SECONDS: Final = 1.0
 RECHECK_FACTOR: Final = 10
 #: The seconds between two pages of the check. The node applies commits meanwhile.
 PAGE_PAUSE_SECONDS: Final = 0.001
+#: The same for a class that is already able. Nobody waits for its check, so the calls keep most of the time.
+BACKGROUND_PAUSE_SECONDS: Final = 0.02
 #: An able node is ready when its class leads, or after so many seconds. Its priority may be 0, for example.
 HAND_OVER_SECONDS: Final = 4.0
-#: A group remembers this many classes that have led it.
-KEPT_LEADING_CLASSES: Final = 8
+#: A new group waits at most so many seconds for a leader with a newer class.
+FIRST_STATE_SECONDS: Final = 1.5
 
 
 class Standing:
     """The class of this node in one group. Use it on the applying thread only. Any thread may read the attributes."""
 
     __slots__ = (
-        "_able_at", "_applier", "_caught_up_at", "_check_at", "_checked", "_classes", "_commits", "_group", "_has_news",
-        "_kind_refusal", "_look_at", "_misfit", "_pause", "_planned_by", "_rank", "_rows_fit", "_task", "_view", "may_run",
-        "refusal", "unready",
+        "_able_at", "_applier", "_begin_by", "_caught_up_at", "_check", "_check_at", "_checked", "_classes", "_commits",
+        "_group", "_has_news", "_has_warned", "_kind_refusal", "_last_leader", "_look_at", "_misfit", "_pause", "_planned_by",
+        "_rank", "_row_warning", "_rows_fit", "_task", "_view", "may_run", "refusal", "unready",
     )  # fmt: skip
 
     def __init__(self, group: GroupRuntime) -> None:
@@ -63,6 +68,10 @@ class Standing:
         self._look_at: int | None = None  # the time of the timer that calls `review`, in ns
         self._caught_up_at: int | None = None  # the number of instances that were chosen when the group started here
         self._rows_fit, self._misfit = False, ""
+        self._check: Task | None = None
+        self._last_leader = ""  # the checksum of the class that has last taken over
+        self._row_warning, self._has_warned = "", False
+        self._begin_by: int | None = None  # until then, a new group waits for a leader with a newer class
         self._checked: list[int] = []  # the checksums of the rows that have failed the check
         self._check_at = self._able_at = 0
         self._rank, self._pause = 1, RETRY_SECONDS
@@ -87,13 +96,14 @@ class Standing:
 
     def update(self) -> None:
         """Call this right after a chore or a restore, because no command must run on a layout that lacks its class."""
+        self._follow_takeover()
         self.may_run = self._is_able()
         self.review()
 
     def seen(self, *, as_leader: bool = False) -> ClassesSeen:
         """Returns what the group will have seen after a chore of this node."""
-        agreed, own = self._group.agreed, (self._view.checksum,) if as_leader else ()
-        leaders = (agreed.classes_seen.leaders + own)[-KEPT_LEADING_CLASSES:]
+        agreed = self._group.agreed
+        leaders = self._candidate().leaders_after_takeover() if as_leader else agreed.classes_seen.leaders
         return ClassesSeen(leaders, agreed.epoch, max(self._classes.revision, self._seen_revision()))
 
     def _seen_revision(self) -> int:
@@ -106,18 +116,38 @@ class Standing:
     def _number(self) -> int:
         return 0 if self._kind_refusal else self._classes.number(self._view.checksum)
 
-    def _has_led(self) -> bool:
-        """The rows need no check for a class that has led, so a rollback always works."""
-        return not self._kind_refusal and self._classes.has_led(self._view.checksum, self._group.agreed.classes_seen)
+    def _candidate(self) -> Candidate:
+        return Candidate(self._view.checksum, self._classes, self._group.agreed.classes_seen)
+
+    def _follow_takeover(self) -> None:
+        """Forgets that the rows fit when a class takes over, because its predecessor may have written others since.
+
+        A newer class does not count. Otherwise each deployment of a wider type would raise alarms at the old nodes.
+        """
+        leaders = self._group.agreed.classes_seen.leaders
+        if leaders and leaders[-1] != self._last_leader:
+            self._last_leader = leaders[-1]
+            if 0 < self._classes.shared_number(self._last_leader) <= self._number():
+                self._rows_fit = False
+
+    def _awaits_newer_class(self) -> bool:
+        """Whether another voter should make the first state. That of an older class might refuse the release for good."""
+        group, classes = self._group, self._classes
+        newer = [node for node, checksum in classes.members.items() if classes.number(checksum) > self._number()]
+        if not any(node in group.members.now.voters and group.peers.link(node) for node in newer):
+            return False
+        if self._begin_by is None:
+            self._begin_by = group.peers.deadline(FIRST_STATE_SECONDS, 4)
+        return group.engine.now() < self._begin_by
 
     def _is_able(self) -> bool:
         if not self._number():
             return False
         if not self._group.agreed.has_begun:
-            return not self._misfit
+            return not self._misfit and not self._awaits_newer_class()
         if any(self._view.checksum not in each.kept for drops in self._due_drops().values() for each in drops):
             return False  # a late group still has the old values, and its drop would delete the new ones (rule 90)
-        return not self._commits.waits and (self._rows_fit or self._has_led())
+        return not self._commits.waits and (self._rows_fit or not self._candidate().needs_fitting_rows())
 
     def _due_drops(self) -> dict[int, list[Drop]]:
         drops, states = self._classes.drops, self._view.states.items() if self._classes.drops else ()
@@ -138,9 +168,12 @@ class Standing:
             if self._applier.suspended:
                 self._retry()
                 return
+            self._follow_takeover()
             self.may_run = self._is_able()
             if self._has_caught_up():
                 self._tell_others()
+                if self._must_check_rows():
+                    self._check = group.tasks.start(self._check_rows())
                 await self._step()
 
     def _retry(self) -> None:
@@ -176,34 +209,51 @@ class Standing:
         if not group.agreed.has_begun:
             if group.leads() and self.may_run:
                 await self._request(ASK_TIME)  # reads wait for the first state
+            elif self._begin_by is not None and not (self.may_run or self.refusal):
+                if group.leads():
+                    group.engine.transfer(0, False)
+                self._retry()
+        elif self._must_note_takeover():
+            await self._request_chore({}, self.seen(as_leader=True))
         elif due := self._due_drops():
             layouts = {id_: layout_after(self._view.states[id_].present(), drops) for id_, drops in due.items()}
             await self._request_chore(layouts, group.agreed.classes_seen)
         elif self._view.extended and self._knows_members() and not self._is_dropping():
+            self._warn_of_history()
             await self._request_chore(self._view.extended, self.seen())
         elif group.leads() and (layouts := self._without_unused_classes()):
             await self._request_chore(layouts, self.seen())
-        elif self._must_check_rows():
-            await self._check_rows()
         elif group.leads():
             await self._step_as_leader()
 
     async def _step_as_leader(self) -> None:
         leader = self._group.leadership.now
-        if self.may_run and self._view.checksum not in self._group.agreed.classes_seen.leaders:
-            await self._request_chore({}, self.seen(as_leader=True))
-        elif self.may_run and self._group.agreed.has_timers and self._planned_by != leader:
+        if self.may_run and self._group.agreed.has_timers and self._planned_by != leader:
             # The last leader may have had another wake_at(), even with the same class.
             if await self._request(ASK_TIME):
                 self._planned_by = leader
         elif any([state.has_chores for state in self._view.states.values()]):
             await self._request(Chore().encode())
 
+    def _must_note_takeover(self) -> bool:
+        if not (self.may_run and self._group.leads()):
+            return False
+        return self._candidate().leaders_after_takeover() != self._group.agreed.classes_seen.leaders
+
+    def _warn_of_history(self) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            states = {id_: state.present() for id_, state in self._view.states.items()}
+            for text in self._candidate().history_warnings(
+                states, self._classes.classes[self._view.checksum].description
+            ):
+                self._group.alarms.log(logging.WARNING, "%s", text)
+
     def _knows_members(self) -> bool:
         """A node with old news of the members would undo what a node with later news has done."""
         classes = self._classes
         is_listed = classes.members.get(self._group.node_id) == self._view.checksum
-        return is_listed and self._number() > 0 and classes.revision >= self._seen_revision()
+        return is_listed and self._number() > 0 and not self._has_old_classes()
 
     def _without_unused_classes(self) -> dict[int, bytes]:
         """Returns the layouts without the classes, and so the indexes, that no member has."""
@@ -229,7 +279,9 @@ class Standing:
         return True
 
     def _must_check_rows(self) -> bool:
-        if self._commits.waits or not self._number() or self._is_able():
+        if self._rows_fit or self._commits.waits or not self._number() or self._due_drops():
+            return False
+        if self._check is not None and not self._check.done():
             return False
         return self._group.engine.now() >= self._check_at and self._checked != self._checksums()
 
@@ -239,18 +291,24 @@ class Standing:
     async def _check_rows(self) -> None:
         now, checksums = self._group.engine.now, self._checksums()
         begun, restores = now(), self._applier.restores
-        self._has_news = True
         try:
             for id_, state in self._view.states.items():
+                if self._has_lost_state(restores):
+                    return
                 for _ in check_rows(state, type(self._view.machines[id_])):
-                    await self._group.tasks.sleep(PAGE_PAUSE_SECONDS)
-                    if self._commits.waits or self._applier.restores != restores or self._has_led():
+                    await self._group.tasks.sleep(BACKGROUND_PAUSE_SECONDS if self.may_run else PAGE_PAUSE_SECONDS)
+                    if self._has_lost_state(restores):
                         return
         except TypeError as error:
             self._misfit, self._checked = str(error), checksums
             self._check_at = now() + RECHECK_FACTOR * (now() - begun)
         else:
-            self._rows_fit, self._misfit = True, ""
+            self._rows_fit, self._misfit, self._checked = True, "", []
+        finally:
+            self.review()
+
+    def _has_lost_state(self, restores: int) -> bool:
+        return self._commits.waits or self._applier.suspended or self._applier.restores != restores
 
     # -- what the engine, callers and operators learn
 
@@ -259,7 +317,9 @@ class Standing:
         if is_able and not self._able_at:
             self._able_at = group.engine.now()
         self._set_rank(self._number() if is_able else 0)
-        self._set_refusal("" if is_able else self._find_refusal())
+        verdict = self._verdict()
+        self._set_refusal(verdict.refusal)
+        self._set_row_warning(verdict.warning)
         self.unready = self._why_unready()
         group.state.note_waiting(None if is_able else self.refusal or self.unready)
         group.engine.poke()  # requests and reads may wait
@@ -270,21 +330,35 @@ class Standing:
             self._group.checkpoints.set_rank(rank)
             self._group.reads.wake_leader()  # only the answer to a heartbeat has the rank, and an idle group sends none
 
-    def _find_refusal(self) -> str:
+    def _verdict(self) -> Verdict:
         if not self._number():
-            return self._kind_refusal
-        if self._due_drops():
-            return ""
+            return Verdict(self._kind_refusal)
+        if self._due_drops() or self._has_old_classes():
+            return Verdict()
         if self._group.agreed.has_begun and self._commits.waits:
-            return self._view.refusal()
-        return self._misfit
+            return self._candidate().verdict(self._view.refusal(), "")
+        return self._candidate().verdict("", self._misfit)
+
+    def _has_old_classes(self) -> bool:
+        """Whether the first group lags behind this one here. This node may then mistake a rollback for a deployment."""
+        return self._classes.revision < self._seen_revision()
+
+    def _set_row_warning(self, text: str) -> None:
+        if text:
+            self._look_again(RECHECK_SECONDS)
+        if text and not self._row_warning:
+            self._group.alarms.sound("rows-do-not-fit", "%s", text, level=logging.ERROR)
+        elif self._row_warning and not text:
+            self._group.alarms.end("rows-do-not-fit")
+        self._row_warning = text
 
     def _set_refusal(self, why: str) -> None:
         alarms = self._group.alarms
         if why and not self._kind_refusal:
+            release = "newer" if self._candidate().is_rollback() else "previous"
             why = (
-                f"the stored data refuse the class of this node: {why}. Only nodes with an earlier class run commands in this "
-                "group. If none is left, start the previous release again"
+                f"{why}. Only nodes with the {release} release run commands in this group. If none is left, start "
+                f"the {release} release again"
             )
             self._look_again(RECHECK_SECONDS)
             if not self.refusal:
@@ -308,7 +382,13 @@ class Standing:
         if self._commits.waits:
             return self._view.unfinished_index()
         if not self._is_able():
-            return "this node checks whether the rows fit its class"
+            return (
+                "this node is catching up"
+                if self._has_old_classes()
+                else "this node checks whether the rows fit its class"
+            )
+        if self.unready and self._must_note_takeover():  # the next deployment needs that note
+            return "the group has not recorded the class of its leader yet"
         return "a node with an older class still leads" if self._awaits_hand_over() else ""
 
     def _awaits_hand_over(self) -> bool:

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator
 
 from paxos.errors import listed
-from paxos.typed.codec.classes import type_name
+from paxos.typed.codec.classes import EXTRA, type_name
 from paxos.typed.codec.type_texts import TypeOrder
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables.names import (
     ATTRIBUTE,
     ENUM,
+    FIELD,
     FLAGS,
     ITEMS,
+    PRIVATE_ATTRIBUTE,
     ROOT,
     TYPED_DICT,
     Names,
@@ -41,11 +44,23 @@ class Changes:
         return [(title, old, new) for title, old, new in pairs if old.sort not in (ENUM, FLAGS)]
 
     def check_release(self) -> None:
-        """Raises TypeError if the class lacks an old name, or the default for a new one."""
+        """Raises TypeError if the class lacks an old name, or the default for a new one, or retires a required field."""
         found: list[str] = []
         for title, old, new in self._with_fields():
             found += [*_missing(title, old, new)] or _without_default(title, old, new)
+        for title, old, new in self._pairs():
+            found += _retired_too_early(title, old, new)
         self._refuse(found or [*self._unreadable_events()])
+
+    def withdrawn_default(self, class_name: str, name: str) -> str:
+        """Explains that a field has another default in the old names, and offers an unused name."""
+        old, new = self._old[class_name], self._new[class_name]
+        title, in_code, taken = self._titles[class_name], new.parts[name].name, {*old.parts, *new.parts, *new.retired}
+        unused = next(f"{name}_{number}" for number in itertools.count(2) if f"{name}_{number}" not in taken)
+        return (
+            f"a withdrawn release has given {title}.{in_code} the default {old.parts[name].default}, and the existing data "
+            f'would keep that value. Use another name: write @paxos.stored_as({in_code}="{unused}") above the class'
+        )
 
     def _unreadable_events(self) -> Iterator[str]:
         for kind in sorted(self._in_events & self._old.keys() & self._new.keys()):
@@ -130,11 +145,31 @@ def _gone(old: StoredClass, new: StoredClass) -> list[str]:
     return [name for name in old.parts if name not in (*new.parts, *new.retired, ITEMS)]
 
 
+def _has_stored_name(part: StoredPart) -> bool:
+    """Whether ``stored_as`` can rename a part. Pydantic keeps private attributes and extras as plain data."""
+    return part.sort != PRIVATE_ATTRIBUTE and part.name != EXTRA
+
+
+def _required(old: StoredClass, names: list[str]) -> list[str]:
+    """Returns those of the names without which the old class can make no object."""
+    fields = [name for name in names if name in old.parts and old.parts[name].sort == FIELD]
+    return [] if old.sort == TYPED_DICT else [name for name in fields if not old.parts[name].default]
+
+
+def _retired_too_early(title: str, old: StoredClass, new: StoredClass) -> Iterator[str]:
+    if required := _required(old, new.retired):
+        yield (
+            f"{title} retires {listed(required)}, but the running release has no default there. Its callers and a rollback "
+            f"could not read the new objects. First deploy a release with a constant default for {listed(required)}"
+        )
+
+
 def _rename(old: StoredClass, new: StoredClass) -> str:
     """Returns the decorator for the names that are gone, if the class has also added names. Pairs only what is unambiguous."""
     in_all = [name for name, each in old.parts.items() if not each.may_lack]  # a union may already have the new names
     added = [each for name, each in new.parts.items() if name not in (*in_all, ITEMS) and each.name == name]
-    gone = {name: old.parts[name] for name in _gone(old, new)}
+    added = [each for each in added if _has_stored_name(each)]
+    gone = {name: old.parts[name] for name in _gone(old, new) if _has_stored_name(old.parts[name])}
 
     def alike(one: StoredPart, others: list[StoredPart]) -> list[str]:
         return [each.name for each in others if (each.sort, each.type) == (one.sort, one.type)]
@@ -150,13 +185,20 @@ def _missing(title: str, old: StoredClass, new: StoredClass) -> Iterator[str]:
     def retire(names: list[str]) -> str:
         return '@paxos.retired("' + '", "'.join(names) + '")'
 
-    if gone := _gone(old, new):
-        rename = _rename(old, new)
-        yield (
-            f"{title} lacks the stored name{'s' if gone[1:] else ''} {listed(gone)}. "
-            + (f"For a rename that keeps the meaning and the unit, write {rename} above the class. " if rename else "")
-            + f"For a removal, write {retire(gone)} above the class. The values then stay stored"
-        )
+    if EXTRA in _gone(old, new):
+        yield f'{title} may have stored extra fields. Keep it a pydantic model with extra="allow"'
+    if gone := [name for name in _gone(old, new) if name != EXTRA]:
+        sentences = [f"{title} lacks the stored name{'s' if gone[1:] else ''} {listed(gone)}"]
+        if rename := _rename(old, new):
+            sentences.append(f"For a rename that keeps the meaning and the unit, write {rename} above the class")
+        if any(old.parts[name].sort == PRIVATE_ATTRIBUTE for name in gone):
+            sentences.append("A private attribute cannot be renamed, so keep its first name")
+        if required := _required(old, gone):
+            sentences.append(f"For a removal, first deploy a release with a constant default for {listed(required)}")
+            sentences.append(f"In the release after it, write {retire(gone)} above the class")
+        else:
+            sentences.append(f"For a removal, write {retire(gone)} above the class")
+        yield ". ".join([*sentences, "The values then stay stored"])
     if forgotten := [name for name in old.retired if name not in (*new.parts, *new.retired)]:
         yield f"{title} needs {retire(forgotten)} again, so that no later release gets these stored values by chance"
 

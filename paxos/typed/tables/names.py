@@ -27,6 +27,7 @@ ROOT: Final = ""
 #: Stands for the type arguments of its bases, such as ``Mail`` in ``Queue[Mail]``.
 ITEMS: Final = "[items]"
 ATTRIBUTE, FIELD, TYPED_DICT, ENUM, FLAGS = "an attribute", "a field", "a TypedDict", "an enum", "an enum of flags"
+PRIVATE_ATTRIBUTE: Final = "a private attribute"
 #: The trait of a class whose objects can be keys by their content.
 HASHED: Final = "hashed"
 _SITE: Final = AnnotationSite("", True)
@@ -66,6 +67,17 @@ class StoredClass(msgspec.Struct, frozen=True, array_like=True):
 
 #: By the stored name of the class.
 Names = dict[str, StoredClass]
+
+
+def fields_in(names: Names) -> dict[tuple[str, str], StoredPart]:
+    """Returns the attributes and fields whose first default a state records, by the stored names of class and part."""
+    classes = {class_name: each for class_name, each in names.items() if each.in_state and each.sort != TYPED_DICT}
+    return {
+        (class_name, name): part
+        for class_name, each in classes.items()
+        for name, part in each.parts.items()
+        if part.sort in (ATTRIBUTE, FIELD)
+    }
 
 
 def union_of(old: Names, new: Names) -> Names:
@@ -166,7 +178,7 @@ def _fields(owner: type, kind: type) -> Iterator[StoredPart]:
             allows += f" | Literal[{default}]"
         yield StoredPart(name, FIELD, rules_of(owner).stored.fields[kind][name].text, allows, default)
     for name in getattr(kind, "__private_attributes__", ()):
-        yield StoredPart(name, "a private attribute", default=_default(kind, name), is_annotated=False)
+        yield StoredPart(name, PRIVATE_ATTRIBUTE, default=_default(kind, name), is_annotated=False)
     if _allows_extras(kind):
         yield StoredPart(EXTRA, FIELD, default="{}")
 

@@ -403,18 +403,31 @@ def test_a_new_class_needs_the_names_of_the_class_that_most_members_run(kind: st
     play(story, kinds={"shop": Shop})
 
 
-def test_a_node_that_has_missed_a_rollback_opens_with_the_next_release() -> None:
+@pytest.mark.parametrize("is_cut_off", [True, False])
+def test_a_node_that_has_missed_a_rollback_opens_with_the_next_release(is_cut_off: bool) -> None:
     async def story(world: SimCluster) -> None:
         await roll(world, Second)
         await world.sleep(1)
         await world.crash(3)
         await roll(world, Shop)
-        world.partition([1, 2], [3])
-        with pytest.raises(paxos.SchemaDiffers, match="comment"):
-            await world.deploy(3, OtherSecond)
+        if is_cut_off:
+            world.partition([1, 2], [3])
+        node = await world.deploy(3, OtherSecond)
+        await world.sleep(10)
         world.heal()
-        await roll(world, OtherSecond, nodes=[3])
-        assert causes(world.node(3)) == {}
+        await node.wait_ready(30)
+        assert causes(node) == {}
+
+    play(story)
+
+
+def test_a_node_that_opens_before_it_has_caught_up_gets_its_refusal_later() -> None:
+    async def story(world: SimCluster) -> None:
+        await world.sleep(1)
+        world.partition([1, 2], [3])
+        await world.deploy(3, Unfit)
+        world.heal()
+        await assert_refused(world, 3, "total")
 
     play(story)
 

@@ -183,7 +183,7 @@ class Story:
             case 4:
                 release.members[self.random.choice([*release.members])] = next(self.names).upper()
                 release.members = dict(self.random.sample([*release.members.items()], len(release.members)))
-            case 5 if len(kind.fields) > 2:
+            case 5 if len(kind.fields) > 2 and self.release.classes[stored].fields.get(name, each).default is not ...:
                 kind.retired.append(name)
                 del kind.fields[name]
             case 6:

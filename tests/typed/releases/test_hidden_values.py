@@ -149,7 +149,7 @@ def test_a_rollback_needs_a_default_for_the_rows_without_the_field(style: str) -
     first, second = releases(machine_text(f"{style}\n    a: int; b: int«→ = 9»", body))
     _, third = releases(machine_text(f"@paxos.retired('b')\n{style}\n    a: int", body))
     (root := first()).run("self.t[0] = Order(a=1, b=2)")
-    (root := upgraded(root, third)).run("self.t[1] = Order(a=3)")
+    (root := moved(root, third)).run("self.t[1] = Order(a=3)")  # only a lone node takes this release
     with pytest.raises(TypeError, match=r"1 of 2 rows .*M\.t\[1\].*b is missing"):
         upgraded(root, first)
     with pytest.raises(paxos.VersionRefused, match=r"M\.t\[1\].*b is missing"):

@@ -156,7 +156,7 @@ def test_a_class_that_only_events_have_changes_freely() -> None:
             "A", "A(x=1)", "A(x=None)", ".x is None",
         ),
         (
-            "«→@paxos.retired('y')»\n@dataclass(frozen=True)\nclass A: x: int«; y: int→»",
+            "«→@paxos.retired('y')»\n@dataclass(frozen=True)\nclass A: x: int«; y: int = 0→»",
             "dict[A, int]", "{A(1, 1): 0}", "{A(1, 1): 0, A(1, 2): 0}", " cannot be read: .*two equal keys",
         ),
         (
@@ -294,6 +294,6 @@ def test_a_retired_attribute_that_returns_as_a_field_is_checked() -> None:
         "«class A:\n __slots__ = 'x'\n def __init__(self): self.x = 'a'→@paxos.retired('x')\n@dataclass\nclass A: ...»"
     )
     machine, new = pair(classes, "t: paxos.Table[int, A]", "self.t[0] = A()")
-    machine = upgraded(machine, new)
+    machine = moved(machine, new)
     with pytest.raises(TypeError, match=r"M\.t\[0\]\.x is the str"):
         upgraded(machine, module(machine_text("@dataclass\nclass A: x: int = 0", "t: paxos.Table[int, A]"))["M"])

@@ -17,6 +17,7 @@ import paxos
 from nodes import DEADLINE, book
 from paxos.group.calls.proposals import Proposals
 from paxos.group.system.records import ASK_TIME, Chore, NewEpoch
+from paxos.node.cluster.heard_classes import HeardClasses
 from paxos.node.cluster.versions import Versions
 from paxos.node.status.figures import take_snapshot
 from paxos.remote.metrics.health import Health, health_in
@@ -111,9 +112,9 @@ class Shops(SimCluster):
     def recorded(self, group: str) -> int:
         return len(self.runtime(1, group).applier.machines.system.commits.states[0].classes)
 
-    def alarmed(self, node: int) -> list[str]:
+    def alarmed(self, node: int, cause: str = "class-refused") -> list[str]:
         alarms = self.node(node)._runtime.survey.own_facts(0).alarms
-        return [each.group or "" for each in alarms if each.active and each.cause == "class-refused"]
+        return [each.group or "" for each in alarms if each.active and each.cause == cause]
 
     async def install(self, node: int, code: type) -> paxos.Node:
         return await self.deploy(node, code, kinds={"shop": code})
@@ -266,6 +267,26 @@ def test_a_rollback_is_not_refused_by_the_rows_of_the_newer_class() -> None:
             await sim.at(node, "near").admin.checkpoint()
         await sim.roll(Narrow, 1, 2, 3)
         assert await sim.put("near", 3) == "Narrow"
+        await sim.roll(Narrow, 1, 2, 3)  # a restart, with failovers
+        await sim.sleep(1)
+        assert [sim.alarmed(node, "rows-do-not-fit") for node in (1, 2, 3)] == [["near"]] * 3
+        await sim.put("near", 1, "corrected")
+        await sim.sleep(3)
+        assert sim.alarmed(1, "rows-do-not-fit") == []
+
+    Shops(Narrow).play(story)
+
+
+def test_the_old_nodes_raise_their_alarm_only_when_the_canary_is_gone() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.roll(Old, 3)
+        await sim.spoil("near")
+        await sim.sleep(3)
+        assert sim.alarmed(1, "rows-do-not-fit") == []
+        await sim.crash(3)
+        assert await sim.put("near", 3) == "Narrow"
+        await sim.sleep(1)
+        assert sim.alarmed(1, "rows-do-not-fit") == ["near"]
 
     Shops(Narrow).play(story)
 
@@ -282,15 +303,74 @@ def test_a_drop_after_a_rollback_does_not_stop_the_group() -> None:
     Shops(Narrow).play(story)
 
 
-def test_a_refused_class_is_still_checked_after_a_release_that_corrects_rows() -> None:
+@both_groups
+@pytest.mark.parametrize(("count", "nodes"), [(3, [3]), (3, [1, 2, 3]), (1, [1])])
+def test_the_rows_are_checked_at_each_deployment(group: str, count: int, nodes: list[int]) -> None:
+    async def story(sim: Shops) -> None:
+        await sim.roll(Narrow, *nodes)
+        await sim.roll(Old, *nodes)
+        await sim.spoil(group)
+        with pytest.raises(paxos.SchemaDiffers, match="stored data refuse"):
+            await sim.roll(Narrow, 1)
+
+    Shops(nodes=count).play(story)
+
+
+def test_a_class_that_was_recorded_before_the_running_one_gets_an_alarm_in_place_of_its_refusal() -> None:
     async def story(sim: Shops) -> None:
         await sim.spoil("near")
-        for _ in range(2):
-            with pytest.raises(paxos.SchemaDiffers, match="stored data refuse"):
-                await sim.roll(Narrow, 3)
-            await sim.roll(Larger, 3, 2, 1)
+        with pytest.raises(paxos.SchemaDiffers, match="stored data refuse"):
+            await sim.roll(Narrow, 3)
+        await sim.roll(Larger, 3, 2, 1)
+        await sim.roll(Narrow, 3)
+        await sim.sleep(1)
+        assert (sim.alarmed(3, "rows-do-not-fit"), await sim.put("near", 3)) == (["near"], "Larger")
 
     Shops().play(story)
+
+
+def test_a_failover_to_the_last_old_node_does_not_stop_the_deployment() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.roll(Narrow, 3, 2)
+        await sim.node(sim.leader_of("")).admin.transfer(1)
+        await sim.spoil("")
+        await sim.roll(Narrow, 1, 2, 3)
+        assert await sim.put("", 3) == "Narrow"
+
+    Shops().play(story)
+
+
+def test_the_advice_for_duplicates_in_a_rollback_works() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.roll(Old, 1, 2, 3)
+        await sim.sleep(1)
+        await sim.spoil("")
+        for node in 1, 2, 3:
+            await sim.install(node, Unique)
+        with pytest.raises(paxos.SchemaDiffers, match=r"by_name.*start the newer release again"):
+            await sim.node(3).wait_ready(30)
+        await sim.roll(Old, 1)
+        assert await sim.put("") == "Old"
+        await sim.roll(Unique, 1)
+        assert await sim.put("") == "Unique"
+
+    Shops(Unique).play(story)
+
+
+def test_an_old_copy_of_the_classes_does_not_turn_a_rollback_into_a_deployment() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.crash(3)
+        for node in 1, 2:
+            await sim.install(node, Old)
+        await sim.node(2).wait_ready(30)
+        await sim.spoil("near")
+        with mock.patch.object(HeardClasses, "_hear"):
+            node = await sim.start(3)
+            await sim.sleep(5)
+            assert sim.alarmed(3) == []
+        await node.wait_ready(30)
+
+    Shops(Narrow).play(story)
 
 
 def test_a_leader_fills_its_own_index_while_calls_wait() -> None:

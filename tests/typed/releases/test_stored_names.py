@@ -140,7 +140,7 @@ def test_a_wrong_decorator_is_refused(classes: str, why: str) -> None:
 
 
 def test_a_new_field_may_have_the_name_in_the_code_of_a_retired_one() -> None:
-    classes = "«→@paxos.retired('x')\n@paxos.stored_as(x='x_2')»\n@dataclass\nclass A: x: «int→str = ''»"
+    classes = "«→@paxos.retired('x')\n@paxos.stored_as(x='x_2')»\n@dataclass\nclass A: x: «int = 0→str = ''»"
     old, new = releases(machine_text(classes, "t: paxos.Table[int, A]"))
     (machine := old()).run("self.t[0] = A(1)")
     (after := upgraded(machine, new)).run("self.t[0].x += 'a'; self.t[1] = A('b')")

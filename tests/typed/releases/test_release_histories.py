@@ -1,0 +1,334 @@
+"""Generated histories of releases in a cluster, against a model of the pages (rules 84, 85, 89 and 90).
+
+They have canaries, rollbacks, drops, restored groups and old callers. Each deployment is rehearsed first.
+"""
+
+from __future__ import annotations
+
+import copy
+import functools
+import random
+from collections import Counter
+from contextlib import ExitStack
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+import pytest
+
+import paxos
+from campaign.brought_back import call, newest_checkpoint
+from marks import nightly, proofs
+from paxos.logger import logger
+from paxos.offline.backups.restore_group import GroupRestore
+from paxos.offline.rehearsal import Rehearsal, rehearse
+from paxos.offline.replay import GroupSource
+from paxos.testing import SimCluster
+from tests.support.two_releases import module
+
+STEPS = 14
+SOURCE = """
+{retired}
+@dataclass(kw_only=True)
+class Row:
+    phone: {phone}
+    {fields}
+@dataclass
+class Form:
+    title: str = ""
+    {form}
+class M(paxos.Replicated):
+    rows: paxos.Table[int, Row]
+    @paxos.command
+    def add(self, key: int, phone: str | None, value: int) -> dict[str, Any]:
+        self.rows.pop(key, None)
+        self.rows[key] = Row(phone={stored_phone}, **dict.fromkeys({names}, value))
+        return vars(self.rows[key])
+    @paxos.command
+    def update(self, key: int, form: Form) -> None:
+        for name in {names}:
+            setattr(self.rows[key], name, getattr(form, name))
+    @paxos.query
+    def get(self, key: int) -> dict[str, Any]:
+        return vars(self.rows[key])
+"""
+
+
+@dataclass(frozen=True)
+class Release:
+    fields: tuple[tuple[str, int | None], ...]
+    """Each name with its default. None: the field is required."""
+    retired: frozenset[str] = frozenset()
+    is_narrow: bool = False
+
+    @property
+    def defaults(self) -> dict[str, int | None]:
+        return dict(self.fields)
+
+    @property
+    def shape(self) -> object:
+        return tuple((name, default is None) for name, default in self.fields), self.retired, self.is_narrow
+
+
+@functools.cache
+def code_of(release: Release) -> dict[str, Any]:
+    fields = [f"{name}: int" + ("" if default is None else f" = {default}") for name, default in release.fields]
+    text = SOURCE.format(
+        retired=f"@paxos.retired(*{sorted(release.retired)})" if release.retired else "",
+        phone="str" if release.is_narrow else "str | None",
+        stored_phone="phone or ''" if release.is_narrow else "phone",
+        fields="; ".join(fields),
+        form="; ".join(f"{name}: int = {default or 0}" for name, default in release.fields),
+        names=[*release.defaults],
+    )
+    return module(text)
+
+
+@dataclass
+class GroupModel:
+    rows: dict[int, dict[str, Any]] = field(default_factory=dict)
+    first_defaults: dict[str, int] = field(default_factory=dict)
+
+    def record(self, release: Release) -> None:
+        defaults = {name: default for name, default in release.fields if default is not None}
+        self.first_defaults = defaults | self.first_defaults
+
+    def shown(self, key: int, release: Release) -> dict[str, Any] | None:
+        """Returns None if the release cannot hold the row."""
+        row = self.first_defaults | self.rows[key]
+        if (release.is_narrow and row["phone"] is None) or not row.keys() >= release.defaults.keys():
+            return None
+        return {name: row[name] for name in ("phone", *release.defaults)}
+
+    def fits(self, release: Release) -> bool:
+        return all(self.shown(key, release) for key in self.rows)
+
+    def drop(self, name: str) -> None:
+        for values in self.first_defaults, *self.rows.values():
+            values.pop(name, None)
+
+
+FIRST = Release((("a", None),))
+
+
+class History(SimCluster):
+    def __init__(self, seed: int, log: pytest.LogCaptureFixture, stack: ExitStack) -> None:
+        super().__init__(code_of(FIRST)["M"], kinds={"k": code_of(FIRST)["M"]}, seed=seed, limit=10_000)
+        self.dice, self.log, self.stack, self.hits = random.Random(seed), log, stack, Counter[str]()
+        self.running, self.tried, self.recorded = FIRST, [FIRST], [FIRST]
+        self.kind, self.names, self.dropped = GroupModel(), {"a"}, set[str]()
+        self.groups = {"": GroupModel()}
+        self.backups: list[tuple[GroupSource, GroupModel, Release]] = []
+
+    def at(self, node: int, group: str) -> Any:
+        return self.node(node).group(group) if group else self.node(node)
+
+    # -- the model
+
+    def number(self, release: Release) -> int:
+        return next((at for at, each in enumerate(self.recorded, 1) if each.shape == release.shape), 0)
+
+    def schema_refusal(self, new: Release) -> str:
+        old = self.running
+        if new in self.recorded:
+            return ""
+        if not self.number(new):
+            if old.defaults.keys() - new.defaults.keys() - new.retired:
+                return "lacks the stored name"
+            if (old.retired & self.names) - new.defaults.keys() - new.retired:
+                return "again, so that"
+            if any(old.defaults.get(name, 0) is None for name in new.retired):
+                return "has no default there"
+        for name, default in new.fields:
+            accepted = [each.defaults[name] for each in self.recorded if each.shape == new.shape]
+            is_known = name in old.defaults or name in old.retired - self.dropped
+            if not is_known and default not in (self.kind.first_defaults.get(name, default), *accepted):
+                return "withdrawn release"
+        return ""
+
+    def edited(self, release: Release) -> Release:
+        fields, name = release.defaults, self.dice.choice("abc")
+        match self.dice.randrange(8):
+            case 0 | 1 | 2:
+                fields[name] = self.dice.choice([0, 0, 1, 1, None])
+                release = replace(release, retired=release.retired - {name})
+            case 3 | 4 if name in fields:
+                del fields[name]
+                release = replace(release, retired=release.retired | {name})
+            case 5:
+                fields.pop(name, None)
+                release = replace(release, retired=release.retired - {name})
+            case _:
+                release = replace(release, is_narrow=not release.is_narrow)
+        return replace(release, fields=tuple(sorted(fields.items())))
+
+    # -- the steps
+
+    async def roll(self, release: Release, *nodes: int) -> None:
+        for node in nodes:
+            code = code_of(release)["M"]
+            await (await self.deploy(node, code, kinds={"k": code})).wait_ready(60)
+
+    async def checkpoint(self, group: str) -> Any:
+        await self.at(1, group).admin.checkpoint()
+        return newest_checkpoint(self, 1, group)
+
+    async def rehearsed(self, release: Release) -> list[Rehearsal]:
+        reports = []
+        for name in self.groups:
+            with await self.checkpoint(name) as source:
+                reports.append(rehearse(source, code_of(release)["M"]))
+        return reports
+
+    async def canary(self, release: Release) -> str:
+        """Starts node 3 with a release, and compares its verdict with the rehearsal. Returns its refusal."""
+        reports, refusal = await self.rehearsed(release), ""
+        self.log.clear()
+        try:
+            await self.roll(release, 3)
+        except paxos.SchemaDiffers as error:
+            refusal = str(error)
+        await self.sleep(2)
+        problems = [each.problem for each in reports if each.problem]
+        assert any(each in refusal for each in problems) if refusal else not problems
+        if not refusal:
+            expected = [
+                f"group {each.group!r}: {text}" if each.group else text for each in reports for text in each.warnings
+            ]
+            logged = [each for each in self.log.records if each.module == "standing" and vars(each)["node_id"] == 3]
+            assert sorted(each.getMessage().removeprefix("node 3: ") for each in logged) == sorted(expected)
+            self.hits["warnings"] += len(expected)
+        return refusal
+
+    async def try_release(self) -> None:
+        new = self.dice.choice([self.edited(self.running), self.edited(self.tried[-1]), self.dice.choice(self.tried)])
+        self.tried.append(new)
+        if not (expected := self.schema_refusal(new)):
+            self.recorded.append(new)
+            self.names |= new.defaults.keys()
+            for each in self.kind, *self.groups.values():
+                each.record(new)
+            if self.number(new) > self.number(self.running) and not all(
+                each.fits(new) for each in self.groups.values()
+            ):
+                expected = "stored data refuse"
+        refusal = await self.canary(new)
+        assert expected in refusal if expected else not refusal, (self.running, new)
+        self.hits[expected or "accepted"] += 1
+        if not refusal:
+            if len(self.groups) < 3 and self.number(new) != self.number(self.running):
+                await self.create_group(new)
+            await self.write()
+            await self.check_values(3, new)
+            may_finish = self.number(new) <= self.number(self.running) or all(
+                each.fits(new) for each in self.groups.values()
+            )
+            if may_finish and self.dice.random() < 0.5:
+                await self.roll(new, 2, 1)
+                self.running = new
+                return
+        await self.roll(self.running, 3)
+
+    async def create_group(self, canary: Release) -> None:
+        await self.node(1).create_group(name := f"g{len(self.groups)}", kind="k")
+        await self.sleep(2)
+        self.groups[name] = GroupModel()
+        for release in sorted((canary, self.running), key=self.number, reverse=True):
+            self.groups[name].record(release)
+
+    async def drop(self) -> None:
+        await self.node(1).admin.drop_data(unused := await self.node(1).admin.unused_data())
+        for name in {each.name[-1] for each in unused if ":Form." not in f":{each.name}"}:
+            assert name not in self.running.defaults
+            for each in self.kind, *self.groups.values():
+                each.drop(name)
+            self.recorded = [each for each in self.recorded if name not in each.defaults]
+            self.names.discard(name)
+            self.dropped.add(name)
+            self.hits["drops"] += 1
+
+    async def restore(self) -> None:
+        """Makes a backup, and restores any one as a group."""
+        source = self.stack.enter_context(await self.checkpoint(""))
+        self.backups.append((source, copy.deepcopy(self.groups[""]), self.running))
+        source, saved, then = self.dice.choice(self.backups)
+        (model := copy.deepcopy(saved)).record(self.running)
+        is_taken = model.fits(self.running) or self.number(self.running) <= self.number(then)
+        name = f"g{len(self.groups)}"
+        async with await self.connect(1) as client:
+            restoring = GroupRestore(functools.partial(call, client), source, name).run(code_of(self.running)["M"])
+            if not is_taken:
+                with pytest.raises(paxos.ConfigError, match="stored data refuse"):
+                    await restoring
+                return
+            warning = (await restoring).warning or ""
+        self.groups[name] = model
+        assert ("would not fit" not in warning) == model.fits(self.running)
+        for each in self.running.defaults.keys() - then.defaults.keys():
+            usual = self.running.defaults[each], self.kind.first_defaults.get(each)
+            assert model.first_defaults.get(each) in usual or f"Row.{each} = " in warning
+        self.hits["restores"] += 1
+
+    async def write(self) -> None:
+        for name, model in self.groups.items():
+            key, phone = self.dice.randrange(3), self.dice.choice([None, "1", "2", "3"])
+            command = code_of(FIRST)["M"].add(key, phone, self.dice.randrange(3))
+            model.rows[key] = await self.at(1, name).execute(command, timeout=30)
+
+    async def call_as_old_caller(self) -> None:
+        caller, (name, model) = self.dice.choice(self.tried), self.dice.choice([*self.groups.items()])
+        key = self.dice.choice([*model.rows])
+        if not caller.defaults.keys() <= self.running.defaults.keys() or not (row := model.shown(key, self.running)):
+            return
+        given, code = dict.fromkeys(caller.defaults, 2), code_of(caller)
+        update = self.at(2, name).execute(code["M"].update(key, code["Form"](**given)))
+        if any(row[each] != (default or 0) for each, default in self.running.fields if each not in given):
+            with pytest.raises(paxos.VersionRefused, match="would lose a value"):
+                await update
+            self.hits["old callers refused"] += 1
+        else:
+            await update
+            model.rows[key] |= row | given
+
+    async def check_values(self, node: int, release: Release) -> None:
+        for name, model in self.groups.items():
+            for key in model.rows:
+                try:
+                    found = await self.at(node, name).read(code_of(release)["M"].get(key), timeout=30)
+                except paxos.VersionRefused:
+                    found = None
+                assert found == model.shown(key, release), (name, key, release)
+
+    async def play(self) -> None:
+        logger.setLevel("WARNING")  # the simulator silences the log while it runs
+        for _ in range(STEPS):
+            await self.write()
+            await self.call_as_old_caller()
+            await self.sleep(1)
+            await self.dice.choice([self.drop, self.restore, *[self.try_release] * 5])()
+            await self.sleep(2)
+            await self.check_values(self.dice.randint(1, 3), self.running)
+        await self.write()
+
+
+def play(seeds: range, log: pytest.LogCaptureFixture) -> Counter[str]:
+    hits = Counter[str]()
+    for seed in seeds:
+        print("seed", seed)
+        with ExitStack() as stack, History(seed, log, stack) as history:
+            history.run(history.play())
+        hits += history.hits
+    print(hits)
+    return hits
+
+
+@pytest.mark.parametrize("seed", [0, *proofs(*range(1, 10))])
+def test_a_history_changes_no_value_silently(seed: int, caplog: pytest.LogCaptureFixture) -> None:
+    play(range(seed, seed + 1), caplog)
+
+
+@pytest.mark.parametrize("first", nightly(100, 200, 300))
+def test_many_histories_reach_each_verdict(first: int, caplog: pytest.LogCaptureFixture) -> None:
+    assert play(range(first, first + 100), caplog).keys() == {
+        "accepted", "lacks the stored name", "again, so that", "has no default there", "withdrawn release",
+        "stored data refuse", "warnings", "drops", "restores", "old callers refused",
+    }  # fmt: skip
