@@ -40,7 +40,8 @@ class M(paxos.Replicated):
     rows: paxos.Table[int, Row]
     @paxos.command
     def add(self, key: int, phone: str | None, value: int) -> dict[str, Any]:
-        self.rows.pop(key, None)
+        if key in self.rows:
+            del self.rows[key]
         self.rows[key] = Row(phone={stored_phone}, **dict.fromkeys({names}, value))
         return vars(self.rows[key])
     @paxos.command
